@@ -50,7 +50,7 @@ class Refused(Exception):
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.why)
         self.code = refusal.code
-        """The stable code (PROTOCOL.md, section 12)."""
+        """The stable code (PROTOCOL.md, section 11)."""
 
 
 class Participant:

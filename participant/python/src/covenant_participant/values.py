@@ -100,7 +100,7 @@ class Operator:
 
 
 class Refusal(NamedTuple):
-    """Why an operator may not decide a branch; `code` is stable (PROTOCOL.md, section 12)."""
+    """Why an operator may not decide a branch; `code` is stable (PROTOCOL.md, section 11)."""
 
     code: str
     why: str
