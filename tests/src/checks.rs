@@ -1,6 +1,6 @@
 //! The invariants of section 10 that can be judged from outside, each a function of its name.
 //!
-//! Those over a [`World`] hold at quiet points only; [`quiet`] says whether it is one. [`s1_agreement_in_logs`] needs
+//! Those over a [`Snapshot`] hold at quiet points only; [`quiet`] says whether it is one. [`s1_agreement_in_logs`] needs
 //! the processes to have ended. They cannot see what a checkpoint dropped.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use covenant_client::{Client, Outcome, UnixMillis};
 use covenant_proto::v1::{self, BranchState, TransactionState, Xid};
 
 use crate::offline::Fate;
-use crate::world::World;
+use crate::snapshot::Snapshot;
 
 /// How long a question to the coordinator may take.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
@@ -53,7 +53,7 @@ pub struct Caller {
 ///
 /// # Errors
 /// What is.
-pub fn quiet(world: &World) -> Result<()> {
+pub fn quiet(world: &Snapshot) -> Result<()> {
     for ledger in &world.ledgers {
         ensure!(
             ledger.holds.is_empty(),
@@ -83,7 +83,7 @@ pub fn quiet(world: &World) -> Result<()> {
 ///
 /// # Errors
 /// The first transaction for which that is not so.
-pub fn s1_agreement(world: &World) -> Result<()> {
+pub fn s1_agreement(world: &Snapshot) -> Result<()> {
     let mut effects: BTreeMap<Seen, Vec<&str>> = BTreeMap::new();
     for ledger in &world.ledgers {
         let mut here: Vec<Seen> = ledger
@@ -175,7 +175,7 @@ pub fn s1_agreement_in_logs(
 ///
 /// # Errors
 /// The first id for which that is not so.
-pub fn s15_one_commit(world: &World) -> Result<()> {
+pub fn s15_one_commit(world: &Snapshot) -> Result<()> {
     for ledger in &world.ledgers {
         let mut first: BTreeMap<(&str, &str), Option<Xid>> = BTreeMap::new();
         for entry in ledger
@@ -229,7 +229,7 @@ pub async fn s11_caller_truth(client: &Client, callers: &[Caller]) -> Result<()>
 ///
 /// # Errors
 /// The sum that is another.
-pub fn s14_conservation(world: &World, customers: i128) -> Result<()> {
+pub fn s14_conservation(world: &Snapshot, customers: i128) -> Result<()> {
     let (mut clearing, mut owned) = (0, 0);
     for ledger in &world.ledgers {
         let sum: i128 = ledger
@@ -268,7 +268,7 @@ fn seen(xid: Xid) -> Seen {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::LedgerView;
+    use crate::snapshot::LedgerView;
     use covenant_client::View;
     use covenant_proto::ledger::v1::{Account, Entry, Hold};
     use covenant_proto::v1::BranchStatus;
@@ -309,7 +309,7 @@ mod tests {
     }
 
     /// 100 went from alice, who had 500, to bob.
-    fn world() -> World {
+    fn world() -> Snapshot {
         let branch = |participant: &str| BranchStatus {
             participant: participant.into(),
             state: BranchState::Committed.into(),
@@ -327,13 +327,13 @@ mod tests {
             ledger("ledger-a", "alice", 400, 100, -500),
             ledger("ledger-b", "bob", 100, -100, 0),
         ];
-        World {
+        Snapshot {
             transactions: vec![view],
             ledgers,
         }
     }
 
-    fn all(world: &World) -> Result<()> {
+    fn all(world: &Snapshot) -> Result<()> {
         quiet(world)?;
         s1_agreement(world)?;
         s15_one_commit(world)?;
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn every_check_takes_a_good_world_and_finds_its_own_fault() {
         all(&world()).unwrap();
-        type Fault = (&'static str, fn(&mut World));
+        type Fault = (&'static str, fn(&mut Snapshot));
         let faults: [Fault; 9] = [
             ("holds", |world| world.ledgers[0].holds.push(Hold::default())),
             ("pending", |world| world.ledgers[1].accounts[2].pending_credit = 5),

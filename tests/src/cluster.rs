@@ -4,18 +4,21 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use covenant_client::{Client, Outcome};
+use covenant_client::{Client, Outcome, Transaction};
 use covenant_proto::v1::StateFilter;
+use serde_json::Value;
 use tempfile::TempDir;
+use tokio::task::JoinHandle;
 
 use crate::binary::scratch;
 use crate::checks::{self, Caller, Told};
+use crate::command::{Cmd, Ran};
+use crate::expect::Fields;
 use crate::offline;
-use crate::process::{Ran, covenant};
 use crate::server::{Launch, Server};
+use crate::snapshot::{LedgerReader, LedgerView, Snapshot, transactions};
 use crate::transfer::Transfer;
-use crate::wait::wait_until;
-use crate::world::{LedgerReader, LedgerView, World, transactions};
+use crate::wait::{eventually, wait_until};
 
 /// The ledger with alice.
 pub const LEDGER_A: &str = "ledger-a";
@@ -31,6 +34,9 @@ pub const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a caller of a transfer waits and sends it again.
 pub const PATIENCE: Duration = Duration::from_secs(20);
+
+/// The start of the command line for a transfer from alice to bob.
+pub const TRANSFER: &str = "transfer --from ledger-a/alice --to ledger-b/bob";
 
 /// One of the three processes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -91,6 +97,17 @@ impl Plan {
         self
     }
 
+    /// Sets a key of the coordinator's configuration, such as `log.checkpoint_records`.
+    pub fn set(self, key: &str, value: impl ToString) -> Self {
+        let name = format!("COVENANT_{}", key.replace('.', "__").to_uppercase());
+        self.with(Who::Coordinator, |launch| launch.variable(&name, value))
+    }
+
+    /// Lets one process die at a crash point: `NAME[:TRANSACTION_ID]`.
+    pub fn crash_at(self, who: Who, point: &str) -> Self {
+        self.with(who, |launch| launch.crash_at(point))
+    }
+
     /// Starts the three and waits until they are ready and the ledgers have joined.
     ///
     /// # Errors
@@ -140,21 +157,20 @@ impl Cluster {
         Plan::new()?.start().await
     }
 
+    /// The usual cluster, in which one process will die at a crash point.
+    pub async fn crashing(who: Who, point: &str) -> Result<Self> {
+        Plan::new()?.crash_at(who, point).start().await
+    }
+
     /// A cluster in which `T` is COMMITTING: ledger B voted YES and died, ledger A has acknowledged.
     ///
     /// # Errors
     /// If it does not come to that.
     pub async fn with_ledger_b_in_doubt(amount: i64) -> Result<Self> {
-        let plan = Plan::new()?.with(Who::LedgerB, |launch| launch.crash_at("p.vote.sent:T"));
-        let mut cluster = plan.start().await?;
+        let mut cluster = Self::crashing(Who::LedgerB, "p.vote.sent:T").await?;
         cluster.commits(&Transfer::new("T", amount)).await?;
         cluster.ledger_b.died_at("p.vote.sent").await?;
-        wait_until("ledger A to acknowledge", PATIENCE, async || {
-            let shown = cluster.covenant("tx show T -o json").await?.json()?;
-            anyhow::ensure!(shown["transaction"]["in_doubt"] == 1, "{shown}");
-            Ok(())
-        })
-        .await?;
+        cluster.shows(0, "tx show T", "transaction.in_doubt=1").await?;
         Ok(cluster)
     }
 
@@ -221,14 +237,56 @@ impl Cluster {
         Ok(caller)
     }
 
-    /// Runs the command under test against this coordinator: words apart by one space.
-    ///
-    /// # Errors
-    /// If it does not start or end.
-    pub async fn covenant(&self, line: &str) -> Result<Ran> {
-        let url = self.coordinator.url();
-        let words: Vec<&str> = line.split(' ').chain(["--endpoint", &url]).collect();
-        covenant(&words).await
+    /// Sends a transaction in the background.
+    pub fn send(&self, transaction: Transaction) -> JoinHandle<Result<Outcome, covenant_client::Error>> {
+        let (client, patience) = (
+            self.client.clone(),
+            PATIENCE.max(transaction.timeout.unwrap_or_default()),
+        );
+        tokio::spawn(async move { client.execute(&transaction, patience).await })
+    }
+
+    /// What the coordinator says about an id now.
+    pub async fn outcome(&self, id: &str) -> Result<Outcome> {
+        Ok(self.client.get(id, None, PATIENCE).await?)
+    }
+
+    /// The command under test with the coordinator's address.
+    pub fn covenant(&self, line: &str) -> Cmd {
+        self.coordinator.covenant(line)
+    }
+
+    /// Runs [`Cluster::covenant`], which must exit with this code.
+    pub async fn exits(&self, code: i32, line: &str) -> Result<Ran> {
+        self.coordinator.exits(code, line).await
+    }
+
+    /// The same with `-o json`, parsed.
+    pub async fn json(&self, code: i32, line: &str) -> Result<Value> {
+        self.coordinator.json(code, line).await
+    }
+
+    /// Repeats a command until it exits with this code and its JSON [has](Fields::has) these values.
+    pub async fn shows(&self, code: i32, line: &str, expected: &str) -> Result<Value> {
+        eventually(async || {
+            let shown = self.json(code, line).await?;
+            shown.has(expected).map(|()| shown)
+        })
+        .await
+    }
+
+    /// Bob's posted balance; needs only ledger B.
+    pub async fn bob(&self) -> Result<i64> {
+        let accounts = self.readers[1].accounts().await?;
+        let bob = accounts.iter().find(|account| account.account == "bob");
+        Ok(bob.context("bob has no account")?.posted)
+    }
+
+    /// The usual end of a test: [`Cluster::check`], bob has this balance, [`Cluster::stop_and_check_logs`].
+    pub async fn ends_with(self, bob: i64) -> Result<()> {
+        self.check(&[]).await?;
+        anyhow::ensure!(self.bob().await? == bob);
+        self.stop_and_check_logs().await
     }
 
     /// Runs `covenant reconcile` over both ledgers.
@@ -245,8 +303,8 @@ impl Cluster {
     ///
     /// # Errors
     /// If one of the three does not answer.
-    pub async fn world(&self) -> Result<World> {
-        Ok(World {
+    pub async fn world(&self) -> Result<Snapshot> {
+        Ok(Snapshot {
             transactions: transactions(&self.client, StateFilter::Unspecified).await?,
             ledgers: vec![self.ledger(Who::LedgerA).await?, self.ledger(Who::LedgerB).await?],
         })
@@ -272,7 +330,7 @@ impl Cluster {
     ///
     /// # Errors
     /// What goes on after the deadline.
-    pub async fn quiet(&self, deadline: Duration) -> Result<World> {
+    pub async fn quiet(&self, deadline: Duration) -> Result<Snapshot> {
         wait_until("everything to end", deadline, async || {
             let world = self.world().await?;
             checks::quiet(&world)?;
@@ -291,7 +349,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The first that does not hold.
-    pub async fn check(&self, callers: &[Caller]) -> Result<World> {
+    pub async fn check(&self, callers: &[Caller]) -> Result<Snapshot> {
         let world = self.quiet(QUIET_TIMEOUT).await?;
         checks::s1_agreement(&world)?;
         checks::s15_one_commit(&world)?;

@@ -1,387 +1,302 @@
-//! One child process: its output is read while it runs, its end is waited for with a deadline, and it is killed when
-//! it is dropped, so that none is left behind by a test that panics.
+//! A running child process: its output is collected, its end is awaited with a deadline, and dropping it kills it.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 
-use crate::binary::binary;
-use crate::wait::wait_until;
+use crate::cluster::PATIENCE;
+use crate::command::{Cmd, Ran};
+use crate::expect::contains;
+use crate::wait::{eventually, wait_until};
 
-/// The most lines of one stream that are kept; older ones go.
-pub const MAX_KEPT_LINES: usize = 100_000;
+/// How many lines of one stream are kept; older ones are dropped.
+const MAX_KEPT_LINES: usize = 100_000;
 
-/// How long the end of a stream is waited for after its process ended; a child of its own may keep it open.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long a command that should end by itself may take.
-pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The signal of `abort()`.
-pub const SIGABRT: i32 = 6;
-
-#[derive(Default)]
-struct Lines {
-    kept: VecDeque<String>,
-    ended: bool,
+/// Stdout or stderr of a child, read to its end by a thread.
+struct Stream {
+    kept: Arc<Mutex<VecDeque<String>>>,
+    reader: JoinHandle<()>,
 }
 
-/// A stream of a child, read to its end by a thread of its own.
-#[derive(Clone, Default)]
-struct Stream(Arc<Mutex<Lines>>);
-
 impl Stream {
-    fn read(from: Option<impl Read + Send + 'static>) -> Self {
-        let stream = Self::default();
-        let into = stream.clone();
-        std::thread::spawn(move || {
-            let mut reader = BufReader::new(from.map_or_else(
-                || Box::new(std::io::empty()) as Box<dyn Read + Send>,
-                |from| Box::new(from),
-            ));
-            let mut line = Vec::new();
-            while reader.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
-                let text = String::from_utf8_lossy(&line).trim_end_matches('\n').to_owned();
-                let mut lines = into.lock();
-                if lines.kept.len() == MAX_KEPT_LINES {
-                    lines.kept.pop_front();
+    fn read(from: impl Read + Send + 'static) -> Self {
+        let kept = Arc::new(Mutex::new(VecDeque::new()));
+        let into = Arc::clone(&kept);
+        let reader = std::thread::spawn(move || {
+            for line in BufReader::new(from).split(b'\n').map_while(Result::ok) {
+                let mut kept = into.lock().unwrap_or_else(PoisonError::into_inner);
+                if kept.len() == MAX_KEPT_LINES {
+                    kept.pop_front();
                 }
-                lines.kept.push_back(text);
-                line.clear();
+                kept.push_back(String::from_utf8_lossy(&line).into_owned());
             }
-            into.lock().ended = true;
         });
-        stream
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Lines> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Self { kept, reader }
     }
 
     fn lines(&self) -> Vec<String> {
-        self.lock().kept.iter().cloned().collect()
-    }
-
-    async fn ended(&self) -> Result<()> {
-        wait_until("the end of the output", CLOSE_TIMEOUT, async || {
-            ensure!(self.lock().ended, "somebody has it open");
-            Ok(())
-        })
-        .await
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.iter().cloned().collect()
     }
 }
 
-/// A running child.
+/// A running child, from [`Cmd::spawn`].
 pub struct Process {
-    what: String,
+    line: String,
     child: Child,
     stdout: Stream,
     stderr: Stream,
 }
 
 impl Process {
-    /// Starts a command; `what` names it in messages.
-    ///
-    /// # Errors
-    /// If it does not start.
-    pub fn spawn(what: &str, command: &mut Command) -> Result<Self> {
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut child = command.spawn().with_context(|| format!("{what} did not start"))?;
-        let (stdout, stderr) = (
-            Stream::read(child.stdout.take()),
-            Stream::read(child.stderr.take()),
-        );
+    pub(crate) fn start(line: &str, command: &mut Command) -> Result<Self> {
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().with_context(|| format!("{line} did not start"))?;
         Ok(Self {
-            what: what.to_owned(),
+            line: line.to_owned(),
+            stdout: Stream::read(child.stdout.take().context("stdout is a pipe")?),
+            stderr: Stream::read(child.stderr.take().context("stderr is a pipe")?),
             child,
-            stdout,
-            stderr,
         })
     }
 
     /// Its process id.
-    #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
     /// The lines of its stdout so far.
-    #[must_use]
     pub fn stdout(&self) -> Vec<String> {
         self.stdout.lines()
     }
 
     /// The lines of its stderr so far.
-    #[must_use]
     pub fn stderr(&self) -> Vec<String> {
         self.stderr.lines()
     }
 
-    /// The last lines of its stderr in one text, for messages.
-    #[must_use]
+    /// The last lines of its stderr, for error messages.
     pub fn tail(&self) -> String {
-        let lines = self.stderr.lines();
+        let lines = self.stderr();
         let from = lines.len().saturating_sub(20);
-        format!("{} said last:\n  {}", self.what, lines[from..].join("\n  "))
+        format!("`{}` said last:\n  {}", self.line, lines[from..].join("\n  "))
     }
 
-    /// Waits for the first line of its stdout.
-    ///
-    /// # Errors
-    /// If the process ends before it, or the deadline passes.
+    /// Waits until its stderr contains each of these texts.
+    pub async fn says(&self, texts: &[&str]) -> Result<()> {
+        eventually(async || contains(&self.stderr().join("\n"), texts)).await
+    }
+
+    /// Waits for the first line of its stdout; fails at once if it ends without one.
     pub async fn first_line(&mut self, deadline: Duration) -> Result<String> {
-        let what = format!("the first line of {}", self.what);
-        let line = wait_until(&what, deadline, async || {
-            if let Some(line) = self.stdout.lines().into_iter().next() {
-                return Ok(Ok(line));
-            }
-            match self.child.try_wait()? {
-                Some(status) => Ok(Err(status)),
-                None => bail!("there is none"),
-            }
+        let waited = wait_until("the first line", deadline, async || {
+            ensure!(!self.stdout().is_empty() || self.has_ended()?, "there is none");
+            Ok(())
         });
-        match line.await {
-            Ok(Ok(line)) => Ok(line),
-            Ok(Err(status)) => {
-                self.stderr.ended().await?;
-                bail!(
-                    "{} ended with {status} before it was ready; {}",
-                    self.what,
-                    self.tail()
-                )
-            }
-            Err(error) => Err(error.context(self.tail())),
+        waited.await.with_context(|| self.tail())?;
+        if let Some(line) = self.stdout().into_iter().next() {
+            return Ok(line);
         }
+        let status = self.exited(deadline).await?;
+        let line = self.stdout().into_iter().next();
+        line.with_context(|| format!("it ended with {status} before it was ready; {}", self.tail()))
     }
 
     /// Whether it has ended.
-    ///
-    /// # Errors
-    /// What the operating system says.
     pub fn has_ended(&mut self) -> Result<bool> {
         Ok(self.child.try_wait()?.is_some())
     }
 
-    /// Waits for its end; after that all its output is there.
-    ///
-    /// # Errors
-    /// If it runs on past the deadline.
+    /// Waits for its end and for the rest of its output.
     pub async fn exited(&mut self, deadline: Duration) -> Result<ExitStatus> {
-        let what = format!("the end of {}", self.what);
-        let status = wait_until(&what, deadline, async || {
-            self.child.try_wait()?.ok_or_else(|| anyhow!("it runs"))
-        });
-        let status = match status.await {
-            Ok(status) => status,
-            Err(error) => return Err(error.context(self.tail())),
-        };
-        self.stdout.ended().await?;
-        self.stderr.ended().await?;
-        Ok(status)
+        let ended = async || self.child.try_wait()?.context("it runs");
+        let status = wait_until("the end of a process", deadline, ended).await;
+        let status = status.with_context(|| self.tail())?;
+        wait_until("the end of its output", PATIENCE, async || {
+            ensure!(self.stdout.reader.is_finished() && self.stderr.reader.is_finished());
+            Ok(status)
+        })
+        .await
     }
 
-    /// Waits until it dies at a crash point, by abort.
-    ///
-    /// # Errors
-    /// If it lives on, ends otherwise, or does not say which point it was.
+    /// Waits for its end and returns its exit code and output.
+    pub async fn finished(&mut self, deadline: Duration) -> Result<Ran> {
+        let text = |lines: Vec<String>| lines.into_iter().map(|line| line + "\n").collect();
+        Ok(Ran {
+            code: self.exited(deadline).await?.code(),
+            line: self.line.clone(),
+            stdout: text(self.stdout()),
+            stderr: text(self.stderr()),
+        })
+    }
+
+    /// Waits until it aborts at this crash point; any other end is an error.
     pub async fn died_at(&mut self, point: &str, deadline: Duration) -> Result<()> {
-        let status = self
-            .exited(deadline)
-            .await
-            .with_context(|| format!("{point} was not reached"))?;
-        let said = format!("crash point {point} reached");
+        let status = self.exited(deadline).await;
+        let status = status.with_context(|| format!("{point} was not reached"))?;
         ensure!(
-            status.signal() == Some(SIGABRT) && self.stderr().contains(&said),
-            "{} ended with {status} and not at {point}; {}",
-            self.what,
+            status.signal() == Some(Signal::ABORT.as_raw())
+                && self.stderr().contains(&format!("crash point {point} reached")),
+            "it ended with {status} and not at {point}; {}",
             self.tail()
         );
         Ok(())
     }
 
     /// Sends SIGTERM.
-    ///
-    /// # Errors
-    /// If there is no such process any more.
     pub fn terminate(&self) -> Result<()> {
-        self.signal(Signal::TERM)
+        signal(self.id(), Signal::TERM)
     }
 
     /// Sends SIGINT, as Ctrl-C does.
-    ///
-    /// # Errors
-    /// If there is no such process any more.
     pub fn interrupt(&self) -> Result<()> {
-        self.signal(Signal::INT)
+        signal(self.id(), Signal::INT)
     }
 
-    /// Sends SIGSTOP: it keeps everything and does nothing.
-    ///
-    /// # Errors
-    /// If there is no such process any more.
+    /// Sends SIGSTOP.
     pub fn pause(&self) -> Result<()> {
-        self.signal(Signal::STOP)
+        signal(self.id(), Signal::STOP)
     }
 
     /// Sends SIGCONT.
-    ///
-    /// # Errors
-    /// If there is no such process any more.
     pub fn go_on(&self) -> Result<()> {
-        self.signal(Signal::CONT)
+        signal(self.id(), Signal::CONT)
     }
 
-    fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = i32::try_from(self.child.id())
-            .ok()
-            .and_then(Pid::from_raw)
-            .context("a process id")?;
-        kill_process(pid, signal).with_context(|| format!("{} took no {signal:?}", self.what))
-    }
-
-    /// Sends SIGKILL and waits for the end. Nothing of the process runs after that.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Sends SIGKILL and waits for the end.
     pub fn kill(&mut self) -> Result<()> {
-        self.child
-            .kill()
-            .and_then(|()| self.child.wait())
-            .with_context(|| format!("killing {}", self.what))?;
-        Ok(())
+        self.child.kill()?;
+        Ok(self.child.wait().map(drop)?)
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
         // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.kill();
     }
 }
 
-/// What a command that ended left.
-#[derive(Clone, Debug)]
-pub struct Ran {
-    /// What was run.
-    pub line: String,
-    /// Its exit code; `None` if a signal ended it.
-    pub code: Option<i32>,
-    /// Its stdout.
-    pub stdout: String,
-    /// Its stderr.
-    pub stderr: String,
+/// Sends a signal to a process.
+pub fn signal(id: u32, signal: Signal) -> Result<()> {
+    let pid = Pid::from_raw(id.try_into()?).context("a process id")?;
+    kill_process(pid, signal).with_context(|| format!("sending {signal:?} to {id}"))
+}
+
+/// A figure of `/proc/ID/status` in KiB, such as `VmRSS` or `VmHWM`.
+pub fn memory_kib(id: u32, field: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
+    let line = status.lines().find(|line| line.starts_with(field));
+    let number = line.and_then(|line| line.split_whitespace().nth(1));
+    Ok(number.with_context(|| format!("no {field}"))?.parse()?)
+}
+
+/// A command and all that it starts, recognised by a private `TMPDIR`. Dropping it kills what is left of them.
+pub struct Family {
+    /// Their `TMPDIR`.
+    pub tmp: TempDir,
+}
+
+impl Family {
+    /// One without members.
+    pub fn new() -> Result<Self> {
+        crate::binary::scratch().map(|tmp| Self { tmp })
+    }
+
+    /// Makes the command a member.
+    pub fn adopt(&self, command: Cmd) -> Cmd {
+        command.env("TMPDIR", self.tmp.path())
+    }
+
+    /// The ids of the members that run.
+    pub fn running(&self) -> BTreeSet<u32> {
+        let mark = format!("TMPDIR={}\0", self.tmp.path().display());
+        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let members = processes.filter_map(|entry| {
+            let id = entry.file_name().to_str()?.parse().ok()?;
+            let environment = std::fs::read(entry.path().join("environ")).ok()?;
+            String::from_utf8_lossy(&environment)
+                .contains(&mark)
+                .then_some(id)
+        });
+        members.collect()
+    }
+
+    /// Waits until the number of running members is in this range.
+    pub async fn counts(&self, range: impl std::ops::RangeBounds<usize>) -> Result<()> {
+        eventually(async || {
+            let running = self.running();
+            ensure!(range.contains(&running.len()), "{running:?} run");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Fails if a member runs or has left a temporary file.
+    pub fn left_nothing(&self) -> Result<()> {
+        ensure!(self.running() == BTreeSet::new());
+        let files: Vec<_> = std::fs::read_dir(&self.tmp)?.collect();
+        ensure!(files.is_empty(), "{files:?} are left");
+        Ok(())
+    }
+}
+
+impl Drop for Family {
+    fn drop(&mut self) {
+        for id in self.running() {
+            // It may have ended meanwhile.
+            let _ = signal(id, Signal::KILL);
+        }
+    }
+}
+
+// Older forms of what `command.rs` does; new tests do not use them.
+
+impl Process {
+    /// Use [`Cmd::spawn`].
+    pub fn spawn(what: &str, command: &mut Command) -> Result<Self> {
+        Self::start(what, command.stdin(Stdio::null()))
+    }
 }
 
 impl Ran {
-    /// Runs a command to its end.
-    ///
-    /// # Errors
-    /// If it does not start, or does not end within [`COMMAND_TIMEOUT`].
+    /// Use [`Cmd`].
     pub async fn to_end(line: &str, command: &mut Command) -> Result<Self> {
-        Self::within(COMMAND_TIMEOUT, line, command).await
+        Self::within(crate::command::COMMAND_TIMEOUT, line, command).await
     }
 
-    /// Runs a command to its end, which must come before the deadline.
-    ///
-    /// # Errors
-    /// If it does not start, or does not end in time.
+    /// Use [`Cmd::timeout`].
     pub async fn within(deadline: Duration, line: &str, command: &mut Command) -> Result<Self> {
-        let mut process = Process::spawn(line, command)?;
-        let status = process.exited(deadline).await?;
-        let text = |lines: Vec<String>| lines.into_iter().map(|line| line + "\n").collect();
-        let (stdout, stderr) = (text(process.stdout()), text(process.stderr()));
-        Ok(Self {
-            line: line.to_owned(),
-            code: status.code(),
-            stdout,
-            stderr,
-        })
-    }
-
-    /// Itself, if it exited with this code.
-    ///
-    /// # Errors
-    /// What it did instead, with all it said.
-    pub fn exits(self, code: i32) -> Result<Self> {
-        let Self {
-            line, stdout, stderr, ..
-        } = &self;
-        ensure!(
-            self.code == Some(code),
-            "`{line}` exited with {:?} instead of {code}\nstdout: {stdout}\nstderr: {stderr}",
-            self.code
-        );
-        Ok(self)
-    }
-
-    /// Its stdout as one JSON value.
-    ///
-    /// # Errors
-    /// If it is none.
-    pub fn json(&self) -> Result<serde_json::Value> {
-        let Self {
-            line, stdout, stderr, ..
-        } = self;
-        serde_json::from_str(stdout)
-            .with_context(|| format!("`{line}` printed no JSON: {stdout}\nstderr: {stderr}"))
+        Process::spawn(line, command)?.finished(deadline).await
     }
 }
 
-/// Runs a command line as a command proposed it, in a shell.
-///
-/// # Errors
-/// If it is none of the command under test, does not start or does not end within [`COMMAND_TIMEOUT`].
+/// Use [`crate::shell`].
 pub async fn proposed(line: &str) -> Result<Ran> {
-    let arguments = line.strip_prefix("covenant ").with_context(|| line.to_owned())?;
-    let mut command = Command::new("sh");
-    command
-        .env("COVENANT", binary()?)
-        .args(["-c", &format!("exec \"$COVENANT\" {arguments}")]);
-    Ran::to_end(line, &mut command).await
+    crate::shell(line).await
 }
 
-/// Runs the command under test to its end.
-///
-/// # Errors
-/// As [`Ran::to_end`].
+/// Use [`crate::covenant`].
 pub async fn covenant(arguments: &[&str]) -> Result<Ran> {
-    let line = format!("covenant {}", arguments.join(" "));
-    Ran::to_end(&line, Command::new(binary()?).args(arguments)).await
+    crate::covenant("").args(arguments).await
 }
 
-/// Runs it against the door for operators of this participant.
-///
-/// # Errors
-/// As [`Ran::to_end`].
+/// Use [`crate::Server::covenant`].
 pub async fn covenant_at(participant: &str, line: &str) -> Result<Ran> {
-    let words: Vec<&str> = line
-        .split(' ')
-        .chain(["--participant-endpoint", participant])
-        .collect();
-    covenant(&words).await
+    crate::covenant(format!("{line} --participant-endpoint {participant}")).await
 }
 
-/// A command for a program that is killed when its starter ends, however that ends: also by SIGKILL, and also while the
-/// program is stopped.
-///
-/// The kernel asks for the end of the thread that starts it, so that thread must live as long as the program should.
-#[must_use]
-pub fn bound_to_its_starter(program: impl AsRef<OsStr>) -> Command {
-    // The program takes the place of `setpriv`, under the same process id.
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "--"]).arg(program);
-    command
+/// Use [`Cmd::new`].
+pub fn bound_to_its_starter(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    Cmd::new(program).into_std()
 }
 
 /// The processes that run and were started with this in their environment, `NAME=VALUE`, which children inherit.

@@ -8,7 +8,7 @@
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::net::TcpSocket;
 
 use crate::binary::binary;
-use crate::process::{Process, bound_to_its_starter};
+use crate::{Cmd, Process, Ran, covenant};
 
 /// How long a server may take to be ready: longer than its log may take to open, so that it says itself what is wrong. A
 /// ledger that finds no coordinator says so after 3 s.
@@ -214,14 +214,8 @@ impl Launch {
         }
     }
 
-    fn name(&self) -> &str {
-        match &self.role {
-            Role::Coordinator => "the coordinator",
-            Role::Ledger { name, .. } => name,
-        }
-    }
-
-    fn command(&self) -> Result<Command> {
+    /// Its command line, for a start that is expected to fail.
+    pub fn command(&self) -> Result<Cmd> {
         let mut words = [self.inside.clone(), self.under.clone()].concat();
         if self.program.is_empty() {
             words.push(binary()?.into());
@@ -246,13 +240,8 @@ impl Launch {
         for point in &self.crash_at {
             words.extend(["--crash-at".into(), point.into()]);
         }
-        let mut command = bound_to_its_starter(&words[0]);
-        command.args(&words[1..]);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| is_ours(&name.to_string_lossy())) {
-            command.env_remove(name);
-        }
-        command.envs(self.variables.iter().map(|(name, value)| (name, value)));
-        Ok(command)
+        let command = Cmd::new(&words[0]).args(&words[1..]);
+        Ok((self.variables.iter()).fold(command, |command, (name, value)| command.env(name, value)))
     }
 
     /// Starts it and does not wait.
@@ -260,7 +249,7 @@ impl Launch {
     /// # Errors
     /// If it does not start.
     pub fn spawn(&self) -> Result<Server> {
-        let process = Process::spawn(self.name(), &mut self.command()?)?;
+        let process = self.command()?.spawn()?;
         Ok(Server {
             launch: self.clone(),
             process,
@@ -277,13 +266,6 @@ impl Launch {
         server.wait_ready().await?;
         Ok(server)
     }
-}
-
-/// Whether a variable would change what a server does.
-fn is_ours(variable: &str) -> bool {
-    ["COVENANT_", "OTEL_"]
-        .iter()
-        .any(|prefix| variable.starts_with(prefix))
 }
 
 /// An address that nobody else is given for as long as the socket is there, which does not listen.
@@ -339,6 +321,41 @@ impl Server {
     #[must_use]
     pub fn url(&self) -> String {
         self.launch.url()
+    }
+
+    /// Its data directory.
+    pub fn data_dir(&self) -> PathBuf {
+        self.launch.data_dir.clone()
+    }
+
+    /// The command under test with this server's address: `--endpoint`, or `--participant-endpoint` for a ledger.
+    pub fn covenant(&self, line: &str) -> Cmd {
+        let flag = match self.launch.role {
+            Role::Coordinator => "--endpoint",
+            Role::Ledger { .. } => "--participant-endpoint",
+        };
+        covenant(line).arg(flag).arg(self.url())
+    }
+
+    /// Runs [`Server::covenant`], which must exit with this code.
+    pub async fn exits(&self, code: i32, line: &str) -> Result<Ran> {
+        self.covenant(line).exits(code).await
+    }
+
+    /// The same with `-o json`, parsed.
+    pub async fn json(&self, code: i32, line: &str) -> Result<Value> {
+        self.covenant(line).json(code).await
+    }
+
+    /// Waits until its stderr contains each of these texts.
+    pub async fn says(&self, texts: &[&str]) -> Result<()> {
+        self.process.says(texts).await
+    }
+
+    /// Sends SIGKILL, starts it again and waits until it is ready.
+    pub async fn kill_and_restart(&mut self) -> Result<()> {
+        self.kill()?;
+        self.restart().await
     }
 
     /// Its process.
@@ -403,7 +420,7 @@ impl Server {
     /// # Errors
     /// If it runs, or does not start.
     pub fn respawn_as(&mut self, launch: &Launch) -> Result<()> {
-        ensure!(self.process.has_ended()?, "{} runs", self.launch.name());
+        ensure!(self.process.has_ended()?, "it still runs");
         *self = launch.spawn()?;
         Ok(())
     }

@@ -59,6 +59,17 @@ impl Transfer {
         }
     }
 
+    /// With another deadline.
+    pub fn within(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Answered only when every branch has acknowledged.
+    pub fn completed(mut self) -> Self {
+        self.wait = Wait::Completed;
+        self
+    }
+
     /// What the client sends.
     #[must_use]
     pub fn transaction(&self) -> Transaction {

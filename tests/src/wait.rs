@@ -32,6 +32,13 @@ pub async fn wait_until<T>(
     }
 }
 
+/// [`wait_until`] with the usual deadline; the error names the line that waited.
+#[track_caller]
+pub fn eventually<T>(condition: impl AsyncFnMut() -> Result<T>) -> impl Future<Output = Result<T>> {
+    let what = format!("the condition at {}", std::panic::Location::caller());
+    async move { wait_until(&what, crate::cluster::PATIENCE, condition).await }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

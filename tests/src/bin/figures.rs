@@ -19,8 +19,8 @@ use covenant_proto::ledger::v1::OpenAccountRequest;
 use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
 use covenant_tests::binary::scratch;
 use covenant_tests::cluster::{LEDGER_A, LEDGER_B, OPENING, PATIENCE};
+use covenant_tests::snapshot::{LedgerReader, LedgerView, Snapshot};
 use covenant_tests::transfer::{CURRENCY, Place};
-use covenant_tests::world::{LedgerReader, LedgerView, World};
 use covenant_tests::{Cluster, Transfer, Who, checks, wait_until};
 use serde::Serialize;
 use tonic_health::pb::HealthCheckRequest;
@@ -189,7 +189,7 @@ async fn adds_up(cluster: &Cluster) -> Result<()> {
                 holds,
             });
         }
-        let world = World {
+        let world = Snapshot {
             transactions: Vec::new(),
             ledgers,
         };

@@ -12,7 +12,7 @@ use super::history::{
 };
 use super::nodes::CHECKPOINT_RECORDS;
 use crate::checks;
-use crate::world::LedgerView;
+use crate::snapshot::LedgerView;
 
 /// The most violations of one claim that are told in words; the others are counted.
 pub const MAX_TOLD: usize = 10;

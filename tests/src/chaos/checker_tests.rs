@@ -9,7 +9,7 @@ use super::history::{
     ACCOUNTS, Answer, Asked, Ends, LogSize, Manner, Move, OPENING, Said, When, account_name, ledger_name,
     xid_text,
 };
-use crate::world::{LedgerView, World};
+use crate::snapshot::{LedgerView, Snapshot};
 
 const XID: Xid = Xid {
     lineage_high: 1,
@@ -118,7 +118,7 @@ fn good() -> (Vec<Asked>, Ends) {
         starts: 2,
     };
     let ends = Ends {
-        world: World {
+        world: Snapshot {
             transactions: Vec::new(),
             ledgers: vec![ledger(0, 0, -100), ledger(1, 1, 100)],
         },

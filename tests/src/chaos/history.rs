@@ -5,8 +5,8 @@ use covenant_proto::ledger::v1::{Assertion, Direction, Leg, Operation};
 use covenant_proto::v1::Xid;
 use serde::Serialize;
 
+use crate::snapshot::Snapshot;
 use crate::transfer::{CURRENCY, branch};
-use crate::world::World;
 
 /// The accounts of each ledger.
 pub const ACCOUNTS: usize = 8;
@@ -252,7 +252,7 @@ pub struct LogSize {
 #[derive(Clone, Debug)]
 pub struct Ends {
     /// The ledgers, as they show themselves; of the coordinator what is not finished.
-    pub world: World,
+    pub world: Snapshot,
     /// What went wrong with processes: ends that nobody caused, panics, starts that failed, stops that were not clean.
     pub processes: Vec<String>,
     /// Processes that were still there after all were stopped.

@@ -21,8 +21,8 @@ use super::report::{Injections, Met, Report};
 use crate::binary::scratch;
 use crate::offline;
 use crate::postgres::connect;
+use crate::snapshot::{LedgerReader, Snapshot, transactions};
 use crate::wait::wait_until;
-use crate::world::{LedgerReader, World, transactions};
 
 /// How long everything may take to end once every fault is mended (L1, L2, L3).
 pub const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -319,7 +319,7 @@ async fn ask_again(client: Client, mut asked: Asked, when: When) -> Asked {
 
 /// What is left, and then the stop.
 async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
-    let mut world = World {
+    let mut world = Snapshot {
         transactions: open(&nodes.client).await?,
         ledgers: Vec::new(),
     };

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{CONCURRENCY, Options};
 use crate::binary::binary;
 use crate::cluster::{Cluster, LEDGER_A, LEDGER_B};
-use crate::process::Ran;
+use crate::command::Ran;
 
 /// How long a load may take beside its measured time: opening accounts, warming up, waiting for quiet.
 const MARGIN: Duration = Duration::from_secs(120);

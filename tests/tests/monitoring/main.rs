@@ -5,6 +5,7 @@ mod dashboard;
 mod outage;
 mod pages;
 mod runbook;
+mod traces;
 
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -27,7 +27,7 @@ const INITIAL_WINDOW_SIZE: u16 = 4;
 const MAX_DATA_BYTES: i64 = 16_384;
 
 /// One connection with calls that have begun.
-pub struct Unfinished {
+pub struct PartialCalls {
     socket: TcpStream,
     /// What the server takes still: on the connection, on a new stream, and on each stream.
     window: i64,
@@ -35,7 +35,7 @@ pub struct Unfinished {
     streams: BTreeMap<u32, (i64, usize)>,
 }
 
-impl Unfinished {
+impl PartialCalls {
     /// Begins so many calls of a method, each with the header of a message of `bytes` bytes.
     ///
     /// # Errors

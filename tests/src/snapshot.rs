@@ -37,14 +37,14 @@ pub struct LedgerView {
 
 /// A cluster as it shows itself.
 #[derive(Clone, Debug)]
-pub struct World {
+pub struct Snapshot {
     /// Every transaction that the coordinator lists.
     pub transactions: Vec<View>,
     /// Its ledgers.
     pub ledgers: Vec<LedgerView>,
 }
 
-impl World {
+impl Snapshot {
     /// The balance of an account.
     ///
     /// # Errors

@@ -21,7 +21,7 @@ use covenant_rules::{Incarnation, Lineage, Xid};
 use covenant_tests::binary::repository;
 use covenant_tests::checks::{Caller, Told};
 use covenant_tests::cluster::{LEDGER_B, PATIENCE, Plan, QUIET_TIMEOUT};
-use covenant_tests::world::transactions;
+use covenant_tests::snapshot::transactions;
 use covenant_tests::{Cluster, Transfer, Who, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;

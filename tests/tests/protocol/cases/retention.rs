@@ -6,7 +6,7 @@ use covenant_journal::{Journal, Options};
 use covenant_proto::v1::StateFilter;
 use covenant_tests::checks::Told;
 use covenant_tests::cluster::{PATIENCE, Plan};
-use covenant_tests::world::transactions;
+use covenant_tests::snapshot::transactions;
 use covenant_tests::{Transfer, Who, old_log, wait_until};
 
 use super::load;

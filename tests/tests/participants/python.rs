@@ -17,7 +17,7 @@ use covenant_tests::cluster::{OPENING, PATIENCE, Plan};
 use covenant_tests::os_package::require;
 use covenant_tests::process::{bound_to_its_starter, covenant_at};
 use covenant_tests::python::{self, PYTHON_TIMEOUT, python};
-use covenant_tests::trace::{FORCES, Trace, has_ended, strace};
+use covenant_tests::strace::{FORCES, Trace, has_ended, strace};
 use covenant_tests::{Cluster, Launch, Process, Ran, Transfer, Who, wait_until};
 use prost::Message;
 

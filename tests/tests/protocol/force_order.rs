@@ -16,7 +16,7 @@ use covenant_proto::v1::{
 };
 use covenant_tests::cluster::{LEDGER_A, LEDGER_B, Plan};
 use covenant_tests::os_package::require;
-use covenant_tests::trace::{Call, FORCES, Sent, Trace, WRITES, has_ended, strace};
+use covenant_tests::strace::{Call, FORCES, Sent, Trace, WRITES, has_ended, strace};
 use covenant_tests::{Cluster, Launch, Transfer, Who, wait_until};
 use prost::Message;
 

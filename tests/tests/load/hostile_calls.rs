@@ -12,8 +12,8 @@ use covenant_client::{Branch, Outcome, Refusal, RefusalKind, Transaction};
 use covenant_proto::v1::numbered_answer::Answer;
 use covenant_proto::v1::{self, CallError, NumberedCall, VoteKind};
 use covenant_tests::attack::withstands;
+use covenant_tests::call_stream::{CallStream, call};
 use covenant_tests::cluster::PATIENCE;
-use covenant_tests::numbered::{Numbered, call};
 use covenant_tests::rogue::{Rogue, hello, message, vote};
 use covenant_tests::{Cluster, Transfer};
 use tonic::{Code, Status};
@@ -89,7 +89,7 @@ async fn what_breaks_the_form_of_a_stream_ends_it_and_its_calls_go_on() -> Resul
         .into_iter()
         .enumerate()
         {
-            let mut stream = Numbered::open(&url).await?;
+            let mut stream = CallStream::open(&url).await?;
             let id = format!("before-{at}");
             let first = transfer(&id);
             stream.say(vec![call(10, &first)], vec![]).await?;
@@ -113,7 +113,7 @@ async fn a_bad_call_is_answered_by_itself_and_its_neighbours_commit() -> Result<
         Cluster::start().await?,
         "bad calls among good ones",
         async |cluster| {
-            let mut stream = Numbered::open(&cluster.coordinator.url()).await?;
+            let mut stream = CallStream::open(&cluster.coordinator.url()).await?;
             let mut twice = transfer("twice");
             twice.branches.push(twice.branches[0].clone());
             let mut frame = vec![call(1, &transfer("first")), call(2, &twice)];
@@ -156,7 +156,7 @@ async fn calls_past_the_bound_of_a_stream_are_refused_by_its_name_until_others_a
         async |cluster| {
             // It joined, so that it is known, and does not vote until the end.
             let mut rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", 1)).await?;
-            let mut stream = Numbered::open(&cluster.coordinator.url()).await?;
+            let mut stream = CallStream::open(&cluster.coordinator.url()).await?;
             let frame = |first: u64| {
                 let numbers = first..first + MAX_FRAME_CALLS;
                 let calls = numbers.map(|number| {
@@ -220,7 +220,7 @@ async fn a_stream_of_which_the_answers_are_not_read_is_cut_at_its_bound() -> Res
         Cluster::start().await?,
         "answers that nobody reads",
         async |cluster| {
-            let mut stream = Numbered::open(&cluster.coordinator.url()).await?;
+            let mut stream = CallStream::open(&cluster.coordinator.url()).await?;
             let mut next = 1;
             // Behind a stream that was cut nothing is taken any more.
             while next < UNREAD_ANSWERS {
@@ -253,7 +253,7 @@ async fn callers_that_leave_and_streams_that_are_dropped_abort_nothing() -> Resu
             transaction
         };
         for (id, is_dropped) in [("left", false), ("dropped", true)] {
-            let mut stream = Numbered::open(&url).await?;
+            let mut stream = CallStream::open(&url).await?;
             stream.say(vec![call(1, &with_rogue(id))], vec![]).await?;
             let xid = rogue.prepare().await?;
             if is_dropped {

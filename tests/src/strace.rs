@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::frames;
+use crate::grpc_frames;
 
 /// How to trace a server; the file is the last but one of the words. The server stays the direct child (`-D`), so that
 /// its end and its signals are its own.
@@ -165,7 +165,7 @@ impl Trace {
         }
         let mut sent = Vec::new();
         for (socket, Written { bytes, ends }) in sockets {
-            for message in frames::messages(&bytes) {
+            for message in grpc_frames::messages(&bytes) {
                 let at = ends.partition_point(|(end, _)| *end <= message.last);
                 if let Some((_, began)) = ends.get(at) {
                     sent.push(Sent {

@@ -26,8 +26,8 @@ use covenant_proto::v1::{
 use covenant_rules::Name;
 use covenant_tests::attack::withstands;
 use covenant_tests::cluster::{LEDGER_A, PATIENCE, Plan};
+use covenant_tests::partial_calls::PartialCalls;
 use covenant_tests::rogue::{Rogue, every_message, foreign, hello, message, vote};
-use covenant_tests::unfinished::Unfinished;
 use covenant_tests::{Cluster, Transfer, Who};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::Code;
@@ -390,7 +390,7 @@ async fn messages_that_are_never_finished_are_held_up_to_a_bound_and_no_further(
             ("/covenant.v1.TransactionService/ExecuteMany", 4_000_000),
             ("/covenant.v1.ParticipantService/Join", 1_000_000),
         ] {
-            let mut calls = Unfinished::begin(address, path, UNFINISHED_CALLS, claimed).await?;
+            let mut calls = PartialCalls::begin(address, path, UNFINISHED_CALLS, claimed).await?;
             // The server may end all of them.
             held += calls.send_up_to(usize::try_from(claimed)? - 1).await.unwrap_or(0);
             unfinished.push(calls);

@@ -12,7 +12,7 @@ use covenant_tests::chaos::plan::Cut;
 use covenant_tests::chaos::proxy::Proxy;
 use covenant_tests::cluster::{LEDGER_A, LEDGER_B, PATIENCE, Plan, QUIET_TIMEOUT};
 use covenant_tests::rogue::{Rogue, hello, message, vote};
-use covenant_tests::world::LedgerReader;
+use covenant_tests::snapshot::LedgerReader;
 use covenant_tests::{Cluster, Launch, Transfer, Who, wait_until};
 use tokio::task::JoinSet;
 

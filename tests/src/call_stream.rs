@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// One stream.
-pub struct Numbered {
+pub struct CallStream {
     out: Option<mpsc::Sender<ExecuteManyRequest>>,
     frames: Streaming<ExecuteManyResponse>,
     waiting: Vec<(u64, Answer)>,
@@ -44,7 +44,7 @@ pub fn request(transaction: &Transaction) -> ExecuteRequest {
     }
 }
 
-impl Numbered {
+impl CallStream {
     /// Opens one.
     ///
     /// # Errors

@@ -1,0 +1,11 @@
+//! What operators and newcomers do with the command, tested with real processes.
+
+mod audit;
+mod by_hand;
+mod damaged_logs;
+mod demo;
+mod log;
+mod operators;
+mod readme;
+mod reconcile;
+mod rolled_back;

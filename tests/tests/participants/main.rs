@@ -1,0 +1,4 @@
+//! The conformance suite, and the participant in Python.
+
+mod conformance;
+mod python;
