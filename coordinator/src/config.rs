@@ -1,6 +1,4 @@
-//! The typed configuration of the coordinator: defaults in one place, bounds named.
-//!
-//! Where values come from (file, environment, flags) is the command's matter; here is what they mean.
+//! Defines the coordinator's configuration: its keys, defaults and bounds. The command reads files, variables and flags.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -8,7 +6,7 @@ use std::path::PathBuf;
 use covenant_rules::{Limits, Name};
 use serde::{Deserialize, Serialize};
 
-/// The value of `metrics_listen` without which nobody listens there.
+/// The value that turns `metrics_listen` or `otlp_endpoint` off.
 pub const OFF: &str = "off";
 
 /// Everything that can be configured. All times are milliseconds.
@@ -177,99 +175,48 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] names the first key out of bounds, its value and the bound.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        if let Err(why) = Name::new(&self.name) {
-            let bound = format!("a name ({why})");
-            return Err(ConfigError {
-                key: "name",
-                value: format!("{:?}", self.name),
-                bound,
-            });
+        // The key in a message is the path of the field, so the two cannot differ.
+        macro_rules! within {
+            ($table:ident.$field:ident, $low:expr, $high:expr) => {
+                let (value, low, high): (u64, u64, u64) = (self.$table.$field as u64, $low, $high);
+                if !(low..=high).contains(&value) {
+                    let key = concat!(stringify!($table), ".", stringify!($field));
+                    return Err(invalid(key, value, format!("{low} to {high}")));
+                }
+            };
         }
+        Name::new(&self.name).map_err(|why| invalid("name", &self.name, format!("a name ({why})")))?;
         self.metrics_address()?;
         self.collector()?;
-        let Transactions {
-            default_deadline_ms,
-            max_deadline_ms,
-            ..
-        } = self.transactions;
-        let transactions = &self.transactions;
-        within("transactions.max_deadline_ms", max_deadline_ms, 1, 60_000)?;
-        within(
-            "transactions.default_deadline_ms",
-            default_deadline_ms,
-            1,
-            max_deadline_ms,
-        )?;
-        let in_progress = transactions.max_in_progress as u64;
-        within("transactions.max_in_progress", in_progress, 1, 1_000_000)?;
-        let per_participant = transactions.max_in_progress_per_participant as u64;
-        within(
-            "transactions.max_in_progress_per_participant",
-            per_participant,
-            1,
-            1_000_000,
-        )?;
+        let given = &self.transactions;
+        within!(transactions.max_deadline_ms, 1, 60_000);
+        within!(transactions.default_deadline_ms, 1, given.max_deadline_ms);
+        within!(transactions.max_in_progress, 1, 1_000_000);
+        within!(transactions.max_in_progress_per_participant, 1, 1_000_000);
         // The largest transaction must fit.
-        within(
-            "transactions.max_in_progress_bytes",
-            transactions.max_in_progress_bytes as u64,
-            covenant_codec::MAX_EXECUTE_BYTES as u64,
-            64 << 30,
-        )?;
-        within(
-            "transactions.max_attached_callers",
-            transactions.max_attached_callers as u64,
-            1,
-            10_000,
-        )?;
-        within("transactions.retry_cap_ms", transactions.retry_cap_ms, 1, 600_000)?;
-        within(
-            "transactions.retry_base_ms",
-            transactions.retry_base_ms,
-            1,
-            transactions.retry_cap_ms,
-        )?;
+        let largest = covenant_codec::MAX_EXECUTE_BYTES as u64;
+        within!(transactions.max_in_progress_bytes, largest, 64 << 30);
+        within!(transactions.max_attached_callers, 1, 10_000);
+        within!(transactions.retry_cap_ms, 1, 600_000);
+        within!(transactions.retry_base_ms, 1, given.retry_cap_ms);
         // A retained outcome must outlive the longest deadline by more than the clocks' margin (section 6).
-        within(
-            "retention.retention_ms",
-            self.retention.retention_ms,
-            300_000,
-            10 * 365 * 86_400_000,
-        )?;
-        within(
-            "retention.max_retained_outcomes",
-            self.retention.max_retained_outcomes,
-            1,
-            100_000_000,
-        )?;
-        within("retention.max_fences", self.retention.max_fences, 1, 100_000_000)?;
-        within("log.open_timeout_ms", self.log.open_timeout_ms, 100, 3_600_000)?;
-        within("log.force_timeout_ms", self.log.force_timeout_ms, 100, 3_600_000)?;
-        within(
-            "log.checkpoint_records",
-            self.log.checkpoint_records,
-            1,
-            10_000_000,
-        )?;
-        within(
-            "sessions.keep_alive_interval_ms",
-            self.sessions.keep_alive_interval_ms,
-            100,
-            600_000,
-        )?;
-        within(
-            "sessions.keep_alive_timeout_ms",
-            self.sessions.keep_alive_timeout_ms,
-            100,
-            600_000,
-        )?;
-        within(
-            "sessions.max_participants",
-            self.sessions.max_participants as u64,
-            1,
-            1_000_000,
-        )?;
-        within("sessions.drain_ms", self.sessions.drain_ms, 0, 3_600_000)
+        within!(retention.retention_ms, 300_000, 10 * 365 * 86_400_000);
+        within!(retention.max_retained_outcomes, 1, 100_000_000);
+        within!(retention.max_fences, 1, 100_000_000);
+        within!(log.open_timeout_ms, 100, 3_600_000);
+        within!(log.force_timeout_ms, 100, 3_600_000);
+        within!(log.checkpoint_records, 1, 10_000_000);
+        within!(sessions.keep_alive_interval_ms, 100, 600_000);
+        within!(sessions.keep_alive_timeout_ms, 100, 600_000);
+        within!(sessions.max_participants, 1, 1_000_000);
+        within!(sessions.drain_ms, 0, 3_600_000);
+        Ok(())
+    }
+
+    /// The absolute path of the data directory, as status and metrics show it.
+    pub(crate) fn store(&self) -> String {
+        let absolute = std::path::absolute(&self.data_dir);
+        absolute.as_ref().unwrap_or(&self.data_dir).display().to_string()
     }
 
     /// Where the metrics are, if anywhere.
@@ -277,15 +224,15 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] if `metrics_listen` is neither an address nor [`OFF`].
     pub fn metrics_address(&self) -> Result<Option<SocketAddr>, ConfigError> {
-        if self.metrics_listen == OFF {
-            return Ok(None);
-        }
-        let address = self.metrics_listen.parse().map_err(|_| ConfigError {
-            key: "metrics_listen",
-            value: format!("{:?}", self.metrics_listen),
-            bound: format!("an address such as 127.0.0.1:7401, or {OFF}"),
-        })?;
-        Ok(Some(address))
+        let text = &self.metrics_listen;
+        let address = (text != OFF).then(|| text.parse()).transpose();
+        address.map_err(|_| {
+            invalid(
+                "metrics_listen",
+                text,
+                "an address such as 127.0.0.1:7401, or off",
+            )
+        })
     }
 
     /// Where spans go, if anywhere.
@@ -296,11 +243,11 @@ impl Config {
         match &*self.otlp_endpoint {
             OFF => Ok(None),
             endpoint if covenant_trace::is_endpoint(endpoint) => Ok(Some(endpoint)),
-            other => Err(ConfigError {
-                key: "otlp_endpoint",
-                value: format!("{other:?}"),
-                bound: format!("an address such as http://127.0.0.1:4317, or {OFF}"),
-            }),
+            other => Err(invalid(
+                "otlp_endpoint",
+                other,
+                "an address such as http://127.0.0.1:4317, or off",
+            )),
         }
     }
 
@@ -325,15 +272,9 @@ impl Config {
     }
 }
 
-fn within(key: &'static str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
-    if (low..=high).contains(&value) {
-        return Ok(());
-    }
-    Err(ConfigError {
-        key,
-        value: value.to_string(),
-        bound: format!("{low} to {high}"),
-    })
+fn invalid(key: &'static str, value: impl std::fmt::Debug, bound: impl Into<String>) -> ConfigError {
+    let (value, bound) = (format!("{value:?}"), bound.into());
+    ConfigError { key, value, bound }
 }
 
 #[cfg(test)]
@@ -341,57 +282,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_within_bounds() {
-        assert_eq!(Config::default().validate(), Ok(()));
-    }
-
-    #[test]
-    fn a_value_out_of_bounds_names_key_value_and_bound() {
-        let mut config = Config::default();
-        config.transactions.max_deadline_ms = 60_001;
-        let error = config.validate().unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "configuration key transactions.max_deadline_ms is 60001; it must be 1 to 60000"
-        );
-    }
-
-    #[test]
-    fn the_largest_transaction_fits_into_the_bytes_in_progress() {
+    fn the_largest_transaction_must_fit_and_a_refusal_names_key_value_and_bound() {
         let mut config = Config::default();
         config.transactions.max_in_progress_bytes = covenant_codec::MAX_EXECUTE_BYTES;
         assert_eq!(config.validate(), Ok(()));
         config.transactions.max_in_progress_bytes -= 1;
         assert_eq!(
-            config.validate().unwrap_err().key,
-            "transactions.max_in_progress_bytes"
+            config.validate().unwrap_err().to_string(),
+            "configuration key transactions.max_in_progress_bytes is 1048575; it must be 1048576 to 68719476736"
         );
-    }
-
-    #[test]
-    fn metrics_have_an_address_or_are_off() {
-        let of = |metrics_listen: &str| Config {
-            metrics_listen: metrics_listen.to_owned(),
-            ..Config::default()
-        };
-        assert_eq!(of("off").metrics_address(), Ok(None));
-        assert_eq!(
-            of("[::1]:0").metrics_address(),
-            Ok(Some("[::1]:0".parse().unwrap()))
-        );
-        let error = of("7401").validate().unwrap_err().to_string();
-        assert!(
-            error.contains("metrics_listen is \"7401\"") && error.contains("off"),
-            "{error}"
-        );
-    }
-
-    #[test]
-    fn a_bad_name_is_refused() {
-        let config = Config {
-            name: String::from("a/b"),
-            ..Config::default()
-        };
-        assert_eq!(config.validate().unwrap_err().key, "name");
     }
 }

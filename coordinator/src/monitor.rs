@@ -13,11 +13,13 @@ use crate::tally::{ABORTS, MESSAGES, REFUSALS, Tally};
 #[derive(Clone)]
 pub(crate) struct Monitor {
     pub(crate) handle: Handle,
+    pub(crate) store: String,
 }
 
 impl Monitored for Monitor {
     async fn report(&self) -> Report {
         let mut report = Report::new(env!("CARGO_PKG_VERSION"));
+        report.store(&self.store);
         let phase = *self.handle.phase.borrow();
         if phase == Phase::NoRoom {
             let why = "the disk is full, and the start waits until it has room; make room";

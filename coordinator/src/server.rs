@@ -132,6 +132,7 @@ pub async fn serve_retaining(
     // Until the end, and from before the replay on: who watches wants to know why it takes so long.
     let monitor = Monitor {
         handle: handle.clone(),
+        store: config.store(),
     };
     let _watched =
         metrics.map(|listener| AbortOnDrop(tokio::spawn(covenant_monitor::serve(listener, monitor))));
@@ -267,7 +268,10 @@ fn transport(
                 .max_decoding_message_size(frame_bytes)
                 .max_encoding_message_size(2 * frame_bytes),
         )
-        .add_service(OperatorServiceServer::new(OperatorApi::new(handle)));
+        .add_service(OperatorServiceServer::new(OperatorApi::new(
+            handle,
+            config.store(),
+        )));
     Ok(async move {
         // Before the first connection is taken: the reporter itself begins with SERVING.
         set_health(&reporter, ServingStatus::NotServing).await;

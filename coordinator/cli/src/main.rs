@@ -11,6 +11,7 @@ mod act;
 mod args;
 mod commands;
 mod exit;
+mod init;
 mod ledger_client;
 mod logs;
 mod operator_view;

@@ -329,6 +329,7 @@ impl LocalBranchView {
 pub(crate) struct StatusView {
     /// SERVING, SUSPECT or DRAINED.
     state: String,
+    store: String,
     started: Option<String>,
     lineage: Option<String>,
     incarnation: Option<u64>,
@@ -363,6 +364,7 @@ impl StatusView {
         let counts = counts.filter_map(|count| Some((state(count.state)?, count.count)));
         Self {
             state: strip(answer.state().as_str_name(), "SERVER_STATE_").to_owned(),
+            store: answer.store.clone(),
             started: answer.started.as_ref().and_then(time),
             lineage: answer
                 .lineage
@@ -399,6 +401,7 @@ impl StatusView {
             "HEURISTICS",
             "QUARANTINED",
             "JOINED",
+            "STORE",
         ];
         let mut table = Table::new(&header).right(&[2, 3, 4, 5]);
         table.row(vec![
@@ -409,6 +412,7 @@ impl StatusView {
             self.heuristics.to_string(),
             self.quarantined.to_string(),
             format!("{}/{}", self.joined, self.participants),
+            self.store.clone(),
         ]);
         if self.needs.is_empty() {
             return vec![table];

@@ -24,11 +24,12 @@ const MAX_FOUND: usize = 256;
 
 pub(crate) struct OperatorApi {
     handle: Handle,
+    store: String,
 }
 
 impl OperatorApi {
-    pub(crate) fn new(handle: Handle) -> Self {
-        Self { handle }
+    pub(crate) fn new(handle: Handle, store: String) -> Self {
+        Self { handle, store }
     }
 }
 
@@ -49,7 +50,10 @@ impl OperatorService for OperatorApi {
                 answer,
             })
             .await;
-        Ok(Response::new(shown::status(&status.map_err(status::refused)?)))
+        Ok(Response::new(shown::status(
+            &status.map_err(status::refused)?,
+            &self.store,
+        )))
     }
 
     async fn describe_transaction(

@@ -113,7 +113,7 @@ fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_REASON_DETAIL_BYTES)].to_owned()
 }
 
-pub(super) fn status(status: &ServerStatus) -> v1::GetStatusResponse {
+pub(super) fn status(status: &ServerStatus, store: &str) -> v1::GetStatusResponse {
     let server_state = if status.is_suspect {
         v1::ServerState::Suspect
     } else if status.full_disk.is_some() {
@@ -143,6 +143,7 @@ pub(super) fn status(status: &ServerStatus) -> v1::GetStatusResponse {
         needs: status.needs.iter().map(need).collect(),
         total_needs: status.total_needs as u64,
         etag: status.etag.clone(),
+        store: store.to_owned(),
     }
 }
 

@@ -76,6 +76,12 @@ impl Report {
         report
     }
 
+    /// Says where the process keeps its state. `location` must hold no password.
+    pub fn store(&mut self, location: &str) {
+        let help = "Always 1; where the process keeps its state.";
+        self.gauges("covenant_store_info", help, "store", [(location, 1.0)]);
+    }
+
     /// Says whether something is as a ready process needs it; if not, why, and what to do about it.
     pub fn check(&mut self, name: &'static str, result: Result<(), String>) {
         let failed = result.err();

@@ -1,8 +1,7 @@
-//! `covenant ledger`: the demo participant.
+//! `covenant ledger` runs the demo participant, on a directory or in a PostgreSQL database.
 
 mod monitor;
 
-use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use covenant_postgres::START_WAIT_MS;
 use covenant_postgres_ledger::PostgresLedger;
 use covenant_proto::ledger::v1::ledger_service_server::LedgerServiceServer;
 use covenant_proto::v1::participant_admin_service_server::ParticipantAdminServiceServer;
-use covenant_rules::{Incarnation, Lineage, Name};
+use covenant_rules::Name;
 use covenant_trace::{Exporter, OFF};
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -24,6 +23,7 @@ use tonic::transport::Server;
 
 use self::monitor::{LedgerMonitor, Store};
 use crate::exit::{Exit, Failure};
+use crate::init::InitArgs;
 use crate::logs::LogArgs;
 use crate::servers::{self, Stop, StopArgs};
 use crate::settings::{COLLECTOR, is_collector};
@@ -64,14 +64,17 @@ Examples:
 A PostgreSQL server must have max_prepared_transactions set: each branch in doubt takes one.")]
 pub(crate) struct Args {
     /// The name under which it joins; the same for the life of its data.
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME", value_parser = Name::new)]
     name: Name,
-    /// The directory of its journal; made if there is none. It must be on a disk (not tmpfs).
+    /// The directory of its store, on a disk (not tmpfs); a new store is created if it is missing or empty.
     #[arg(long, value_name = "DIR", required_unless_present = "postgres")]
     data_dir: Option<PathBuf>,
     /// Keep it in a PostgreSQL database instead, e.g. postgresql://user@host/database; its tables are made if there are none.
-    #[arg(long, value_name = "URL", conflicts_with_all = ["data_dir", "checkpoint_records"])]
+    #[arg(long, value_name = "URL", env = "COVENANT_POSTGRES", hide_env_values = true)]
+    #[arg(conflicts_with_all = ["data_dir", "checkpoint_records", "no_init"])]
     postgres: Option<String>,
+    #[command(flatten)]
+    init: InitArgs,
     /// The coordinator to join, as http://HOST:PORT.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:7400")]
     coordinator: String,
@@ -100,10 +103,6 @@ pub(crate) struct Args {
     stop: StopArgs,
 }
 
-fn name(text: &str) -> Result<Name, String> {
-    Name::new(text).map_err(|why| why.to_string())
-}
-
 /// What the ready line says of a ledger.
 #[derive(Serialize)]
 struct About {
@@ -119,11 +118,22 @@ struct About {
     away: Option<String>,
 }
 
-/// Where it is heard and watched.
-struct Door {
+/// A ledger's process before its store is open.
+struct Start {
+    args: Args,
+    config: Config,
+    stop: Stop,
     listener: TcpListener,
     metrics_listen: Option<SocketAddr>,
     monitor: LedgerMonitor,
+}
+
+/// A ledger that has its accounts and has begun to join.
+struct Opened<L> {
+    ledger: L,
+    store: Store,
+    in_doubt: usize,
+    handle: Handle,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -133,33 +143,38 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         .of_side(Side::Participant)
         .map_err(|error| Failure::usage("CRASH_AT", format!("--crash-at: {error}")))?;
     args.log.start()?;
+    let (url, directory) = (args.postgres.clone().unwrap_or_default(), args.data_dir.clone());
+    let monitor = match &directory {
+        Some(directory) => LedgerMonitor::of_directory(&args.init.check(directory, true)?),
+        None => LedgerMonitor::of_database(&url),
+    };
     let stop = args.stop.start()?;
     let listener = servers::bind("--listen", args.listen).await?;
     let metrics = servers::bind_metrics(args.metrics_listen).await?;
-    let bound = Duration::from_millis(LEAVE_MS);
     let exporter = exporter(&args)?;
-    let config = Config {
-        crash,
-        spans: exporter.as_ref().map(Exporter::spans),
-        ..Config::new(args.name.clone(), &args.coordinator)
-    };
-    let door = Door {
+    let start = Start {
+        config: Config {
+            crash,
+            spans: exporter.as_ref().map(Exporter::spans),
+            ..Config::new(args.name.clone(), &args.coordinator)
+        },
+        args,
+        stop: stop.clone(),
         listener,
         metrics_listen: metrics.as_ref().and_then(|metrics| metrics.local_addr().ok()),
-        monitor: LedgerMonitor::new(args.data_dir.as_deref()),
+        monitor: monitor.clone(),
     };
     if let Some(metrics) = metrics {
-        // From before the replay on, and until the process ends.
-        tokio::spawn(covenant_monitor::serve(metrics, door.monitor.clone()));
+        // Before the replay, so that /readyz can say why a start takes long.
+        tokio::spawn(covenant_monitor::serve(metrics, monitor));
     }
     let server = async {
-        match (&args.postgres, &args.data_dir) {
-            (Some(url), _) => serve_database(url, &args, config, door, &stop).await,
-            (None, Some(directory)) => serve_directory(directory, &args, config, door, &stop).await,
-            (None, None) => Err(Failure::usage("DATA_DIRECTORY", "give --data-dir or --postgres")),
+        match &directory {
+            Some(directory) => serve_directory(directory, start).await,
+            None => serve_database(&url, start).await,
         }
     };
-    let ended = stop.clone().bounded(bound, server).await;
+    let ended = stop.bounded(Duration::from_millis(LEAVE_MS), server).await;
     if let Some(exporter) = exporter {
         exporter.end(Duration::from_millis(SPANS_MS)).await;
     }
@@ -179,184 +194,124 @@ fn exporter(args: &Args) -> Result<Option<Exporter>, Failure> {
         .map_err(|error| Failure::usage("OTLP_ENDPOINT", format!("--otlp-endpoint: {error}")))
 }
 
-async fn serve_directory(
-    directory: &Path,
-    args: &Args,
-    config: Config,
-    door: Door,
-    stop: &Stop,
-) -> Result<(), Failure> {
+async fn serve_directory(directory: &Path, start: Start) -> Result<(), Failure> {
     let options = Options {
-        name: Some(args.name.clone()),
-        crash: config.crash.clone(),
-        checkpoint_records: args.checkpoint_records,
+        name: Some(start.args.name.clone()),
+        crash: start.config.crash.clone(),
+        checkpoint_records: start.args.checkpoint_records,
         ..Options::default()
     };
     tokio::select! {
         () = servers::wait_for_room(directory) => {}
-        () = stop.clone().wait() => return Ok(()),
+        () = start.stop.clone().wait() => return Ok(()),
     }
     let ledger = Ledger::open(directory, options)
         .await
         .map_err(|error| failure(&error))?;
-    let resource = Kept {
-        identity: (ledger.lineage(), ledger.incarnation()),
-        participant: ledger.clone(),
-        store: Store::Journal(ledger.journal().clone()),
-    };
-    let begun = begin(args, config, resource, ledger.clone()).await;
-    serve(args, door, stop, begun.map_err(|hindered| hindered.failure)?).await?;
-    close(ledger).await;
+    let store = Store::Directory(ledger.clone());
+    let opened = join(&start, ledger.clone(), ledger.clone(), store).await?;
+    serve(start, opened).await?;
+    // Forces what was appended lazily. Correctness does not depend on it; the next replay is shorter.
+    let close = move || ledger.close().map_err(|error| servers::one_line(&error));
+    if let Ok(Err(why)) = tokio::task::spawn_blocking(close).await {
+        tracing::warn!("{why}");
+    }
     Ok(())
 }
 
-async fn serve_database(
-    url: &str,
-    args: &Args,
-    config: Config,
-    door: Door,
-    stop: &Stop,
-) -> Result<(), Failure> {
+async fn serve_database(url: &str, start: Start) -> Result<(), Failure> {
     let until = Instant::now() + Duration::from_millis(START_WAIT_MS);
-    let begun = loop {
-        match begin_in_database(url, args, config.clone()).await {
-            Err(hindered) if hindered.may_pass && Instant::now() < until => {
-                let why = hindered.failure.message;
+    loop {
+        match open_database(url, &start).await {
+            Err(error) if error.is_transient() && Instant::now() < until => {
+                let why = Failure::from(error).message;
                 tracing::warn!(why, "the database went away during the start, which begins anew");
                 tokio::time::sleep(Duration::from_millis(START_PAUSE_MS)).await;
             }
-            begun => break begun.map_err(|hindered| hindered.failure)?,
+            opened => return serve(start, opened?).await,
         }
-    };
-    serve(args, door, stop, begun).await
+    }
 }
 
-async fn begin_in_database(
-    url: &str,
-    args: &Args,
-    config: Config,
-) -> Result<Begun<PostgresLedger>, Hindered> {
+async fn open_database(url: &str, start: &Start) -> Result<Opened<PostgresLedger>, StartError> {
     let options = covenant_postgres::Options {
-        crash: config.crash.clone(),
+        crash: start.config.crash.clone(),
         ..covenant_postgres::Options::default()
     };
-    let opened = PostgresLedger::open(url, &args.name, options).await;
-    let ledger = opened.map_err(|error| Hindered {
-        may_pass: error.is_away(),
-        failure: postgres_failure(&error),
-    })?;
-    let participant = ledger.participant().clone();
-    let resource = Kept {
-        identity: (participant.lineage(), participant.incarnation()),
-        store: Store::Database(participant.clone()),
-        participant,
-    };
-    begin(args, config, resource, ledger).await
+    let ledger = PostgresLedger::open(url, &start.args.name, options).await?;
+    let database = ledger.participant().clone();
+    join(start, ledger, database.clone(), Store::Database(database)).await
 }
 
-/// Where a ledger is kept.
-struct Kept<R> {
-    identity: (Lineage, Incarnation),
-    participant: R,
-    store: Store,
-}
-
-/// A ledger that has its accounts, and joins.
-struct Begun<L> {
-    identity: (Lineage, Incarnation),
-    store: Store,
-    in_doubt: usize,
-    handle: Handle,
+/// Opens the accounts that are missing, and begins to join.
+async fn join<L: Served>(
+    start: &Start,
     ledger: L,
-}
-
-/// Why a start did not get so far.
-struct Hindered {
-    failure: Failure,
-    /// What it is kept in did not answer, and may when it is asked again.
-    may_pass: bool,
-}
-
-impl From<Error> for Hindered {
-    fn from(error: Error) -> Self {
-        Self {
-            failure: failure(&error),
-            may_pass: matches!(error, Error::Database(_)),
-        }
-    }
-}
-
-impl From<covenant_participant::Error> for Hindered {
-    fn from(error: covenant_participant::Error) -> Self {
-        Self {
-            failure: participant_failure(&error),
-            may_pass: matches!(error, covenant_participant::Error::Resource(_)),
-        }
-    }
-}
-
-/// Opens the accounts that are not there, and begins to join.
-async fn begin<L: Served>(
-    args: &Args,
-    config: Config,
-    resource: Kept<impl Resource>,
-    ledger: L,
-) -> Result<Begun<L>, Hindered> {
-    for spec in &args.open {
+    resource: impl Resource,
+    store: Store,
+) -> Result<Opened<L>, StartError> {
+    for spec in &start.args.open {
         let (_, opened) = ledger.open_account(spec).await?;
         tracing::info!(account = %spec.account, opened, "account");
     }
-    let in_doubt = resource.participant.in_doubt().await?.len();
-    Ok(Begun {
-        identity: resource.identity,
-        store: resource.store,
-        in_doubt,
-        handle: Participant::start(config, Arc::new(resource.participant)).await?,
+    Ok(Opened {
         ledger,
+        store,
+        in_doubt: resource.in_doubt().await?.len(),
+        handle: Participant::start(start.config.clone(), Arc::new(resource)).await?,
     })
 }
 
-/// Serves until it is stopped.
-async fn serve(args: &Args, door: Door, stop: &Stop, begun: Begun<impl Served>) -> Result<(), Failure> {
-    let Begun {
-        identity: (lineage, incarnation),
-        store,
-        in_doubt,
-        handle,
-        ledger,
-    } = begun;
-    let Door {
-        listener,
-        metrics_listen,
-        monitor,
-    } = door;
-    let listen = listener.local_addr().unwrap_or(args.listen);
-    monitor.started(Monitor::new(handle.clone()), store);
-    let about = |away: Option<String>| About {
-        listen,
-        metrics_listen,
-        name: args.name.to_string(),
-        lineage: lineage.to_string(),
-        incarnation: incarnation.counter,
-        in_doubt,
-        joined: away.is_none(),
-        away,
+/// Serves until a signal comes, then leaves the session. A participant that ends by itself is a failure.
+async fn serve(start: Start, opened: Opened<impl Served>) -> Result<(), Failure> {
+    let (name, handle) = (&start.args.name, &opened.handle);
+    let listen = start.listener.local_addr().unwrap_or(start.args.listen);
+    let (lineage, incarnation) = match &opened.store {
+        Store::Directory(ledger) => (ledger.lineage(), ledger.incarnation()),
+        Store::Database(database) => (database.lineage(), database.incarnation()),
     };
+    start.monitor.started(Monitor::new(handle.clone()), opened.store);
+    let admin = AdminService::new(name.clone(), handle.clone());
     let grpc = Server::builder()
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_MS)))
-        .add_service(LedgerServiceServer::new(LedgerService::new(ledger)))
-        .add_service(ParticipantAdminServiceServer::new(AdminService::new(
-            args.name.clone(),
-            handle.clone(),
-        )))
-        .serve_with_incoming_shutdown(metered::incoming(listener), stop.clone().wait());
-    let ready = async { servers::print_ready(about(wait_joined(&handle).await)) };
-    run_until(stop.clone(), &handle, ready, grpc).await
+        .add_service(LedgerServiceServer::new(LedgerService::new(opened.ledger)))
+        .add_service(ParticipantAdminServiceServer::new(admin))
+        .serve_with_incoming_shutdown(metered::incoming(start.listener), start.stop.clone().wait());
+    let ready = async {
+        let away = wait_joined(handle).await;
+        servers::print_ready(About {
+            listen,
+            metrics_listen: start.metrics_listen,
+            name: name.to_string(),
+            lineage: lineage.to_string(),
+            incarnation: incarnation.counter,
+            in_doubt: opened.in_doubt,
+            joined: away.is_none(),
+            away,
+        })
+    };
+    tokio::select! {
+        (ready, grpc) = futures_util::future::join(ready, grpc) => {
+            ready?;
+            grpc.map_err(|error| Failure::internal("LEDGER", servers::one_line(&error)))?;
+        }
+        () = start.stop.wait() => {}
+        () = handle.ended() => {
+            return Err(match &*handle.joined().borrow() {
+                JoinState::Ended { reason } => Failure::new(Exit::WrongState, "PARTICIPANT", &**reason),
+                _ => Failure::internal("PARTICIPANT", "the participant's driver ended; start the ledger again"),
+            });
+        }
+    }
+    if let Err(error) = handle.shutdown(Duration::from_millis(LEAVE_MS)).await {
+        tracing::warn!("{}", servers::one_line(&error));
+    }
+    Ok(())
 }
 
-/// Waits for the first joining; why there was none in time.
+/// Waits for the first join. Returns the reason if it does not happen in time.
 async fn wait_joined(handle: &Handle) -> Option<String> {
     let mut joined = handle.joined();
     let wait = joined.wait_for(JoinState::is_joined);
@@ -372,45 +327,37 @@ async fn wait_joined(handle: &Handle) -> Option<String> {
     Some(reason)
 }
 
-/// Forces what was appended lazily. Correctness does not depend on it; the next replay is shorter.
-async fn close(ledger: Ledger) {
-    let closing =
-        tokio::task::spawn_blocking(move || ledger.close().map_err(|error| servers::one_line(&error)));
-    match closing.await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!("{error}"),
-        Err(error) => tracing::warn!("{}", servers::one_line(&error)),
+/// Why a ledger did not open.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+enum StartError {
+    Ledger(#[from] Error),
+    Postgres(#[from] covenant_postgres::Error),
+    Participant(#[from] covenant_participant::Error),
+}
+
+impl StartError {
+    /// Whether the database did not answer, so that another attempt may succeed.
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::Ledger(error) => matches!(error, Error::Database(_)),
+            Self::Postgres(error) => error.is_away(),
+            Self::Participant(error) => matches!(error, covenant_participant::Error::Resource(_)),
+        }
     }
 }
 
-/// Serves until a signal comes, then leaves the session; a participant that ends by itself is a fault.
-async fn run_until(
-    stop: Stop,
-    handle: &Handle,
-    ready: impl Future<Output = Result<(), Failure>>,
-    grpc: impl Future<Output = Result<(), tonic::transport::Error>>,
-) -> Result<(), Failure> {
-    let serving = async {
-        let (ready, grpc) = tokio::join!(ready, grpc);
-        ready?;
-        grpc.map_err(|error| Failure::internal("LEDGER", servers::one_line(&error)))
-    };
-    tokio::select! {
-        ended = serving => ended?,
-        () = stop.wait() => {}
-        () = handle.ended() => {
-            return Err(match &*handle.joined().borrow() {
-                JoinState::Ended { reason } => Failure::new(Exit::WrongState, "PARTICIPANT", &**reason),
-                JoinState::Away { .. } | JoinState::Joined { .. } => {
-                    Failure::internal("PARTICIPANT", "the participant's driver ended; start the ledger again")
-                }
-            });
+impl From<StartError> for Failure {
+    fn from(error: StartError) -> Self {
+        match &error {
+            StartError::Ledger(error) => failure(error),
+            StartError::Postgres(error) => postgres_failure(error),
+            StartError::Participant(covenant_participant::Error::Address { .. }) => {
+                Self::usage("COORDINATOR", servers::one_line(&error))
+            }
+            StartError::Participant(error) => Self::internal("PARTICIPANT", servers::one_line(error)),
         }
     }
-    if let Err(error) = handle.shutdown(Duration::from_millis(LEAVE_MS)).await {
-        tracing::warn!("{}", servers::one_line(&error));
-    }
-    Ok(())
 }
 
 fn failure(error: &Error) -> Failure {
@@ -439,13 +386,5 @@ fn postgres_failure(error: &covenant_postgres::Error) -> Failure {
         | Pg::Stray { .. }
         | Pg::Database(_) => Failure::new(Exit::WrongState, "POSTGRES", message),
         _ => Failure::internal("POSTGRES", message),
-    }
-}
-
-fn participant_failure(error: &covenant_participant::Error) -> Failure {
-    let message = servers::one_line(error);
-    match error {
-        covenant_participant::Error::Address { .. } => Failure::usage("COORDINATOR", message),
-        _ => Failure::internal("PARTICIPANT", message),
     }
 }

@@ -1,6 +1,5 @@
-//! `covenant serve`: a coordinator.
+//! `covenant serve` runs a coordinator.
 
-use std::path::Path;
 use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
@@ -8,11 +7,11 @@ use covenant_coordinator::{Config, Error, Listeners};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use super::config::{ConfigArgs, DATA_DIR};
 use crate::exit::{Exit, Failure};
+use crate::init::InitArgs;
 use crate::logs::LogArgs;
 use crate::servers::{self, StopArgs};
-use crate::settings::{Origin, Settings};
+use crate::settings::{ConfigArgs, Settings, refused};
 
 /// Run a coordinator.
 #[derive(clap::Args)]
@@ -32,6 +31,8 @@ Examples:
 pub(crate) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
+    #[command(flatten)]
+    init: InitArgs,
     /// For tests: abort the process at a crash point of PROTOCOL.md, section 9.
     #[arg(long, value_name = "NAME[:TRANSACTION_ID]", hide = true)]
     crash_at: Vec<String>,
@@ -42,24 +43,21 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    // What of the environment is left out is said there.
+    // First, because loading the configuration may warn.
     args.log.start()?;
     let settings = args.config.load()?;
-    let is_default = settings.origins.get(DATA_DIR) == Some(&Origin::Default);
+    args.init
+        .check(&settings.config.data_dir, settings.names_data_dir())?;
     let config = settings.config;
     let crash = servers::crash_plan(&args.crash_at, config.listen)?;
-    let data_dir = config.data_dir.clone();
     let stop = args.stop.start()?;
-    let metrics = config
-        .metrics_address()
-        .map_err(|error| Failure::usage("CONFIG", error.to_string()))?;
+    let metrics = config.metrics_address().map_err(refused)?;
     let listeners = Listeners {
         grpc: servers::bind("--listen", config.listen).await?,
         metrics: servers::bind_metrics(metrics).await?,
     };
     let drain = Duration::from_millis(config.sessions.drain_ms);
     let ready = |ready: covenant_coordinator::Ready| {
-        log_place(&data_dir, is_default);
         if let Err(failure) = servers::print_ready(ready) {
             tracing::error!(code = failure.code, "{}", failure.message);
         }
@@ -85,9 +83,7 @@ fn reread_on_hangup(source: ConfigArgs, mut config: Config) -> Result<watch::Rec
                 Ok(Settings { config: read, .. }) => {
                     config.retention = read.retention.clone();
                     if read != config {
-                        tracing::warn!(
-                            "only retention.* changes without a restart; other keys are other than in force"
-                        );
+                        tracing::warn!("only retention.* is reloaded; the other changed keys need a restart");
                     }
                     changes.send_replace(read.retention);
                 }
@@ -98,20 +94,9 @@ fn reread_on_hangup(source: ConfigArgs, mut config: Config) -> Result<watch::Rec
     Ok(retention)
 }
 
-/// Says where the log is, which nobody may have chosen, once the directory was taken.
-fn log_place(data_dir: &Path, is_default: bool) {
-    let place = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    let data_dir = place.display();
-    if is_default {
-        tracing::warn!(%data_dir, "nobody said where the log is, so it is here; give --data-dir DIR");
-    } else {
-        tracing::info!(%data_dir, "the log is here");
-    }
-}
-
 fn failure(error: &Error) -> Failure {
     match error {
-        Error::Config(error) => Failure::usage("CONFIG", error.to_string()),
+        Error::Config(error) => refused(error),
         Error::CrashPlan(error) => Failure::usage("CRASH_AT", format!("--crash-at: {error}")),
         Error::Journal(error) => servers::journal_failure(error),
         other => Failure::internal("COORDINATOR", servers::one_line(other)),

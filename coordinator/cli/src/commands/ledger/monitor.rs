@@ -1,25 +1,29 @@
-//! What a ledger's process says to those who watch it: its part in transactions, and its log.
+//! Reports a ledger's metrics and readiness.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use covenant_journal::{Journal, Room};
+use covenant_ledger::Ledger;
 use covenant_monitor::{LogFigures, Monitored, Report, Spread};
 use covenant_participant::Monitor;
 use covenant_postgres::Postgres;
 use covenant_postgres_ledger::Bookkeeping;
+use tokio_postgres::config::Host;
 
 /// What a ledger is kept in.
 pub(super) enum Store {
     /// Its own log.
-    Journal(Journal),
+    Directory(Ledger),
     /// A database.
     Database(Postgres<Bookkeeping>),
 }
 
-/// A ledger, from before its replay on.
-#[derive(Clone)]
+/// Answers for a ledger, also while it replays its log.
+#[derive(Clone, Default)]
 pub(super) struct LedgerMonitor {
+    /// The directory, or the address of the database without user and password.
+    location: String,
     /// The disk of its log; a ledger in a database has none.
     room: Option<Arc<Room>>,
     /// Set when it takes part.
@@ -27,11 +31,29 @@ pub(super) struct LedgerMonitor {
 }
 
 impl LedgerMonitor {
-    /// One that is kept here, or in a database.
-    pub(super) fn new(directory: Option<&Path>) -> Self {
+    pub(super) fn of_directory(directory: &Path) -> Self {
         Self {
-            room: directory.map(|directory| Arc::new(Room::of(directory))),
-            started: Arc::default(),
+            location: directory.display().to_string(),
+            room: Some(Arc::new(Room::of(directory))),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn of_database(url: &str) -> Self {
+        // Opening the database explains an address that does not parse.
+        let address: tokio_postgres::Config = url.parse().unwrap_or_default();
+        let host = address
+            .get_hosts()
+            .first()
+            .map_or_else(String::new, |host| match host {
+                Host::Tcp(name) => name.clone(),
+                Host::Unix(path) => path.display().to_string(),
+            });
+        let port = address.get_ports().first().unwrap_or(&5432);
+        let database = address.get_dbname().unwrap_or_default();
+        Self {
+            location: format!("postgresql://{host}:{port}/{database}"),
+            ..Self::default()
         }
     }
 
@@ -46,6 +68,7 @@ impl Monitored for LedgerMonitor {
     async fn report(&self) -> Report {
         let Some((participant, store)) = self.started.get() else {
             let mut report = Report::new(env!("CARGO_PKG_VERSION"));
+            report.store(&self.location);
             if self.room.as_ref().is_some_and(|room| !room.lets_start()) {
                 let why = "the disk is full, and the start waits until it has room; make room";
                 report.check("disk_has_room", Err(why.to_owned()));
@@ -55,6 +78,7 @@ impl Monitored for LedgerMonitor {
             return report;
         };
         let mut report = participant.report().await;
+        report.store(&self.location);
         report.check("replayed", Ok(()));
         if let Some(room) = &self.room {
             let full = || {
@@ -66,7 +90,7 @@ impl Monitored for LedgerMonitor {
             report.check("disk_has_room", room.has_room().then_some(()).ok_or_else(full));
         }
         match store {
-            Store::Journal(journal) => report.log(&log_figures(journal)),
+            Store::Directory(ledger) => report.log(&log_figures(ledger.journal())),
             Store::Database(database) => {
                 let answers = database.answers().await;
                 let why = |error| format!("new branches wait for the database, or get a NO: {error}");

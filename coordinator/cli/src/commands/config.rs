@@ -1,0 +1,61 @@
+//! `covenant config show` prints the coordinator's configuration with the origin of each value.
+
+use std::collections::BTreeMap;
+
+use covenant_coordinator::Config;
+
+use crate::args::OutputArgs;
+use crate::exit::{Exit, Failure};
+use crate::output::{self, Output, Table};
+use crate::settings::{ConfigArgs, variable};
+
+/// What can be done with the configuration.
+#[derive(clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Print the configuration that `covenant serve` would have, and where each value came from.
+    #[command(after_help = "\
+It shows what a coordinator started here with the same flags would use; it does not ask a running one.
+
+Flags override the environment, which overrides the file, which overrides the defaults. The variable of a key is COVENANT_ and
+the key in capitals, with `__` for the dot: COVENANT_TRANSACTIONS__MAX_IN_PROGRESS. An unknown key is refused.
+
+The output is a valid --config file, with each origin as a comment; -o wide prints a table with the variable of each key.
+
+Examples:
+  covenant config show > covenant.toml
+  covenant config show --config covenant.toml -o json")]
+    Show {
+        #[command(flatten)]
+        config: ConfigArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+#[derive(serde::Serialize)]
+struct Shown<'a> {
+    config: &'a Config,
+    origin: BTreeMap<String, &'a str>,
+}
+
+pub(crate) fn run(Verb::Show { config, output }: Verb) -> (Output, Result<Exit, Failure>) {
+    (output.output(), show(&config, output.output()))
+}
+
+fn show(source: &ConfigArgs, output: Output) -> Result<Exit, Failure> {
+    let settings = source.load()?;
+    if !output.is_for_programs() && !output.is_wide() {
+        output::write(&settings.to_toml()?)?;
+        return Ok(Exit::Done);
+    }
+    let (config, mut origin) = (&settings.config, BTreeMap::new());
+    let mut table = Table::new(&["KEY", "VALUE", "FROM", "VARIABLE"]);
+    for (key, value) in settings.values()? {
+        let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let from = settings.origin(&key);
+        table.row(vec![key.clone(), value, from.to_owned(), variable(&key)]);
+        origin.insert(key, from);
+    }
+    output.one(&Shown { config, origin }, |_| vec![table])?;
+    Ok(Exit::Done)
+}

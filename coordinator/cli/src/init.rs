@@ -1,0 +1,60 @@
+//! Decides whether a server may create a new store.
+//!
+//! A server on a new store knows none of the decisions or promises of the old one, so it must never get one by accident.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use crate::exit::Failure;
+
+/// The flags that allow or forbid a new store.
+#[derive(clap::Args, Clone, Copy)]
+pub(crate) struct InitArgs {
+    /// Create a store if there is none, also in a directory that is only a default or whose name looks like a mistake. An
+    /// existing store is opened, never replaced.
+    #[arg(long)]
+    init: bool,
+    /// Never create a store. Set it after the first start, so that a volume that is not mounted stops the start.
+    #[arg(long, conflicts_with = "init")]
+    no_init: bool,
+}
+
+impl InitArgs {
+    /// The absolute path of the directory, if a server may start on it. `is_named` is false for a mere default.
+    pub(crate) fn check(self, directory: &Path, is_named: bool) -> Result<PathBuf, Failure> {
+        let refused = |why: String| Failure::usage("NO_STORE", why);
+        let path = std::path::absolute(directory).map_err(|error| {
+            refused(format!(
+                "the data directory is {directory:?}: {error}; give --data-dir DIR"
+            ))
+        })?;
+        let (given, data_dir) = (directory.to_string_lossy(), path.display());
+        // Any other error is for the journal to explain.
+        if !path
+            .join("format")
+            .metadata()
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        {
+            tracing::info!(%data_dir, "opening the store");
+            return Ok(path);
+        }
+        if given.contains("://") || given.split(' ').any(|word| word.starts_with("host=")) {
+            // The value is not repeated, because it may hold a password.
+            let way = "give --data-dir a path on a local disk (only `covenant ledger --postgres URL` uses a database)";
+            return Err(refused(format!(
+                "the data directory is a URL or a connection string; {way}"
+            )));
+        }
+        let why = if self.no_init {
+            "--no-init forbids a new one; mount its volume, or correct --data-dir"
+        } else if !self.init && !is_named {
+            "no other directory was named; give --data-dir DIR, or --init to create a new store there"
+        } else if !self.init && given.starts_with(['~', '$', '%', '"', '\'', ' ']) {
+            "the name begins with a quote, a space or an unexpanded variable; correct it, or give --init"
+        } else {
+            tracing::info!(%data_dir, "no store is here yet");
+            return Ok(path);
+        };
+        Err(refused(format!("there is no store in {data_dir}, and {why}")))
+    }
+}

@@ -1,0 +1,315 @@
+//! Loads the coordinator's configuration in layers: defaults, file, environment, flags. The later layer wins.
+//!
+//! Each value remembers its origin. An unknown key is refused, so a typing error never leaves a default in force. The
+//! meaning and bounds of the values are in [`Config`].
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use covenant_coordinator::Config;
+use covenant_trace::{OFF, is_endpoint};
+use toml::{Table, Value};
+
+use crate::exit::Failure;
+
+/// What every variable of this program begins with.
+const PREFIX: &str = "COVENANT_";
+
+/// Variables, without the prefix, that are options of commands rather than configuration keys.
+const OPTIONS: &[&str] = &[
+    "ACTOR",
+    "CONFIG",
+    "ENDPOINT",
+    "LEDGER",
+    "LOG",
+    "LOG_FORMAT",
+    "POSTGRES",
+];
+
+/// OpenTelemetry's variable for the collector of traces. `COVENANT_OTLP_ENDPOINT` overrides it.
+pub(crate) const COLLECTOR: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
+
+/// Where the configuration of a coordinator comes from.
+#[derive(clap::Args, Clone, Default)]
+pub(crate) struct ConfigArgs {
+    /// A TOML file with any of the keys that `covenant config show` lists; the environment and flags override it.
+    #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
+    config: Option<PathBuf>,
+    /// The directory of the store, on a disk (not tmpfs); a new store is created if it is missing or empty. Default:
+    /// covenant-data in the current directory, where only `serve --init` creates one.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// The coordinator's name in logs. Default: c1.
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// The address to listen on; port 0 takes a free one and says which in the ready line. Default: 127.0.0.1:7400.
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Option<SocketAddr>,
+    /// The HTTP address of /metrics, /livez and /readyz (port 0 takes a free one), or off. Default: off.
+    #[arg(long, value_name = "ADDRESS")]
+    metrics_listen: Option<String>,
+    /// The collector of traces, over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: off.
+    #[arg(long, value_name = "URL")]
+    otlp_endpoint: Option<String>,
+}
+
+impl ConfigArgs {
+    /// The configuration in force, checked against its bounds.
+    pub(crate) fn load(&self) -> Result<Settings, Failure> {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        self.load_with(&variables.collect())
+    }
+
+    fn load_with(&self, variables: &BTreeMap<String, String>) -> Result<Settings, Failure> {
+        let mut settings = Settings::default();
+        if let Some(path) = &self.config {
+            settings.read_file(path)?;
+        }
+        if let Some(endpoint) = variables.get(COLLECTOR).filter(|text| is_collector(text)) {
+            settings.set("otlp_endpoint", endpoint, format!("environment {COLLECTOR}"))?;
+        }
+        for (variable, text) in variables {
+            if let Some(name) = variable.strip_prefix(PREFIX).filter(|name| is_key(name)) {
+                let key = name.to_ascii_lowercase().replace("__", ".");
+                settings.set(&key, text, format!("environment {variable}"))?;
+            }
+        }
+        for (key, given) in [
+            ("data_dir", &self.data_dir),
+            ("name", &self.name),
+            ("listen", &self.listen.map(|address| address.to_string())),
+            ("metrics_listen", &self.metrics_listen),
+            ("otlp_endpoint", &self.otlp_endpoint),
+        ] {
+            if let Some(text) = given {
+                settings.set(key, text, format!("flag --{}", key.replace('_', "-")))?;
+            }
+        }
+        match settings.config.validate() {
+            Ok(()) => Ok(settings),
+            Err(error) => Err(refused(format!("{error} (from: {})", settings.origin(error.key)))),
+        }
+    }
+}
+
+/// The configuration in force.
+#[derive(Debug, Default)]
+pub(crate) struct Settings {
+    pub(crate) config: Config,
+    /// The origin of each value that was set, by dotted key.
+    origins: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// `default`, `file PATH`, `environment VARIABLE` or `flag --FLAG`.
+    pub(crate) fn origin(&self, key: &str) -> &str {
+        self.origins.get(key).map_or("default", String::as_str)
+    }
+
+    /// Whether somebody chose the data directory. A file that repeats the default, as a saved `config show` does, did not.
+    pub(crate) fn names_data_dir(&self) -> bool {
+        let origin = self.origins.get("data_dir");
+        self.config.data_dir != Config::default().data_dir
+            || origin.is_some_and(|origin| !origin.starts_with("file "))
+    }
+
+    /// Every value, by its dotted key.
+    pub(crate) fn values(&self) -> Result<Vec<(String, Value)>, Failure> {
+        Ok(leaves(Table::try_from(&self.config).map_err(refused)?, ""))
+    }
+
+    /// The configuration as a TOML file, with each origin as a comment.
+    pub(crate) fn to_toml(&self) -> Result<String, Failure> {
+        let (mut table, mut text) = (String::new(), String::new());
+        for line in toml::to_string(&self.config).map_err(refused)?.lines() {
+            if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+                table = format!("{name}.");
+            }
+            text += &match line.split_once(" = ") {
+                Some((key, _)) => format!("{line} # {}\n", self.origin(&format!("{table}{key}"))),
+                None => format!("{line}\n"),
+            };
+        }
+        Ok(text)
+    }
+
+    fn read_file(&mut self, path: &Path) -> Result<(), Failure> {
+        let file = format!("file {}", path.display());
+        let bytes = std::fs::read(path)
+            .map_err(|error| refused(format!("the configuration {file} cannot be read: {error}")))?;
+        // UTF-16 without a byte order mark can be valid UTF-8 full of zero bytes.
+        let Some(text) = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0')) else {
+            let why = "is not UTF-8 (perhaps UTF-16 or a Windows code page); save it as UTF-8";
+            return Err(refused(format!("the configuration {file} {why}")));
+        };
+        let invalid = |error: toml::de::Error| {
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let number = before.unwrap_or_default().matches('\n').count();
+            // Escaped, so that an invisible character shows.
+            let line: String = text
+                .lines()
+                .nth(number)
+                .unwrap_or_default()
+                .chars()
+                .take(80)
+                .collect();
+            refused(format!(
+                "the configuration {file}, line {} ({line:?}): {}",
+                number + 1,
+                error.message()
+            ))
+        };
+        self.config = toml::from_str(&text).map_err(invalid)?;
+        for (key, _) in leaves(toml::from_str(&text).map_err(invalid)?, "") {
+            self.origins.insert(key, file.clone());
+        }
+        Ok(())
+    }
+
+    /// Sets a dotted key from text, which is read as the type that the key has.
+    fn set(&mut self, key: &str, text: &str, origin: String) -> Result<(), Failure> {
+        let invalid = |why: &str| refused(format!("{origin} sets {key} to '{text}': {why}"));
+        let mut tree = Value::try_from(&self.config).map_err(refused)?;
+        match key
+            .split('.')
+            .try_fold(&mut tree, |table, part| table.get_mut(part))
+        {
+            Some(Value::String(value)) => text.clone_into(value),
+            Some(Value::Integer(value)) => {
+                *value = text.parse().map_err(|_| invalid("expected a whole number"))?
+            }
+            Some(Value::Boolean(value)) => {
+                *value = text.parse().map_err(|_| invalid("expected true or false"))?
+            }
+            _ => {
+                let way = "`covenant config show` lists the keys";
+                return Err(refused(format!(
+                    "{origin} names no configuration key ('{key}'); {way}"
+                )));
+            }
+        }
+        self.config = tree.try_into().map_err(|error| invalid(error.message()))?;
+        self.origins.insert(key.to_owned(), origin);
+        Ok(())
+    }
+}
+
+/// A failure with the code CONFIG, on one line.
+pub(crate) fn refused(why: impl Display) -> Failure {
+    Failure::usage("CONFIG", why.to_string().trim_end().replace('\n', " "))
+}
+
+/// The variable of a key: `log.open_timeout_ms` is `COVENANT_LOG__OPEN_TIMEOUT_MS`.
+pub(crate) fn variable(key: &str) -> String {
+    format!("{PREFIX}{}", key.replace('.', "__").to_ascii_uppercase())
+}
+
+/// Whether a variable with our prefix is meant as a key. Kubernetes sets the ones with PORT and SERVICE_HOST in every
+/// container beside a service named `covenant` or `covenant-...`.
+fn is_key(name: &str) -> bool {
+    !(OPTIONS.contains(&name) || name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST"))
+}
+
+/// Whether this program can send to what [`COLLECTOR`] names. If not, it warns and goes on without: platforms set that
+/// variable for every container, and other programs may speak TLS.
+pub(crate) fn is_collector(text: &str) -> bool {
+    let is_one = text == OFF || is_endpoint(text);
+    // By OpenTelemetry's rules an empty one is not set.
+    if !is_one && !text.is_empty() {
+        tracing::warn!(
+            "{COLLECTOR} is '{text}', which is no address of an OTLP/gRPC collector without TLS, and is left out; \
+             --otlp-endpoint names another one, or {OFF}"
+        );
+    }
+    is_one
+}
+
+/// Every value that is not a table, by its dotted key.
+fn leaves(table: Table, prefix: &str) -> Vec<(String, Value)> {
+    let below = |(key, value)| match value {
+        Value::Table(inner) => leaves(inner, &format!("{prefix}{key}.")),
+        value => vec![(format!("{prefix}{key}"), value)],
+    };
+    table.into_iter().flat_map(below).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Loads this file, these variables (`NAME=VALUE ...`) and the flag `--listen 127.0.0.1:0`.
+    fn load(file: &[u8], variables: &str) -> Result<Settings, String> {
+        let saved = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&saved, file).unwrap();
+        let args = ConfigArgs {
+            config: Some(saved.path().to_owned()),
+            listen: "127.0.0.1:0".parse().ok(),
+            ..ConfigArgs::default()
+        };
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+        let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        args.load_with(&pairs.collect())
+            .map_err(|failure| failure.message)
+    }
+
+    #[test]
+    fn the_later_layer_wins_and_what_is_shown_reads_back() {
+        let file = "\u{feff}name = 'n'\r\n\r\n[sessions]\r\ndrain_ms = 7\r\n";
+        let variables = "COVENANT_SESSIONS__DRAIN_MS=8 COVENANT_LISTEN=127.0.0.1:1 \
+                         HOME=/ COVENANT_LOG=debug COVENANT_SERVICE_HOST=h COVENANT_PORT=p COVENANT_PORT_7400_TCP=p";
+        let settings = load(file.as_bytes(), variables).unwrap();
+        let shown = settings.to_toml().unwrap();
+        for line in [
+            "max_fences = 100000 # default",
+            "name = \"n\" # file /",
+            "drain_ms = 8 # environment COVENANT_SESSIONS__DRAIN_MS",
+            "listen = \"127.0.0.1:0\" # flag --listen",
+        ] {
+            assert!(shown.contains(line), "{line}: {shown}");
+        }
+        assert_eq!(load(shown.as_bytes(), "").unwrap().config, settings.config);
+    }
+
+    #[test]
+    fn a_refusal_names_the_place_and_the_cause() {
+        let cases: [(&[u8], &str, &str); _] = [
+            (b"[log]\nopen = 7", "", "line 2 (\"open = 7\"): unknown field"),
+            (b"name = 7", "", "line 1 (\"name = 7\"): invalid type"),
+            (b"name = 'a/b'", "", "key name is \"a/b\""),
+            (b"metrics_listen = '7401'", "", "or off (from: file /"),
+            (b"\xff\xfe#\0", "", "save it as UTF-8"),
+            (b"#\0\n\0", "", "save it as UTF-8"),
+            (b"", "COVENANT_NAMES=1", "COVENANT_NAMES names no"),
+            (b"", "COVENANT_SESSIONS=1", "COVENANT_SESSIONS names no"),
+            (b"", "COVENANT_SESSIONS__DRAIN_MS=1s", "'1s': expected a whole"),
+            (b"", "COVENANT_METRICS_LISTEN=x", "from: environment COVENANT_M"),
+            (b"", "COVENANT_OTLP_ENDPOINT=c:1", "otlp_endpoint is \"c:1\""),
+        ];
+        for (file, variables, expected) in cases {
+            let message = load(file, variables).unwrap_err();
+            assert!(message.contains(expected), "{expected}: {message}");
+        }
+        let missing = Settings::default().read_file(Path::new("no/such.toml"));
+        assert!(missing.unwrap_err().message.contains("no/such.toml"));
+    }
+
+    #[test]
+    fn the_variable_of_opentelemetry_counts_if_it_is_usable_and_ours_is_not_set() {
+        for (value, expected) in [
+            ("http://otel:1", "http://otel:1"),
+            ("http://otel:1 COVENANT_OTLP_ENDPOINT=off", "off"),
+            ("", "http://file:1"),
+            ("https://otel:1", "http://file:1"),
+            ("http://[::1", "http://file:1"),
+        ] {
+            let settings = load(
+                b"otlp_endpoint = 'http://file:1'",
+                &format!("{COLLECTOR}={value}"),
+            );
+            assert_eq!(settings.unwrap().config.otlp_endpoint, expected, "{value}");
+        }
+    }
+}
