@@ -7,20 +7,13 @@
 //! It leaves out what belongs to the crates behind it: retries and UNKNOWN (covenant-client), the protocol
 //! (covenant-coordinator, covenant-participant), balances (covenant-ledger).
 
-mod act;
 mod args;
 mod commands;
-mod exit;
 mod init;
-mod ledger_client;
-mod logs;
-mod operator_view;
-mod output;
+mod logging;
+mod order;
 mod own_process;
-mod parse;
 mod participant_client;
-mod place;
-mod progress;
 mod server_kind;
 mod servers;
 mod settings;
@@ -30,11 +23,10 @@ use std::io;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use clap::Parser;
+use covenant_kit::{exit, ledger_client, output, parse, progress, temp_dir};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -53,15 +45,15 @@ fn runtime() -> io::Result<Runtime> {
 }
 
 fn main() -> ExitCode {
-    let cli = args::Cli::parse();
+    let (command, output) = commands::parse();
     let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
             let failure = Failure::internal("RUNTIME", format!("the runtime did not start: {error}"));
-            return Output::default().fail(&failure).into();
+            return output.fail(&failure).into();
         }
     };
-    let exit: Exit = runtime.block_on(commands::run(cli.command));
+    let exit: Exit = runtime.block_on(commands::run(command, output));
     // A thread that hangs in the store must not keep the process.
     runtime.shutdown_background();
     exit.into()

@@ -14,7 +14,7 @@ pub(crate) fn command_of(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (variable, _) in std::env::vars_os() {
         let name = variable.to_string_lossy();
-        if name.starts_with("COVENANT_") && name != crate::logs::FILTER_VARIABLE {
+        if name.starts_with("COVENANT_") && name != crate::logging::FILTER_VARIABLE {
             command.env_remove(&variable);
         }
     }

@@ -9,7 +9,7 @@ use covenant_proto::v1::{
     ResolveBranchRequest, ResolveBranchResponse,
 };
 
-use crate::args::read_patience;
+use crate::args::READ_PATIENCE;
 use crate::exit::Failure;
 
 /// How long a decision by hand may take: the coordinator is given time to answer, and the record is forced.
@@ -33,7 +33,7 @@ pub(crate) async fn branches(
                 .await
         }
     };
-    Ok(link.ask(read_patience(), call).await?.into_inner())
+    Ok(link.ask(READ_PATIENCE, call).await?.into_inner())
 }
 
 /// Refuses a --ledger whose address is another's. A participant without the door for operators cannot tell.

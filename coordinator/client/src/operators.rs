@@ -5,15 +5,18 @@ use std::time::Duration;
 use covenant_proto::v1::operator_service_client::OperatorServiceClient;
 use covenant_proto::v1::{
     DescribeTransactionRequest, DescribeTransactionResponse, FindTransactionsRequest, GetFiguresRequest,
-    GetFiguresResponse, GetStatusRequest, GetStatusResponse, ListAuditRequest, ListAuditResponse,
-    ListHeuristicsRequest, ListHeuristicsResponse, ListParticipantsRequest, ListParticipantsResponse,
-    ListQuarantinedRequest, ListQuarantinedResponse, OperateRequest, OperateResponse, Participant,
-    Transaction,
+    GetFiguresResponse, GetStatusRequest, GetStatusResponse, HeuristicStatus, ListAuditRequest,
+    ListAuditResponse, ListHeuristicsRequest, ListHeuristicsResponse, ListParticipantsRequest,
+    ListParticipantsResponse, ListQuarantinedRequest, ListQuarantinedResponse, OperateRequest,
+    OperateResponse, Participant, Transaction,
 };
 use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
 
 use crate::link::bounded;
 use crate::{Client, Error, Link, MAX_RESPONSE_BYTES, bounds};
+
+type Service = OperatorServiceClient<Channel>;
 
 /// An operator of one coordinator. Cheap to clone.
 ///
@@ -35,11 +38,18 @@ impl Client {
 }
 
 impl Operators {
+    async fn ask<Q: Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
+        &self,
+        request: Q,
+        patience: Duration,
+        call: impl Fn(Service, Request<Q>) -> F,
+    ) -> Result<A, Error> {
+        let call = |channel, until| call(operators(channel), bounded(request.clone(), until));
+        Ok(self.link.ask(patience, call).await?.into_inner())
+    }
+
     /// How the coordinator is, and what needs a person: a branch in doubt or a participant away for longer than
     /// `in_doubt_after` does.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn status(
         &self,
         in_doubt_after: Duration,
@@ -48,11 +58,8 @@ impl Operators {
         let request = GetStatusRequest {
             in_doubt_after: prost_types::Duration::try_from(in_doubt_after).ok(),
         };
-        let call = |channel, until| {
-            let request = bounded(request, until);
-            async move { operators(channel).get_status(request).await }
-        };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        let call = |mut service: Service, request| async move { service.get_status(request).await };
+        self.ask(request, patience, call).await
     }
 
     /// One transaction with its times and what each branch waits for.
@@ -64,30 +71,18 @@ impl Operators {
         let request = DescribeTransactionRequest {
             transaction_id: id.to_owned(),
         };
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { operators(channel).describe_transaction(request).await }
-        };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        let call = |mut service: Service, request| async move { service.describe_transaction(request).await };
+        self.ask(request, patience, call).await
     }
 
     /// What is known of these ids, at most 256, in their order.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn find(&self, ids: Vec<String>, patience: Duration) -> Result<Vec<Transaction>, Error> {
         let request = FindTransactionsRequest { transaction_ids: ids };
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { operators(channel).find_transactions(request).await }
-        };
-        Ok(self.link.ask(patience, call).await?.into_inner().transactions)
+        let call = |mut service: Service, request| async move { service.find_transactions(request).await };
+        Ok(self.ask(request, patience, call).await?.transactions)
     }
 
     /// Every participant that ever joined, one page of at most `page_size` (0: 100, at most 1000).
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn participants(
         &self,
         page_size: u32,
@@ -103,9 +98,6 @@ impl Operators {
     }
 
     /// The participant with this name, if it ever joined.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn participant(&self, name: &str, patience: Duration) -> Result<Option<Participant>, Error> {
         let request = ListParticipantsRequest {
             name: name.to_owned(),
@@ -120,43 +112,45 @@ impl Operators {
         request: ListParticipantsRequest,
         patience: Duration,
     ) -> Result<ListParticipantsResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { operators(channel).list_participants(request).await }
-        };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        let call = |mut service: Service, request| async move { service.list_participants(request).await };
+        self.ask(request, patience, call).await
     }
 
     /// What was decided by hand or lost, and is not forgotten: one page.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn heuristics(
         &self,
         request: &ListHeuristicsRequest,
         patience: Duration,
     ) -> Result<ListHeuristicsResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { operators(channel).list_heuristics(request).await }
+        let call = |mut service: Service, request| async move { service.list_heuristics(request).await };
+        self.ask(request.clone(), patience, call).await
+    }
+
+    /// All pages of [`Operators::heuristics`]; the coordinator's `max_heuristics` bounds them.
+    pub async fn all_heuristics(&self, patience: Duration) -> Result<Vec<HeuristicStatus>, Error> {
+        let mut request = ListHeuristicsRequest {
+            page_size: 1_000,
+            page_token: String::new(),
         };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        let mut all = Vec::new();
+        loop {
+            let page = self.heuristics(&request, patience).await?;
+            all.extend(page.heuristics);
+            if page.next_page_token.is_empty() {
+                return Ok(all);
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 
     /// Stored records that do not decode: one page.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn quarantined(
         &self,
         request: &ListQuarantinedRequest,
         patience: Duration,
     ) -> Result<ListQuarantinedResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { operators(channel).list_quarantined(request).await }
-        };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        let call = |mut service: Service, request| async move { service.list_quarantined(request).await };
+        self.ask(request.clone(), patience, call).await
     }
 
     /// Gives an order, or asks what it would bring.
@@ -177,34 +171,22 @@ impl Operators {
     }
 
     /// What operators ordered, oldest first: one page.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn audit(
         &self,
         request: &ListAuditRequest,
         patience: Duration,
     ) -> Result<ListAuditResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(*request, until);
-            async move { operators(channel).list_audit(request).await }
-        };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        let call = |mut service: Service, request| async move { service.list_audit(request).await };
+        self.ask(*request, patience, call).await
     }
 
     /// What the coordinator did since its start.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn figures(&self, patience: Duration) -> Result<GetFiguresResponse, Error> {
-        let call = |channel, until| {
-            let request = bounded(GetFiguresRequest {}, until);
-            async move { operators(channel).get_figures(request).await }
-        };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        let call = |mut service: Service, request| async move { service.get_figures(request).await };
+        self.ask(GetFiguresRequest {}, patience, call).await
     }
 }
 
-fn operators(channel: Channel) -> OperatorServiceClient<Channel> {
+fn operators(channel: Channel) -> Service {
     OperatorServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }

@@ -73,6 +73,16 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
     ),
     ("covenant-bench", &["covenant-rules"]),
     ("covenant-client", &["covenant-proto"]),
+    (
+        "covenant-kit",
+        &[
+            "covenant-client",
+            "covenant-codec",
+            "covenant-ledger",
+            "covenant-proto",
+            "covenant-rules",
+        ],
+    ),
     ("covenant-model", &["covenant-rules"]),
     (
         "covenant",
@@ -82,6 +92,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "covenant-coordinator",
             "covenant-fault",
             "covenant-journal",
+            "covenant-kit",
             "covenant-ledger",
             "covenant-monitor",
             "covenant-participant",

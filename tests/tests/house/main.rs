@@ -4,6 +4,7 @@
 //! It reads sources as text, so it cannot see what a macro makes, and it takes a crate's word for its features.
 
 mod crates;
+mod cycles;
 mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};

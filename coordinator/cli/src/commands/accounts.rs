@@ -1,10 +1,22 @@
-//! `covenant accounts`.
+//! `covenant accounts`: lists a ledger's accounts.
 
-use crate::args::{LedgerArgs, OutputArgs, say};
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
+
+use crate::args::LedgerArgs;
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
-use crate::output::Output;
-use crate::view::AccountView;
+use crate::output::{Output, say};
+
+const COLUMNS: &[Column] = &[
+    column("ACCOUNT", "account"),
+    column("CURRENCY", "currency"),
+    column("POSTED", "posted").right(),
+    column("PENDING-DEBIT", "pending_debit").right(),
+    column("PENDING-CREDIT", "pending_credit").right(),
+    column("AVAILABLE", "available").right(),
+    column("CLOSED", "closed"),
+];
 
 /// Show the accounts of a ledger.
 #[derive(clap::Args)]
@@ -22,22 +34,27 @@ pub(crate) struct Args {
     #[arg(long)]
     system: bool,
     #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl Args {
-    pub(crate) fn output(&self) -> Output {
-        self.output.output()
-    }
+    output: Output,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let listed = ledger_client::accounts(&args.ledger.link()?, args.system).await?;
-    let shown: Vec<_> = listed.items.iter().map(AccountView::of).collect();
-    args.output()
-        .list("accounts", &shown, "", |_| AccountView::table(&shown))?;
+    let rows = listed.items.iter().map(|one| {
+        Object::default()
+            .with("account", &one.account)
+            .with("currency", &one.currency)
+            .with("posted", one.posted)
+            .with("pending_debit", one.pending_debit)
+            .with("pending_credit", one.pending_credit)
+            .with("available", one.available)
+            .with("closed", one.closed)
+    });
+    args.output.rows("accounts", COLUMNS, rows, "")?;
     if listed.is_cut {
-        say(&format!("only the first {} accounts are shown", shown.len()));
+        say(&format!(
+            "only the first {} accounts are shown",
+            listed.items.len()
+        ));
     }
     Ok(Exit::Done)
 }

@@ -7,10 +7,10 @@ use covenant_proto::v1::{Decision, ForgetBranchRequest, LocalBranch, ResolveBran
 use covenant_rules::Limits;
 use serde::Serialize;
 
-use crate::act::{self, ActArgs};
-use crate::args::{OutputArgs, ParticipantArgs, say};
+use crate::args::ParticipantArgs;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, Table};
+use crate::order::{self, OrderArgs};
+use crate::output::{Output, Table, say};
 use crate::parse::option;
 use crate::participant_client;
 
@@ -40,11 +40,11 @@ pub(crate) struct ForgetArgs {
     #[arg(value_name = "ID|XID")]
     attempt: String,
     #[command(flatten)]
-    act: ActArgs,
+    order: OrderArgs,
     #[command(flatten)]
     participant: ParticipantArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
 /// Commit or abort a prepared branch by hand, when its coordinator cannot say.
@@ -71,11 +71,11 @@ pub(crate) struct Args {
     #[arg(long)]
     abort: bool,
     #[command(flatten)]
-    act: ActArgs,
+    order: OrderArgs,
     #[command(flatten)]
     participant: ParticipantArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
 #[derive(Serialize)]
@@ -89,10 +89,10 @@ struct Resolved {
     what: String,
 }
 
-pub(crate) async fn run(verb: Verb) -> (Output, Result<Exit, Failure>) {
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
-        Verb::Resolve(args) => (args.output.output(), resolve(args).await),
-        Verb::Forget(args) => (args.output.output(), forget(args).await),
+        Verb::Resolve(args) => resolve(args).await,
+        Verb::Forget(args) => forget(args).await,
     }
 }
 
@@ -119,26 +119,26 @@ async fn find(link: &Link, attempt: &str) -> Result<LocalBranch, Failure> {
 async fn forget(args: ForgetArgs) -> Result<Exit, Failure> {
     let link = args.participant.link()?;
     let branch = find(&link, &args.attempt).await?;
-    let sure = &args.act.sure;
+    let confirm = &args.order.confirm;
     let request = ForgetBranchRequest {
-        actor: sure.actor(),
-        reason: args.act.reason.clone(),
-        etag: sure.etag.clone().unwrap_or_else(|| branch.etag.clone()),
-        validate_only: sure.dry_run,
+        actor: confirm.actor(),
+        reason: args.order.reason.clone(),
+        etag: confirm.etag.clone().unwrap_or_else(|| branch.etag.clone()),
+        validate_only: confirm.dry_run,
         xid: branch.xid,
     };
     let question = format!("forget that {} was decided by hand", branch.transaction_id);
-    if !sure.dry_run && !sure.agrees(&question)? {
+    if !confirm.dry_run && !confirm.agrees(&question)? {
         say("nothing was done");
         return Ok(Exit::Negative);
     }
-    let answer = act::answered(
+    let answer = order::answered(
         &look(&args.participant),
         participant_client::forget(&link, &request),
     )
     .await?;
-    let done = !sure.dry_run;
-    show(args.output.output(), &branch, "FORGET", done, answer.what)
+    let done = !confirm.dry_run;
+    show(args.output, &branch, "FORGET", done, answer.what)
 }
 
 async fn resolve(args: Args) -> Result<Exit, Failure> {
@@ -149,12 +149,12 @@ async fn resolve(args: Args) -> Result<Exit, Failure> {
     } else {
         (Decision::Abort, "ABORT")
     };
-    let sure = &args.act.sure;
+    let confirm = &args.order.confirm;
     let request = ResolveBranchRequest {
-        actor: sure.actor(),
-        reason: args.act.reason.clone(),
-        etag: sure.etag.clone().unwrap_or_else(|| branch.etag.clone()),
-        validate_only: sure.dry_run,
+        actor: confirm.actor(),
+        reason: args.order.reason.clone(),
+        etag: confirm.etag.clone().unwrap_or_else(|| branch.etag.clone()),
+        validate_only: confirm.dry_run,
         xid: branch.xid,
         decision: decision.into(),
     };
@@ -162,22 +162,22 @@ async fn resolve(args: Args) -> Result<Exit, Failure> {
         "{word} of {} by hand, whatever the decision is or was",
         branch.transaction_id
     );
-    if !sure.dry_run && !sure.agrees(&question)? {
+    if !confirm.dry_run && !confirm.agrees(&question)? {
         say("nothing was done");
         return Ok(Exit::Negative);
     }
-    if !sure.dry_run {
+    if !confirm.dry_run {
         let seconds = Limits::DEFAULT.answer_silence_ms / 1_000;
         say(&format!(
             "the participant asks the coordinator first, and waits up to {seconds} s for its answer"
         ));
     }
-    let answer = act::answered(
+    let answer = order::answered(
         &look(&args.participant),
         participant_client::resolve(&link, &request),
     )
     .await?;
-    show(args.output.output(), &branch, word, !sure.dry_run, answer.what)
+    show(args.output, &branch, word, !confirm.dry_run, answer.what)
 }
 
 /// What shows whether an order without an answer was carried out.

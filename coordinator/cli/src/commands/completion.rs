@@ -1,9 +1,7 @@
 //! `covenant completion SHELL`.
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::args::Cli;
 use crate::exit::{Exit, Failure};
 use crate::output;
 
@@ -20,9 +18,9 @@ pub(crate) struct Args {
     shell: Shell,
 }
 
-pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: Args, mut command: clap::Command) -> Result<Exit, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "covenant", &mut script);
+    clap_complete::generate(args.shell, &mut command, "covenant", &mut script);
     output::write(&String::from_utf8_lossy(&script))?;
     Ok(Exit::Done)
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use covenant_coordinator::Config;
 
-use crate::args::OutputArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Output, Table};
 use crate::settings::{ConfigArgs, variable};
@@ -28,7 +27,7 @@ Examples:
         #[command(flatten)]
         config: ConfigArgs,
         #[command(flatten)]
-        output: OutputArgs,
+        output: Output,
     },
 }
 
@@ -38,12 +37,8 @@ struct Shown<'a> {
     origin: BTreeMap<String, &'a str>,
 }
 
-pub(crate) fn run(Verb::Show { config, output }: Verb) -> (Output, Result<Exit, Failure>) {
-    (output.output(), show(&config, output.output()))
-}
-
-fn show(source: &ConfigArgs, output: Output) -> Result<Exit, Failure> {
-    let settings = source.load()?;
+pub(crate) fn run(Verb::Show { config, output }: Verb) -> Result<Exit, Failure> {
+    let settings = config.load()?;
     if !output.is_for_programs() && !output.is_wide() {
         output::write(&settings.to_toml()?)?;
         return Ok(Exit::Done);

@@ -1,61 +1,34 @@
-//! `covenant coordinator`: whether it takes new work, and a log whose end was lost.
+//! `covenant coordinator`: orders about the coordinator as a whole.
 
-use clap::Subcommand;
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{ClearSuspectOrder, DrainOrder};
 
-use crate::act::{self, ActArgs};
-use crate::args::{EndpointArgs, OutputArgs, read_patience};
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use crate::order::CoordinatorOrder;
 
-/// What can be done with a coordinator.
-#[derive(Subcommand)]
+const HELP: &str =
+    "Exit codes: 0 done; 1 not confirmed; 6 refused in the present state; 7 it may have been done.";
+
+#[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Let no new work in; what runs ends. It lasts until undrain, also over restarts.
-    Drain(Args),
-    /// Let new work in again.
-    Undrain(Args),
+    /// Refuse new transactions and let running ones finish. Lasts until undrain, also across restarts.
+    #[command(after_help = HELP)]
+    Drain(CoordinatorOrder),
+    /// Accept new transactions again.
+    #[command(after_help = HELP)]
+    Undrain(CoordinatorOrder),
     /// Serve again, although the end of the log was lost.
     ///
-    /// What was in the lost part stays UNKNOWN. Resolve each branch that is in doubt for it at its participant (covenant
-    /// in-doubt --participant-endpoint URL), by what the others did; restore the log instead if you can.
-    ClearSuspect(Args),
+    /// Transactions in the lost part stay UNKNOWN. Resolve their branches at each participant (covenant in-doubt
+    /// --participant-endpoint URL) to match what the other participants did. Restore the log instead if you can.
+    #[command(after_help = HELP)]
+    ClearSuspect(CoordinatorOrder),
 }
 
-/// An order to the coordinator itself.
-#[derive(clap::Args)]
-#[command(after_help = "\
-Exit codes: 0 done; 1 you did not agree; 6 it may not be done in the present state, and why; 7 it may have been done.")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    act: ActArgs,
-    #[command(flatten)]
-    endpoint: EndpointArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
-pub(crate) async fn run(verb: Verb) -> (Output, Result<Exit, Failure>) {
-    let everybody = DrainOrder::default();
-    let (args, order) = match verb {
-        Verb::Drain(args) => (args, Order::Drain(everybody)),
-        Verb::Undrain(args) => (args, Order::Undrain(everybody)),
-        Verb::ClearSuspect(args) => (args, Order::ClearSuspect(ClearSuspectOrder {})),
-    };
-    (args.output.output(), give(args, order).await)
-}
-
-async fn give(args: Args, order: Order) -> Result<Exit, Failure> {
-    let operators = args.endpoint.client()?.operators();
-    let seen = operators.status(act::IN_DOUBT_AFTER, read_patience()).await?;
-    act::give(
-        &args.endpoint,
-        &operators,
-        order,
-        &seen.etag,
-        &args.act,
-        args.output.output(),
-    )
-    .await
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    match verb {
+        Verb::Drain(args) => args.give_global(Order::Drain(DrainOrder::default())).await,
+        Verb::Undrain(args) => args.give_global(Order::Undrain(DrainOrder::default())).await,
+        Verb::ClearSuspect(args) => args.give_global(Order::ClearSuspect(ClearSuspectOrder {})).await,
+    }
 }

@@ -1,10 +1,23 @@
-//! `covenant entries`.
+//! `covenant entries`: lists the entries of an account.
 
-use crate::args::{LedgerArgs, OutputArgs, PageArgs, read_patience};
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
+
+use crate::args::{LedgerArgs, PageArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
 use crate::output::Output;
-use crate::view::EntryView;
+use crate::view::{millis, text, time, xid};
+
+const COLUMNS: &[Column] = &[
+    column("POSTED-AT", "posted_at"),
+    column("TRANSACTION", "transaction_id"),
+    column("AMOUNT", "amount").right(),
+    column("BALANCE", "balance_after").right(),
+    column("CURRENCY", "currency"),
+    column("HELD-MS", "held_for_ms").right(),
+    column("XID", "xid").wide(),
+];
 
 /// Show the entries of an account, newest first.
 #[derive(clap::Args)]
@@ -23,23 +36,23 @@ pub(crate) struct Args {
     #[command(flatten)]
     page: PageArgs,
     #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl Args {
-    pub(crate) fn output(&self) -> Output {
-        self.output.output()
-    }
+    output: Output,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let (size, token) = (args.page.page_size, args.page.page_token.clone());
-    let page = ledger_client::entries_page(&args.ledger.link()?, &args.account, size, token, read_patience())
-        .await?;
-    let shown: Vec<_> = page.entries.iter().map(EntryView::of).collect();
-    let table = |wide| EntryView::table(&shown, wide);
-    args.output()
-        .list("entries", &shown, &page.next_page_token, table)?;
-    args.page.hint(&page.next_page_token);
-    Ok(Exit::Done)
+    let page =
+        ledger_client::entries_page(&args.ledger.link()?, &args.account, size, token, READ_PATIENCE).await?;
+    let rows = page.entries.iter().map(|one| {
+        Object::default()
+            .with("transaction_id", text(&one.transaction_id))
+            .with("account", &one.account)
+            .with("currency", &one.currency)
+            .with("amount", one.amount)
+            .with("balance_after", one.balance_after)
+            .with("posted_at", time(one.posted_at))
+            .with("held_for_ms", one.held_for.as_ref().map(millis))
+            .with("xid", xid(one.xid))
+    });
+    args.output.rows("entries", COLUMNS, rows, &page.next_page_token)
 }

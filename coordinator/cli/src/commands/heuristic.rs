@@ -1,195 +1,99 @@
-//! `covenant heuristic`: what was decided by hand at branches, or lost.
+//! `covenant heuristic`: lists and clears branches that were decided by hand or lost.
 
-use clap::Subcommand;
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{ForgetOrder, HeuristicStatus, ListHeuristicsRequest};
-use covenant_client::{Client, v1};
-use covenant_codec::ids;
-use serde::Serialize;
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
 
-use crate::act::{self, ActArgs};
-use crate::args::{EndpointArgs, OutputArgs, PageArgs, read_patience};
+use crate::args::{ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, Table};
-use crate::view::{heuristic, text};
+use crate::order::CoordinatorOrder;
+use crate::view::{heuristic, text, xid};
 
-/// What can be done with heuristics.
-#[derive(Subcommand)]
+const COLUMNS: &[Column] = &[
+    column("TRANSACTION", "transaction_id"),
+    column("PARTICIPANT", "participant"),
+    column("WHAT", "what"),
+    column("DAMAGE", "damage"),
+    column("FORGETTING", "forgetting"),
+    column("XID", "xid"),
+    column("ETAG", "etag").wide(),
+];
+
+#[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// List what was decided by hand or lost, and is not forgotten.
+    /// List branches that were decided by hand or lost, and are not forgotten yet.
+    #[command(after_help = "\
+WHAT is what the branch did: COMMIT, ABORT, or HAZARD if its state was lost. DAMAGE says whether that differs from the
+decision; it is empty while that is not known. FORGETTING: the participant has not yet acknowledged `heuristic forget`.")]
     List(ListArgs),
-    /// Let a heuristic be forgotten, once its damage is settled.
-    Forget(ForgetArgs),
-}
+    /// Remove a heuristic from the list, once its damage is settled.
+    #[command(after_help = "\
+Settle the damage first: afterwards only the transaction's own record shows it. The participant is told to forget it too,
+unless it is gone for good (HAZARD).
 
-/// List what was decided by hand or lost, and is not forgotten.
-#[derive(clap::Args)]
-#[command(after_help = "\
-WHAT is what the branch did: COMMIT, ABORT, or HAZARD when its state was lost and nobody knows. DAMAGE says whether that
-differs from the decision; it is empty while that is not known.
-
-Examples:
-  covenant heuristic list")]
-pub(crate) struct ListArgs {
-    #[command(flatten)]
-    page: PageArgs,
-    #[command(flatten)]
-    endpoint: EndpointArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
-/// Let a heuristic be forgotten, once its damage is settled.
-#[derive(clap::Args)]
-#[command(after_help = "\
-Settle the damage first: after this nothing shows it any more but the transaction's own record. The participant is told to
-forget it, too; of one that is gone for good (a HAZARD) nobody is asked.
-
-Exit codes: 0 done; 1 you did not agree; 3 there is no such heuristic; 6 it may not be forgotten yet; 7 it may have been done.
+Exit codes: 0 done; 1 not confirmed; 3 no such heuristic; 6 it may not be forgotten yet; 7 it may have been done.
 
 Examples:
   covenant heuristic forget T100 --participant ledger-b --reason 'corrected by T101'")]
-pub(crate) struct ForgetArgs {
-    /// The transaction's id, or the attempt as the list shows it (XID), which may be all that the coordinator knows.
-    #[arg(value_name = "ID|XID")]
-    attempt: String,
-    /// Whose branch.
-    #[arg(long, value_name = "NAME")]
-    participant: String,
-    #[command(flatten)]
-    act: ActArgs,
-    #[command(flatten)]
-    endpoint: EndpointArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    Forget {
+        /// The transaction's id, or the XID that the list shows.
+        #[arg(value_name = "ID|XID")]
+        id: String,
+        /// The participant of the branch.
+        #[arg(long, value_name = "NAME")]
+        participant: String,
+        #[command(flatten)]
+        args: CoordinatorOrder,
+    },
 }
 
-/// A heuristic, as this command shows it.
-#[derive(Serialize)]
-struct HeuristicView {
-    participant: String,
-    /// Null if the coordinator has no record of the attempt.
-    transaction_id: Option<String>,
-    /// COMMIT, ABORT or HAZARD.
-    what: String,
-    damage: Option<bool>,
-    /// It may be forgotten already; its participant has not acknowledged that.
-    forgetting: bool,
-    xid: Option<String>,
-    etag: String,
-}
-
-pub(crate) async fn run(verb: Verb) -> (Output, Result<Exit, Failure>) {
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
-        Verb::List(args) => (args.output.output(), list(args).await),
-        Verb::Forget(args) => (args.output.output(), forget(args).await),
+        Verb::List(args) => list(args).await,
+        Verb::Forget {
+            id,
+            participant,
+            args,
+        } => forget(&id, participant, args).await,
     }
 }
 
 async fn list(args: ListArgs) -> Result<Exit, Failure> {
     let request = ListHeuristicsRequest {
         page_size: args.page.page_size,
-        page_token: args.page.page_token.clone(),
+        page_token: args.page.page_token,
     };
     let operators = args.endpoint.client()?.operators();
-    let page = operators.heuristics(&request, read_patience()).await?;
-    let shown: Vec<_> = page.heuristics.iter().map(view).collect();
-    let output = args.output.output();
-    output.list("heuristics", &shown, &page.next_page_token, |wide| {
-        table(&shown, wide)
-    })?;
-    args.page.hint(&page.next_page_token);
-    Ok(Exit::Done)
-}
-
-async fn forget(args: ForgetArgs) -> Result<Exit, Failure> {
-    let client = args.endpoint.client()?;
-    let found = find(&client, &args).await?;
-    let order = Order::Forget(ForgetOrder {
-        xid: found.xid,
-        participant: found.participant,
+    let page = operators.heuristics(&request, READ_PATIENCE).await?;
+    let rows = page.heuristics.iter().map(|one| {
+        Object::default()
+            .with("participant", &one.participant)
+            .with("transaction_id", text(&one.transaction_id))
+            .with("what", heuristic(one.what))
+            .with("damage", one.damage)
+            .with("forgetting", one.forgetting)
+            .with("xid", xid(one.xid))
+            .with("etag", &one.etag)
     });
-    act::give(
-        &args.endpoint,
-        &client.operators(),
-        order,
-        &found.etag,
-        &args.act,
-        args.output.output(),
-    )
-    .await
+    args.output
+        .rows("heuristics", COLUMNS, rows, &page.next_page_token)
 }
 
-async fn find(client: &Client, args: &ForgetArgs) -> Result<HeuristicStatus, Failure> {
+async fn forget(id: &str, participant: String, args: CoordinatorOrder) -> Result<Exit, Failure> {
     let is_it = |one: &HeuristicStatus| {
-        let is_named = one.transaction_id == args.attempt || xid(one.xid).as_ref() == Some(&args.attempt);
-        is_named && one.participant == args.participant
+        one.participant == participant && (one.transaction_id == id || xid(one.xid).as_deref() == Some(id))
     };
-    let mut request = ListHeuristicsRequest {
-        page_size: 1_000,
-        page_token: String::new(),
+    let operators = args.endpoint.client()?.operators();
+    let all = operators.all_heuristics(READ_PATIENCE).await?;
+    let Some(HeuristicStatus { xid, etag, .. }) = all.into_iter().find(is_it) else {
+        let why = format!(
+            "no heuristic of {id} at {participant} is known; if the list shows no TRANSACTION, give the XID"
+        );
+        let mut failure = Failure::new(Exit::NotFound, "NO_HEURISTIC", why);
+        failure.next = vec![format!("covenant heuristic list{}", args.endpoint.to_option())];
+        return Err(failure);
     };
-    loop {
-        let page = client.operators().heuristics(&request, read_patience()).await?;
-        if let Some(found) = page.heuristics.into_iter().find(is_it) {
-            return Ok(found);
-        }
-        if page.next_page_token.is_empty() {
-            let why = format!(
-                "no heuristic of {} at {} is known; of one that the list shows without its TRANSACTION, give the XID",
-                args.attempt, args.participant
-            );
-            let mut failure = Failure::new(Exit::NotFound, "NO_HEURISTIC", why);
-            failure.next = vec![format!("covenant heuristic list{}", args.endpoint.to_option())];
-            return Err(failure);
-        }
-        request.page_token = page.next_page_token;
-    }
-}
-
-fn xid(xid: Option<v1::Xid>) -> Option<String> {
-    xid.map(|xid| ids::from_xid(xid).to_string())
-}
-
-fn view(one: &HeuristicStatus) -> HeuristicView {
-    HeuristicView {
-        participant: one.participant.clone(),
-        transaction_id: text(&one.transaction_id),
-        what: heuristic(one.what),
-        damage: one.damage,
-        forgetting: one.forgetting,
-        xid: xid(one.xid),
-        etag: one.etag.clone(),
-    }
-}
-
-fn table(shown: &[HeuristicView], wide: bool) -> Table {
-    let mut header = vec![
-        "TRANSACTION",
-        "PARTICIPANT",
-        "WHAT",
-        "DAMAGE",
-        "FORGETTING",
-        "XID",
-    ];
-    if wide {
-        header.push("ETAG");
-    }
-    let mut table = Table::new(&header);
-    let yes = |is_so: bool| if is_so { "yes" } else { "no" }.to_owned();
-    for one in shown {
-        let mut row = vec![
-            one.transaction_id.clone().unwrap_or_default(),
-            one.participant.clone(),
-            one.what.clone(),
-            one.damage.map(yes).unwrap_or_default(),
-            yes(one.forgetting),
-            one.xid.clone().unwrap_or_default(),
-        ];
-        if wide {
-            row.push(one.etag.clone());
-        }
-        table.row(row);
-    }
-    table
+    args.give(Order::Forget(ForgetOrder { xid, participant }), etag)
+        .await
 }

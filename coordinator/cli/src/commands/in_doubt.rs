@@ -8,10 +8,10 @@ use covenant_codec::ids;
 use covenant_proto::ledger::v1::{Hold, ListHoldsResponse};
 
 use super::tx::{self, FilterArgs, State};
-use crate::args::{EndpointArgs, OutputArgs, PageArgs, say, talking};
+use crate::args::{EndpointArgs, PageArgs, talking};
 use crate::exit::{Exit, Failure};
-use crate::operator_view::{InDoubtView, LocalBranchView};
-use crate::output::Output;
+use crate::output::{Output, say};
+use crate::view::in_doubt::{self as view, AT_COORDINATOR, AT_PARTICIPANT};
 use crate::{ledger_client, participant_client};
 
 /// How many lines of what is held a page has.
@@ -45,13 +45,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl Args {
-    pub(super) fn output(&self) -> Output {
-        self.output.output()
-    }
+    output: Output,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -64,14 +58,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     args.filter.check(&client, is_nothing_found).await?;
     let participant = args.filter.participant.as_deref();
     let branches = page.transactions.iter();
-    let shown: Vec<_> = branches
-        .flat_map(|one| InDoubtView::of(one, participant))
-        .collect();
-    let table = |wide| InDoubtView::table(&shown, wide);
-    args.output()
-        .list("branches", &shown, &page.next_page_token, table)?;
-    args.page.hint(&page.next_page_token);
-    Ok(Exit::Done)
+    let rows = branches.flat_map(|one| view::at_coordinator(one, participant));
+    args.output
+        .rows("branches", AT_COORDINATOR, rows, &page.next_page_token)
 }
 
 async fn at_participant(args: &Args, url: &str) -> Result<Exit, Failure> {
@@ -99,14 +88,9 @@ async fn at_participant(args: &Args, url: &str) -> Result<Exit, Failure> {
         }
     };
     let branches = page.branches.iter().zip(&holds);
-    let shown: Vec<_> = branches
-        .map(|(one, holds)| LocalBranchView::of(one, holds.as_deref()))
-        .collect();
-    let table = |wide| LocalBranchView::table(&shown, wide);
-    args.output()
-        .list("branches", &shown, &page.next_page_token, table)?;
-    args.page.hint(&page.next_page_token);
-    Ok(Exit::Done)
+    let rows = branches.map(|(one, holds)| view::at_participant(one, holds.as_deref()));
+    args.output
+        .rows("branches", AT_PARTICIPANT, rows, &page.next_page_token)
 }
 
 /// What each of these branches holds in its ledger; `None` where [`MAX_HOLDS_PAGES`] do not tell.

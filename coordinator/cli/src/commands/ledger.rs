@@ -24,7 +24,7 @@ use tonic::transport::Server;
 use self::monitor::{LedgerMonitor, Store};
 use crate::exit::{Exit, Failure};
 use crate::init::InitArgs;
-use crate::logs::LogArgs;
+use crate::logging::LogArgs;
 use crate::servers::{self, Stop, StopArgs};
 use crate::settings::{COLLECTOR, is_collector};
 

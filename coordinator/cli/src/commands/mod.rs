@@ -1,4 +1,4 @@
-//! One file for each noun or verb of the command line.
+//! Parses the command line and runs the command. Each command has a module below this one.
 
 pub(crate) mod accounts;
 pub(crate) mod audit;
@@ -22,40 +22,203 @@ pub(crate) mod status;
 pub(crate) mod transfer;
 pub(crate) mod tx;
 
-use crate::args::Command;
-use crate::exit::Exit;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+
+use crate::exit::{EXIT_CODES, Exit};
 use crate::output::Output;
 use crate::server_kind;
 
-/// Runs a command to its end and says why if it has no answer.
-pub(crate) async fn run(command: Command) -> Exit {
-    let (output, result) = match command {
-        Command::Serve(args) => (Output::default(), serve::run(args).await),
-        Command::Ledger(args) => (Output::default(), ledger::run(args).await),
-        Command::Transfer(args) => (args.output(), transfer::run(args).await),
+const TOUR: &str = "\
+A first tour (the three servers run until they are stopped: end each line with &, or give each a terminal):
+  covenant demo                                            the case study, crashes included
+  covenant serve --data-dir data/c1                        a coordinator
+  covenant ledger --name ledger-a --data-dir data/ledger-a --open alice=500000:THB
+  covenant ledger --name ledger-b --data-dir data/ledger-b --listen 127.0.0.1:7411 --open bob=0:THB
+  covenant transfer --from ledger-a/alice --to ledger-b/bob --amount 100000
+  covenant tx list
+  covenant accounts --ledger http://127.0.0.1:7411
+";
+
+/// Two-phase commit over gRPC: a coordinator, a demo ledger, and the commands to use them.
+#[derive(Parser)]
+#[command(
+    name = "covenant",
+    version,
+    arg_required_else_help = true,
+    disable_help_subcommand = true
+)]
+#[command(after_help = format!("{TOUR}\n{EXIT_CODES}"))]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Run a coordinator.
+    Serve(serve::Args),
+    /// Run a ledger, the demo participant.
+    Ledger(ledger::Args),
+    /// Move money between two accounts, at one ledger or at two, all or nothing.
+    Transfer(transfer::Args),
+    /// Show the coordinator's state, and whether anything needs an operator.
+    Status(status::Args),
+    /// List the branches in doubt.
+    InDoubt(in_doubt::Args),
+    /// Inspect, abort or retry transactions.
+    #[command(subcommand, visible_alias = "transaction", arg_required_else_help = true)]
+    Tx(tx::Verb),
+    /// List, drain or retire participants.
+    #[command(subcommand, arg_required_else_help = true)]
+    Participant(participant::Verb),
+    /// Decide a prepared branch by hand at its participant, when the coordinator cannot say.
+    #[command(subcommand, arg_required_else_help = true)]
+    Branch(branch::Verb),
+    /// List branches that were decided by hand or lost, and clear them once settled.
+    #[command(subcommand, arg_required_else_help = true)]
+    Heuristic(heuristic::Verb),
+    /// List unreadable log records, and decide the transactions that they block.
+    #[command(subcommand, arg_required_else_help = true)]
+    Quarantine(quarantine::Verb),
+    /// Compare what ledgers did and hold with what their coordinator decided.
+    Reconcile(reconcile::Args),
+    /// Look at the log of a server that has stopped, or check it.
+    #[command(subcommand, arg_required_else_help = true)]
+    Log(log::Verb),
+    /// List or verify the audit trail of operators' orders.
+    #[command(subcommand, arg_required_else_help = true)]
+    Audit(audit::Verb),
+    /// Drain a coordinator, or let it serve on a log that lost its end.
+    #[command(subcommand, arg_required_else_help = true)]
+    Coordinator(coordinator::Verb),
+    /// Show the accounts of a ledger.
+    Accounts(accounts::Args),
+    /// Show the entries of an account, newest first.
+    Entries(entries::Args),
+    /// Look at the coordinator's configuration.
+    #[command(subcommand, arg_required_else_help = true)]
+    Config(config::Verb),
+    /// Print a completion script for a shell.
+    Completion(completion::Args),
+    /// Watch transfers survive crashes: three processes on this machine, about ten seconds.
+    Demo(demo::Args),
+    /// Measure transfers over a coordinator and its ledgers, started here or already running.
+    Bench(Box<bench::Args>),
+    /// Check that a participant keeps the rules of the protocol.
+    Conformance(Box<conformance::Args>),
+    /// Part of the load of `covenant bench`.
+    #[command(hide = true)]
+    BenchCaller(bench::caller::Args),
+    /// A reference of `covenant bench --compare`.
+    #[command(hide = true)]
+    BenchFloor(bench::compare::floor::Args),
+}
+
+/// Reads the command line, or exits with a usage message. Also returns the format in which to report a failure.
+pub(crate) fn parse() -> (Command, Output) {
+    let matches = Cli::command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut levels = std::iter::successors(Some(&matches), |level| Some(level.subcommand()?.1));
+    let format = levels.find_map(|level| level.try_get_one("output").ok()?.copied());
+    (cli.command, Output::new(format.unwrap_or_default()))
+}
+
+/// Runs a command and reports its failure, if any.
+pub(crate) async fn run(command: Command, output: Output) -> Exit {
+    let result = match command {
+        Command::Serve(args) => serve::run(args).await,
+        Command::Ledger(args) => ledger::run(args).await,
+        Command::Transfer(args) => transfer::run(args).await,
         Command::Tx(verb) => tx::run(verb).await,
-        Command::Status(args) => (args.output(), status::run(args).await),
-        Command::InDoubt(args) => (args.output(), in_doubt::run(args).await),
+        Command::Status(args) => status::run(args).await,
+        Command::InDoubt(args) => in_doubt::run(args).await,
         Command::Participant(verb) => participant::run(verb).await,
         Command::Branch(verb) => branch::run(verb).await,
         Command::Heuristic(verb) => heuristic::run(verb).await,
         Command::Quarantine(verb) => quarantine::run(verb).await,
-        Command::Reconcile(args) => (args.output(), reconcile::run(args).await),
+        Command::Reconcile(args) => reconcile::run(args).await,
         Command::Log(verb) => log::run(verb).await,
         Command::Audit(verb) => audit::run(verb).await,
         Command::Coordinator(verb) => coordinator::run(verb).await,
-        Command::Accounts(args) => (args.output(), accounts::run(args).await),
-        Command::Entries(args) => (args.output(), entries::run(args).await),
+        Command::Accounts(args) => accounts::run(args).await,
+        Command::Entries(args) => entries::run(args).await,
         Command::Config(verb) => config::run(verb),
-        Command::Completion(args) => (Output::default(), completion::run(args)),
-        Command::Demo(args) => (args.output(), demo::run(args).await),
-        Command::Bench(args) => (args.output(), bench::run(*args).await),
-        Command::Conformance(args) => (args.output(), conformance::run(*args).await),
-        Command::BenchFloor(args) => (Output::default(), bench::compare::floor::run(args).await),
-        Command::BenchCaller(args) => (Output::default(), bench::caller::run(args).await),
+        Command::Completion(args) => completion::run(args, Cli::command()),
+        Command::Demo(args) => demo::run(args).await,
+        Command::Bench(args) => bench::run(*args).await,
+        Command::Conformance(args) => conformance::run(*args).await,
+        Command::BenchFloor(args) => bench::compare::floor::run(args).await,
+        Command::BenchCaller(args) => bench::caller::run(args).await,
     };
     match result {
         Ok(exit) => exit,
         Err(failure) => output.fail(&server_kind::named(failure).await),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_and_option_is_explained() {
+        fn check(command: &clap::Command) {
+            assert!(
+                command.get_about().is_some(),
+                "{} has no about",
+                command.get_name()
+            );
+            for argument in command.get_arguments() {
+                let id = argument.get_id();
+                assert!(
+                    argument.get_help().is_some(),
+                    "{} {id} has no help",
+                    command.get_name()
+                );
+            }
+            command.get_subcommands().for_each(check);
+        }
+        let mut command = Cli::command();
+        command.build();
+        check(&command);
+        command.debug_assert();
+    }
+
+    #[test]
+    fn usage_errors_exit_with_2() {
+        for line in [
+            "covenant transfer --from alice --to ledger-b/bob --amount 1",
+            "covenant transfer --from ledger-a/alice --to ledger-b/bob --amount ten",
+            "covenant transfer --from ledger-a/alice --to ledger-b/bob --amount 0",
+            "covenant transfer --from ledger-a/alice --to ledger-b/bob --amount -5",
+            "covenant transfer --from ledger-a/alice --to ledger-b/bob --amount 1.50",
+            "covenant transfer --from a/a --to b/b --amount 1 --timeout 5",
+            "covenant transfer --from a/a --to b/b --amount 1 --currency usd",
+            "covenant transfer --from a/@a --to b/b --amount 1",
+            "covenant tx list --state nonsense",
+            "covenant tx list --page-size 0",
+            // An unset variable behind an option.
+            "covenant tx list --reason ",
+            "covenant tx pause --reason look --id-prefix ",
+            "covenant in-doubt --participant ",
+            "covenant nonsense",
+            "covenant tx get",
+            "covenant accounts -o xml",
+            "covenant ledger --data-dir d",
+        ] {
+            match Cli::try_parse_from(line.split(' ')) {
+                Ok(_) => panic!("{line} was taken"),
+                Err(error) => assert_eq!(error.exit_code(), 2, "{line}"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_id_is_a_usage_error_that_names_the_bound() {
+        let id = "x".repeat(129);
+        let Err(error) = Cli::try_parse_from(["covenant", "tx", "get", &id]) else {
+            panic!()
+        };
+        assert!(error.to_string().contains("MAX_ID_BYTES is 128"), "{error}");
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::exit::{Exit, Failure};
 use crate::init::InitArgs;
-use crate::logs::LogArgs;
+use crate::logging::LogArgs;
 use crate::servers::{self, StopArgs};
 use crate::settings::{ConfigArgs, Settings, refused};
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::args::{EndpointArgs, OutputArgs, read_patience};
+use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::operator_view::StatusView;
 use crate::output::Output;
 use crate::parse;
+use crate::view;
 
 /// Say on one screen how the coordinator is, and whether anything needs a person.
 #[derive(clap::Args)]
@@ -23,23 +23,13 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl Args {
-    pub(super) fn output(&self) -> Output {
-        self.output.output()
-    }
+    output: Output,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let operators = args.endpoint.client()?.operators();
-    let answer = operators.status(args.in_doubt_after, read_patience()).await?;
-    let shown = StatusView::of(&answer, &args.endpoint.to_option());
-    args.output().one(&shown, |_| shown.tables())?;
-    Ok(if shown.is_well() {
-        Exit::Done
-    } else {
-        Exit::Negative
-    })
+    let answer = operators.status(args.in_doubt_after, READ_PATIENCE).await?;
+    let (shown, tables) = view::status::of(&answer, &args.endpoint.to_option());
+    args.output.one(&shown, |_| tables)?;
+    Ok(Exit::done_if(answer.total_needs == 0))
 }

@@ -8,9 +8,9 @@ use covenant_proto::ledger::v1::{Direction, Leg, Operation};
 use prost::Message;
 
 use super::tx;
-use crate::args::{EndpointArgs, OutputArgs, say};
+use crate::args::{EndpointArgs, tx_command};
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use crate::output::{Output, say};
 use crate::parse::{self, AccountPath, CLEARING, duration_text, option, quoted, time_text};
 use crate::servers::Stop;
 
@@ -76,7 +76,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
 /// When to answer.
@@ -87,12 +87,6 @@ enum Wait {
     Decided,
     /// When both ledgers have done it too.
     Completed,
-}
-
-impl Args {
-    pub(crate) fn output(&self) -> Output {
-        self.output.output()
-    }
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -139,13 +133,13 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             failure.next = match failure.exit {
                 Exit::NeverSent => vec![again],
                 // The id is another transaction's; its `created` is not this call's.
-                Exit::Negative => vec![tx::tx_command("get", &id, None, &args.endpoint)],
+                Exit::Negative => vec![tx_command("get", &id, None, &args.endpoint)],
                 _ => Vec::new(),
             };
             return Err(failure);
         }
     };
-    let output = args.output();
+    let output = args.output;
     tx::show(output, &outcome, &id, Some(created), &args.endpoint, Some(&again)).await?;
     if args.wait == Wait::Completed {
         say_incomplete(&outcome);
@@ -298,8 +292,8 @@ mod tests {
     #[test]
     fn the_repetition_is_the_same_transfer_with_the_same_wait_and_timeout() {
         use clap::Parser;
-        let read = |line: &str| match crate::args::Cli::parse_from(line.split(' ')).command {
-            crate::args::Command::Transfer(args) => args,
+        let read = |line: &str| match crate::commands::Cli::parse_from(line.split(' ')).command {
+            crate::commands::Command::Transfer(args) => args,
             _ => panic!("{line}"),
         };
         let endpoint = "--endpoint http://10.0.0.1:1";

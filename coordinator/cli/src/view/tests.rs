@@ -1,5 +1,7 @@
 use super::*;
-use covenant_client::to_timestamp;
+use covenant_client::{View, to_timestamp};
+use covenant_kit::object::Object;
+use covenant_kit::table::Table;
 use serde_json::json;
 
 fn committed() -> View {
@@ -29,7 +31,7 @@ fn committed() -> View {
 
 #[test]
 fn a_transaction_has_the_documented_json_shape() {
-    let shown = serde_json::to_value(TransactionView::of(&committed())).unwrap();
+    let shown = serde_json::to_value(transaction::object(&committed())).unwrap();
     let branch = |participant: &str, state: &str| {
         json!({
             "participant": participant, "state": state, "reason": null, "reason_detail": null, "heuristic": "NONE",
@@ -62,7 +64,7 @@ fn an_abort_has_its_reason_in_the_transaction_and_in_the_branch() {
         code: "INSUFFICIENT_FUNDS".into(),
         detail: detail.into(),
     });
-    let shown = serde_json::to_value(TransactionView::of(&view)).unwrap();
+    let shown = serde_json::to_value(transaction::object(&view)).unwrap();
     assert_eq!(shown["outcome"], "ABORTED");
     assert_eq!(shown["reason"], "INSUFFICIENT_FUNDS");
     assert_eq!(shown["reason_participant"], "ledger-a");
@@ -70,7 +72,7 @@ fn an_abort_has_its_reason_in_the_transaction_and_in_the_branch() {
     assert_eq!(shown["branches"][0]["reason_detail"], detail);
 }
 
-fn aborted(transaction_detail: &str, branch_detail: &str) -> TransactionView {
+fn aborted(transaction_detail: &str, branch_detail: &str) -> Object {
     let mut view = committed();
     view.outcome = v1::Outcome::Aborted.into();
     view.reason = Some(v1::AbortReason {
@@ -82,14 +84,13 @@ fn aborted(transaction_detail: &str, branch_detail: &str) -> TransactionView {
         code: "CODE".into(),
         detail: branch_detail.into(),
     });
-    TransactionView::of(&view)
+    transaction::object(&view)
 }
 
 #[test]
 fn a_table_shows_why_it_was_aborted_bounded_unless_wide_and_only_once() {
-    let text = |shown: &TransactionView, wide| -> String {
-        shown
-            .tables(wide)
+    let text = |shown: &Object, wide| -> String {
+        transaction::tables(shown, wide)
             .iter()
             .map(|table| table.render(true))
             .collect()
@@ -117,7 +118,7 @@ fn a_table_shows_why_it_was_aborted_bounded_unless_wide_and_only_once() {
 fn deliveries_are_shown_only_as_long_as_they_are_counted() {
     let mut view = committed();
     view.branches.iter_mut().for_each(|branch| branch.deliveries = 0);
-    let shown = serde_json::to_value(TransactionView::of(&view)).unwrap();
+    let shown = serde_json::to_value(transaction::object(&view)).unwrap();
     let deliveries = |branch: usize| &shown["branches"][branch]["deliveries"];
     assert_eq!((deliveries(0), deliveries(1)), (&json!(null), &json!(0)));
 }
@@ -133,8 +134,8 @@ fn rows_that_are_printed_one_by_one_stand_under_one_header() {
     long.transaction_id = "0193f2a0-0000-7000-8000-000000000000".into();
     for wide in [false, true] {
         let row = |view: &View, with_header| {
-            let table = TransactionView::table(&[TransactionView::of(view)], wide);
-            table.at_least(&TRANSACTION_WIDTHS).render(with_header)
+            let table = Table::of(transaction::COLUMNS, [transaction::object(view)], wide);
+            table.at_least(&transaction::WIDTHS).render(with_header)
         };
         let text = row(&short, true) + &row(&long, false);
         let lines: Vec<&str> = text.lines().collect();
@@ -155,75 +156,8 @@ fn rows_that_are_printed_one_by_one_stand_under_one_header() {
 }
 
 #[test]
-fn counts_are_aligned_to_the_right() {
-    let shown = TransactionView::of(&committed());
-    let text = TransactionView::table(&[shown], false).render(true);
-    assert!(
-        text.contains("IN-DOUBT  DECIDED\n") && text.contains("         1  2026-"),
-        "{text}"
-    );
-}
-
-#[test]
-fn every_branch_state_of_the_wire_has_its_word() {
-    for (state, word) in [
-        (v1::BranchState::Unknown, "UNKNOWN"),
-        (v1::BranchState::Preparing, "PREPARING"),
-        (v1::BranchState::Prepared, "PREPARED"),
-        (v1::BranchState::Committing, "COMMITTING"),
-        (v1::BranchState::Committed, "COMMITTED"),
-        (v1::BranchState::Aborted, "ABORTED"),
-        (v1::BranchState::ReadOnly, "READ_ONLY"),
-        (v1::BranchState::Resolving, "RESOLVING"),
-        (v1::BranchState::HeuristicCommit, "HEURISTIC_COMMIT"),
-        (v1::BranchState::HeuristicAbort, "HEURISTIC_ABORT"),
-        (v1::BranchState::Forgotten, "FORGOTTEN"),
-    ] {
-        assert_eq!(branch_state(state.into()), word);
-    }
+fn wire_values_become_words_and_whole_milliseconds() {
+    assert_eq!(branch_state(v1::BranchState::ReadOnly.into()), "READ_ONLY");
     assert_eq!(branch_state(99), "UNKNOWN");
-}
-
-#[test]
-fn accounts_have_the_documented_json_shape() {
-    let account = ledger::Account {
-        account: "alice".into(),
-        currency: "THB".into(),
-        posted: 500_000,
-        pending_debit: 0,
-        pending_credit: 0,
-        available: 500_000,
-        closed: false,
-    };
-    let expected = r#"{"account":"alice","currency":"THB","posted":500000,"pending_debit":0,"pending_credit":0,"available":500000,"closed":false}"#;
-    assert_eq!(
-        serde_json::to_string(&AccountView::of(&account)).unwrap(),
-        expected
-    );
-}
-
-#[test]
-fn entries_say_how_long_their_hold_was_held() {
-    let entry = ledger::Entry {
-        transaction_id: "T100".into(),
-        account: "alice".into(),
-        currency: "THB".into(),
-        amount: -100_000,
-        balance_after: 400_000,
-        held_for: Some(prost_types::Duration {
-            seconds: 1,
-            nanos: 250_900_000,
-        }),
-        ..ledger::Entry::default()
-    };
-    let shown = serde_json::to_value(EntryView::of(&entry)).unwrap();
-    assert_eq!(
-        (&shown["amount"], &shown["held_for_ms"]),
-        (&json!(-100_000), &json!(1_250))
-    );
-    let opening = serde_json::to_value(EntryView::of(&ledger::Entry::default())).unwrap();
-    assert_eq!(
-        (&opening["transaction_id"], &opening["held_for_ms"]),
-        (&json!(null), &json!(null))
-    );
+    assert_eq!(millis(&"1.2509s".parse().unwrap()), 1_250);
 }

@@ -2,11 +2,11 @@
 
 use covenant_client::v1::AuditEntry;
 use covenant_journal::{ChainHash, chain_hash};
+use covenant_kit::table::{Column, column};
 use prost::Message;
 use serde::Serialize;
 
 use super::entry::{EntryView, hex};
-use crate::output::Table;
 
 /// What the first entry stands on.
 pub(super) const BEGINNING: &str = "0000000000000000000000000000000000000000000000000000000000000000";
@@ -43,19 +43,13 @@ pub(super) struct Report {
     fault: Option<String>,
 }
 
-impl Report {
-    pub(super) fn table(&self) -> Table {
-        let mut table = Table::new(&["INTACT", "ENTRIES", "FIRST", "HEAD", "FAULT"]).right(&[1, 2]);
-        table.row(vec![
-            if self.intact { "yes" } else { "no" }.to_owned(),
-            self.entries.to_string(),
-            self.first.map(|first| first.to_string()).unwrap_or_default(),
-            self.head.clone().unwrap_or_default(),
-            self.fault.clone().unwrap_or_default(),
-        ]);
-        table
-    }
-}
+pub(super) const REPORT: &[Column] = &[
+    column("INTACT", "intact"),
+    column("ENTRIES", "entries").right(),
+    column("FIRST", "first").right(),
+    column("HEAD", "head"),
+    column("FAULT", "fault"),
+];
 
 /// A verification under way.
 pub(super) struct Chain {

@@ -1,10 +1,25 @@
 //! An entry of the audit as it is shown and exported, and read back.
 
 use covenant_client::v1::{AuditEntry, AuditedOrder};
+use covenant_kit::table::{Column, column};
 use serde::{Deserialize, Serialize};
 
-use crate::output::Table;
 use crate::parse;
+use crate::view::text;
+
+pub(super) const COLUMNS: &[Column] = &[
+    column("NUMBER", "number").right(),
+    column("TIME", "time"),
+    column("ACTOR", "actor"),
+    column("ORDER", "order"),
+    column("TRANSACTION", "transaction_id"),
+    column("PARTICIPANTS", "participants"),
+    column("BEFORE", "before"),
+    column("AFTER", "after"),
+    column("REASON", "reason"),
+    column("XID", "xid").wide(),
+    column("HASH", "hash").wide(),
+];
 
 /// One entry. Its hash is SHA-256 over `previous` and the order as protobuf (`covenant.v1.AuditedOrder`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,10 +45,6 @@ pub(super) struct EntryView {
 /// Bytes as they are written in an export.
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn text(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
 }
 
 impl EntryView {
@@ -71,41 +82,5 @@ impl EntryView {
             after: self.after.clone(),
             authenticated_by: self.authenticated_by.clone().unwrap_or_default(),
         })
-    }
-
-    pub(super) fn table(entries: &[&Self], wide: bool) -> Table {
-        let mut header = vec![
-            "NUMBER",
-            "TIME",
-            "ACTOR",
-            "ORDER",
-            "TRANSACTION",
-            "PARTICIPANTS",
-            "BEFORE",
-            "AFTER",
-            "REASON",
-        ];
-        if wide {
-            header.extend(["XID", "HASH"]);
-        }
-        let mut table = Table::new(&header).right(&[0]);
-        for entry in entries {
-            let mut row = vec![
-                entry.number.to_string(),
-                entry.time.clone(),
-                entry.actor.clone(),
-                entry.order.clone(),
-                entry.transaction_id.clone().unwrap_or_default(),
-                entry.participants.join(","),
-                entry.before.clone(),
-                entry.after.clone(),
-                entry.reason.clone(),
-            ];
-            if wide {
-                row.extend([entry.xid.clone().unwrap_or_default(), entry.hash.clone()]);
-            }
-            table.row(row);
-        }
-        table
     }
 }

@@ -11,11 +11,11 @@ use clap::Subcommand;
 use covenant_client::Link;
 use covenant_client::v1::{AuditEntry, ListAuditRequest};
 
-use crate::args::{EndpointArgs, OutputArgs, read_patience, say, talking};
+use crate::args::{EndpointArgs, READ_PATIENCE, talking};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
-use crate::output::{Output, Reader};
-use chain::{Chain, Head, Report};
+use crate::output::{self, Output, Reader, Table, say};
+use chain::{Chain, Head};
 use entry::EntryView;
 
 /// How many entries a call brings.
@@ -60,7 +60,7 @@ pub(crate) struct ListArgs {
     #[command(flatten)]
     whose: WhoseArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
 /// Check that no entry was changed, removed or moved.
@@ -87,13 +87,13 @@ pub(crate) struct VerifyArgs {
     #[command(flatten)]
     whose: WhoseArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
-pub(crate) async fn run(verb: Verb) -> (Output, Result<Exit, Failure>) {
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
-        Verb::List(args) => (args.output.output(), list(args).await),
-        Verb::Verify(args) => (args.output.output(), verify(args).await),
+        Verb::List(args) => list(args).await,
+        Verb::Verify(args) => verify(args).await,
     }
 }
 
@@ -118,7 +118,7 @@ impl Source {
             page_size: PAGE_SIZE,
         };
         let page = match self {
-            Self::Coordinator(operators) => operators.audit(&request, read_patience()).await?,
+            Self::Coordinator(operators) => operators.audit(&request, READ_PATIENCE).await?,
             Self::Participant(link) => return Ok(ledger_client::audit(link, from, PAGE_SIZE).await?),
         };
         Ok(page.entries)
@@ -130,8 +130,7 @@ async fn list(args: ListArgs) -> Result<Exit, Failure> {
     // The entry before the first one has the hash that it stands on.
     let mut next = args.from.saturating_sub(1);
     let mut previous = String::from(chain::BEGINNING);
-    let mut is_first = true;
-    let output = args.output.output();
+    let output = args.output;
     let mut all = Vec::new();
     loop {
         let page = source.page(next).await?;
@@ -145,19 +144,12 @@ async fn list(args: ListArgs) -> Result<Exit, Failure> {
             }
             if !output.is_for_lines() {
                 all.push(shown);
-            } else if output.item(&shown, is_first, |wide| EntryView::table(&[&shown], wide))? == Reader::Gone
-            {
+            } else if output::write(&output::compact(&shown)?)? == Reader::Gone {
                 return Ok(Exit::Done);
             }
-            is_first = false;
         }
     }
-    if !output.is_for_lines() {
-        output.list("entries", &all, "", |wide| {
-            EntryView::table(&all.iter().collect::<Vec<_>>(), wide)
-        })?;
-    }
-    Ok(Exit::Done)
+    output.rows("entries", entry::COLUMNS, all, "")
 }
 
 async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
@@ -185,8 +177,7 @@ async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
         ));
     }
     args.output
-        .output()
-        .one(&report, |_| vec![Report::table(&report)])?;
+        .one(&report, |_| vec![Table::of(chain::REPORT, [&report], false)])?;
     Ok(if report.intact { Exit::Done } else { Exit::Negative })
 }
 

@@ -24,9 +24,8 @@ use std::time::Duration;
 
 use covenant_rules::Name;
 
-use crate::args::{OutputArgs, say};
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use crate::output::{Output, say};
 use crate::parse;
 use crate::servers::Stop;
 
@@ -83,7 +82,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", requires = "compare")]
     plot: Option<PathBuf>,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
 /// What the callers do; the same options for the bench and for each of its caller processes.
@@ -163,10 +162,6 @@ impl LoadArgs {
 }
 
 impl Args {
-    pub(crate) fn output(&self) -> Output {
-        self.output.output()
-    }
-
     fn check(&self) -> Result<(), Failure> {
         let ledgers = if self.endpoint.is_some() {
             self.ledger.len()
@@ -206,14 +201,14 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         if let Some(path) = &args.plot {
             std::fs::write(path, compared.plot()).map_err(|error| not_written(path, &error))?;
         }
-        args.output().one(&compared, |_| compared.tables())?;
+        args.output.one(&compared, |_| compared.tables())?;
         return Ok(Exit::Done);
     }
     let report = tokio::select! {
         report = run::measured(&args) => report?,
         () = stop.wait() => return Err(interrupted()),
     };
-    args.output().one(&report, |_| report.tables())?;
+    args.output.one(&report, |_| report.tables())?;
     if report.outcomes.decided() == 0 {
         say("covenant: nothing was decided, so nothing was measured; the reasons are counted above");
         return Ok(Exit::Negative);

@@ -186,7 +186,7 @@ impl Progress {
         Self {
             began: Instant::now(),
             done: vec![0; processes].into(),
-            line: wanted.then(progress::Progress::new),
+            line: wanted.then(progress::Progress::default),
         }
     }
 

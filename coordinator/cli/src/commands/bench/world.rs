@@ -13,9 +13,9 @@ use tempfile::TempDir;
 
 use super::child::Child;
 use super::load::{CURRENCY, account};
-use crate::args::read_patience;
+use crate::args::READ_PATIENCE;
 use crate::exit::Failure;
-use crate::{ledger_client, participant_client, place};
+use crate::{ledger_client, participant_client, temp_dir};
 
 /// The longest wait for a ready line.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,7 +111,7 @@ impl Server {
 impl World {
     /// Starts a coordinator and so many ledgers, each a process of its own.
     pub(super) async fn start(ledgers: usize) -> Result<Self, Failure> {
-        let directory = place::make("covenant-bench-")?;
+        let directory = temp_dir::make("covenant-bench-")?;
         let coordinator = Server::start("coordinator", &["serve"], directory.path()).await?;
         let mut world = Self {
             coordinator,
@@ -133,7 +133,7 @@ impl World {
         let client = Client::new(&self.coordinator.url)?;
         let until = tokio::time::Instant::now() + READY_TIMEOUT;
         loop {
-            let listed = client.participants(0, "", read_patience()).await?.participants;
+            let listed = client.participants(0, "", READ_PATIENCE).await?.participants;
             let joined = listed.iter().filter(|participant| participant.joined).count();
             if joined == self.ledgers.len() {
                 return Ok(());
@@ -157,10 +157,10 @@ impl World {
         let world = Self {
             coordinator: server("coordinator", endpoint),
             ledgers: ledgers.iter().map(|(name, url)| server(name, url)).collect(),
-            directory: place::make("covenant-bench-")?,
+            directory: temp_dir::make("covenant-bench-")?,
         };
         // What is wrong with an address is found here, and not by the callers, who have more patience and move money.
-        Client::new(endpoint)?.figures(read_patience()).await?;
+        Client::new(endpoint)?.figures(READ_PATIENCE).await?;
         for ledger in &world.ledgers {
             participant_client::check_name(&ledger.link()?, &ledger.name, &ledger.url).await?;
         }
@@ -191,9 +191,7 @@ impl World {
 
     /// What all servers did so far.
     pub(super) async fn snapshot(&self) -> Result<Snapshot, Failure> {
-        let figures = Client::new(&self.coordinator.url)?
-            .figures(read_patience())
-            .await?;
+        let figures = Client::new(&self.coordinator.url)?.figures(READ_PATIENCE).await?;
         let process = |server: &Server| server.process_id().and_then(ProcessFigures::of);
         let mut servers = vec![ServerFigures {
             log: figures.log.unwrap_or_default(),

@@ -24,9 +24,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::args::{OutputArgs, say};
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use crate::output::{Output, say};
 use crate::parse::duration;
 use crate::progress::Progress;
 use crate::servers::Stop;
@@ -90,13 +89,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     hold: Duration,
     #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl Args {
-    pub(crate) fn output(&self) -> Output {
-        self.output.output()
-    }
+    output: Output,
 }
 
 fn rule_name(text: &str) -> Result<&'static str, String> {
@@ -136,7 +129,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     drop(play);
     let result = judged.and_then(|rules| {
-        report::write(args.output(), &rules)?;
+        report::write(args.output, &rules)?;
         Ok(summary(&rules))
     });
     if !matches!(result, Ok(Exit::Done)) {
@@ -190,7 +183,7 @@ async fn judge_all(play: &mut Play, only: &[&str]) -> Result<Vec<Judged>, Failur
         .iter()
         .filter(|rule| only.is_empty() || only.contains(&rule.name))
         .collect();
-    let progress = Progress::new();
+    let progress = Progress::default();
     progress.show("waiting for the participant");
     play.process.start()?;
     if let Err(Cut::Broken(why) | Cut::NotTested(why)) = play.begin().await {

@@ -15,7 +15,6 @@ mod story;
 mod timeline;
 mod world;
 
-use crate::args::OutputArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::servers::Stop;
@@ -47,17 +46,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "KIND,KIND", default_value = "sled,sled", value_parser = Kind::pair)]
     ledgers: [Kind; 2],
     #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl Args {
-    pub(crate) fn output(&self) -> Output {
-        self.output.output()
-    }
+    output: Output,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    let output = args.output();
+    let output = args.output;
     let stop = Stop::on_signal()?;
     let mut timeline = Timeline::new(output);
     // Dropped at the end of this function, panics included: the processes are killed and the directory is removed.

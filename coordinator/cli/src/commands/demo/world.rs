@@ -15,7 +15,7 @@ use super::holds::Outage;
 use super::kind::Kind;
 use super::timeline::Timeline;
 use crate::exit::Failure;
-use crate::{ledger_client, place};
+use crate::{ledger_client, temp_dir};
 
 /// What alice has in the beginning, in minor units.
 pub(super) const OPENING: i64 = 500_000;
@@ -95,7 +95,7 @@ struct KeptProcess {
 impl World {
     /// A directory and three processes that are not started.
     pub(super) fn new(kinds: [Kind; 2], keep: bool) -> Result<Self, Failure> {
-        let directory = place::make("covenant-demo-")?;
+        let directory = temp_dir::make("covenant-demo-")?;
         // A database runs as a user of its own.
         let open = std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755));
         open.map_err(|error| Failure::internal("DIRECTORY", error.to_string()))?;

@@ -10,10 +10,9 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use covenant_journal::{Opened, Options, Salvage, copy_stopped, knows_its_end, open_copy, owner};
 
-use crate::act::unless_stopped;
-use crate::args::{OutputArgs, say};
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, Reader, Table};
+use crate::order::unless_stopped;
+use crate::output::{Output, Reader, Table, say};
 use crate::servers::{Stop, journal_failure, one_line};
 use record::{Place, RecordView, Role};
 use report::Report;
@@ -71,7 +70,7 @@ pub(crate) struct DumpArgs {
     #[command(flatten)]
     which: WhichArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
 /// Check a log as a start would, and name what is damaged.
@@ -91,18 +90,19 @@ pub(crate) struct VerifyArgs {
     #[command(flatten)]
     which: WhichArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
-pub(crate) async fn run(verb: Verb) -> (Output, Result<Exit, Failure>) {
-    let (output, which) = match &verb {
-        Verb::Dump(args) => (args.output.output(), args.which.clone()),
-        Verb::Verify(args) => (args.output.output(), args.which.clone()),
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    let which = match &verb {
+        Verb::Dump(args) => args.which.clone(),
+        Verb::Verify(args) => args.which.clone(),
     };
-    let ran = look(verb, &which).await;
-    // Who is interrupted may wait for a reader of stdout.
-    let is_interrupted = matches!(&ran, Err(failure) if failure.code == INTERRUPTED);
-    (if is_interrupted { Output::default() } else { output }, ran)
+    match look(verb, &which).await {
+        // Only to stderr: the interrupted dump may still be blocked on stdout.
+        Err(failure) if failure.code == INTERRUPTED => Ok(Output::default().fail(&failure)),
+        ran => ran,
+    }
 }
 
 async fn look(verb: Verb, which: &WhichArgs) -> Result<Exit, Failure> {
@@ -179,7 +179,7 @@ fn dump(args: &DumpArgs, log: Log<'_>) -> Result<Exit, Failure> {
     let Log {
         role, copy, opened, ..
     } = log;
-    let output = args.output.output();
+    let output = args.output;
     let mut shown = Shown {
         output,
         unfinished: args.unfinished.then(BTreeMap::new),
@@ -282,7 +282,7 @@ fn verify(args: &VerifyArgs, log: Log<'_>) -> Result<Exit, Failure> {
     if !knows_its_end {
         report.end_unknown();
     }
-    args.output.output().one(&report, |_| report.tables())?;
+    args.output.one(&report, |_| report.tables())?;
     Ok(if report.is_whole() {
         Exit::Done
     } else {

@@ -13,7 +13,7 @@ use super::Ledger;
 use super::correction::{self, Way};
 use super::difference::{Difference, is_correction};
 use super::judge::{self, CLOCKS_MS, Owed, Verdict};
-use crate::args::read_patience;
+use crate::args::READ_PATIENCE;
 use crate::exit::Failure;
 use crate::ledger_client;
 use crate::output::Table;
@@ -96,12 +96,12 @@ impl Comparison {
             damage: BTreeSet::new(),
             corrected: BTreeSet::new(),
             report: Report::default(),
-            progress: Progress::new(),
+            progress: Progress::default(),
         }
     }
 
     pub(super) async fn run(mut self) -> Result<Report, Failure> {
-        let status = self.operators.status(read_patience(), read_patience()).await?;
+        let status = self.operators.status(READ_PATIENCE, READ_PATIENCE).await?;
         self.home = status.lineage;
         self.damage().await?;
         let mut found = Vec::new();
@@ -129,7 +129,7 @@ impl Comparison {
         let ids: Vec<String> = ids.cloned().collect();
         let mut known = Vec::with_capacity(ids.len());
         for ids in ids.chunks(LOOKED_UP) {
-            known.extend(self.operators.find(ids.to_vec(), read_patience()).await?);
+            known.extend(self.operators.find(ids.to_vec(), READ_PATIENCE).await?);
         }
         Ok(known)
     }
@@ -319,8 +319,8 @@ impl Comparison {
     /// Whether the ledger and its coordinator know each other for long enough to have spoken of every old hold.
     async fn is_steady(&self, ledger: &Ledger) -> Result<bool, Failure> {
         let is_old = |time: Option<UnixMillis>| time.is_some_and(|time| time + CLOCKS_MS < unix_now());
-        let status = self.operators.status(read_patience(), read_patience()).await?;
-        let participant = self.operators.participant(&ledger.name, read_patience()).await?;
+        let status = self.operators.status(READ_PATIENCE, READ_PATIENCE).await?;
+        let participant = self.operators.participant(&ledger.name, READ_PATIENCE).await?;
         let joined = participant.and_then(|participant| participant.joined_since);
         let is_joined_lately = joined.is_some_and(|joined| !is_old(from_timestamp(&joined)));
         Ok(is_old(status.started.as_ref().and_then(from_timestamp)) && !is_joined_lately)
@@ -333,7 +333,7 @@ impl Comparison {
             ..ListTransactionsRequest::default()
         };
         while !self.report.is_cut {
-            let page = self.client.search(&request, read_patience()).await?;
+            let page = self.client.search(&request, READ_PATIENCE).await?;
             let is_committed = |view: &&View| view.outcome() == Outcome::Committed;
             let committed: Vec<&View> = page.transactions.iter().filter(is_committed).collect();
             let done = self.done(&committed).await?;
@@ -422,7 +422,7 @@ impl Comparison {
             page_token: String::new(),
         };
         loop {
-            let page = self.operators.heuristics(&request, read_patience()).await?;
+            let page = self.operators.heuristics(&request, READ_PATIENCE).await?;
             let damage = page
                 .heuristics
                 .into_iter()

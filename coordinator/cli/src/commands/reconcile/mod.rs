@@ -7,9 +7,9 @@ mod judge;
 
 use covenant_client::Link;
 
-use crate::args::{EndpointArgs, OutputArgs, say, talking};
+use crate::args::{EndpointArgs, talking};
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use crate::output::{Output, say};
 use crate::parse::{self, NamedUrl};
 use crate::participant_client;
 use compare::Comparison;
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    output: Output,
 }
 
 /// A ledger to compare.
@@ -53,12 +53,6 @@ struct Ledger {
     name: String,
     url: String,
     link: Link,
-}
-
-impl Args {
-    pub(crate) fn output(&self) -> Output {
-        self.output.output()
-    }
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -73,10 +67,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     let comparison = Comparison::new(args.endpoint.client()?, ledgers, args.endpoint.to_option());
     let report = comparison.run().await?;
-    args.output().one(&report, |_| {
+    args.output.one(&report, |_| {
         vec![Difference::table(&report.differences), report.table()]
     })?;
-    if !args.output().is_for_programs() {
+    if !args.output.is_for_programs() {
         let next = report.differences.iter().flat_map(|one| &one.next);
         next.for_each(|next| say(&format!("next: {next}")));
     }

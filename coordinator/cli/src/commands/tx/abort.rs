@@ -6,9 +6,10 @@ use covenant_client::v1::operate_request::Order;
 use covenant_client::{Outcome, UnixMillis};
 
 use super::{show, unless_interrupted};
-use crate::act::{self, ActArgs, SureArgs};
-use crate::args::{EndpointArgs, OutputArgs, read_patience};
+use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
+use crate::order::{ConfirmArgs, CoordinatorOrder, OrderArgs};
+use crate::output::Output;
 use crate::parse;
 use crate::servers::Stop;
 
@@ -42,18 +43,24 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TEXT", conflicts_with = "created")]
     reason: Option<String>,
     #[command(flatten)]
-    sure: SureArgs,
+    confirm: ConfirmArgs,
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    pub(super) output: OutputArgs,
+    output: Output,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
-    if let Some(reason) = args.reason.clone() {
-        return order(args, reason).await;
+    if let Some(reason) = args.reason {
+        let confirm = args.confirm;
+        let order = CoordinatorOrder {
+            order: OrderArgs { reason, confirm },
+            endpoint: args.endpoint,
+            output: args.output,
+        };
+        return order.give_about(&args.id, Order::Abort).await;
     }
-    if args.sure.dry_run {
+    if args.confirm.dry_run {
         return Err(Failure::usage(
             "REASON",
             "--dry-run is for an operator's order: give --reason, too",
@@ -62,27 +69,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let client = args.endpoint.client()?;
     let aborted = client.abort(&args.id, args.created, args.timeout);
     let outcome = unless_interrupted(Stop::on_signal()?, aborted).await?;
-    let output = args.output.output();
+    let output = args.output;
     show(output, &outcome, &args.id, args.created, &args.endpoint, None).await?;
     Ok(exit(&outcome))
-}
-
-async fn order(args: Args, reason: String) -> Result<Exit, Failure> {
-    let operators = args.endpoint.client()?.operators();
-    let seen = operators.describe(&args.id, read_patience()).await?;
-    let act = ActArgs {
-        reason,
-        sure: args.sure,
-    };
-    act::give(
-        &args.endpoint,
-        &operators,
-        Order::Abort(args.id),
-        &seen.etag,
-        &act,
-        args.output.output(),
-    )
-    .await
 }
 
 fn exit(outcome: &Outcome) -> Exit {

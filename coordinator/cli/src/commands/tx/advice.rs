@@ -5,7 +5,7 @@
 
 use covenant_client::{Outcome, UnixMillis, Unknown, View, Why, from_timestamp};
 
-use crate::args::EndpointArgs;
+use crate::args::{EndpointArgs, tx_command};
 use crate::parse::{quoted, time_text};
 use crate::server_kind::ServerKind;
 
@@ -149,22 +149,6 @@ impl Known<'_> {
 fn since(view: &View) -> String {
     let since = view.retained_since.as_ref().and_then(from_timestamp);
     since.map_or_else(|| "an unknown time".to_owned(), time_text)
-}
-
-/// `covenant tx VERB` for an id; `get` asks for an outcome without any risk.
-pub(crate) fn tx_command(
-    verb: &str,
-    id: &str,
-    created: Option<UnixMillis>,
-    endpoint: &EndpointArgs,
-) -> String {
-    let created = created
-        .map(|created| format!(" --created {}", time_text(created)))
-        .unwrap_or_default();
-    // An id that begins with a dash would be read as an option.
-    let dashes = if id.starts_with('-') { "-- " } else { "" };
-    let endpoint = endpoint.to_option();
-    format!("covenant tx {verb}{created}{endpoint} {dashes}{}", quoted(id))
 }
 
 #[cfg(test)]

@@ -2,20 +2,26 @@
 
 use std::time::Duration;
 
+use covenant_client::v1::ListTransactionsRequest;
 use covenant_client::v1::operate_request::Order;
-use covenant_client::v1::{ListTransactionsRequest, OperateRequest};
 use covenant_client::{Client, Error};
-use serde::Serialize;
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
 
 use super::filter::{FilterArgs, State};
-use crate::act::{self, ActArgs};
-use crate::args::{EndpointArgs, OutputArgs, read_patience, say};
+use crate::args::READ_PATIENCE;
 use crate::exit::{Exit, Failure};
-use crate::output::Table;
+use crate::order::{CoordinatorOrder, consequences, unless_stopped};
+use crate::output::say;
 use crate::parse;
 use crate::servers::Stop;
 
-/// One transaction, or all in COMMITTING that fit every filter.
+const COLUMNS: &[Column] = &[
+    column("TRANSACTION", "transaction_id"),
+    column("RESULT", "result"),
+    column("WHAT", "what"),
+];
+
 #[derive(clap::Args)]
 #[command(after_help = "\
 Without an id it is done to every transaction in COMMITTING that fits the filters, so many a second as --pace says; what
@@ -37,46 +43,21 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pace: u32,
     #[command(flatten)]
-    act: ActArgs,
-    #[command(flatten)]
-    endpoint: EndpointArgs,
-    #[command(flatten)]
-    pub(super) output: OutputArgs,
-}
-
-/// What became of one of many.
-#[derive(Serialize)]
-struct Row {
-    transaction_id: String,
-    /// DONE, or the code of the refusal.
-    result: String,
-    /// What it brought to each participant.
-    what: String,
+    common: CoordinatorOrder,
 }
 
 /// `order` makes the order for an id.
 pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, Failure> {
-    let client = args.endpoint.client()?;
-    let output = args.output.output();
+    let client = args.common.endpoint.client()?;
     if let Some(id) = &args.id {
         if !args.filter.is_empty() {
             let why = "an id and filters were given: give the id alone, or filters alone for all that fit";
             return Err(Failure::usage("FILTER", why));
         }
-        let operators = client.operators();
-        let seen = operators.describe(id, read_patience()).await?;
-        return act::give(
-            &args.endpoint,
-            &operators,
-            order(id.clone()),
-            &seen.etag,
-            &args.act,
-            output,
-        )
-        .await;
+        return args.common.give_about(id, order).await;
     }
-    let sure = &args.act.sure;
-    if sure.etag.is_some() {
+    let confirm = &args.common.order.confirm;
+    if confirm.etag.is_some() {
         let why = "--etag names the state of one transaction: give its id, too";
         return Err(Failure::usage("ETAG", why));
     }
@@ -85,77 +66,56 @@ pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, 
     if ids.is_empty() {
         say("no transaction in COMMITTING fits, and nothing was done");
     }
-    let mut rows = Vec::new();
-    let mut is_interrupted = false;
-    if sure.dry_run {
-        rows.extend(ids.into_iter().map(|id| row(id, "WOULD_BE_DONE")));
-    } else if !ids.is_empty() && !sure.agrees(&format!("{} transactions", ids.len()))? {
+    let (rows, exit) = if confirm.dry_run || ids.is_empty() {
+        let rows = ids.iter().map(|id| row(id, "WOULD_BE_DONE", ""));
+        (rows.collect(), Exit::Done)
+    } else if confirm.agrees(&format!("{} transactions", ids.len()))? {
+        give_each(&args, &ids, order).await?
+    } else {
         return Ok(Exit::Negative);
-    } else {
-        let mut pace = tokio::time::interval(Duration::from_secs(1) / args.pace);
-        let stop = Stop::on_signal()?;
-        for id in ids {
-            let one = async {
-                pace.tick().await;
-                one(&client, &id, order, &args.act).await
-            };
-            let Some(done) = act::unless_stopped(stop.clone(), one).await else {
-                say("interrupted: this one may have been done, and the others were not begun");
-                rows.push(row(id, "UNKNOWN"));
-                is_interrupted = true;
-                break;
-            };
-            rows.push(done?);
-        }
-    }
-    let is_done = |row: &Row| row.result == "DONE" || row.result == "WOULD_BE_DONE";
-    let exit = if is_interrupted {
-        Exit::Unknown
-    } else if rows.iter().all(is_done) {
-        Exit::Done
-    } else {
-        Exit::WrongState
     };
-    output.list("transactions", &rows, "", |_| {
-        let mut table = Table::new(&["TRANSACTION", "RESULT", "WHAT"]);
-        for row in &rows {
-            table.row(vec![
-                row.transaction_id.clone(),
-                row.result.clone(),
-                row.what.clone(),
-            ]);
-        }
-        table
-    })?;
+    args.common.output.rows("transactions", COLUMNS, rows, "")?;
     Ok(exit)
 }
 
-fn row(transaction_id: String, result: &str) -> Row {
-    Row {
-        transaction_id,
-        result: result.to_owned(),
-        what: String::new(),
+async fn give_each(
+    args: &Args,
+    ids: &[String],
+    order: fn(String) -> Order,
+) -> Result<(Vec<Object>, Exit), Failure> {
+    let operators = args.common.endpoint.client()?.operators();
+    let mut pace = tokio::time::interval(Duration::from_secs(1) / args.pace);
+    let stop = Stop::on_signal()?;
+    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    for id in ids {
+        let give = async {
+            pace.tick().await;
+            let seen = operators.describe(id, READ_PATIENCE).await?;
+            let request = args.common.request(order(id.clone()), seen.etag);
+            Ok::<_, Error>(operators.operate(&request, READ_PATIENCE).await)
+        };
+        match unless_stopped(stop.clone(), give).await.transpose()? {
+            Some(Ok(answer)) => rows.push(row(id, "DONE", &consequences(&answer).join("; "))),
+            Some(Err(Error::Refused(refusal))) => {
+                rows.push(row(id, &refusal.reason, ""));
+                exit = Exit::WrongState;
+            }
+            Some(Err(error)) => return Err(error.into()),
+            None => {
+                say("interrupted: this one may have been done, and the others were not begun");
+                rows.push(row(id, "UNKNOWN", ""));
+                return Ok((rows, Exit::Unknown));
+            }
+        }
     }
+    Ok((rows, exit))
 }
 
-async fn one(client: &Client, id: &str, order: fn(String) -> Order, args: &ActArgs) -> Result<Row, Failure> {
-    let operators = client.operators();
-    let seen = operators.describe(id, read_patience()).await?;
-    let request = OperateRequest {
-        actor: args.sure.actor(),
-        reason: args.reason.clone(),
-        etag: seen.etag,
-        validate_only: false,
-        order: Some(order(id.to_owned())),
-    };
-    match operators.operate(&request, read_patience()).await {
-        Ok(brings) => Ok(Row {
-            what: act::on_one_line(&brings),
-            ..row(id.to_owned(), "DONE")
-        }),
-        Err(Error::Refused(refusal)) => Ok(row(id.to_owned(), &refusal.reason)),
-        Err(error) => Err(error.into()),
-    }
+fn row(id: &str, result: &str, what: &str) -> Object {
+    Object::default()
+        .with("transaction_id", id)
+        .with("result", result)
+        .with("what", what)
 }
 
 /// The ids of all that fit; there are at most as many as a coordinator has in progress.
@@ -163,7 +123,7 @@ async fn all(client: &Client, mut request: ListTransactionsRequest) -> Result<Ve
     let mut ids = Vec::new();
     request.page_size = 1_000;
     loop {
-        let page = client.search(&request, read_patience()).await?;
+        let page = client.search(&request, READ_PATIENCE).await?;
         ids.extend(page.transactions.into_iter().map(|one| one.transaction_id));
         if page.next_page_token.is_empty() {
             return Ok(ids);

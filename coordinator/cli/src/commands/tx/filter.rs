@@ -8,7 +8,7 @@ use covenant_client::v1::{ListTransactionsRequest, StateFilter};
 use covenant_client::{Client, Error, TransactionPage};
 use tokio::time::Instant;
 
-use crate::args::{PageArgs, read_patience};
+use crate::args::{PageArgs, READ_PATIENCE};
 use crate::commands::participant;
 use crate::exit::Failure;
 use crate::parse;
@@ -56,10 +56,7 @@ impl FilterArgs {
         let Some(name) = self.participant.as_deref().filter(|_| is_nothing_found) else {
             return Ok(());
         };
-        match client.operators().participant(name, read_patience()).await? {
-            Some(_) => Ok(()),
-            None => Err(participant::unknown(name)),
-        }
+        participant::find(client, name).await.map(drop)
     }
 
     pub(crate) fn request(&self, state: Option<State>) -> ListTransactionsRequest {
@@ -90,13 +87,13 @@ pub(crate) async fn page(
     mut request: ListTransactionsRequest,
     page: &PageArgs,
 ) -> Result<TransactionPage, Error> {
-    let until = Instant::now() + read_patience();
+    let until = Instant::now() + READ_PATIENCE;
     request.page_token.clone_from(&page.page_token);
     let mut found = TransactionPage::default();
     loop {
         request.page_size =
             page.page_size - u32::try_from(found.transactions.len()).unwrap_or(page.page_size);
-        let more = client.search(&request, read_patience()).await?;
+        let more = client.search(&request, READ_PATIENCE).await?;
         found.transactions.extend(more.transactions);
         found.next_page_token = more.next_page_token;
         let is_full = found.transactions.len() >= page.page_size as usize;

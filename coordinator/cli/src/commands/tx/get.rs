@@ -3,8 +3,9 @@
 use covenant_client::{Outcome, UnixMillis};
 
 use super::show;
-use crate::args::{EndpointArgs, OutputArgs, read_patience};
+use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
+use crate::output::Output;
 use crate::parse;
 
 /// Say what became of a transaction.
@@ -34,16 +35,16 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    pub(super) output: OutputArgs,
+    output: Output,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let outcome = args
         .endpoint
         .client()?
-        .get(&args.id, args.created, read_patience())
+        .get(&args.id, args.created, READ_PATIENCE)
         .await?;
-    let output = args.output.output();
+    let output = args.output;
     show(output, &outcome, &args.id, args.created, &args.endpoint, None).await?;
     Ok(exit(&outcome))
 }

@@ -4,9 +4,10 @@ use clap::builder::NonEmptyStringValueParser;
 use covenant_client::v1::ListTransactionsRequest;
 
 use super::filter::{self, FilterArgs, State};
-use crate::args::{EndpointArgs, OutputArgs, PageArgs, say};
+use crate::args::{EndpointArgs, PageArgs};
 use crate::exit::{Exit, Failure};
-use crate::view::TransactionView;
+use crate::output::{Output, say};
+use crate::view::transaction::{self, COLUMNS};
 
 /// List transactions: the unfinished first, then from the latest decision on.
 #[derive(clap::Args)]
@@ -31,7 +32,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    pub(super) output: OutputArgs,
+    output: Output,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -49,11 +50,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             "nothing that fits was aborted with {reason}; the runbook lists the codes, under Refusals"
         ));
     }
-    let shown: Vec<_> = page.transactions.iter().map(TransactionView::of).collect();
-    let table = |wide| TransactionView::table(&shown, wide);
+    let rows = page.transactions.iter().map(transaction::object);
     args.output
-        .output()
-        .list("transactions", &shown, &page.next_page_token, table)?;
-    args.page.hint(&page.next_page_token);
-    Ok(Exit::Done)
+        .rows("transactions", COLUMNS, rows, &page.next_page_token)
 }

@@ -16,16 +16,15 @@ use covenant_client::v1::operate_request::Order;
 use covenant_client::{Error, Outcome, UnixMillis, Unknown, Why};
 use tonic::Status;
 
-use crate::act;
-use crate::args::{EndpointArgs, say};
+use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use crate::order;
+use crate::output::{Output, say};
 use crate::server_kind::{self, ServerKind};
 use crate::servers::Stop;
-use crate::view::TransactionView;
+use crate::view::transaction;
 use advice::{Advice, Known};
 
-pub(crate) use advice::tx_command;
 pub(crate) use filter::{FilterArgs, State, page};
 
 /// What can be done with transactions.
@@ -49,16 +48,16 @@ pub(crate) enum Verb {
     Resume(deliver::Args),
 }
 
-pub(crate) async fn run(verb: Verb) -> (Output, Result<Exit, Failure>) {
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
-        Verb::Get(args) => (args.output.output(), get::run(args).await),
-        Verb::Show(args) => (args.output.output(), show::run(args).await),
-        Verb::List(args) => (args.output.output(), list::run(args).await),
-        Verb::Watch(args) => (args.output.output(), watch::run(args).await),
-        Verb::Abort(args) => (args.output.output(), abort::run(args).await),
-        Verb::Retry(args) => (args.output.output(), deliver::run(args, Order::Retry).await),
-        Verb::Pause(args) => (args.output.output(), deliver::run(args, Order::Pause).await),
-        Verb::Resume(args) => (args.output.output(), deliver::run(args, Order::Resume).await),
+        Verb::Get(args) => get::run(args).await,
+        Verb::Show(args) => show::run(args).await,
+        Verb::List(args) => list::run(args).await,
+        Verb::Watch(args) => watch::run(args).await,
+        Verb::Abort(args) => abort::run(args).await,
+        Verb::Retry(args) => deliver::run(args, Order::Retry).await,
+        Verb::Pause(args) => deliver::run(args, Order::Pause).await,
+        Verb::Resume(args) => deliver::run(args, Order::Resume).await,
     }
 }
 
@@ -79,7 +78,7 @@ pub(crate) async fn unless_interrupted(
             known: None,
         })))
     };
-    act::unless_stopped(stop, answer)
+    order::unless_stopped(stop, answer)
         .await
         .unwrap_or_else(interrupted)
 }
@@ -115,9 +114,11 @@ pub(crate) async fn show(
         return Err(Error::WrongServer { endpoint }.into());
     }
     let advice = Advice::of(outcome, &known, elsewhere);
-    let mut shown = TransactionView::of_outcome(outcome, id, created);
-    shown.next = advice.next.first().cloned();
-    output.one(&shown, |wide| shown.tables(wide))?;
+    let mut shown = transaction::of_outcome(outcome, id, created);
+    if let Some(next) = advice.next.first() {
+        shown = shown.with("next", next);
+    }
+    output.one(&shown, |wide| transaction::tables(&shown, wide))?;
     advice.lines.iter().for_each(|line| say(line));
     advice.next.iter().for_each(|next| say(&format!("next: {next}")));
     Ok(())

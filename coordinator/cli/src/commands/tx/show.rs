@@ -1,9 +1,10 @@
 //! `covenant tx show ID`.
 
-use crate::args::{EndpointArgs, OutputArgs, read_patience};
+use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::operator_view::DetailView;
+use crate::output::Output;
 use crate::parse;
+use crate::view::transaction;
 
 /// Show a transaction in full: its times, and what each branch waits for.
 #[derive(clap::Args)]
@@ -24,17 +25,14 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    pub(super) output: OutputArgs,
+    output: Output,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let operators = args.endpoint.client()?.operators();
-    let answer = operators.describe(&args.id, read_patience()).await?;
-    let is_known = answer
-        .transaction
-        .as_ref()
-        .is_some_and(|known| known.xid.is_some());
-    let shown = DetailView::of(&answer);
-    args.output.output().one(&shown, |wide| shown.tables(wide))?;
+    let answer = operators.describe(&args.id, READ_PATIENCE).await?;
+    let (shown, tables) = transaction::described(&answer, args.output.is_wide());
+    args.output.one(&shown, |_| tables)?;
+    let is_known = answer.transaction.is_some_and(|known| known.xid.is_some());
     Ok(if is_known { Exit::Done } else { Exit::NotFound })
 }

@@ -1,11 +1,11 @@
 //! `covenant tx watch`.
 
-use crate::args::{EndpointArgs, OutputArgs, read_patience, say};
+use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::output::Reader;
+use crate::output::{Output, Reader, Table, say};
 use crate::parse;
 use crate::servers::Stop;
-use crate::view::{TRANSACTION_WIDTHS, TransactionView};
+use crate::view::transaction::{self, COLUMNS, WIDTHS};
 
 /// Follow transactions as they change, until interrupted.
 #[derive(clap::Args)]
@@ -23,7 +23,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
-    pub(super) output: OutputArgs,
+    output: Output,
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
@@ -31,7 +31,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let mut watch = args
         .endpoint
         .client()?
-        .watch(args.id.as_deref(), read_patience())
+        .watch(args.id.as_deref(), READ_PATIENCE)
         .await?;
     let mut is_first = true;
     loop {
@@ -43,10 +43,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             say("the coordinator ended the watch");
             return Ok(Exit::Unknown);
         };
-        let shown = TransactionView::of(&change);
-        let table =
-            |wide| TransactionView::table(std::slice::from_ref(&shown), wide).at_least(&TRANSACTION_WIDTHS);
-        if args.output.output().item(&shown, is_first, table)? == Reader::Gone {
+        let shown = transaction::object(&change);
+        let table = |wide| Table::of(COLUMNS, [&shown], wide).at_least(&WIDTHS);
+        if args.output.item(&shown, is_first, table)? == Reader::Gone {
             return Ok(Exit::Done);
         }
         is_first = false;

@@ -194,7 +194,7 @@ mod tests {
     #[tokio::test]
     async fn both_logs_number_records_and_tell_when_they_are_durable() {
         for kind in [LogKind::Journal, LogKind::File] {
-            let directory = crate::place::make("covenant-test-").unwrap();
+            let directory = crate::temp_dir::make("covenant-test-").unwrap();
             let log = ForcedLog::open(kind, &directory.path().join("log")).unwrap();
             let mut durable = log.durable();
             for (force, last) in [(Force::Now, 2), (Force::Lazy, 4)] {

@@ -27,7 +27,7 @@ use super::tally::Counting;
 use super::world::World;
 use super::{Args, LoadArgs};
 use crate::exit::Failure;
-use crate::place;
+use crate::temp_dir;
 use forced_log::LogKind;
 use record_sizes::RecordSizes;
 pub(super) use view::Comparison;
@@ -108,7 +108,7 @@ async fn measured_floor(
     kind: LogKind,
     sizes: &RecordSizes,
 ) -> Result<Measured, Failure> {
-    let directory = place::make("covenant-bench-")?;
+    let directory = temp_dir::make("covenant-bench-")?;
     let at = directory.path();
     let (coordinator, endpoint) = floor_process("coordinator", "", kind, sizes.coordinator(), at).await?;
     let mut ledgers = Vec::new();

@@ -20,7 +20,7 @@ use super::super::tally::histogram;
 use super::super::{Args, LoadArgs};
 use super::view::Measured;
 use crate::exit::{Exit, Failure};
-use crate::place;
+use crate::temp_dir;
 use connection::Connection;
 use covenant_postgres_server::{Error, Installed, Server};
 
@@ -72,7 +72,7 @@ pub(super) async fn measured(
     clients: &[usize],
     args: &Args,
 ) -> Result<Vec<Measured>, Failure> {
-    let directory = place::make("covenant-bench-")?;
+    let directory = temp_dir::make("covenant-bench-")?;
     // The server's user must get through it.
     let open = std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755));
     open.map_err(|error| failed(error.into()))?;

@@ -1,22 +1,22 @@
-//! Exit codes, and what a command ends with when it has no answer to print.
+//! Exit codes, and the error type of all commands.
 //!
-//! One table for all commands. 7 is the one that callers of a two-phase commit need most: a request may have left, and
-//! nothing definite came back. It is neither success nor failure, and the message names the safe next command.
+//! Exit code 7 is neither success nor failure: a request may have been sent, and no definite answer came.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use covenant_client::{Error, Refusal, RefusalKind};
-use serde::Serialize;
 use tonic::Code;
 
+use crate::object::Object;
+
 /// The code of a failure that another kind of server answered; `endpoint` in its metadata says where.
-pub(crate) const WRONG_SERVER: &str = "WRONG_SERVER";
+pub const WRONG_SERVER: &str = "WRONG_SERVER";
 
 /// What the exit code says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub(crate) enum Exit {
+pub enum Exit {
     /// Done; the answer is on stdout.
     Done = 0,
     /// The answer is negative: aborted, refused because the id has other content, a check of the demo failed.
@@ -39,17 +39,31 @@ pub(crate) enum Exit {
 }
 
 /// The table for `--help`.
-pub(crate) const EXIT_CODES: &str = "\
+pub const EXIT_CODES: &str = "\
 Exit codes:
-  0   done (transfer: COMMITTED; tx abort: ABORTED; tx get: any outcome but those below)
-  1   the answer is negative (transfer: ABORTED, or the id has other content; tx abort: it was COMMITTED)
-  2   usage: the command line, the configuration, an argument that the server refused, or another kind of server
+  0   done (transfer: COMMITTED; tx abort: ABORTED; tx get: COMMITTED, ABORTED or IN_PROGRESS; a server was stopped)
+  1   the answer is negative (transfer: ABORTED, or the id has other content; tx abort: it was COMMITTED;
+      status: an operator is needed)
+  2   usage: a wrong flag, configuration value or argument; another kind of server at the address; a directory that
+      belongs to something else or is not on a disk
   3   not found (tx get: NOT_FOUND or EXPIRED)
   4   surely nothing was run: the server was not reached, or does not serve yet
-  5   not allowed
-  6   wrong state (a participant never joined, a bound is reached, a directory or port is in use)
-  7   the outcome is UNKNOWN: a request may have left; what is safe to do is printed
-  70  internal: a fault of this program, of the server, or of what it stores";
+  5   not allowed: a directory that may not be read, a database user without the rights
+  6   wrong state: a participant never joined, a limit is reached, a port or directory is in use, an order may not be
+      given now
+  7   the outcome is UNKNOWN: a request may have been sent and no definite answer came; the safe next step is printed
+      (transfer: also EXPIRED)
+  70  internal: a fault of this program, of the server or of stored data, such as a damaged log
+
+With -o json, jsonl or yaml a failure is also printed on stdout, unless the command line itself was wrong: an object `error`
+with `code`, `message`, `exit_code`, `next` and `metadata`.";
+
+impl Exit {
+    /// 0 if the answer is yes, else 1.
+    pub fn done_if(yes: bool) -> Self {
+        if yes { Self::Done } else { Self::Negative }
+    }
+}
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
@@ -59,37 +73,22 @@ impl From<Exit> for ExitCode {
 
 /// Why a command has no answer.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure {
+pub struct Failure {
     /// The exit code.
-    pub(crate) exit: Exit,
+    pub exit: Exit,
     /// A stable code in upper snake case.
-    pub(crate) code: String,
+    pub code: String,
     /// One line for people.
-    pub(crate) message: String,
+    pub message: String,
     /// What to run next, if that is certain; the first is the safest.
-    pub(crate) next: Vec<String>,
+    pub next: Vec<String>,
     /// Values behind the message, e.g. `bound` and `value`.
-    pub(crate) metadata: BTreeMap<String, String>,
-}
-
-/// A failure as `--output json` shows it.
-#[derive(Serialize)]
-pub(crate) struct FailureView<'a> {
-    error: FailureFields<'a>,
-}
-
-#[derive(Serialize)]
-struct FailureFields<'a> {
-    code: &'a str,
-    message: &'a str,
-    exit_code: u8,
-    next: Option<&'a str>,
-    metadata: &'a BTreeMap<String, String>,
+    pub metadata: BTreeMap<String, String>,
 }
 
 impl Failure {
     /// A failure with its code and one line for people.
-    pub(crate) fn new(exit: Exit, code: &str, message: impl Into<String>) -> Self {
+    pub fn new(exit: Exit, code: &str, message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
             exit,
@@ -101,25 +100,24 @@ impl Failure {
     }
 
     /// A wrong argument or configuration.
-    pub(crate) fn usage(code: &str, message: impl Into<String>) -> Self {
+    pub fn usage(code: &str, message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, code, message)
     }
 
     /// A fault of this program.
-    pub(crate) fn internal(code: &str, message: impl Into<String>) -> Self {
+    pub fn internal(code: &str, message: impl Into<String>) -> Self {
         Self::new(Exit::Internal, code, message)
     }
 
-    pub(crate) fn view(&self) -> FailureView<'_> {
-        FailureView {
-            error: FailureFields {
-                code: &self.code,
-                message: &self.message,
-                exit_code: self.exit as u8,
-                next: self.next.first().map(String::as_str),
-                metadata: &self.metadata,
-            },
-        }
+    /// The failure as `--output json` shows it.
+    pub fn view(&self) -> Object {
+        let error = Object::default()
+            .with("code", &self.code)
+            .with("message", &self.message)
+            .with("exit_code", self.exit as u8)
+            .with("next", self.next.first())
+            .with("metadata", &self.metadata);
+        Object::default().with_object("error", error)
     }
 }
 
@@ -194,24 +192,7 @@ mod tests {
         ] {
             let failure = refusal(kind);
             assert_eq!((failure.exit as u8, failure.code.as_str()), (exit, "REASON"));
-        }
-    }
-
-    #[test]
-    fn the_help_table_names_every_code() {
-        for exit in [
-            Exit::Done,
-            Exit::Negative,
-            Exit::Usage,
-            Exit::NotFound,
-            Exit::NeverSent,
-            Exit::NotAllowed,
-            Exit::WrongState,
-            Exit::Unknown,
-            Exit::Internal,
-        ] {
-            let line = format!("\n  {:<2}  ", exit as u8);
-            assert!(EXIT_CODES.contains(&line), "{exit:?} is missing");
+            assert!(EXIT_CODES.contains(&format!("\n  {exit:<2}  ")), "{exit}");
         }
     }
 

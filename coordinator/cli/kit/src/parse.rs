@@ -1,4 +1,4 @@
-//! What people write on a command line, read into plain values, and values written back so that a shell reads the same.
+//! Parses command-line values, and formats values so that they can be pasted into a shell.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use covenant_rules::{Incarnation, Lineage, Name, TransactionId};
 use jiff::{SignedDuration, Timestamp};
 
 /// What stands for the account of a ledger that takes the other side of a transfer.
-pub(crate) const CLEARING: &str = "@clearing";
+pub const CLEARING: &str = "@clearing";
 
 /// An account at a participant: `PARTICIPANT/ACCOUNT`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct AccountPath {
+pub struct AccountPath {
     /// The name under which the ledger joined.
-    pub(crate) participant: String,
+    pub participant: String,
     /// The account there; only the ledger knows whether it has it.
-    pub(crate) account: String,
+    pub account: String,
 }
 
 impl std::fmt::Display for AccountPath {
@@ -27,7 +27,7 @@ impl std::fmt::Display for AccountPath {
 }
 
 /// Reads `ledger-a/alice`.
-pub(crate) fn account_path(text: &str) -> Result<AccountPath, String> {
+pub fn account_path(text: &str) -> Result<AccountPath, String> {
     let (participant, account) = text
         .split_once('/')
         .ok_or("give PARTICIPANT/ACCOUNT, for example ledger-a/alice")?;
@@ -40,7 +40,7 @@ pub(crate) fn account_path(text: &str) -> Result<AccountPath, String> {
 }
 
 /// Reads an account of a transfer: one of a customer, or what takes the other side at that ledger.
-pub(crate) fn transfer_path(text: &str) -> Result<AccountPath, String> {
+pub fn transfer_path(text: &str) -> Result<AccountPath, String> {
     match text.strip_suffix(&format!("/{CLEARING}")) {
         Some(participant) => {
             Name::new(participant).map_err(|why| format!("the participant '{participant}': {why}"))?;
@@ -55,13 +55,15 @@ pub(crate) fn transfer_path(text: &str) -> Result<AccountPath, String> {
 
 /// A server by the name that it has, `NAME=http://HOST:PORT`.
 #[derive(Clone, Debug)]
-pub(crate) struct NamedUrl {
-    pub(crate) name: String,
-    pub(crate) url: String,
+pub struct NamedUrl {
+    /// The participant's name.
+    pub name: String,
+    /// Its own address.
+    pub url: String,
 }
 
 /// Reads `ledger-a=http://127.0.0.1:7410`.
-pub(crate) fn named_url(text: &str) -> Result<NamedUrl, String> {
+pub fn named_url(text: &str) -> Result<NamedUrl, String> {
     let named = text.split_once('=').filter(|(_, url)| url.starts_with("http"));
     let (name, url) = named.ok_or("give NAME=URL, for example ledger-a=http://127.0.0.1:7410")?;
     let name = Name::new(name).map_err(|why| format!("the name '{name}': {why}"))?;
@@ -72,7 +74,7 @@ pub(crate) fn named_url(text: &str) -> Result<NamedUrl, String> {
 }
 
 /// Reads a `traceparent` of W3C Trace Context. A server ignores one that is none; whoever typed it wants to know.
-pub(crate) fn traceparent(text: &str) -> Result<TraceContext, String> {
+pub fn traceparent(text: &str) -> Result<TraceContext, String> {
     let example = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let read = trace::parse(text, "").ok_or(format!(
         "give it in lower-case hexadecimal, for example {example}"
@@ -84,20 +86,20 @@ pub(crate) fn traceparent(text: &str) -> Result<TraceContext, String> {
 }
 
 /// Reads a currency: three upper-case letters.
-pub(crate) fn currency(text: &str) -> Result<Currency, String> {
+pub fn currency(text: &str) -> Result<Currency, String> {
     text.parse()
         .map_err(|why: covenant_ledger::NameError| why.to_string())
 }
 
 /// Reads a transaction id.
-pub(crate) fn transaction_id(text: &str) -> Result<String, String> {
+pub fn transaction_id(text: &str) -> Result<String, String> {
     TransactionId::new(text)
         .map(|id| id.as_str().to_owned())
         .map_err(|why| why.to_string())
 }
 
 /// Reads an attempt as lists and logs show it.
-pub(crate) fn xid(text: &str) -> Result<Xid, String> {
+pub fn xid(text: &str) -> Result<Xid, String> {
     let read = || {
         let mut parts = text.split('/');
         let (lineage, start, seq) = (parts.next()?, parts.next()?, parts.next()?);
@@ -118,7 +120,7 @@ pub(crate) fn xid(text: &str) -> Result<Xid, String> {
 }
 
 /// Reads an amount of money: a whole number of minor units above 0.
-pub(crate) fn amount(text: &str) -> Result<i64, String> {
+pub fn amount(text: &str) -> Result<i64, String> {
     let way = format!(
         "an amount is a whole number of minor units, 1 to {}: 1.50 THB is 150",
         i64::MAX
@@ -127,7 +129,7 @@ pub(crate) fn amount(text: &str) -> Result<i64, String> {
 }
 
 /// Reads `5s`, `500ms`, `1m 30s`; above 0.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     let signed: SignedDuration = text
         .parse()
         .map_err(|_| "give a duration with its unit, for example 5s or 500ms".to_owned())?;
@@ -138,14 +140,14 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Reads an RFC 3339 time; parts finer than a millisecond are cut.
-pub(crate) fn time(text: &str) -> Result<UnixMillis, String> {
+pub fn time(text: &str) -> Result<UnixMillis, String> {
     let why = "give an RFC 3339 time from 1970 on, for example 2026-11-30T12:00:00.000Z";
     let timestamp: Timestamp = text.parse().map_err(|_| why.to_owned())?;
     UnixMillis::try_from(timestamp.as_millisecond()).map_err(|_| why.to_owned())
 }
 
 /// Writes a time as [`time`] reads it, always with milliseconds.
-pub(crate) fn time_text(millis: UnixMillis) -> String {
+pub fn time_text(millis: UnixMillis) -> String {
     let timestamp = i64::try_from(millis)
         .ok()
         .and_then(|millis| Timestamp::from_millisecond(millis).ok());
@@ -153,7 +155,7 @@ pub(crate) fn time_text(millis: UnixMillis) -> String {
 }
 
 /// Writes a duration as [`duration`] reads it, in the largest unit that it is a whole number of.
-pub(crate) fn duration_text(duration: Duration) -> String {
+pub fn duration_text(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     match (nanos % 1_000_000_000, nanos % 1_000_000) {
         (0, _) => format!("{}s", nanos / 1_000_000_000),
@@ -163,7 +165,7 @@ pub(crate) fn duration_text(duration: Duration) -> String {
 }
 
 /// Writes how long ago something was, in its two largest units.
-pub(crate) fn age_text(millis: u64) -> String {
+pub fn age_text(millis: u64) -> String {
     let seconds = millis / 1_000;
     match (
         seconds / 86_400,
@@ -180,13 +182,13 @@ pub(crate) fn age_text(millis: u64) -> String {
 }
 
 /// Writes an option with its value, so that a value that begins with a dash is not read as an option.
-pub(crate) fn option(name: &str, value: &str) -> String {
+pub fn option(name: &str, value: &str) -> String {
     let separator = if value.starts_with('-') { '=' } else { ' ' };
     format!("{name}{separator}{}", quoted(value))
 }
 
 /// Quotes a word for a POSIX shell if it needs that.
-pub(crate) fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=@%+,".contains(&byte);
     if !word.is_empty() && word.bytes().all(plain) {
         return word.to_owned();

@@ -1,4 +1,4 @@
-//! Calls of a ledger's own service, page after page.
+//! Calls a ledger's own gRPC service.
 
 use std::time::Duration;
 
@@ -11,8 +11,11 @@ use covenant_proto::ledger::v1::{
 };
 use covenant_proto::v1::{AuditEntry, LogFigures};
 use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
 
-use crate::args::read_patience;
+use crate::READ_PATIENCE;
+
+type Service = LedgerServiceClient<Channel>;
 
 /// The size of a page when all of them are read.
 const PAGE_SIZE: u32 = 1_000;
@@ -21,31 +24,29 @@ const PAGE_SIZE: u32 = 1_000;
 const MAX_PAGES: usize = 1_000;
 
 /// A list, and whether it was cut at its bound.
-pub(crate) struct Listed<T> {
-    pub(crate) items: Vec<T>,
-    pub(crate) is_cut: bool,
+pub struct Listed<T> {
+    /// The items read.
+    pub items: Vec<T>,
+    /// There are more.
+    pub is_cut: bool,
 }
 
 /// All accounts, sorted by name.
-pub(crate) async fn accounts(link: &Link, include_system: bool) -> Result<Listed<Account>, Error> {
+pub async fn accounts(link: &Link, include_system: bool) -> Result<Listed<Account>, Error> {
     all(async |page_token| {
         let request = ListAccountsRequest {
             page_size: PAGE_SIZE,
             page_token,
             include_system,
         };
-        let call = |channel, until| {
-            let request = bounded(request.clone(), until);
-            async move { client(channel).list_accounts(request).await }
-        };
-        let page = link.ask(read_patience(), call).await?.into_inner();
+        let page = ask(link, READ_PATIENCE, Service::list_accounts, request).await?;
         Ok((page.accounts, page.next_page_token))
     })
     .await
 }
 
 /// All that prepared branches hold, oldest first.
-pub(crate) async fn holds(link: &Link) -> Result<Listed<Hold>, Error> {
+pub async fn holds(link: &Link) -> Result<Listed<Hold>, Error> {
     all(async |page_token| {
         let page = holds_page(link, PAGE_SIZE, page_token).await?;
         Ok((page.holds, page.next_page_token))
@@ -54,24 +55,16 @@ pub(crate) async fn holds(link: &Link) -> Result<Listed<Hold>, Error> {
 }
 
 /// One page of what prepared branches hold, oldest first.
-pub(crate) async fn holds_page(
-    link: &Link,
-    page_size: u32,
-    page_token: String,
-) -> Result<ListHoldsResponse, Error> {
+pub async fn holds_page(link: &Link, page_size: u32, page_token: String) -> Result<ListHoldsResponse, Error> {
     let request = ListHoldsRequest {
         page_size,
         page_token,
     };
-    let call = |channel, until| {
-        let request = bounded(request.clone(), until);
-        async move { client(channel).list_holds(request).await }
-    };
-    Ok(link.ask(read_patience(), call).await?.into_inner())
+    ask(link, READ_PATIENCE, Service::list_holds, request).await
 }
 
 /// One page of what transactions did, newest first; with `attempts`, at most 256, only what those did.
-pub(crate) async fn effects_page(
+pub async fn effects_page(
     link: &Link,
     attempts: Vec<Attempt>,
     page_size: u32,
@@ -82,24 +75,20 @@ pub(crate) async fn effects_page(
         page_size,
         page_token,
     };
-    let call = |channel, until| {
-        let request = bounded(request.clone(), until);
-        async move { client(channel).list_effects(request).await }
-    };
-    Ok(link.ask(read_patience(), call).await?.into_inner())
+    ask(link, READ_PATIENCE, Service::list_effects, request).await
 }
 
 /// All entries of one account, newest first.
-pub(crate) async fn entries(link: &Link, account: &str) -> Result<Listed<Entry>, Error> {
+pub async fn entries(link: &Link, account: &str) -> Result<Listed<Entry>, Error> {
     all(async |page_token| {
-        let page = entries_page(link, account, PAGE_SIZE, page_token, read_patience()).await?;
+        let page = entries_page(link, account, PAGE_SIZE, page_token, READ_PATIENCE).await?;
         Ok((page.entries, page.next_page_token))
     })
     .await
 }
 
 /// One page of the entries of an account, newest first.
-pub(crate) async fn entries_page(
+pub async fn entries_page(
     link: &Link,
     account: &str,
     page_size: u32,
@@ -111,40 +100,31 @@ pub(crate) async fn entries_page(
         page_size,
         page_token,
     };
-    let call = |channel, until| {
-        let request = bounded(request.clone(), until);
-        async move { client(channel).list_entries(request).await }
-    };
-    Ok(link.ask(patience, call).await?.into_inner())
+    ask(link, patience, Service::list_entries, request).await
 }
 
 /// Opens an account, unless it is there.
-pub(crate) async fn open_account(link: &Link, request: OpenAccountRequest) -> Result<Account, Error> {
-    let call = |channel, until| {
-        let request = bounded(request.clone(), until);
-        async move { client(channel).open_account(request).await }
-    };
+pub async fn open_account(link: &Link, request: OpenAccountRequest) -> Result<Account, Error> {
     // Opening again changes nothing, so it may be asked for again.
-    let opened = link.ask(read_patience(), call).await?.into_inner();
+    let opened = ask(link, READ_PATIENCE, Service::open_account, request).await?;
     Ok(opened.account.unwrap_or_default())
 }
 
 /// One page of what operators ordered at the ledger, from this number on.
-pub(crate) async fn audit(link: &Link, from: u64, page_size: u32) -> Result<Vec<AuditEntry>, Error> {
-    let call = |channel, until| {
-        let request = bounded(ListAuditRequest { from, page_size }, until);
-        async move { client(channel).list_audit(request).await }
-    };
-    Ok(link.ask(read_patience(), call).await?.into_inner().entries)
+pub async fn audit(link: &Link, from: u64, page_size: u32) -> Result<Vec<AuditEntry>, Error> {
+    Ok(ask(
+        link,
+        READ_PATIENCE,
+        Service::list_audit,
+        ListAuditRequest { from, page_size },
+    )
+    .await?
+    .entries)
 }
 
 /// What the ledger wrote to its log since its start.
-pub(crate) async fn log_figures(link: &Link) -> Result<LogFigures, Error> {
-    let call = |channel, until| {
-        let request = bounded(GetFiguresRequest {}, until);
-        async move { client(channel).get_figures(request).await }
-    };
-    let figures = link.ask(read_patience(), call).await?.into_inner();
+pub async fn log_figures(link: &Link) -> Result<LogFigures, Error> {
+    let figures = ask(link, READ_PATIENCE, Service::get_figures, GetFiguresRequest {}).await?;
     Ok(figures.log.unwrap_or_default())
 }
 
@@ -162,8 +142,17 @@ async fn all<T>(page: impl AsyncFn(String) -> Result<(Vec<T>, String), Error>) -
     Ok(Listed { items, is_cut: true })
 }
 
-fn client(channel: Channel) -> LedgerServiceClient<Channel> {
-    LedgerServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
+async fn ask<Q: Clone, A>(
+    link: &Link,
+    patience: Duration,
+    method: impl AsyncFn(&mut Service, Request<Q>) -> Result<Response<A>, Status>,
+    request: Q,
+) -> Result<A, Error> {
+    let call = async |channel, until| {
+        let mut service = Service::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
+        method(&mut service, bounded(request.clone(), until)).await
+    };
+    Ok(link.ask(patience, call).await?.into_inner())
 }
 
 #[cfg(test)]

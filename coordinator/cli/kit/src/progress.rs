@@ -1,28 +1,30 @@
-//! What long work says of itself while somebody looks.
+//! Shows a progress line on stderr.
 
 use std::io::{IsTerminal, Write};
 
 /// One line on a terminal, written over each time; nothing elsewhere.
-pub(crate) struct Progress {
+pub struct Progress {
     is_shown: bool,
 }
 
-impl Progress {
-    pub(crate) fn new() -> Self {
+impl Default for Progress {
+    fn default() -> Self {
         Self {
             is_shown: std::io::stderr().is_terminal(),
         }
     }
+}
 
-    pub(crate) fn show(&self, text: &str) {
+impl Progress {
+    /// Replaces the line.
+    pub fn show(&self, text: &str) {
         if self.is_shown {
-            // Talk that nobody hears changes nothing.
             let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
         }
     }
 }
 
-/// The line goes, before anything else is said.
+/// Erases the line.
 impl Drop for Progress {
     fn drop(&mut self) {
         self.show("");

@@ -12,7 +12,7 @@ use crate::exit::{Exit, Failure};
 const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Makes a directory in the first candidate that is on a disk and can be written.
-pub(crate) fn make(prefix: &str) -> Result<TempDir, Failure> {
+pub fn make(prefix: &str) -> Result<TempDir, Failure> {
     let current = std::env::current_dir().ok();
     let candidates = [
         Some(std::env::temp_dir()),

@@ -6,15 +6,17 @@
 use std::io::{self, Write};
 
 use clap::ValueEnum;
-use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::exit::{Exit, Failure};
+use crate::parse::quoted;
+use crate::table::Column;
+pub use crate::table::Table;
 
 /// How answers are written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
-pub(crate) enum Format {
+pub enum Format {
     /// Columns for people.
     #[default]
     Table,
@@ -28,87 +30,13 @@ pub(crate) enum Format {
     Yaml,
 }
 
-/// The blanks between two columns.
-const GAP: u16 = 2;
-
 /// Whether anybody still reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Reader {
+pub enum Reader {
+    /// The text was written.
     There,
+    /// The pipe is closed.
     Gone,
-}
-
-/// Columns with their rows.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Table {
-    header: Vec<&'static str>,
-    /// Columns of numbers.
-    right: Vec<usize>,
-    /// The least widths of the first columns.
-    widths: Vec<u16>,
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    pub(crate) fn new(header: &[&'static str]) -> Self {
-        Self {
-            header: header.to_vec(),
-            ..Self::default()
-        }
-    }
-
-    /// Aligns these columns to the right.
-    pub(crate) fn right(mut self, columns: &[usize]) -> Self {
-        self.right = columns.to_vec();
-        self
-    }
-
-    /// Makes the first columns at least so wide, in characters.
-    pub(crate) fn at_least(mut self, widths: &[u16]) -> Self {
-        self.widths = widths.to_vec();
-        self
-    }
-
-    pub(crate) fn row(&mut self, row: Vec<String>) {
-        assert_eq!(row.len(), self.header.len(), "a row has one cell per column");
-        self.rows.push(row);
-    }
-
-    pub(crate) fn render(&self, with_header: bool) -> String {
-        let mut table = comfy_table::Table::new();
-        table
-            .load_style(presets::NOTHING)
-            .set_content_arrangement(ContentArrangement::Disabled);
-        if with_header {
-            table.set_header(self.header.clone());
-        }
-        table.add_rows(
-            self.rows
-                .iter()
-                .map(|row| row.iter().map(|cell| shown(cell)).collect::<Vec<_>>()),
-        );
-        for (index, column) in table.column_iter_mut().enumerate() {
-            column.set_padding((0, GAP));
-            if let Some(width) = self.widths.get(index) {
-                column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width + GAP)));
-            }
-            if self.right.contains(&index) {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
-        }
-        let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
-        lines.join("\n") + "\n"
-    }
-}
-
-/// An empty cell reads as one.
-fn shown(cell: &str) -> String {
-    if cell.is_empty() {
-        "-".to_owned()
-    } else {
-        // What a participant wrote must not steer the terminal of whoever looks at it.
-        cell.replace(char::is_control, " ")
-    }
 }
 
 /// A list under its name, with the token of the next page if there is one.
@@ -130,18 +58,28 @@ impl<T: Serialize> Serialize for List<'_, T> {
 }
 
 /// Writes answers in one format.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Output {
-    pub(crate) format: Format,
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub struct Output {
+    /// The output format. Data goes to stdout, messages to stderr.
+    #[arg(
+        id = "output",
+        short,
+        long,
+        value_name = "FORMAT",
+        value_enum,
+        default_value_t
+    )]
+    pub format: Format,
 }
 
 impl Output {
-    pub(crate) fn new(format: Format) -> Self {
+    /// Writes in this format.
+    pub fn new(format: Format) -> Self {
         Self { format }
     }
 
     /// Whether the answer is for a program.
-    pub(crate) fn is_for_programs(self) -> bool {
+    pub fn is_for_programs(self) -> bool {
         match self.format {
             Format::Table | Format::Wide => false,
             Format::Json | Format::Jsonl | Format::Yaml => true,
@@ -149,32 +87,44 @@ impl Output {
     }
 
     /// Whether each item of a list is a line of its own, so that a long one needs no memory.
-    pub(crate) fn is_for_lines(self) -> bool {
+    pub fn is_for_lines(self) -> bool {
         self.format == Format::Jsonl
     }
 
     /// Whether a list comes out as one object, and so not before its end.
-    pub(crate) fn is_one_object(self) -> bool {
+    pub fn is_one_object(self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml)
     }
 
     /// Whether more columns are wanted.
-    pub(crate) fn is_wide(self) -> bool {
+    pub fn is_wide(self) -> bool {
         self.format == Format::Wide
     }
 
     /// Writes one object.
-    pub(crate) fn one(
-        self,
-        value: &impl Serialize,
-        tables: impl FnOnce(bool) -> Vec<Table>,
-    ) -> Result<(), Failure> {
+    pub fn one(self, value: &impl Serialize, tables: impl FnOnce(bool) -> Vec<Table>) -> Result<(), Failure> {
         let text = self.render(value, tables)?;
         write(&text).map(drop)
     }
 
+    /// Writes a list with these columns, and says on stderr how to get the next page if there is one.
+    pub fn rows(
+        self,
+        name: &'static str,
+        columns: &[Column],
+        items: impl IntoIterator<Item: Serialize>,
+        next: &str,
+    ) -> Result<Exit, Failure> {
+        let items: Vec<_> = items.into_iter().collect();
+        self.list(name, &items, next, |wide| Table::of(columns, &items, wide))?;
+        if !next.is_empty() {
+            say(&format!("there is more: --page-token {}", quoted(next)));
+        }
+        Ok(Exit::Done)
+    }
+
     /// Writes a list under its name; `next` names the next page.
-    pub(crate) fn list<T: Serialize>(
+    pub fn list<T: Serialize>(
         self,
         name: &'static str,
         items: &[T],
@@ -189,7 +139,7 @@ impl Output {
     }
 
     /// Writes one item of a list that never ends: the header before the first, JSON always compact.
-    pub(crate) fn item(
+    pub fn item(
         self,
         value: &impl Serialize,
         is_first: bool,
@@ -205,13 +155,9 @@ impl Output {
     }
 
     /// Says why there is no answer, and what to do: on stderr for people, on stdout for programs too.
-    pub(crate) fn fail(self, failure: &Failure) -> Exit {
-        let mut talk = format!("covenant: {}: {}\n", failure.code, failure.message);
-        for next in &failure.next {
-            talk.push_str(&format!("next: {next}\n"));
-        }
-        // Nothing is left to tell it to.
-        let _ = io::stderr().write_all(talk.as_bytes());
+    pub fn fail(self, failure: &Failure) -> Exit {
+        say(&format!("covenant: {}: {}", failure.code, failure.message));
+        failure.next.iter().for_each(|next| say(&format!("next: {next}")));
         if self.is_for_programs() {
             let _ = self.one(&failure.view(), |_| Vec::new());
         }
@@ -223,16 +169,11 @@ impl Output {
         value: &impl Serialize,
         tables: impl FnOnce(bool) -> Vec<Table>,
     ) -> Result<String, Failure> {
-        let columns = |tables: Vec<Table>| {
-            tables
-                .iter()
-                .map(|table| table.render(true))
-                .collect::<Vec<_>>()
-                .join("\n")
-        };
         match self.format {
-            Format::Table => Ok(columns(tables(false))),
-            Format::Wide => Ok(columns(tables(true))),
+            Format::Table | Format::Wide => {
+                let tables = tables(self.is_wide()).into_iter().map(|table| table.render(true));
+                Ok(tables.collect::<Vec<_>>().join("\n"))
+            }
             Format::Json => {
                 Ok(serde_json::to_string_pretty(value).map_err(|error| unwritable(&error))? + "\n")
             }
@@ -242,8 +183,13 @@ impl Output {
     }
 }
 
+/// Writes a line to stderr. Unlike `eprintln!` it does not panic if stderr is closed.
+pub fn say(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
 /// Writes text to stdout and flushes it.
-pub(crate) fn write(text: &str) -> Result<Reader, Failure> {
+pub fn write(text: &str) -> Result<Reader, Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(Reader::There),
@@ -256,7 +202,7 @@ pub(crate) fn write(text: &str) -> Result<Reader, Failure> {
 }
 
 /// One JSON object on a line.
-pub(crate) fn compact(value: &impl Serialize) -> Result<String, Failure> {
+pub fn compact(value: &impl Serialize) -> Result<String, Failure> {
     Ok(serde_json::to_string(value).map_err(|error| unwritable(&error))? + "\n")
 }
 
@@ -279,28 +225,6 @@ fn unwritable(error: &dyn std::error::Error) -> Failure {
 mod tests {
     use super::*;
 
-    fn table() -> Table {
-        let mut table = Table::new(&["ACCOUNT", "POSTED"]).right(&[1]);
-        table.row(vec!["alice".into(), "500000".into()]);
-        table.row(vec![String::new(), "0".into()]);
-        table
-    }
-
-    #[test]
-    fn a_cell_steers_no_terminal() {
-        let mut table = Table::new(&["REASON"]);
-        table.row(vec!["bad\u{1b}[31m\ncode\u{9b}".into()]);
-        assert!(!table.render(false).trim_end().contains(char::is_control));
-    }
-
-    #[test]
-    fn a_table_has_aligned_columns_and_no_trailing_blanks() {
-        assert_eq!(
-            table().render(true),
-            "ACCOUNT  POSTED\nalice    500000\n-             0\n"
-        );
-    }
-
     #[test]
     fn a_list_has_its_name_and_a_token_only_if_there_is_more() {
         let items = [1, 2];
@@ -321,7 +245,7 @@ mod tests {
         let value = serde_json::json!({"a": 1, "b": null});
         let render = |format| {
             Output::new(format)
-                .render(&value, |_| vec![table(), table()])
+                .render(&value, |_| vec![Table::new(&["ACCOUNT"]); 2])
                 .unwrap()
         };
         assert_eq!(render(Format::Json), "{\n  \"a\": 1,\n  \"b\": null\n}\n");

@@ -1,0 +1,15 @@
+//! What the `covenant` command and its libraries (bench, conformance, reconcile) share.
+
+pub mod exit;
+pub mod ledger_client;
+pub mod object;
+pub mod output;
+pub mod parse;
+pub mod progress;
+pub mod table;
+pub mod temp_dir;
+
+use std::time::Duration;
+
+/// How long a call that only reads is retried.
+pub const READ_PATIENCE: Duration = Duration::from_secs(2);

@@ -1,0 +1,185 @@
+//! Tables for people. A [`Column`] shows one field of the JSON output, so the two cannot disagree.
+
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// The blanks between two columns.
+const GAP: u16 = 2;
+
+/// How a table shows one field.
+#[derive(Clone, Copy)]
+pub struct Column {
+    title: &'static str,
+    key: &'static str,
+    is_right: bool,
+    is_wide: bool,
+    format: fn(&Value) -> String,
+}
+
+/// A left-aligned column with the field `key` of each row.
+pub const fn column(title: &'static str, key: &'static str) -> Column {
+    Column {
+        title,
+        key,
+        is_right: false,
+        is_wide: false,
+        format: cell,
+    }
+}
+
+impl Column {
+    /// Aligns it to the right.
+    pub const fn right(mut self) -> Self {
+        self.is_right = true;
+        self
+    }
+
+    /// Shows it only with `-o wide`.
+    pub const fn wide(mut self) -> Self {
+        self.is_wide = true;
+        self
+    }
+
+    /// Formats values other than null with this function in place of [`cell`].
+    pub const fn format(self, format: fn(&Value) -> String) -> Self {
+        Self { format, ..self }
+    }
+}
+
+/// The default text of a value.
+pub fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::Bool(yes) => if *yes { "yes" } else { "no" }.to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Array(_) => joined(value, ",", cell),
+        Value::Number(_) | Value::Object(_) => value.to_string(),
+    }
+}
+
+/// The items of a list in one cell.
+pub fn joined(list: &Value, separator: &str, format: fn(&Value) -> String) -> String {
+    let items = list.as_array().into_iter().flatten();
+    items.map(format).collect::<Vec<_>>().join(separator)
+}
+
+/// Columns with their rows.
+#[derive(Clone, Debug, Default)]
+pub struct Table {
+    header: Vec<&'static str>,
+    /// Columns of numbers.
+    right: Vec<usize>,
+    /// The least widths of the first columns.
+    widths: Vec<u16>,
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// One row per item.
+    pub fn of(columns: &[Column], items: impl IntoIterator<Item: Serialize>, wide: bool) -> Self {
+        let columns = || columns.iter().filter(|column| wide || !column.is_wide);
+        let text = |column: &Column, item: &Value| match item.get(column.key) {
+            Some(Value::Null) => String::new(),
+            Some(value) => (column.format)(value),
+            None => unreachable!("the column {} names no field", column.title),
+        };
+        let row = |item: Value| columns().map(|column| text(column, &item)).collect();
+        let right = columns().enumerate().filter(|(_, column)| column.is_right);
+        Self {
+            header: columns().map(|column| column.title).collect(),
+            right: right.map(|(index, _)| index).collect(),
+            widths: Vec::new(),
+            rows: items.into_iter().map(|item| row(json!(item))).collect(),
+        }
+    }
+
+    /// An empty table, to be filled with [`Table::row`].
+    pub fn new(header: &[&'static str]) -> Self {
+        Self {
+            header: header.to_vec(),
+            ..Self::default()
+        }
+    }
+
+    /// Aligns these columns to the right.
+    pub fn right(mut self, columns: &[usize]) -> Self {
+        self.right = columns.to_vec();
+        self
+    }
+
+    /// Makes the first columns at least so wide, in characters.
+    pub fn at_least(mut self, widths: &[u16]) -> Self {
+        self.widths = widths.to_vec();
+        self
+    }
+
+    /// Adds a row.
+    pub fn row(&mut self, row: Vec<String>) {
+        assert_eq!(row.len(), self.header.len(), "a row has one cell per column");
+        self.rows.push(row);
+    }
+
+    /// Whether it has no row.
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// The text, without trailing blanks.
+    pub fn render(&self, with_header: bool) -> String {
+        let mut table = comfy_table::Table::new();
+        table
+            .load_style(presets::NOTHING)
+            .set_content_arrangement(ContentArrangement::Disabled);
+        if with_header {
+            table.set_header(self.header.clone());
+        }
+        table.add_rows(
+            self.rows
+                .iter()
+                .map(|row| row.iter().map(|cell| shown(cell)).collect::<Vec<_>>()),
+        );
+        for (index, column) in table.column_iter_mut().enumerate() {
+            column.set_padding((0, GAP));
+            if let Some(width) = self.widths.get(index) {
+                column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width + GAP)));
+            }
+            if self.right.contains(&index) {
+                column.set_cell_alignment(CellAlignment::Right);
+            }
+        }
+        let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
+        lines.join("\n") + "\n"
+    }
+}
+
+/// An empty cell is shown as a dash.
+fn shown(cell: &str) -> String {
+    if cell.is_empty() {
+        "-".to_owned()
+    } else {
+        // What a participant wrote must not steer the terminal of whoever looks at it.
+        cell.replace(char::is_control, " ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_aligned_and_control_characters_removed() {
+        let columns = [
+            column("NAME", "a"),
+            column("SUM", "b").right(),
+            column("OK", "c").wide(),
+        ];
+        let rows = [
+            json!({"a": "x\u{1b}\n\u{9b}y", "b": 5000, "c": true}),
+            json!({"a": null, "b": 0, "c": false}),
+        ];
+        let text = |wide| Table::of(&columns, &rows, wide).render(true);
+        assert_eq!(text(false), "NAME    SUM\nx   y  5000\n-         0\n");
+        assert_eq!(text(true), "NAME    SUM  OK\nx   y  5000  yes\n-         0  no\n");
+    }
+}

@@ -1,0 +1,138 @@
+//! `covenant participant`: lists, drains and retires a coordinator's participants.
+
+use covenant_client::Client;
+use covenant_client::v1::operate_request::Order;
+use covenant_client::v1::{DrainOrder, Participant};
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
+
+use crate::args::{EndpointArgs, ListArgs, READ_PATIENCE};
+use crate::exit::{Exit, Failure};
+use crate::order::CoordinatorOrder;
+use crate::output::{Output, Table};
+use crate::view::{lineage, millis, time};
+
+const COLUMNS: &[Column] = &[
+    column("PARTICIPANT", "name"),
+    column("JOINED", "joined"),
+    column("SINCE", "joined_since"),
+    column("IN-PROGRESS", "in_progress").right(),
+    column("IN-DOUBT", "in_doubt").right(),
+    column("INCARNATION", "incarnation").wide(),
+    column("VERSION", "protocol_version").wide(),
+    column("FLOOR", "floor").wide(),
+    column("LINEAGE", "lineage").wide(),
+];
+
+const DETAILS: &[Column] = &[
+    column("OLDEST-IN-DOUBT", "oldest_in_doubt"),
+    column("RETRIES", "retries_pending").right(),
+    column("ROUND-TRIP-MS", "round_trip_ms").right(),
+    column("DRAINED", "drained"),
+    column("LAST-ERROR", "last_error"),
+];
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Verb {
+    /// List every participant that ever joined.
+    #[command(after_help = "\
+SINCE is when the present session began. IN-PROGRESS and IN-DOUBT count the participant's branches. With `-o wide`, INCARNATION
+counts its starts, VERSION is the protocol version, and it may forget finished attempts below FLOOR.")]
+    List(ListArgs),
+    /// Show one participant in full.
+    #[command(after_help = "\
+RETRIES counts branches that were sent COMMIT more than once and have not acknowledged. ROUND-TRIP-MS is the smoothed time from
+PREPARE to the vote, including the participant's own work and forced write.
+
+Exit codes: 0 shown; 3 no participant of that name ever joined; 4 not reached.")]
+    Show {
+        /// The name under which it joined.
+        name: String,
+        #[command(flatten)]
+        endpoint: EndpointArgs,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Refuse new transactions with a participant and let running ones finish. Lasts until undrain, also across restarts.
+    Drain(Args),
+    /// Accept new transactions with it again.
+    Undrain(Args),
+    /// Release the name of a participant that is gone for good.
+    ///
+    /// Its undecided transactions abort. Its branches of committed ones become hazards, to be forgotten one by one
+    /// (covenant heuristic list). If it does come back, it may still finish them.
+    Retire(Args),
+}
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+Exit codes: 0 done; 1 not confirmed; 3 no participant of that name ever joined; 6 refused in the present state; 7 it may have
+been done.
+
+Examples:
+  covenant participant drain ledger-b --reason 'moves to another machine'
+  covenant participant retire ledger-b --reason 'its disk is gone' --dry-run")]
+pub(crate) struct Args {
+    /// The name under which it joined.
+    name: String,
+    #[command(flatten)]
+    order: CoordinatorOrder,
+}
+
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    match verb {
+        Verb::List(args) => {
+            let (client, size, token) = (args.endpoint.client()?, args.page.page_size, args.page.page_token);
+            let page = client.participants(size, &token, READ_PATIENCE).await?;
+            let rows = page.participants.iter().map(view);
+            args.output
+                .rows("participants", COLUMNS, rows, &page.next_page_token)
+        }
+        Verb::Show {
+            name,
+            endpoint,
+            output,
+        } => {
+            let shown = view(&find(&endpoint.client()?, &name).await?);
+            let table = |columns| Table::of(columns, [&shown], output.is_wide());
+            output.one(&shown, |_| vec![table(COLUMNS), table(DETAILS)])?;
+            Ok(Exit::Done)
+        }
+        Verb::Drain(args) => give(args, |participant| Order::Drain(DrainOrder { participant })).await,
+        Verb::Undrain(args) => give(args, |participant| Order::Undrain(DrainOrder { participant })).await,
+        Verb::Retire(args) => give(args, Order::Retire).await,
+    }
+}
+
+async fn give(args: Args, order: fn(String) -> Order) -> Result<Exit, Failure> {
+    let seen = find(&args.order.endpoint.client()?, &args.name).await?;
+    args.order.give(order(seen.name), seen.etag).await
+}
+
+pub(crate) async fn find(client: &Client, name: &str) -> Result<Participant, Failure> {
+    let found = client.operators().participant(name, READ_PATIENCE).await?;
+    let why = format!("no participant named {name} ever joined");
+    found.ok_or_else(|| Failure::new(Exit::NotFound, "PARTICIPANT_UNKNOWN", why))
+}
+
+fn view(one: &Participant) -> Object {
+    let version = Some(one.protocol_version).filter(|version| *version != 0);
+    let error = one.last_error.as_ref();
+    let error = error.map(|error| format!("{}: {}", error.code, error.message));
+    Object::default()
+        .with("name", &one.name)
+        .with("joined", one.joined)
+        .with("joined_since", time(one.joined_since))
+        .with("in_progress", one.in_progress)
+        .with("in_doubt", one.in_doubt)
+        .with("lineage", lineage(one.lineage))
+        .with("incarnation", one.incarnation.map(|start| start.counter))
+        .with("protocol_version", version)
+        .with("floor", one.floor.map(|at| format!("{}/{}", at.counter, at.seq)))
+        .with("oldest_in_doubt", time(one.oldest_in_doubt))
+        .with("retries_pending", one.retries_pending)
+        .with("round_trip_ms", one.round_trip.as_ref().map(millis))
+        .with("last_error", error)
+        .with("drained", one.drained)
+        .with("etag", &one.etag)
+}

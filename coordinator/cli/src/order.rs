@@ -1,0 +1,213 @@
+//! Gives an operator's order: dry run, confirmation, then the order itself.
+//!
+//! The order carries the etag of the state that the command saw, so the server refuses it if that state has changed since.
+
+use std::future::Future;
+use std::io::{BufRead, IsTerminal, Write};
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use covenant_client::Error;
+use covenant_client::v1::{Consequence, DrainOrder, OperateRequest, OperateResponse, operate_request::Order};
+use covenant_kit::object::Object;
+use covenant_kit::table::column;
+
+use crate::args::{EndpointArgs, READ_PATIENCE, tx_command};
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, say};
+use crate::parse::quoted;
+use crate::servers::Stop;
+use crate::view::text;
+
+/// How long an order is retried.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Who gives an order, and how it is confirmed.
+#[derive(clap::Args, Clone)]
+pub(crate) struct ConfirmArgs {
+    /// Who gives the order; it is recorded. By default the user and the host.
+    #[arg(long, value_name = "NAME", env = "COVENANT_ACTOR")]
+    actor: Option<String>,
+    /// Act only if the state still has this etag. By default, the etag that the command reads first.
+    #[arg(long, value_name = "ETAG")]
+    pub(crate) etag: Option<String>,
+    /// Show the consequences, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long, short = 'y')]
+    yes: bool,
+}
+
+/// The same with the reason.
+#[derive(clap::Args, Clone)]
+pub(crate) struct OrderArgs {
+    /// The reason, for the audit trail.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: String,
+    #[command(flatten)]
+    pub(crate) confirm: ConfirmArgs,
+}
+
+impl ConfirmArgs {
+    pub(crate) fn actor(&self) -> String {
+        self.actor.clone().unwrap_or_else(|| {
+            let user = ["USER", "LOGNAME"]
+                .into_iter()
+                .find_map(|name| std::env::var(name).ok());
+            let user = user.filter(|user| !user.is_empty()).unwrap_or_else(|| {
+                let owner = std::fs::metadata("/proc/self").map_or(0, |process| process.uid());
+                format!("uid {owner}")
+            });
+            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+            format!("{user}@{}", host.trim())
+        })
+    }
+
+    /// Whether the person at the terminal agrees, or said so before.
+    pub(crate) fn agrees(&self, what: &str) -> Result<bool, Failure> {
+        if self.yes {
+            return Ok(true);
+        }
+        if !std::io::stdin().is_terminal() {
+            let why = "stdin is not a terminal: give --yes to confirm, or --dry-run to see the consequences";
+            return Err(Failure::usage("CONFIRM", why));
+        }
+        let _ = write!(std::io::stderr(), "{what}. Go on? [y/N] ");
+        let mut answer = String::new();
+        let read = std::io::stdin().lock().read_line(&mut answer);
+        Ok(read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes"))
+    }
+}
+
+/// Waits for an answer, unless a signal comes before it.
+pub(crate) async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        answer = answer => Some(answer),
+        () = stop.wait() => None,
+    }
+}
+
+/// Waits for the answer to an order; `look` is the command that shows what became of it.
+///
+/// # Errors
+/// What the server says. Who interrupts it gets UNKNOWN: the server may go on with it.
+pub(crate) async fn answered<T>(
+    look: &str,
+    answer: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Failure> {
+    // Not before: a question at the terminal ends by the signal.
+    let answer = match unless_stopped(Stop::on_signal()?, answer).await {
+        Some(answer) => answer.map_err(Failure::from),
+        None => {
+            let why =
+                "the command was interrupted before the answer came: it may have been done, or be done yet";
+            Err(Failure::new(Exit::Unknown, "INTERRUPTED", why))
+        }
+    };
+    answer.map_err(|failure| pointing(failure, look))
+}
+
+/// The failure of an order with the command that shows what it is about, if that can help.
+fn pointing(mut failure: Failure, look: &str) -> Failure {
+    if matches!(failure.exit, Exit::Unknown | Exit::WrongState) {
+        failure.next.push(look.to_owned());
+    }
+    failure
+}
+
+/// The command that shows what an order is about.
+fn look(order: &Order, endpoint: &EndpointArgs) -> String {
+    let at = endpoint.to_option();
+    match order {
+        Order::Abort(id) | Order::Retry(id) | Order::Pause(id) | Order::Resume(id) => {
+            tx_command("show", id, None, endpoint)
+        }
+        Order::Forget(_) => format!("covenant heuristic list{at}"),
+        Order::Decide(_) | Order::Dismiss(_) => format!("covenant quarantine list{at}"),
+        Order::Drain(DrainOrder { participant })
+        | Order::Undrain(DrainOrder { participant })
+        | Order::Retire(participant)
+            if !participant.is_empty() =>
+        {
+            format!("covenant participant show{at} -- {}", quoted(participant))
+        }
+        Order::ClearSuspect(_) | Order::Drain(_) | Order::Undrain(_) | Order::Retire(_) => {
+            format!("covenant status{at}")
+        }
+    }
+}
+
+/// All options of a command that gives the coordinator an order.
+#[derive(clap::Args)]
+pub(crate) struct CoordinatorOrder {
+    #[command(flatten)]
+    pub(crate) order: OrderArgs,
+    #[command(flatten)]
+    pub(crate) endpoint: EndpointArgs,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+impl CoordinatorOrder {
+    /// The request for an order about the state that `etag` names.
+    pub(crate) fn request(&self, order: Order, etag: String) -> OperateRequest {
+        OperateRequest {
+            actor: self.order.confirm.actor(),
+            reason: self.order.reason.clone(),
+            etag: self.order.confirm.etag.clone().unwrap_or(etag),
+            validate_only: false,
+            order: Some(order),
+        }
+    }
+
+    /// Gives an order about the coordinator as a whole.
+    pub(crate) async fn give_global(&self, order: Order) -> Result<Exit, Failure> {
+        let operators = self.endpoint.client()?.operators();
+        let status = operators.status(Duration::from_secs(60), READ_PATIENCE).await?;
+        self.give(order, status.etag).await
+    }
+
+    /// Gives an order about one transaction.
+    pub(crate) async fn give_about(&self, id: &str, order: fn(String) -> Order) -> Result<Exit, Failure> {
+        let operators = self.endpoint.client()?.operators();
+        let seen = operators.describe(id, READ_PATIENCE).await?;
+        self.give(order(id.to_owned()), seen.etag).await
+    }
+
+    /// Gives an order about the state that `etag` names.
+    pub(crate) async fn give(&self, order: Order, etag: String) -> Result<Exit, Failure> {
+        let operators = self.endpoint.client()?.operators();
+        let look = look(&order, &self.endpoint);
+        let mut request = self.request(order, etag);
+        request.validate_only = true;
+        // Signals are not caught yet, so that Ctrl-C ends the command at the question.
+        let answer = operators.operate(&request, READ_PATIENCE).await;
+        let mut answer = answer.map_err(|error| pointing(error.into(), &look))?;
+        if self.order.confirm.dry_run {
+            say("nothing was done; these would be the consequences");
+        } else if self.order.confirm.agrees(&consequences(&answer).join("\n"))? {
+            request.validate_only = false;
+            answer = answered(&look, operators.operate(&request, PATIENCE)).await?;
+        } else {
+            say("nothing was done");
+            return Ok(Exit::Negative);
+        }
+        let rows = answer.consequences.iter().map(|one| {
+            Object::default()
+                .with("participant", text(&one.participant))
+                .with("what", &one.what)
+        });
+        let columns = [column("PARTICIPANT", "participant"), column("WHAT", "what")];
+        self.output.rows("consequences", &columns, rows, "")
+    }
+}
+
+/// The consequences of an order, as sentences.
+pub(crate) fn consequences(answer: &OperateResponse) -> Vec<String> {
+    let sentence = |one: &Consequence| match &*one.participant {
+        "" => format!("the coordinator: {}", one.what),
+        name => format!("{name}: {}", one.what),
+    };
+    answer.consequences.iter().map(sentence).collect()
+}

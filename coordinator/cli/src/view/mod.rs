@@ -1,0 +1,76 @@
+//! Turns servers' answers into output.
+//!
+//! A view is a function that builds the JSON object, and a list of the fields that tables show as columns. Scripts depend on
+//! the keys, so keys are only ever added. This file converts single wire values.
+
+pub(crate) mod in_doubt;
+pub(crate) mod status;
+pub(crate) mod transaction;
+
+use covenant_client::{from_timestamp, unix_now, v1};
+use covenant_codec::ids;
+use prost_types::Timestamp;
+use serde_json::Value;
+
+use crate::parse::{age_text, time_text};
+
+/// A duration of the wire in whole milliseconds; a negative one counts as 0.
+pub(crate) fn millis(duration: &prost_types::Duration) -> u64 {
+    let seconds = u64::try_from(duration.seconds).unwrap_or_default();
+    seconds.saturating_mul(1_000) + u64::try_from(duration.nanos).unwrap_or_default() / 1_000_000
+}
+
+/// The word for the state of a branch.
+pub(crate) fn branch_state(state: i32) -> String {
+    v1::BranchState::try_from(state)
+        .map_or("UNKNOWN", |word| strip(word.as_str_name(), "BRANCH_STATE_"))
+        .to_owned()
+}
+
+pub(crate) fn heuristic(heuristic: i32) -> String {
+    match v1::Heuristic::try_from(heuristic) {
+        Ok(v1::Heuristic::Unspecified) | Err(_) => "NONE".to_owned(),
+        Ok(word) => strip(word.as_str_name(), "HEURISTIC_").to_owned(),
+    }
+}
+
+pub(crate) fn state(state: i32) -> Option<String> {
+    match v1::TransactionState::try_from(state) {
+        Ok(v1::TransactionState::Unspecified) | Err(_) => None,
+        Ok(word) => Some(strip(word.as_str_name(), "TRANSACTION_STATE_").to_owned()),
+    }
+}
+
+pub(crate) fn strip(word: &'static str, prefix: &str) -> &'static str {
+    word.strip_prefix(prefix).unwrap_or(word)
+}
+
+/// An empty text is null.
+pub(crate) fn text(text: &str) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty()).map(ToOwned::to_owned)
+}
+
+pub(crate) fn time(timestamp: Option<Timestamp>) -> Option<String> {
+    from_timestamp(&timestamp?).map(time_text)
+}
+
+pub(crate) fn xid(xid: Option<v1::Xid>) -> Option<String> {
+    Some(ids::from_xid(xid?).to_string())
+}
+
+pub(crate) fn lineage(lineage: Option<v1::Lineage>) -> Option<String> {
+    Some(ids::from_lineage(lineage?).to_string())
+}
+
+/// How long ago that was, by this machine's clock.
+fn age_ms(timestamp: Option<Timestamp>) -> Option<u64> {
+    from_timestamp(&timestamp?).map(|at| unix_now().saturating_sub(at))
+}
+
+/// Formats a column of milliseconds.
+fn age(millis: &Value) -> String {
+    age_text(millis.as_u64().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,133 @@
+//! Shows the coordinator's status, and for each problem the command to run next.
+
+use std::collections::BTreeMap;
+
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, Table, column};
+use covenant_proto::v1;
+use serde_json::json;
+
+use super::{lineage, state, strip, text, time};
+use crate::parse::{option, quoted};
+
+const SUMMARY: &[Column] = &[
+    column("STATE", "state"),
+    column("SINCE", "started"),
+    column("UNFINISHED", "transactions").right(),
+    column("IN-DOUBT", "in_doubt").right(),
+    column("HEURISTICS", "heuristics").right(),
+    column("QUARANTINED", "quarantined").right(),
+    column("JOINED", "joined"),
+    column("STORE", "store"),
+];
+
+const NEEDS: &[Column] = &[
+    column("NEEDS-A-PERSON", "code"),
+    column("PARTICIPANT", "participant"),
+    column("TRANSACTION", "transaction_id"),
+    column("WHY", "detail"),
+    column("NEXT", "next"),
+];
+
+/// `endpoint` is the `--endpoint` option for the commands that it proposes.
+pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
+    let counts = one.counts.iter();
+    let counts: BTreeMap<_, _> = counts
+        .filter_map(|of| Some((state(of.state)?, of.count)))
+        .collect();
+    let need = |one: &v1::Need| {
+        Object::default()
+            .with("code", &one.code)
+            .with("detail", &one.detail)
+            .with("participant", text(&one.participant))
+            .with("transaction_id", text(&one.transaction_id))
+            .with("next", next_command(one, endpoint))
+    };
+    let shown = Object::default()
+        .with("state", strip(one.state().as_str_name(), "SERVER_STATE_"))
+        .with("store", &one.store)
+        .with("started", time(one.started))
+        .with("lineage", lineage(one.lineage))
+        .with("incarnation", one.incarnation.map(|start| start.counter))
+        .with("transactions", &counts)
+        .with("in_doubt", one.in_doubt)
+        .with("oldest_in_doubt", time(one.oldest_in_doubt))
+        .with("heuristics", one.heuristics)
+        .with("quarantined", one.quarantined)
+        .with("joined", one.joined)
+        .with("participants", one.participants)
+        .with_list("needs", one.needs.iter().map(need))
+        .with("total_needs", one.total_needs)
+        .with("etag", &one.etag);
+    let mut summary = json!(shown);
+    summary["transactions"] = counts.values().sum::<u64>().into();
+    summary["joined"] = format!("{}/{}", one.joined, one.participants).into();
+    let mut tables = vec![Table::of(SUMMARY, [summary], false)];
+    if !one.needs.is_empty() {
+        tables.push(Table::of(NEEDS, shown.list("needs"), false));
+    }
+    (shown, tables)
+}
+
+fn next_command(need: &v1::Need, endpoint: &str) -> String {
+    match (&*need.code, &*need.transaction_id, &*need.participant) {
+        ("QUARANTINED", ..) => format!("covenant quarantine list{endpoint}"),
+        ("DISK_FULL", ..) => "df".to_owned(),
+        ("SUSPECT_CLEARED", ..) => format!("covenant status{endpoint}"),
+        ("PARTICIPANT_EXHAUSTED", _, name) => format!(
+            "covenant tx list --reason RESOURCE_EXHAUSTED {}{endpoint}",
+            option("--participant", name)
+        ),
+        // The coordinator does not know these branches, nor where their participant listens.
+        ("UNDECIDABLE", ..) => "covenant in-doubt --participant-endpoint URL".to_owned(),
+        ("IN_DOUBT_TOO_LONG", _, name) => {
+            format!("covenant in-doubt {}{endpoint}", option("--participant", name))
+        }
+        // Who drains the coordinator itself, and why, is an order like any other.
+        ("DRAINED", _, "") => format!("covenant audit list{endpoint}"),
+        ("HEURISTIC_DAMAGE" | "HAZARD", "", _) => format!("covenant heuristic list{endpoint}"),
+        (_, "", "") => format!("covenant in-doubt{endpoint}"),
+        (_, "", name) => format!("covenant participant show{endpoint} -- {}", quoted(name)),
+        (_, id, _) => format!("covenant tx show{endpoint} -- {}", quoted(id)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_need_names_the_command_that_shows_more_of_it() {
+        let (none, named, at_b) = (("", ""), ("T", ""), ("", "b"));
+        for (code, (transaction_id, participant), expected) in [
+            ("SUSPECT", none, "in-doubt --endpoint E"),
+            ("SUSPECT_CLEARED", none, "status --endpoint E"),
+            ("QUARANTINED", none, "quarantine list --endpoint E"),
+            ("HEURISTIC_DAMAGE", ("T", "b"), "tx show --endpoint E -- T"),
+            ("HEURISTIC_DAMAGE", at_b, "heuristic list --endpoint E"),
+            ("HAZARD", at_b, "heuristic list --endpoint E"),
+            ("PARTICIPANT_AWAY", at_b, "participant show --endpoint E -- b"),
+            (
+                "PARTICIPANT_EXHAUSTED",
+                at_b,
+                "tx list --reason RESOURCE_EXHAUSTED --participant b --endpoint E",
+            ),
+            ("IN_DOUBT_TOO_LONG", at_b, "in-doubt --participant b --endpoint E"),
+            ("UNDECIDABLE", at_b, "in-doubt --participant-endpoint URL"),
+            ("STATE_ROLLED_BACK", at_b, "participant show --endpoint E -- b"),
+            ("LINEAGE_CHANGED", at_b, "participant show --endpoint E -- b"),
+            ("DRAINED", none, "audit list --endpoint E"),
+            ("DRAINED", at_b, "participant show --endpoint E -- b"),
+            ("RETRIES_PAUSED", named, "tx show --endpoint E -- T"),
+        ] {
+            let need = v1::Need {
+                code: code.to_owned(),
+                transaction_id: transaction_id.to_owned(),
+                participant: participant.to_owned(),
+                ..v1::Need::default()
+            };
+            let next = next_command(&need, " --endpoint E");
+            assert_eq!(next, format!("covenant {expected}"), "{code}");
+        }
+    }
+}
