@@ -4,6 +4,7 @@
 //! log. Memory: 16 to 27 bytes an outcome for the two indexes, and [`Waiting`] outcomes encoded. An id
 //! that no index knows is surely absent: a new transaction never touches the disk.
 
+mod attempts;
 #[cfg(test)]
 mod tests;
 
@@ -17,8 +18,8 @@ use covenant_rules::coordinator::Archived;
 use covenant_rules::{Outcome, TransactionId, UnixMillis, Xid};
 
 use crate::Error;
-use crate::attempts::Attempts;
 use crate::damage::{Damage, DamagedItem, shown};
+use attempts::Attempts;
 
 /// How many outcomes one pass of [`OutcomeArchive::expire`] looks at, so that the loop is never held up.
 pub(crate) const EXPIRE_SLICE: usize = 256;

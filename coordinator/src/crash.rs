@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use covenant_fault::{CrashPlan, CrashPoint, Side, crash};
 use covenant_journal::{Probe, Stage};
-use covenant_rules::{Lsn, Record, ToParticipant};
+use covenant_rules::{Coordinator, Lsn, Record, ToParticipant, TransactionId};
 
 use crate::Error;
 
@@ -31,10 +31,6 @@ impl Crash {
         })
     }
 
-    pub(crate) fn is_planned(&self) -> bool {
-        !self.plan.is_empty()
-    }
-
     /// Ends the process if this point is planned.
     pub(crate) fn at(&self, point: CrashPoint, transaction_id: Option<&str>) {
         if !self.plan.is_empty() && self.plan.hit(point, transaction_id) {
@@ -42,8 +38,18 @@ impl Crash {
         }
     }
 
-    /// Arms the points of a record that is about to be handed to the journal.
-    pub(crate) fn arm(&self, lsn: Lsn, record: &Record, transaction_id: Option<&str>) {
+    /// Passes the point before a record, and arms those after it.
+    pub(crate) fn before_append(&self, machine: &Coordinator, lsn: Lsn, record: &Record) {
+        if self.plan.is_empty() {
+            return;
+        }
+        let running = record.xid().and_then(|xid| machine.transaction_id(xid));
+        let transaction_id = record.transaction_id().or(running).map(TransactionId::as_str);
+        match record {
+            Record::Commit(_) => self.at(CrashPoint::CVotesAll, transaction_id),
+            Record::End(_) => self.at(CrashPoint::CAcksAll, transaction_id),
+            _ => {}
+        }
         let (appended, forced) = points(record);
         let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
         for (stage, point) in [(Stage::Written, appended), (Stage::Forced, forced)] {
@@ -54,20 +60,15 @@ impl Crash {
     }
 
     /// The sent point of a message, if it is planned.
-    pub(crate) fn sent_point(
-        &self,
-        message: &ToParticipant,
-        transaction_id: Option<&str>,
-    ) -> Option<CrashPoint> {
-        let point = match message {
-            ToParticipant::Prepare { .. } => CrashPoint::CPrepareSentSome,
-            ToParticipant::Commit(_) => CrashPoint::CCommitSentSome,
-            ToParticipant::Abort(_) => CrashPoint::CAbortSentSome,
-            ToParticipant::Pending(_)
-            | ToParticipant::Unknown(_)
-            | ToParticipant::ReportRecorded(_)
-            | ToParticipant::Forget(_) => return None,
+    pub(crate) fn sent_point(&self, machine: &Coordinator, message: &ToParticipant) -> Option<CrashPoint> {
+        let (point, xid) = match message {
+            _ if self.plan.is_empty() => return None,
+            ToParticipant::Prepare { xid, .. } => (CrashPoint::CPrepareSentSome, xid),
+            ToParticipant::Commit(xid) => (CrashPoint::CCommitSentSome, xid),
+            ToParticipant::Abort(xid) => (CrashPoint::CAbortSentSome, xid),
+            _ => return None,
         };
+        let transaction_id = machine.transaction_id(*xid).map(TransactionId::as_str);
         self.plan.hit(point, transaction_id).then_some(point)
     }
 
@@ -103,15 +104,7 @@ fn points(record: &Record) -> (Option<CrashPoint>, Option<CrashPoint>) {
         Record::Heuristic { .. } => (None, Some(CrashPoint::CHeuristicForced)),
         Record::Forget { .. } => (None, Some(CrashPoint::CForgetForced)),
         Record::Retained(_) => (None, Some(CrashPoint::CRetainedForced)),
-        Record::Lineage { .. }
-        | Record::Incarnation(_)
-        | Record::Participant { .. }
-        | Record::ForgetDone { .. }
-        | Record::Resolved { .. }
-        | Record::Suspect { .. }
-        | Record::SuspectCleared { .. }
-        | Record::Control { .. }
-        | Record::Quarantined(_) => (None, None),
+        _ => (None, None),
     }
 }
 

@@ -1,15 +1,17 @@
-//! What a coordinator says to those who watch it: its metrics, and why it is not ready.
-//!
-//! Each check names what a ready coordinator needs; what fails says what to do. The numbers are those of one moment of
-//! the loop, which answers as it answers a call.
+//! Reports the coordinator's metrics and readiness checks. All numbers of a page are of one moment of the loop.
 
 use covenant_monitor::{LogFigures, Monitored, Report, Spread};
+use covenant_rules::coordinator::{AlarmCode, ParticipantView};
 
-use crate::input::{Handle, Phase};
-use crate::measured::{Measured, ParticipantFigures};
+use crate::clock::unix_millis;
+use crate::driver::{Driver, Handle, Phase, TOO_LONG_MS};
+use crate::needs::{self, Needs};
+use crate::refusal::disk_full_text;
 use crate::tally::{ABORTS, MESSAGES, REFUSALS, Tally};
 
-/// See the module's documentation.
+/// The most participants that have metrics of their own, the first ones by name; the others are taken together.
+const MAX_LABELLED_PARTICIPANTS: usize = 100;
+
 #[derive(Clone)]
 pub(crate) struct Monitor {
     pub(crate) handle: Handle,
@@ -18,101 +20,123 @@ pub(crate) struct Monitor {
 
 impl Monitored for Monitor {
     async fn report(&self) -> Report {
-        let mut report = Report::new(env!("CARGO_PKG_VERSION"));
-        report.store(&self.store);
-        let phase = *self.handle.phase.borrow();
-        if phase == Phase::NoRoom {
-            let why = "the disk is full, and the start waits until it has room; make room";
-            report.check("disk_has_room", Err(why.to_owned()));
-            return report;
-        }
-        if phase == Phase::Recovering {
-            report.check("replayed", Err("the log is being replayed; wait".to_owned()));
-            return report;
-        }
-        report.check("replayed", Ok(()));
-        let Some(measured) = self.handle.measure().await else {
-            report.check(
-                "running",
-                Err("the loop has ended; the process is about to".to_owned()),
-            );
-            return report;
+        let new = || {
+            let mut report = Report::new(env!("CARGO_PKG_VERSION"));
+            report.store(&self.store);
+            report
         };
-        report.check("running", Ok(()));
-        check(&mut report, phase, &measured);
-        transactions(&mut report, &measured);
-        participants(&mut report, &measured.participants.0);
-        tally(&mut report, &measured.tally);
-        if let Some(spans) = &measured.spans {
-            report.counters(
-                "covenant_spans",
-                covenant_trace::Figures::HELP,
-                "result",
-                spans.by_result(),
-            );
+        let phase = *self.handle.phase.borrow();
+        let report = new();
+        let measured = move |driver: &mut Driver| Ok(measure(report, phase, driver));
+        // A scrape waits for a place in the queue: it is needed most when that is full.
+        if !phase.is_starting()
+            && let Ok(place) = self.handle.calls.reserve().await
+            && let Ok(report) = Handle::call_with(place, measured).await
+        {
+            return report;
         }
-        log(&mut report, &measured);
+        let (check, why) = match phase {
+            Phase::NoRoom => (
+                "disk_has_room",
+                "the disk is full, and the start waits until it has room; make room",
+            ),
+            Phase::Recovering => ("replayed", "the log is being replayed; wait"),
+            _ => ("running", "the loop has ended; the process is about to"),
+        };
+        let mut report = new();
+        report.check(check, Err(why.to_owned()));
         report
     }
 }
 
-fn check(report: &mut Report, phase: Phase, measured: &Measured) {
-    let holds = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
+fn measure(mut report: Report, phase: Phase, driver: &mut Driver) -> Report {
+    let views: Vec<_> = driver.machine.participants_after(None).collect();
+    let needs = Needs::find(driver, &views, TOO_LONG_MS);
+    check(&mut report, phase, driver);
+    transactions(&mut report, driver, &needs);
+    participants(&mut report, driver, &views);
+    tally(&mut report, &driver.tally);
+    if let Some(traced) = &driver.traced {
+        let help = covenant_trace::Figures::HELP;
+        report.counters("covenant_spans", help, "result", traced.figures().by_result());
+    }
+    log(&mut report, &driver.journal);
+    report
+}
+
+fn check(report: &mut Report, phase: Phase, Driver { machine, room, .. }: &Driver) {
+    let unless = |fails: bool, why: &str| if fails { Err(why.to_owned()) } else { Ok(()) };
+    report.check("replayed", Ok(()));
+    report.check("running", Ok(()));
     let suspect = "SUSPECT: the log lost its tail; nothing new is run. See `covenant status`";
-    report.check(
-        "log_whole",
-        holds(!measured.status.is_suspect, suspect).and(measured.status.runs_new_ids()),
-    );
+    let is_whole = unless(machine.is_suspect(), suspect);
+    report.check("log_whole", is_whole.and(needs::runs_new_ids(machine)));
+    let is_drained = machine.drained().any(|whom| whom.is_none());
     let drained = "an operator drains it; `covenant coordinator undrain` ends that";
-    report.check("not_drained", holds(!measured.status.is_drained, drained));
+    report.check("not_drained", unless(is_drained, drained));
     let stopping = "it was asked to stop, and finishes what is decided";
-    report.check("not_stopping", holds(phase != Phase::Draining, stopping));
-    report.check("disk_has_room", measured.status.has_room());
-    let ahead_s = measured.ahead_of_clock_ms.div_ceil(1_000);
+    report.check("not_stopping", unless(phase == Phase::Stopping, stopping));
+    let full = disk_full_text(room.path());
+    report.check("disk_has_room", unless(room.is_full(), &full));
+    let ahead_ms = machine.fold().retained_since.saturating_sub(unix_millis());
     let clock = format!(
-        "the log is {ahead_s} s ahead of the clock, and nothing new is run until then; check the clock"
+        "the log is {} s ahead of the clock, and nothing new is run until then; check the clock",
+        ahead_ms.div_ceil(1_000)
     );
-    report.check("clock", holds(ahead_s == 0, &clock));
+    report.check("clock", unless(ahead_ms > 0, &clock));
 }
 
-fn transactions(report: &mut Report, measured: &Measured) {
-    let status = &measured.status;
-    let states = status.overview.states.iter();
+fn transactions(report: &mut Report, driver: &Driver, needs: &Needs) {
+    let states = driver.machine.overview().states.into_iter();
     let help = "Transactions that are not finished, by state.";
-    let states = states.map(|(state, count)| (format!("{state:?}").to_uppercase(), *count as f64));
+    let states = states.map(|(state, count)| (format!("{state:?}").to_uppercase(), count as f64));
     report.gauges("covenant_transactions_in_progress", help, "state", states);
-    let needs = status.needs_by_code.iter();
     let help = "What needs a person, as `covenant status` says it.";
-    let needs = needs.map(|(code, count)| (code.as_str(), *count as f64));
+    let needs = needs.by_code.iter().map(|(code, count)| (*code, *count as f64));
     report.gauges("covenant_needs", help, "code", needs);
+    let (heuristics, quarantined) = (driver.machine.fold().heuristics.len(), needs::quarantined(driver));
     let help = "Branches decided by hand, or lost, that are not forgotten.";
-    report.gauge("covenant_heuristics", help, status.heuristics as f64);
+    report.gauge("covenant_heuristics", help, heuristics as f64);
     let help = "Stored records that do not decode and are kept aside.";
-    report.gauge("covenant_quarantined_records", help, status.quarantined as f64);
+    report.gauge("covenant_quarantined_records", help, quarantined as f64);
 }
 
-fn participants(report: &mut Report, participants: &[ParticipantFigures]) {
-    let mut gauges = |name, help, value: fn(&ParticipantFigures) -> Option<f64>| {
-        let values = participants.iter();
-        let values = values.filter_map(|figures| Some((figures.label.as_str(), value(figures)?)));
+/// One group for each of the first participants, and one for all others under a label that is no valid name.
+fn groups<T>(all: &[T], name: impl Fn(&T) -> &str) -> Vec<(&str, &[T])> {
+    let (first, others) = all.split_at(all.len().min(MAX_LABELLED_PARTICIPANTS));
+    let first = first.chunks(1).map(|one| (name(&one[0]), one));
+    let others = (!others.is_empty()).then_some(("all others", others));
+    first.chain(others).collect()
+}
+
+fn participants(report: &mut Report, driver: &Driver, views: &[ParticipantView]) {
+    let groups = groups(views, |view| view.name.as_str());
+    let mut gauges = |name, help, value: &dyn Fn(&[ParticipantView]) -> Option<f64>| {
+        let values = groups
+            .iter()
+            .filter_map(|(label, all)| Some((*label, value(all)?)));
         report.gauges(name, help, "participant", values);
     };
-    gauges(
-        "covenant_participant_up",
-        "1 if the participant is joined.",
-        |figures| Some(f64::from(u8::from(figures.is_joined))),
-    );
-    let help = "Branches in doubt: voted YES, and not known to have carried out the decision.";
-    gauges("covenant_in_doubt", help, |figures| Some(figures.in_doubt as f64));
+    let help = "1 if the participant is joined.";
+    gauges("covenant_participant_up", help, &|all| {
+        Some(all.iter().all(|one| one.session.is_some()).into())
+    });
     let help = "Since when the oldest branch is in doubt, in Unix time; absent if none is.";
-    gauges(
-        "covenant_in_doubt_oldest_start_timestamp_seconds",
-        help,
-        |figures| Some(figures.oldest_in_doubt? as f64 / 1_000.0),
-    );
+    gauges("covenant_in_doubt_oldest_start_timestamp_seconds", help, &|all| {
+        Some(all.iter().filter_map(|one| one.oldest_in_doubt).min()? as f64 / 1_000.0)
+    });
+    let mut sums = |name, help, count: &dyn Fn(&ParticipantView) -> usize| {
+        gauges(name, help, &|all| {
+            Some(all.iter().map(count).sum::<usize>() as f64)
+        });
+    };
+    let help = "Branches in doubt: voted YES, and not known to have carried out the decision.";
+    sums("covenant_in_doubt", help, &|one| one.in_doubt);
     let help = "Branches to which COMMIT was sent more than once and that have not acknowledged it.";
-    gauges("covenant_retries_pending", help, |figures| {
-        Some(figures.retries as f64)
+    sums("covenant_retries_pending", help, &|one| one.retries);
+    let help = "Branches whose ABORT is decided and not confirmed: they may still hold what they reserved.";
+    sums("covenant_unconfirmed_aborts", help, &|one| {
+        driver.unconfirmed.count(&one.name)
     });
 }
 
@@ -124,33 +148,22 @@ fn tally(report: &mut Report, tally: &Tally) {
     ];
     report.counters("covenant_transactions", help, "outcome", outcomes);
     let help = "Transactions that were aborted, by reason.";
-    report.counters(
-        "covenant_aborts",
-        help,
-        "reason",
-        ABORTS.into_iter().zip(tally.aborted),
-    );
+    let aborted = ABORTS.into_iter().zip(tally.aborted);
+    report.counters("covenant_aborts", help, "reason", aborted);
     let help = "Calls of Execute; those above the transactions are callers that asked again.";
     report.counter("covenant_execute_calls", help, tally.executes);
     let help = "Calls that ran nothing, by reason.";
-    report.counters(
-        "covenant_refused_calls",
-        help,
-        "reason",
-        REFUSALS.into_iter().zip(tally.refused),
-    );
+    let refused = REFUSALS.into_iter().zip(tally.refused);
+    report.counters("covenant_refused_calls", help, "reason", refused);
     let help = "Messages sent to participants, repeated ones included.";
-    report.counters(
-        "covenant_messages_sent",
-        help,
-        "message",
-        MESSAGES.into_iter().zip(tally.sent),
-    );
+    let sent = MESSAGES.into_iter().zip(tally.sent);
+    report.counters("covenant_messages_sent", help, "message", sent);
     let help = "COMMIT and FORGET sent again because no answer came.";
     report.counter("covenant_retries", help, tally.retries);
     let help = "Branches that were found decided by hand, or lost.";
     report.counter("covenant_heuristic_reports", help, tally.heuristics);
-    let alarms = tally.alarms.iter().map(|(code, count)| (code.as_str(), *count));
+    // Every code from the beginning: a rise from nothing would go unseen.
+    let alarms = AlarmCode::ALL.map(|code| (code.as_str(), tally.alarms.get(&code).copied().unwrap_or(0)));
     report.counters("covenant_alarms", "Alarms, by code.", "code", alarms);
     let help = "From a caller's Execute until the decision is durable.";
     report.histogram(
@@ -161,22 +174,35 @@ fn tally(report: &mut Report, tally: &Tally) {
     );
     let help = "How long a participant held what a committed branch needed.";
     report.histogram("covenant_hold_duration_seconds", help, 0.001, &tally.held_ms);
+    let help = "Messages received from participants.";
+    report.counter("covenant_messages_received", help, tally.received);
 }
 
-fn log(report: &mut Report, measured: &Measured) {
-    let help = "Messages received from participants.";
-    report.counter("covenant_messages_received", help, measured.messages_received);
+fn log(report: &mut Report, journal: &covenant_journal::Journal) {
+    let (log, spreads) = (journal.stats(), journal.spreads());
     let spread = |spread: covenant_journal::Spread| Spread {
         counts: spread.counts,
         sum: spread.sum,
     };
     report.log(&LogFigures {
-        records: measured.log.records,
-        bytes: measured.log.bytes,
-        replay_bytes: measured.log.log_bytes,
-        under_way: measured.force_under_way,
-        is_backlogged: measured.is_backlogged,
-        force_us: spread(measured.spreads.force_us),
-        batch_records: spread(measured.spreads.batch_records),
+        records: log.records,
+        bytes: log.bytes,
+        replay_bytes: log.log_bytes,
+        under_way: journal.round_under_way(),
+        is_backlogged: journal.is_backlogged(),
+        force_us: spread(spreads.force_us),
+        batch_records: spread(spreads.batch_records),
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn participants_beyond_the_bound_share_one_label() {
+        let names = ["p"; MAX_LABELLED_PARTICIPANTS + 3];
+        let last = [("p", &names[..1]), ("all others", &names[..3])];
+        assert_eq!(groups(&names, |name| name)[MAX_LABELLED_PARTICIPANTS - 1..], last);
+    }
 }

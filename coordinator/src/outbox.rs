@@ -1,21 +1,20 @@
-//! What waits for one participant, cut into frames as its socket drains.
+//! Queues the messages for one participant until its socket takes them.
 //!
-//! The loop pushes and never waits. The stream takes whatever is there when the socket has room: a slow
-//! socket gets few large frames, an idle one small frames at once. A participant that does not drain within
-//! [`max_outbox_bytes`] is cut; it joins again and gets what is due, all at once: that always fits.
+//! A session with more than [`max_outbox_bytes`] queued is cut. The participant joins again and gets all that is due at
+//! once, which always fits.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 
 use covenant_codec::frame;
 use covenant_codec::trace::MAX_TRACE_BYTES;
 use covenant_codec::{FRAME_OVERHEAD_BYTES, MAX_FRAME_BYTES};
 use covenant_fault::metered;
+use covenant_proto::frames::{FrameQueue, FrameStream, Source, fitting};
 use covenant_proto::v1::{JoinResponse, Welcome};
 use covenant_rules::{Floor, Limits, ToParticipant};
 use prost::Message;
+use tokio::sync::oneshot;
 use tonic::Status;
 
 /// What may wait for one participant beside all that is due on its joining: votes' answers, decisions said again.
@@ -45,114 +44,86 @@ const _: () = assert!(
     "by default a participant that does not drain costs no more than 128 MiB"
 );
 
-struct State {
-    max_bytes: usize,
+#[derive(Default)]
+pub(crate) struct State {
     welcome: Option<Welcome>,
     /// With the most bytes that each takes in a frame.
     messages: VecDeque<(ToParticipant, usize)>,
     bytes: usize,
     floor: Option<Floor>,
     position: u64,
-    /// The coordinator ended the session: how. What waits before it is dropped.
+    /// The status with which the coordinator ended the session. Queued messages are not sent any more.
     end: Option<Status>,
-    ended: bool,
-    /// The end was delivered, or the connection is gone: nothing goes out any more.
+    /// The end was delivered, or the connection is gone.
     closed: bool,
     /// Bytes of frames given to the socket, as the meter counts them.
     handed_over: u64,
-    waker: Option<Waker>,
-    drained: Option<tokio::sync::oneshot::Sender<u64>>,
+    drained: Option<oneshot::Sender<u64>>,
 }
 
-/// The loop's end.
 #[derive(Clone)]
 pub(crate) struct Outbox {
-    state: Arc<Mutex<State>>,
+    queue: FrameQueue<State>,
+    max_bytes: usize,
 }
 
 impl Outbox {
-    /// An empty one that takes so many bytes.
     pub(crate) fn new(max_bytes: usize) -> Self {
-        let state = State {
-            max_bytes,
-            welcome: None,
-            messages: VecDeque::new(),
-            bytes: 0,
-            floor: None,
-            position: 0,
-            end: None,
-            ended: false,
-            closed: false,
-            handed_over: 0,
-            waker: None,
-            drained: None,
-        };
-        Self {
-            state: Arc::new(Mutex::new(state)),
-        }
+        let queue = FrameQueue::default();
+        Self { queue, max_bytes }
     }
 
-    /// The bound that it was made with.
-    pub(crate) fn max_bytes(&self) -> usize {
-        self.state().max_bytes
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // A panic while it was held is a panic of the loop or of the socket's task, which ends the session.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Puts messages behind those that wait, with the floor and the position that hold after them.
-    ///
-    /// Returns false if too much waits: the session is to be cut. On a session without a connection nothing waits: its
-    /// reader tells the loop when all that came over it was heard.
-    pub(crate) fn push(&self, messages: &mut Vec<ToParticipant>, floor: Floor, position: u64) -> bool {
-        let mut state = self.state();
+    /// Queues messages, with the floor and the position that hold after them. On an error the session is to be cut.
+    pub(crate) fn push(
+        &self,
+        sends: &mut Vec<ToParticipant>,
+        floor: Floor,
+        position: u64,
+    ) -> Result<(), Status> {
+        let mut state = self.queue.lock();
+        // The session's reader tells the loop when it has passed on all that came over the lost connection.
         if state.closed {
-            messages.clear();
-            return true;
+            sends.clear();
         }
-        for message in messages.drain(..) {
+        for message in sends.drain(..) {
             let bytes = frame::to_participant_bytes(&message);
             state.bytes += bytes;
             state.messages.push_back((message, bytes));
         }
         state.floor = Some(floor);
         state.position = position;
-        let within = state.bytes <= state.max_bytes;
-        wake(&mut state);
-        within
-    }
-
-    /// The first frame of the session.
-    pub(crate) fn welcome(&self, welcome: Welcome) {
-        let mut state = self.state();
-        state.welcome = Some(welcome);
-        wake(&mut state);
-    }
-
-    /// Ends the session with this status.
-    pub(crate) fn end(&self, status: Status) {
-        let mut state = self.state();
-        if !state.ended {
-            state.ended = true;
-            state.end = Some(status);
+        state.wake();
+        let bound = self.max_bytes;
+        if state.bytes > bound {
+            let why = format!("more than max_outbox_bytes {bound} wait for this session; join again");
+            return Err(Status::resource_exhausted(why));
         }
-        wake(&mut state);
+        Ok(())
     }
 
-    /// Whether the coordinator ended the session.
-    ///
-    /// A connection that is gone ended nothing: what a participant said before it died is heard like anything else.
+    pub(crate) fn welcome(&self, welcome: Welcome) {
+        let mut state = self.queue.lock();
+        state.welcome = Some(welcome);
+        state.wake();
+    }
+
+    pub(crate) fn end(&self, status: Status) {
+        let mut state = self.queue.lock();
+        state.end.get_or_insert(status);
+        state.wake();
+    }
+
+    /// Whether the coordinator ended the session. A lost connection does not count: what a participant said before it died
+    /// is still processed.
     pub(crate) fn has_ended(&self) -> bool {
-        self.state().ended
+        self.queue.lock().end.is_some()
     }
 
-    /// Resolves when nothing waits any more, to the bytes given to the socket so far.
-    pub(crate) fn drained(&self) -> tokio::sync::oneshot::Receiver<u64> {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let mut state = self.state();
-        if state.messages.is_empty() && state.welcome.is_none() {
+    /// Resolves when the queue is empty, to the bytes given to the socket so far.
+    pub(crate) fn drained(&self) -> oneshot::Receiver<u64> {
+        let (sender, receiver) = oneshot::channel();
+        let mut state = self.queue.lock();
+        if state.messages.is_empty() {
             let _ = sender.send(state.handed_over);
         } else {
             state.drained = Some(sender);
@@ -160,85 +131,51 @@ impl Outbox {
         receiver
     }
 
-    /// The socket's end.
-    pub(crate) fn stream(&self) -> FrameStream {
-        FrameStream { outbox: self.clone() }
+    pub(crate) fn stream(&self) -> FrameStream<State> {
+        self.queue.stream()
     }
 }
 
-fn wake(state: &mut State) {
-    if let Some(waker) = state.waker.take() {
-        waker.wake();
-    }
-}
+impl Source for State {
+    type Frame = Result<JoinResponse, Status>;
 
-/// The frames of one session, for tonic.
-pub(crate) struct FrameStream {
-    outbox: Outbox,
-}
-
-impl Drop for FrameStream {
-    /// The connection is gone: nothing may pile up for it any more.
-    fn drop(&mut self) {
-        let mut state = self.outbox.state();
-        state.closed = true;
-        state.welcome = None;
-        state.messages.clear();
-        state.bytes = 0;
-        state.drained = None;
-    }
-}
-
-impl tokio_stream::Stream for FrameStream {
-    type Item = Result<JoinResponse, Status>;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let mut state = self.outbox.state();
-        if state.closed {
+    fn next_frame(&mut self) -> Poll<Option<Self::Frame>> {
+        if self.closed {
             return Poll::Ready(None);
         }
-        if let Some(status) = state.end.take() {
-            state.closed = true;
-            return Poll::Ready(Some(Err(status)));
+        if let Some(status) = &self.end {
+            self.closed = true;
+            return Poll::Ready(Some(Err(status.clone())));
         }
-        if state.messages.is_empty() && state.welcome.is_none() {
-            state.waker = Some(context.waker().clone());
+        if self.messages.is_empty() && self.welcome.is_none() {
             return Poll::Pending;
         }
-        let frame = take_frame(&mut state);
+        let sizes = self.messages.iter().map(|(_, size)| *size);
+        let (count, bytes) = fitting(sizes, MAX_FRAME_BYTES - FRAME_OVERHEAD_BYTES);
+        self.bytes -= bytes;
+        let all = count == self.messages.len();
+        let messages = self.messages.drain(..count);
+        let frame = JoinResponse {
+            welcome: self.welcome.take(),
+            messages: messages.map(|(one, _)| frame::to_participant(&one)).collect(),
+            // They hold after the last message only: an earlier frame must not announce a floor above a later one.
+            floor: self.floor.filter(|_| all).map(covenant_codec::ids::floor),
+            position: if all { self.position } else { 0 },
+        };
+        self.handed_over += metered::frame_bytes(frame.encoded_len());
+        if all && let Some(drained) = self.drained.take() {
+            let _ = drained.send(self.handed_over);
+        }
         Poll::Ready(Some(Ok(frame)))
     }
-}
 
-fn take_frame(state: &mut State) -> JoinResponse {
-    let mut bytes = FRAME_OVERHEAD_BYTES;
-    let mut count = 0;
-    for (_, size) in &state.messages {
-        if count > 0 && bytes + size > MAX_FRAME_BYTES {
-            break;
-        }
-        bytes += size;
-        count += 1;
+    fn disconnected(&mut self) {
+        *self = Self {
+            end: self.end.take(),
+            closed: true,
+            ..Self::default()
+        };
     }
-    state.bytes -= bytes - FRAME_OVERHEAD_BYTES;
-    let messages: Vec<_> = state
-        .messages
-        .drain(..count)
-        .map(|(message, _)| frame::to_participant(&message))
-        .collect();
-    let all = state.messages.is_empty();
-    let frame = JoinResponse {
-        welcome: state.welcome.take(),
-        messages,
-        // They hold after the last message only: an earlier frame must not announce a floor above a later one.
-        floor: state.floor.filter(|_| all).map(covenant_codec::ids::floor),
-        position: if all { state.position } else { 0 },
-    };
-    state.handed_over += metered::frame_bytes(frame.encoded_len());
-    if all && let Some(drained) = state.drained.take() {
-        let _ = drained.send(state.handed_over);
-    }
-    frame
 }
 
 #[cfg(test)]
@@ -276,7 +213,11 @@ mod tests {
         let mut stream = outbox.stream();
         let mut frame = tokio_test::task::spawn(stream.next());
         tokio_test::assert_pending!(frame.poll());
-        assert!(outbox.push(&mut vec![prepare(1, 10), prepare(2, 10)], FLOOR, 5));
+        assert!(
+            outbox
+                .push(&mut vec![prepare(1, 10), prepare(2, 10)], FLOOR, 5)
+                .is_ok()
+        );
         assert!(frame.is_woken());
         let frame = tokio_test::assert_ready!(frame.poll()).unwrap().unwrap();
         assert_eq!((frame.messages.len(), frame.position), (2, 5));
@@ -287,7 +228,7 @@ mod tests {
     async fn frames_stay_below_their_bound_and_only_the_last_carries_the_floor() {
         let outbox = Outbox::new(MAX_BYTES);
         let mut messages: Vec<_> = (0..100).map(|seq| prepare(seq, 32 * 1024)).collect();
-        assert!(outbox.push(&mut messages, FLOOR, 5));
+        assert!(outbox.push(&mut messages, FLOOR, 5).is_ok());
         let mut stream = outbox.stream();
         let mut got = 0;
         while got < 100 {
@@ -296,14 +237,17 @@ mod tests {
             got += frame.messages.len();
             assert_eq!(frame.floor.is_some(), got == 100);
         }
-        assert_eq!(outbox.state().bytes, 0);
+        assert_eq!(outbox.queue.lock().bytes, 0);
     }
 
     #[tokio::test]
     async fn a_session_that_does_not_drain_is_to_be_cut() {
         let outbox = Outbox::new(MAX_BYTES);
         let mut within = 0;
-        while outbox.push(&mut vec![prepare(within, 32 * 1024)], FLOOR, 5) {
+        while outbox
+            .push(&mut vec![prepare(within, 32 * 1024)], FLOOR, 5)
+            .is_ok()
+        {
             within += 1;
             assert!(within < 10_000, "no bound");
         }
@@ -317,16 +261,16 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_is_gone_ended_nothing_and_nothing_waits_for_it() {
         let outbox = Outbox::new(MAX_BYTES);
-        assert!(outbox.push(&mut vec![prepare(1, 10)], FLOOR, 5));
+        assert!(outbox.push(&mut vec![prepare(1, 10)], FLOOR, 5).is_ok());
         drop(outbox.stream());
         assert!(!outbox.has_ended(), "what came over it is still to be heard");
         let mut messages = vec![prepare(2, 10)];
         assert!(
-            outbox.push(&mut messages, FLOOR, 6),
+            outbox.push(&mut messages, FLOOR, 6).is_ok(),
             "its reader says when it is over"
         );
         assert!(messages.is_empty());
-        assert_eq!(outbox.state().bytes, 0);
+        assert_eq!(outbox.queue.lock().bytes, 0);
         outbox.end(Status::unavailable("stop"));
         assert!(outbox.has_ended());
     }
@@ -356,8 +300,8 @@ mod tests {
         let outbox = Outbox::new(max_outbox_bytes(&limits));
         let mut messages = vec![due(covenant_codec::MAX_OPERATION_BYTES); 400];
         messages.extend(vec![ToParticipant::Forget(prepare_xid(1)); limits.max_heuristics]);
-        assert!(outbox.push(&mut messages, FLOOR, 5));
-        let margin = outbox.max_bytes() - outbox.state().bytes;
+        assert!(outbox.push(&mut messages, FLOOR, 5).is_ok());
+        let margin = outbox.max_bytes - outbox.queue.lock().bytes;
         assert!(
             margin >= MAX_UNDRAINED_BYTES,
             "the margin is for what comes after it"

@@ -1,45 +1,24 @@
-//! The server: a listener, the services, and the loop behind them.
+//! Starts and stops a coordinator: listeners first, then recovery, then the loop.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_fault::CrashPlan;
-use covenant_fault::metered;
 use covenant_journal::Room;
-use covenant_proto::v1::operator_service_server::OperatorServiceServer;
-use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
-use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
+use covenant_rules::coordinator::Order;
+use covenant_rules::{Control, Operator};
 use covenant_trace::Exporter;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::body::Body;
-use tonic::transport::Server;
-use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
-use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use crate::config::Retention;
-use crate::connections;
 use crate::crash::Crash;
-use crate::driver::Driver;
-use crate::grpc::{OperatorApi, ParticipantApi, TransactionApi};
-use crate::input::{self, Phase};
+use crate::driver::{self, Driver, Handle, Phase, Unfinished};
 use crate::monitor::Monitor;
-use crate::receiving::{self, Budget};
-use crate::recovery;
-use crate::retaining::retain;
-use crate::sending::{self, Unread};
-use crate::{Config, Error};
-
-/// The most requests of one connection at a time.
-const MAX_CONCURRENT_STREAMS: u32 = 8_192;
-
-/// The most bytes of a caller's request that are read: 128 branches with the longest operation, so that a request beyond
-/// `MAX_EXECUTE_BYTES` is refused by that name. What is longer still ends as a transport error, which says nothing.
-const MAX_REQUEST_BYTES: usize = 128 * (covenant_codec::MAX_OPERATION_BYTES + 1_024);
+use crate::{Config, Error, grpc, recovery};
 
 /// How often a start on a full disk looks for room.
 const ROOM_PERIOD: Duration = Duration::from_millis(500);
@@ -117,35 +96,43 @@ pub async fn serve_retaining(
     shutdown: impl Future<Output = ()> + Send,
     retention: watch::Receiver<Retention>,
 ) -> Result<(), Error> {
+    let left = serve_reporting(config, listeners, crash, ready, shutdown, retention).await;
+    left.map(drop)
+}
+
+/// The same, and returns the transactions that were still unfinished after `sessions.drain_ms`.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_reporting(
+    config: Config,
+    listeners: impl Into<Listeners>,
+    crash: CrashPlan,
+    ready: impl FnOnce(Ready) + Send,
+    shutdown: impl Future<Output = ()> + Send,
+    retention: watch::Receiver<Retention>,
+) -> Result<Vec<Unfinished>, Error> {
     config.validate()?;
     let started = Instant::now();
-    let Listeners {
-        grpc: listener,
-        metrics,
-    } = listeners.into();
-    let listen = listener.local_addr().unwrap_or(config.listen);
+    let Listeners { grpc, metrics } = listeners.into();
+    let listen = grpc.local_addr().unwrap_or(config.listen);
     let metrics_listen = metrics.as_ref().and_then(|metrics| metrics.local_addr().ok());
     let crash = Crash::new(crash)?;
-    let (handle, inputs) = input::channel();
+    let (handle, inputs) = driver::channel();
     let mut phase = handle.phase.clone();
-
-    // Until the end, and from before the replay on: who watches wants to know why it takes so long.
+    // Both listeners answer at once: during the replay they say "recovering". The set ends its task when it is dropped.
     let monitor = Monitor {
         handle: handle.clone(),
         store: config.store(),
     };
-    let _watched =
-        metrics.map(|listener| AbortOnDrop(tokio::spawn(covenant_monitor::serve(listener, monitor))));
-
-    // The socket answers at once: while the log is replayed, callers and participants hear "recovering".
+    let _monitor = JoinSet::from_iter(metrics.map(|listener| covenant_monitor::serve(listener, monitor)));
     let (stop, stopped) = oneshot::channel::<()>();
-    let retaining = retain(handle.clone(), config.clone(), retention);
-    let mut transport = tokio::spawn(transport(config.clone(), listener, handle, stopped)?);
+    let mut transport = tokio::spawn(grpc::serve(config.clone(), grpc, handle.clone(), stopped));
 
     tokio::pin!(shutdown);
     tokio::select! {
         () = wait_for_room(&config, &inputs.phase) => {}
-        () = &mut shutdown => return Ok(()),
+        () = &mut shutdown => return Ok(Vec::new()),
     }
     let mut recovered = {
         let (config, crash) = (config.clone(), crash.clone());
@@ -174,7 +161,7 @@ pub async fn serve_retaining(
     let mut driver = tokio::spawn(driver.run(effects, draining));
 
     // It ends with the channel, whose other end the caller has.
-    tokio::spawn(retaining);
+    tokio::spawn(retain(handle, config, retention));
     let life = async {
         // The loop says Serving when the new incarnation is durable; without it there is no loop any more.
         if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {
@@ -200,15 +187,6 @@ pub async fn serve_retaining(
     result
 }
 
-/// A task that ends with whoever holds this.
-struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// A start on a full disk would end the process, again and again: it waits, and goes on by itself.
 async fn wait_for_room(config: &Config, phase: &watch::Sender<Phase>) {
     let room = Room::of(&config.data_dir);
@@ -223,98 +201,20 @@ async fn wait_for_room(config: &Config, phase: &watch::Sender<Phase>) {
     phase.send_replace(Phase::Recovering);
 }
 
-fn transport(
-    config: Config,
-    listener: TcpListener,
-    handle: input::Handle,
-    stopped: oneshot::Receiver<()>,
-) -> Result<impl Future<Output = Result<(), Error>> + Send, Error> {
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let reflection = |builder: tonic_reflection::server::Builder<'static>| {
-        builder
-            .register_encoded_file_descriptor_set(covenant_proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let reflection_v1 = reflection(tonic_reflection::server::Builder::configure()).build_v1()?;
-    let reflection_v1alpha = reflection(tonic_reflection::server::Builder::configure()).build_v1alpha()?;
-    let phase = handle.phase.clone();
-    let defaults = crate::grpc::Defaults {
-        limits: Arc::new(config.limits()),
-    };
-    let frame_bytes = covenant_codec::MAX_FRAME_BYTES;
-    let budget = Budget::new(receiving::MAX_UNFINISHED_BYTES, receiving::MESSAGE_TIMEOUT);
-    let unread = Unread::new(sending::MAX_UNREAD_PAGE_BYTES);
-    let router = Server::builder()
-        .layer(MapRequestLayer::new(move |request: http::Request<Body>| {
-            request.map(|body| budget.bound(body))
-        }))
-        .layer(MapResponseLayer::new(move |response: http::Response<Body>| {
-            unread.bound(response)
-        }))
-        .http2_keepalive_interval(Some(Duration::from_millis(
-            config.sessions.keep_alive_interval_ms,
-        )))
-        .http2_keepalive_timeout(Some(Duration::from_millis(config.sessions.keep_alive_timeout_ms)))
-        .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
-        .add_service(health)
-        .add_service(reflection_v1)
-        .add_service(reflection_v1alpha)
-        .add_service(
-            TransactionServiceServer::new(TransactionApi::new(handle.clone(), defaults))
-                .max_decoding_message_size(MAX_REQUEST_BYTES),
-        )
-        .add_service(
-            ParticipantServiceServer::new(ParticipantApi::new(handle.clone(), &config.limits()))
-                .max_decoding_message_size(frame_bytes)
-                .max_encoding_message_size(2 * frame_bytes),
-        )
-        .add_service(OperatorServiceServer::new(OperatorApi::new(
-            handle,
-            config.store(),
-        )));
-    Ok(async move {
-        // Before the first connection is taken: the reporter itself begins with SERVING.
-        set_health(&reporter, ServingStatus::NotServing).await;
-        let health = tokio::spawn(report_health(reporter, phase));
-        let stopped = async {
-            // A sender that is gone means the same: stop.
-            let _ = stopped.await;
+/// Gives each new retention to the machine as an order, so that it is recorded and audited.
+async fn retain(handle: Handle, mut config: Config, mut retention: watch::Receiver<Retention>) {
+    while retention.changed().await.is_ok() {
+        config.retention = retention.borrow_and_update().clone();
+        let order = Order::Control(Control::Retain(config.limits().retention()));
+        let by = Operator {
+            who: "SIGHUP".into(),
+            why: "the configuration was read again".into(),
         };
-        let connections = connections::bounded(
-            metered::incoming(listener),
-            connections::MAX_CONNECTIONS,
-            connections::PREFACE_TIMEOUT,
-        );
-        let result = router.serve_with_incoming_shutdown(connections, stopped).await;
-        health.abort();
-        Ok(result?)
-    })
-}
-
-/// SERVING from the end of the replay on, as long as the log is not SUSPECT and no drain began.
-async fn report_health(reporter: HealthReporter, mut phase: watch::Receiver<Phase>) {
-    while phase.changed().await.is_ok() {
-        let status = match *phase.borrow_and_update() {
-            Phase::Serving => ServingStatus::Serving,
-            Phase::NoRoom
-            | Phase::Recovering
-            | Phase::Suspect
-            | Phase::DiskFull
-            | Phase::Drained
-            | Phase::Draining => ServingStatus::NotServing,
-        };
-        set_health(&reporter, status).await;
-    }
-}
-
-async fn set_health(reporter: &HealthReporter, status: ServingStatus) {
-    for service in [
-        "",
-        "covenant.v1.TransactionService",
-        "covenant.v1.ParticipantService",
-        "covenant.v1.OperatorService",
-    ] {
-        reporter.set_service_status(service, status).await;
+        let given = handle.call(|driver| Ok(driver.operate(order, by))).await;
+        match async { given?.wait().await }.await {
+            Ok(()) => tracing::info!(retention = ?config.retention, "outcomes are kept so from now on"),
+            Err(why) => tracing::warn!("the retention is as it was: {}", why.message()),
+        }
     }
 }
 

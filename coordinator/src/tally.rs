@@ -1,4 +1,4 @@
-//! What the loop did since its start, in numbers. The loop owns them, so counting takes neither a lock nor an atomic.
+//! Counters of what the loop did since its start. The loop owns them, so counting takes neither a lock nor an atomic.
 //!
 //! One hook sees every event and every effect of the machine, which stays as it is: nothing here can change a decision.
 
@@ -6,41 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use covenant_monitor::Spread;
-use covenant_rules::coordinator::{AlarmCode, Effect, Event, Refusal, Reply};
+use covenant_rules::coordinator::{AlarmCode, Effect, Refusal, Reply};
 use covenant_rules::participant::RESOURCE_EXHAUSTED;
 use covenant_rules::{AbortReason, Coordinator, Name, Record, ToParticipant, UnixMillis};
 
-/// Why a machine was stepped, as far as that is counted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// A caller's Execute, of a new transaction or again.
-    Execute,
-    /// The clock: what is sent now is sent again.
-    Tick,
-    Other,
-}
-
-impl Cause {
-    pub(crate) fn of(event: &Event) -> Self {
-        match event {
-            Event::Execute { .. } => Self::Execute,
-            Event::Tick => Self::Tick,
-            Event::Clock(_)
-            | Event::Get { .. }
-            | Event::Abort { .. }
-            | Event::Joined { .. }
-            | Event::Left(_)
-            | Event::Message { .. }
-            | Event::Operate { .. }
-            | Event::CallerLeft { .. }
-            | Event::Quarantined(_)
-            | Event::Durable(_) => Self::Other,
-        }
-    }
-}
-
-/// See the module's documentation.
-#[derive(Clone, Debug)]
+#[derive(Default)]
 pub(crate) struct Tally {
     /// Calls of Execute, repeated ones included.
     pub(crate) executes: u64,
@@ -50,6 +20,8 @@ pub(crate) struct Tally {
     pub(crate) aborted: [u64; ABORTS.len()],
     /// Messages to participants, by [`MESSAGES`].
     pub(crate) sent: [u64; MESSAGES.len()],
+    /// Messages from participants.
+    pub(crate) received: u64,
     /// Calls that ran nothing, by [`REFUSALS`].
     pub(crate) refused: [u64; REFUSALS.len()],
     /// COMMIT and FORGET that were sent again because no answer came.
@@ -68,44 +40,18 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn new() -> Self {
-        Self {
-            executes: 0,
-            committed: 0,
-            aborted: [0; _],
-            sent: [0; _],
-            refused: [0; _],
-            retries: 0,
-            heuristics: 0,
-            // Every code from the beginning: a rise from nothing would go unseen.
-            alarms: AlarmCode::ALL.map(|code| (code, 0)).into(),
-            exhausted: BTreeMap::new(),
-            decided_ms: Spread::default(),
-            held_ms: Spread::default(),
-            ended: 0,
-        }
-    }
-
-    /// Counts one step of the machine.
-    pub(crate) fn step(&mut self, cause: Cause, effects: &[Effect], machine: &Coordinator) {
-        self.executes += u64::from(cause == Cause::Execute);
+    /// Counts one step of the machine. What a tick of the clock sends is a retry.
+    pub(crate) fn step(&mut self, is_tick: bool, effects: &[Effect], machine: &Coordinator) {
         for effect in effects {
             match effect {
                 Effect::Append { record, .. } => self.record(record),
-                Effect::Send { message, .. } => self.message(cause, message),
+                Effect::Send { message, .. } => self.message(is_tick, message),
                 Effect::Alarm(alarm) => *self.alarms.entry(alarm.code).or_default() += 1,
                 Effect::Reply {
                     reply: Reply::Refused(why),
                     ..
                 } => self.refused[refusal(why)] += 1,
-                Effect::Reply { .. }
-                | Effect::Welcome(_)
-                | Effect::RefuseJoin(..)
-                | Effect::Replaced(_)
-                | Effect::Serving
-                | Effect::Archive(_)
-                | Effect::Expire(_)
-                | Effect::Changed(_) => {}
+                _ => {}
             }
         }
         let news = machine.ended() - self.ended;
@@ -133,22 +79,11 @@ impl Tally {
                 }
             }
             Record::Heuristic { .. } => self.heuristics += 1,
-            Record::Lineage { .. }
-            | Record::Incarnation(_)
-            | Record::Participant { .. }
-            | Record::End(_)
-            | Record::Forget { .. }
-            | Record::ForgetDone { .. }
-            | Record::Resolved { .. }
-            | Record::Retained(_)
-            | Record::Suspect { .. }
-            | Record::SuspectCleared { .. }
-            | Record::Control { .. }
-            | Record::Quarantined(_) => {}
+            _ => {}
         }
     }
 
-    fn message(&mut self, cause: Cause, message: &ToParticipant) {
+    pub(crate) fn message(&mut self, is_tick: bool, message: &ToParticipant) {
         let (kind, repeats) = match message {
             ToParticipant::Prepare { .. } => (0, false),
             ToParticipant::Commit(_) => (1, true),
@@ -159,7 +94,7 @@ impl Tally {
             ToParticipant::Forget(_) => (6, true),
         };
         self.sent[kind] += 1;
-        self.retries += u64::from(repeats && cause == Cause::Tick);
+        self.retries += u64::from(repeats && is_tick);
     }
 }
 

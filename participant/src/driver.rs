@@ -24,6 +24,7 @@ use covenant_rules::{Backoff, Floor, Lineage, Millis, Participant, RepeatedLines
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, Sleep};
 
+use crate::aborts::UnconfirmedAborts;
 use crate::call::Call;
 use crate::calls::Calls;
 use crate::config::{
@@ -46,6 +47,7 @@ pub(crate) struct Driver<R> {
     calls: Calls<R>,
     link: Link,
     outgoing: VecDeque<ToCoordinator>,
+    aborts: UnconfirmedAborts,
     floors: BTreeMap<Lineage, Floor>,
     commands: mpsc::Receiver<Command>,
     answers: BTreeMap<u64, oneshot::Sender<Result<(), Error>>>,
@@ -90,6 +92,7 @@ impl<R: Resource> Driver<R> {
             started,
             link,
             outgoing: VecDeque::new(),
+            aborts: UnconfirmedAborts::default(),
             floors: BTreeMap::new(),
             commands,
             answers: BTreeMap::new(),
@@ -140,6 +143,12 @@ impl<R: Resource> Driver<R> {
         }
         self.calls.hand_over();
         self.send_frames(cx);
+        if let Some(session) = self.link.session()
+            && self.outgoing.is_empty()
+            && self.crashing.is_none()
+        {
+            self.aborts.confirm(cx, &self.machine, session);
+        }
         self.arm_timer(cx);
         let work = self.calls.len() + self.outgoing.len();
         if let Some(leave) = &mut self.leave
@@ -309,6 +318,7 @@ impl<R: Resource> Driver<R> {
 
     fn step(&mut self, cx: &mut Context<'_>, event: Event) {
         let now = self.now();
+        self.aborts.note(&event);
         self.tally.event(now, &event);
         if let Some(traced) = &mut self.traced {
             traced.event(&event);
@@ -374,7 +384,7 @@ impl<R: Resource> Driver<R> {
                 Poll::Pending => return,
             }
             let mut point = None;
-            let (frame, _) = session.cut(&mut self.outgoing, |message| {
+            let frame = session.cut(&mut self.outgoing, |message| {
                 point = self.points.sent(message);
                 point.is_some()
             });

@@ -80,6 +80,7 @@
 #[doc = include_str!("../README.md")]
 struct JoiningGuide;
 
+mod aborts;
 mod admin;
 mod call;
 mod calls;

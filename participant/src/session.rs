@@ -10,10 +10,11 @@ use std::time::Duration;
 use covenant_codec::frame;
 use covenant_codec::{FRAME_OVERHEAD_BYTES, MAX_FRAME_BYTES, frame::Welcome};
 use covenant_fault::metered::{Meter, MeteredConnector, frame_bytes};
+use covenant_proto::frames::fitting;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
 use covenant_proto::v1::{JoinRequest, JoinResponse};
 use covenant_rules::participant::Event;
-use covenant_rules::{Hello, ToCoordinator};
+use covenant_rules::{Hello, ToCoordinator, Xid};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,6 +25,10 @@ use tonic::transport::Endpoint;
 
 use crate::Error;
 use crate::config::{DIAL_TIMEOUT_MS, OUTGOING_FRAMES};
+
+/// The most aborts that one frame confirms, and the most bytes that each takes.
+const MAX_RELEASED: usize = 1_024;
+const RELEASED_BYTES: usize = 64;
 
 /// A session that is up.
 pub(crate) struct Session {
@@ -57,7 +62,8 @@ async fn join(endpoint: Endpoint, hello: Hello) -> Result<Session, Error> {
     let mut outbound = PollSender::new(outbound);
     let hello = JoinRequest {
         hello: Some(frame::hello(&hello)),
-        messages: Vec::new(),
+        confirms_aborts: true,
+        ..JoinRequest::default()
     };
     let handed_over = frame_bytes(hello.encoded_len());
     std::future::poll_fn(|cx| outbound.poll_reserve(cx))
@@ -99,41 +105,33 @@ impl Session {
     }
 
     /// Takes the messages of one frame off the queue: those that fit, and none after one that `ends` it.
-    /// Says whether one did.
     pub(crate) fn cut(
         &self,
         queue: &mut VecDeque<ToCoordinator>,
-        mut ends: impl FnMut(&ToCoordinator) -> bool,
-    ) -> (JoinRequest, bool) {
-        let taken_there = usize::try_from(self.welcome.max_frame_bytes).unwrap_or(MAX_FRAME_BYTES);
-        let bound = MAX_FRAME_BYTES.min(taken_there);
-        let mut bytes = FRAME_OVERHEAD_BYTES;
-        let mut messages = Vec::with_capacity(queue.len().min(bound / FRAME_OVERHEAD_BYTES));
-        while let Some(message) = queue.front() {
-            bytes += frame::to_coordinator_bytes(message);
-            if bytes > bound && !messages.is_empty() {
-                break;
-            }
-            messages.push(frame::to_coordinator(message));
-            let ended = ends(message);
-            queue.pop_front();
-            if ended {
-                return (
-                    JoinRequest {
-                        hello: None,
-                        messages,
-                    },
-                    true,
-                );
-            }
+        ends: impl FnMut(&ToCoordinator) -> bool,
+    ) -> JoinRequest {
+        let (fit, _) = fitting(queue.iter().map(frame::to_coordinator_bytes), self.room());
+        let count = queue.iter().take(fit).position(ends).map_or(fit, |last| last + 1);
+        let messages = queue.drain(..count).map(|one| frame::to_coordinator(&one));
+        JoinRequest {
+            messages: messages.collect(),
+            ..JoinRequest::default()
         }
-        (
-            JoinRequest {
-                hello: None,
-                messages,
-            },
-            false,
-        )
+    }
+
+    /// Confirms as many of these aborts as fit into one frame; its place was reserved.
+    pub(crate) fn confirm(&mut self, released: impl Iterator<Item = Xid>) -> Result<(), Error> {
+        let released = released.take((self.room() / RELEASED_BYTES).clamp(1, MAX_RELEASED));
+        self.send(JoinRequest {
+            released: released.map(covenant_codec::ids::xid).collect(),
+            ..JoinRequest::default()
+        })
+    }
+
+    /// The bytes of a frame that its content may take.
+    fn room(&self) -> usize {
+        let bound = MAX_FRAME_BYTES.min(self.welcome.max_frame_bytes as usize);
+        bound.saturating_sub(FRAME_OVERHEAD_BYTES)
     }
 
     /// Completes when every frame given to the connection has left through its socket, or the socket is gone.

@@ -8,6 +8,7 @@
 //! into the types of `covenant-rules`, or says what is wrong with it.
 
 pub mod codec;
+pub mod frames;
 
 /// All files with their imports as an encoded `google.protobuf.FileDescriptorSet`, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -106,7 +106,7 @@ impl Rogue {
         let (out, requests) = mpsc::channel(QUEUED_FRAMES);
         let first = JoinRequest {
             hello: Some(hello),
-            messages: Vec::new(),
+            ..Default::default()
         };
         out.send(first).await?;
         let mut frames = client.join(ReceiverStream::new(requests)).await?.into_inner();
@@ -124,8 +124,8 @@ impl Rogue {
     /// If the session ended.
     pub async fn say(&self, messages: Vec<ParticipantMessage>) -> Result<()> {
         let frame = JoinRequest {
-            hello: None,
             messages,
+            ..Default::default()
         };
         self.out.send(frame).await.context("the session ended")
     }

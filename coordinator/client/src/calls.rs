@@ -5,10 +5,10 @@
 //! patience, is told to the coordinator as left, so that its place is free; that aborts nothing.
 
 use std::collections::{HashMap, VecDeque};
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
 
+use covenant_proto::frames::{FrameQueue, Source, fitting};
 use covenant_proto::v1::numbered_answer::Answer;
 use covenant_proto::v1::transaction_service_client::TransactionServiceClient;
 use covenant_proto::v1::{ExecuteManyRequest, ExecuteManyResponse, ExecuteRequest, NumberedCall};
@@ -24,7 +24,7 @@ use crate::error::{NeverLeft, root};
 const MAX_STREAM_CALLS: usize = 8_192;
 /// The most calls of a frame, and the most numbers that are left in it, as every coordinator has it.
 const MAX_FRAME_CALLS: usize = 1_024;
-/// A frame of so many bytes takes no further call. With the largest call it stays below what a coordinator reads.
+/// The most bytes of a frame, unless its only call is larger.
 const FRAME_BYTES: usize = 256 * 1024;
 /// What a call takes on the wire beside its branches.
 const BARE_CALL_BYTES: usize = 256;
@@ -49,7 +49,7 @@ impl Calls {
     ) -> Answered {
         let (stream, (number, answered)) = {
             let mut current = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
-            let live = current.take().filter(|stream| !stream.state().has_ended);
+            let live = current.take().filter(|stream| !stream.queue.lock().has_ended);
             let stream = current.insert(live.unwrap_or_else(|| CallStream::open(service)));
             (stream.clone(), stream.put(request))
         };
@@ -88,7 +88,7 @@ struct Call {
 impl Call {
     /// Nobody waits for it any more. Whether it surely never left.
     fn leave(&self) -> bool {
-        let mut state = self.stream.state();
+        let mut state = self.stream.queue.lock();
         if state.waiting.remove(&self.number).is_none() {
             return false;
         }
@@ -122,33 +122,29 @@ struct State {
     /// Numbers that left, and of which nobody waits for the answer any more.
     left: Vec<u64>,
     has_ended: bool,
-    waker: Option<Waker>,
 }
 
-impl State {
-    fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
+impl Source for State {
+    type Frame = ExecuteManyRequest;
 
-    /// What may leave now.
-    fn take_frame(&mut self) -> Option<ExecuteManyRequest> {
+    fn next_frame(&mut self) -> Poll<Option<ExecuteManyRequest>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
         let count = self.left.len().min(MAX_FRAME_CALLS);
         let left: Vec<u64> = self.left.drain(..count).collect();
         let under_way = self.waiting.len() - self.queue.len() + self.left.len();
         let most = MAX_STREAM_CALLS.saturating_sub(under_way).min(MAX_FRAME_CALLS);
-        let mut bytes = 0;
-        let mut count = 0;
-        for call in self.queue.iter().take(most) {
-            if bytes >= FRAME_BYTES {
-                break;
-            }
-            bytes += call.execute.as_ref().map_or(0, most_bytes);
-            count += 1;
-        }
+        let sizes = self
+            .queue
+            .iter()
+            .map(|call| call.execute.as_ref().map_or(0, most_bytes));
+        let (count, _) = fitting(sizes.take(most), FRAME_BYTES);
         let calls: Vec<_> = self.queue.drain(..count).collect();
-        (!calls.is_empty() || !left.is_empty()).then_some(ExecuteManyRequest { calls, left })
+        if calls.is_empty() && left.is_empty() {
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(ExecuteManyRequest { calls, left }))
     }
 }
 
@@ -162,7 +158,7 @@ fn most_bytes(request: &ExecuteRequest) -> usize {
 
 #[derive(Clone, Default)]
 struct CallStream {
-    state: Arc<Mutex<State>>,
+    queue: FrameQueue<State>,
 }
 
 impl CallStream {
@@ -176,15 +172,10 @@ impl CallStream {
         stream
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing in here panics half-way.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of the call, and where its answer will be. On a stream that has ended there is none.
     fn put(&self, request: ExecuteRequest) -> (u64, oneshot::Receiver<Answered>) {
         let (answer, answered) = oneshot::channel();
-        let mut state = self.state();
+        let mut state = self.queue.lock();
         state.last += 1;
         let number = state.last;
         if !state.has_ended {
@@ -199,7 +190,7 @@ impl CallStream {
     }
 
     fn answered(&self, frame: ExecuteManyResponse) {
-        let mut state = self.state();
+        let mut state = self.queue.lock();
         for answer in frame.answers {
             // Nobody waits for one that was left.
             let Some(waiting) = state.waiting.remove(&answer.number) else {
@@ -224,34 +215,13 @@ impl CallStream {
 
     /// Ends the stream; `status` is told to all that wait.
     fn end(&self, status: &Status) {
-        let mut state = self.state();
+        let mut state = self.queue.lock();
         state.has_ended = true;
         state.queue.clear();
         for (_, waiting) in state.waiting.drain() {
             let _ = waiting.send(Err(status.clone()));
         }
         state.wake();
-    }
-}
-
-/// Frames as the socket takes them.
-struct Frames {
-    stream: CallStream,
-}
-
-impl tokio_stream::Stream for Frames {
-    type Item = ExecuteManyRequest;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ExecuteManyRequest>> {
-        let mut state = self.stream.state();
-        if state.has_ended {
-            return Poll::Ready(None);
-        }
-        let Some(frame) = state.take_frame() else {
-            state.waker = Some(context.waker().clone());
-            return Poll::Pending;
-        };
-        Poll::Ready(Some(frame))
     }
 }
 
@@ -262,9 +232,7 @@ struct Task {
 
 impl Task {
     async fn run(self, mut service: TransactionServiceClient<Channel>) {
-        let frames = Frames {
-            stream: self.stream.clone(),
-        };
+        let frames = self.stream.queue.stream();
         let mut answers = match service.execute_many(frames).await {
             Ok(answers) => answers.into_inner(),
             // No call of it was read if it says so.

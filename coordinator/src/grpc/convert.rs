@@ -1,10 +1,9 @@
-//! Between the wire and the rules, for callers and operators.
+//! Validates the fields of requests, and converts transactions to their wire form.
 
 use std::sync::Arc;
 
 use covenant_codec::{
-    MAX_EXECUTE_BYTES, MAX_OPERATION_BYTES, MAX_REASON_CODE_BYTES, MAX_REASON_DETAIL_BYTES, fingerprint, ids,
-    trace, words,
+    MAX_EXECUTE_BYTES, MAX_OPERATION_BYTES, MAX_REASON_DETAIL_BYTES, fingerprint, ids, trace, words,
 };
 use covenant_proto::v1;
 use covenant_rules::coordinator::{BranchView, Execute, State, View};
@@ -15,19 +14,15 @@ use covenant_rules::{
 use prost_types::{Duration, Timestamp};
 use tonic::Status;
 
-use super::status::invalid;
-use crate::clock::unix_millis;
-use crate::listing::{Filter, StateFilter};
+use crate::clock::{timestamp, unix_millis};
+use crate::refusal::invalid;
+use crate::unconfirmed::Reported;
 
 /// A caller's Execute, within all bounds.
 pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<Execute, Status> {
     let transaction_id = transaction_id(&request.transaction_id)?;
-    let created = created(request.created)?.ok_or_else(|| {
-        invalid(
-            "created",
-            "it is required: the caller's first time for this id".to_owned(),
-        )
-    })?;
+    let missing = || invalid("created", "it is required: the caller's first time for this id");
+    let created = created(request.created)?.ok_or_else(missing)?;
     let wait = match v1::Wait::try_from(request.wait) {
         Ok(v1::Wait::Unspecified | v1::Wait::Decided) => Wait::Decided,
         Ok(v1::Wait::Completed) => Wait::Completed,
@@ -51,15 +46,13 @@ pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<Ex
 type Branches = Vec<(Name, Arc<[u8]>)>;
 
 fn branches(given: Vec<v1::Branch>, limits: &Limits) -> Result<Branches, Status> {
+    let beyond = |field, what, bound, max| Err(invalid(field, format!("{what}; the bound {bound} is {max}")));
     if given.is_empty() {
-        return Err(invalid("branches", "there is none; give 1 to 128".to_owned()));
+        return Err(invalid("branches", "there is none; give 1 to 128"));
     }
     if given.len() > limits.max_branches {
         let what = format!("the transaction has {} branches", given.len());
-        return Err(invalid(
-            "branches",
-            format!("{what}; the bound max_branches is {}", limits.max_branches),
-        ));
+        return beyond("branches", what, "max_branches", limits.max_branches);
     }
     let mut total = 0;
     let mut branches = Vec::with_capacity(given.len());
@@ -68,138 +61,74 @@ fn branches(given: Vec<v1::Branch>, limits: &Limits) -> Result<Branches, Status>
         total += size;
         if size > MAX_OPERATION_BYTES {
             let what = format!("the operation for {} has {size} bytes", branch.participant);
-            return Err(invalid(
-                "operation",
-                format!("{what}; the bound MAX_OPERATION_BYTES is {MAX_OPERATION_BYTES}"),
-            ));
+            return beyond("operation", what, "MAX_OPERATION_BYTES", MAX_OPERATION_BYTES);
         }
-        branches.push((
-            name("participant", &branch.participant)?,
-            Arc::from(&branch.operation[..]),
-        ));
+        let participant = name("participant", &branch.participant)?;
+        branches.push((participant, Arc::from(&branch.operation[..])));
     }
     if total > MAX_EXECUTE_BYTES {
         let what = format!("the operations have {total} bytes together");
-        return Err(invalid(
-            "branches",
-            format!("{what}; the bound MAX_EXECUTE_BYTES is {MAX_EXECUTE_BYTES}"),
-        ));
+        return beyond("branches", what, "MAX_EXECUTE_BYTES", MAX_EXECUTE_BYTES);
     }
-    branches.sort_by(|a, b| a.0.cmp(&b.0));
-    match branches.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-        Some(pair) => {
-            let what = format!("participant {} stands there twice", pair[0].0);
-            Err(invalid(
-                "branches",
-                format!("{what}; give at most one branch per participant"),
-            ))
-        }
-        None => Ok(branches),
+    branches.sort_by(|(one, _), (other, _)| one.cmp(other));
+    if let Some([(name, _), _]) = branches.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        let why = format!("participant {name} is named twice; give at most one branch per participant");
+        return Err(invalid("branches", why));
     }
+    Ok(branches)
 }
 
 fn timeout(given: Option<Duration>, limits: &Limits) -> Result<u64, Status> {
-    let Some(given) = given else {
-        return Ok(limits.default_deadline_ms);
-    };
-    let millis = millis("timeout", given)?;
-    if !(1..=limits.max_deadline_ms).contains(&millis) {
-        return Err(invalid(
-            "timeout",
-            format!(
-                "it is {millis} ms; it must be 1 to max_deadline_ms {}",
-                limits.max_deadline_ms
-            ),
-        ));
+    let millis = millis("timeout", given, limits.default_deadline_ms)?;
+    let max = limits.max_deadline_ms;
+    if !(1..=max).contains(&millis) {
+        let why = format!("it is {millis} ms; it must be 1 to max_deadline_ms {max}");
+        return Err(invalid("timeout", why));
     }
     Ok(millis)
 }
 
 pub(super) fn transaction_id(text: &str) -> Result<TransactionId, Status> {
-    TransactionId::new(text).map_err(|why| invalid("transaction_id", why.to_string()))
+    TransactionId::new(text).map_err(|why| invalid("transaction_id", why))
 }
 
 pub(super) fn name(field: &str, text: &str) -> Result<Name, Status> {
-    Name::new(text).map_err(|why| invalid(field, why.to_string()))
+    Name::new(text).map_err(|why| invalid(field, why))
 }
 
 /// Whole milliseconds: what the caller sends again must compare equal.
 pub(super) fn created(given: Option<Timestamp>) -> Result<Option<UnixMillis>, Status> {
     let Some(given) = given else { return Ok(None) };
-    let valid = given.seconds >= 0 && (0..1_000_000_000).contains(&given.nanos);
-    let seconds = u64::try_from(given.seconds).ok().filter(|_| valid);
-    let millis = seconds.and_then(|seconds| seconds.checked_mul(1_000));
-    match millis {
+    match (u64::try_from(given.seconds), u64::try_from(given.nanos)) {
         // Beyond the year 9999 the type is not defined.
-        Some(millis) if given.seconds <= 253_402_300_799 => {
-            Ok(Some(millis + u64::from(given.nanos.unsigned_abs()) / 1_000_000))
+        (Ok(seconds @ ..=253_402_300_799), Ok(nanos @ ..1_000_000_000)) => {
+            Ok(Some(seconds * 1_000 + nanos / 1_000_000))
         }
-        Some(_) | None => Err(invalid(
-            "created",
-            "it is no time between 1970 and 9999".to_owned(),
-        )),
+        _ => Err(invalid("created", "it is no time between 1970 and 9999")),
     }
 }
 
-pub(super) fn filter(request: &v1::ListTransactionsRequest) -> Result<Filter, Status> {
-    let participant = match &*request.participant {
-        "" => None,
-        given => Some(name("participant", given)?),
-    };
-    let older_than_ms = match request.older_than {
-        None => 0,
-        Some(age) => millis("older_than", age)?,
-    };
-    Ok(Filter {
-        state: state_filter(request.state)?,
-        participant,
-        older_than_ms,
-        reason: bounded("reason", &request.reason, MAX_REASON_CODE_BYTES)?,
-        id_prefix: bounded("id_prefix", &request.id_prefix, covenant_rules::MAX_ID_BYTES)?,
-    })
+pub(super) fn optional_name(field: &str, text: &str) -> Result<Option<Name>, Status> {
+    (!text.is_empty()).then(|| name(field, text)).transpose()
 }
 
-pub(super) fn state_filter(given: i32) -> Result<StateFilter, Status> {
-    match v1::StateFilter::try_from(given) {
-        Ok(v1::StateFilter::Unspecified) => Ok(StateFilter::All),
-        Ok(v1::StateFilter::InProgress) => Ok(StateFilter::InProgress),
-        Ok(v1::StateFilter::Committing) => Ok(StateFilter::Committing),
-        Ok(v1::StateFilter::InDoubt) => Ok(StateFilter::InDoubt),
-        Ok(v1::StateFilter::Committed) => Ok(StateFilter::Committed),
-        Ok(v1::StateFilter::Aborted) => Ok(StateFilter::Aborted),
-        Ok(v1::StateFilter::Heuristic) => Ok(StateFilter::Heuristic),
-        Err(_) => Err(invalid("state", format!("{given} is not a StateFilter"))),
-    }
-}
-
-fn bounded(field: &str, text: &str, max: usize) -> Result<String, Status> {
-    if text.len() > max {
-        return Err(invalid(
-            field,
-            format!("it has {} bytes; the bound is {max}", text.len()),
-        ));
-    }
-    Ok(text.to_owned())
+/// On the wire, an absent name or id is the empty string.
+pub(super) fn text(value: Option<impl ToString>) -> String {
+    value.map_or_else(String::new, |value| value.to_string())
 }
 
 /// A duration in whole milliseconds, rounded up.
-pub(super) fn millis(field: &str, given: Duration) -> Result<Millis, Status> {
+pub(super) fn millis(field: &str, given: Option<Duration>, default: Millis) -> Result<Millis, Status> {
+    let Some(given) = given else { return Ok(default) };
     let seconds = u64::try_from(given.seconds).ok();
     let millis = seconds
         .filter(|_| (0..1_000_000_000).contains(&given.nanos))
         .and_then(|seconds| seconds.checked_mul(1_000))
         .map(|millis| millis.saturating_add(u64::from(given.nanos.unsigned_abs()).div_ceil(1_000_000)));
-    millis.ok_or_else(|| invalid(field, "it is negative or no duration".to_owned()))
+    millis.ok_or_else(|| invalid(field, "it is negative or no duration"))
 }
 
-pub(super) fn timestamp(millis: UnixMillis) -> Timestamp {
-    Timestamp {
-        seconds: i64::try_from(millis / 1_000).unwrap_or(i64::MAX),
-        nanos: i32::try_from(millis % 1_000).unwrap_or(0) * 1_000_000,
-    }
-}
-
-pub(super) fn transaction(view: &View) -> v1::Transaction {
+pub(super) fn transaction(Reported { view, unconfirmed }: &Reported) -> v1::Transaction {
     v1::Transaction {
         transaction_id: view.transaction_id.as_str().to_owned(),
         xid: view.xid.map(ids::xid),
@@ -207,7 +136,7 @@ pub(super) fn transaction(view: &View) -> v1::Transaction {
         reason: view.aborted.as_ref().map(|why| reason(why, &view.missing_votes)),
         heuristic: words::heuristic(view.heuristic).into(),
         state: view.state.map_or(v1::TransactionState::Unspecified, state).into(),
-        branches: view.branches.iter().map(branch).collect(),
+        branches: view.branches.iter().map(|one| branch(one, unconfirmed)).collect(),
         created: view.created.map(timestamp),
         decided: view.decided.map(timestamp),
         retained_since: Some(timestamp(view.retained_since)),
@@ -251,7 +180,7 @@ fn unknown(cause: UnknownCause) -> &'static str {
     }
 }
 
-fn branch(view: &BranchView) -> v1::BranchStatus {
+fn branch(view: &BranchView, unconfirmed: &[Name]) -> v1::BranchStatus {
     v1::BranchStatus {
         participant: view.participant.as_str().to_owned(),
         state: branch_state(view.state).into(),
@@ -260,6 +189,7 @@ fn branch(view: &BranchView) -> v1::BranchStatus {
         damage: view.damage,
         deliveries: view.deliveries,
         lineage: view.lineage.map(ids::lineage),
+        abort_unconfirmed: unconfirmed.contains(&view.participant),
     }
 }
 
@@ -411,7 +341,7 @@ mod tests {
         ];
         for cause in causes {
             let view = View::unknown(TransactionId::new("T").unwrap(), cause, 0);
-            let detail = transaction(&view).detail;
+            let detail = detail(&view, unix_millis);
             assert!((1..=MAX_REASON_DETAIL_BYTES).contains(&detail.len()), "{detail}");
         }
     }

@@ -15,9 +15,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
-use super::{convert, status};
-use crate::answers::{Answers, Numbered, Weigh};
-use crate::input::{Answered, Handle, Refused};
+use super::convert;
+use crate::answers::{Answers, CallResult};
+use crate::driver::{Caller, Handle};
+use crate::refusal;
 
 /// The most streams at a time; each has at least a task and a connection's share.
 pub(super) const MAX_CALL_STREAMS: usize = 10_000;
@@ -28,12 +29,6 @@ const MAX_STREAM_CALLS: usize = 8_192;
 /// The most calls of one frame, and the most numbers that are left in it.
 const MAX_FRAME_CALLS: usize = 1_024;
 
-/// What an answer takes on the wire beside its branches: an id, an xid, times, a reason with its detail.
-const BARE_ANSWER_BYTES: usize = 2_048;
-
-/// What a branch of it takes beside its participant's name and its reason.
-const BARE_BRANCH_BYTES: usize = 128;
-
 pub(super) type Frames = Pin<Box<dyn Stream<Item = Result<ExecuteManyResponse, Status>> + Send>>;
 
 /// The answers to what comes over the stream; it keeps its place until they are dropped.
@@ -43,8 +38,8 @@ pub(super) fn answer(
     stream: Streaming<ExecuteManyRequest>,
     place: OwnedSemaphorePermit,
 ) -> Frames {
-    let answers = Answers::new();
-    let outgoing = answers.outgoing().map(move |frame| {
+    let answers = Answers::default();
+    let outgoing = answers.stream().map(move |frame| {
         let _held = &place;
         frame.map(to_frame)
     });
@@ -62,7 +57,7 @@ pub(super) fn answer(
 struct Reader {
     handle: Handle,
     limits: Arc<Limits>,
-    answers: Answers<Answered>,
+    answers: Answers,
     /// The highest number so far.
     last: u64,
 }
@@ -97,7 +92,7 @@ impl Reader {
     fn frame(&mut self, frame: ExecuteManyRequest) -> Result<(), Status> {
         if frame.calls.len().max(frame.left.len()) > MAX_FRAME_CALLS {
             let what = "a frame has too many calls";
-            return Err(status::exhausted("MAX_FRAME_CALLS", MAX_FRAME_CALLS as u64, what));
+            return Err(refusal::exhausted("MAX_FRAME_CALLS", MAX_FRAME_CALLS, what));
         }
         // First: they make room for the calls beside them.
         self.answers.leave(&frame.left);
@@ -110,35 +105,31 @@ impl Reader {
             let last = self.last;
             let what =
                 format!("{number} follows {last}; the numbers of a stream begin at 1 or above, and rise");
-            return Err(status::invalid("number", what));
+            return Err(refusal::invalid("number", what));
         }
         self.last = number;
         let ticket = self.answers.ticket(number);
         let execute = if self.answers.under_way() > MAX_STREAM_CALLS {
             let what = "too many calls are under way on this stream";
-            Err(status::exhausted(
-                "MAX_STREAM_CALLS",
-                MAX_STREAM_CALLS as u64,
-                what,
-            ))
+            Err(refusal::exhausted("MAX_STREAM_CALLS", MAX_STREAM_CALLS, what))
         } else {
-            let missing = || status::invalid("execute", "it is required".to_owned());
+            let missing = || refusal::invalid("execute", "it is required");
             let execute = execute.ok_or_else(missing);
             execute.and_then(|execute| convert::execute(execute, &self.limits))
         };
         match execute {
-            Ok(execute) => self.handle.execute(execute, ticket),
-            Err(status) => ticket.send(Err(Refused::AtTheDoor(status))),
+            Ok(execute) => self.handle.execute(execute, Caller::Streamed(ticket)),
+            Err(status) => ticket.send(Err(status)),
         }
         Ok(())
     }
 }
 
-fn to_frame(answers: Vec<Numbered<Answered>>) -> ExecuteManyResponse {
+fn to_frame(answers: Vec<(u64, CallResult)>) -> ExecuteManyResponse {
     let answers = answers.into_iter().map(|(number, answer)| {
-        let answer = match answer.unwrap_or(Err(Refused::Unanswered)) {
+        let answer = match answer {
             Ok(view) => numbered_answer::Answer::Transaction(convert::transaction(&view)),
-            Err(why) => numbered_answer::Answer::Error(error(&status::refused(why))),
+            Err(why) => numbered_answer::Answer::Error(error(&why)),
         };
         NumberedAnswer {
             number,
@@ -159,33 +150,15 @@ fn error(status: &Status) -> CallError {
     }
 }
 
-impl Weigh for Answered {
-    fn most_bytes(&self) -> usize {
-        let branches: &[_] = match self {
-            Ok(view) => &view.branches,
-            // The archive's errors bring a path; the others are one of the sentences here.
-            Err(Refused::AtTheDoor(status)) => {
-                return BARE_ANSWER_BYTES + status.message().len() + status.details().len();
-            }
-            Err(_) => &[],
-        };
-        let bytes = branches.iter().map(|branch| {
-            let reason = branch.reason.as_ref();
-            let reason = reason.map_or(0, |reason| reason.code.len() + reason.detail.len());
-            BARE_BRANCH_BYTES + branch.participant.as_str().len() + reason
-        });
-        BARE_ANSWER_BYTES + bytes.sum::<usize>()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::unconfirmed::Reported;
     use covenant_codec::{MAX_REASON_CODE_BYTES, MAX_REASON_DETAIL_BYTES};
     use covenant_rules::coordinator::{BranchView, State, View};
     use covenant_rules::{
-        AbortReason, BranchState, Heuristic, Incarnation, Lineage, Name, NoReason, OutcomeKind,
-        TransactionId, UnknownCause, Xid,
+        AbortReason, BranchState, Heuristic, Lineage, Name, NoReason, OutcomeKind, TransactionId,
+        UnknownCause, Xid,
     };
     use prost::Message;
 
@@ -206,19 +179,10 @@ mod tests {
             heuristic: Some(Heuristic::Abort),
             damage: Some(true),
         };
-        let incarnation = Incarnation {
-            counter: u64::MAX,
-            bits: u64::MAX,
-        };
-        let xid = Xid {
-            lineage,
-            incarnation,
-            seq: u64::MAX,
-        };
         let id = TransactionId::new(&"i".repeat(128)).unwrap();
         let far = 253_402_300_799_999;
         View {
-            xid: Some(xid),
+            xid: Some(Xid::from_bytes(&[0xff; 40])),
             outcome: OutcomeKind::Unknown,
             state: Some(State::Aborted),
             aborted: Some(AbortReason::VoteNo(name.clone(), reason)),
@@ -234,14 +198,18 @@ mod tests {
     #[test]
     fn no_answer_takes_more_than_it_is_counted_for() {
         for branches in [0, 1, 2, 128] {
+            let view = Box::new(longest(branches));
             let answers = [
-                Ok(Box::new(longest(branches))),
-                Err(Refused::QueueFull),
-                Err(Refused::AtTheDoor(status::invalid("execute", "x".repeat(9_000)))),
+                Ok(Reported {
+                    unconfirmed: view.missing_votes.clone(),
+                    view,
+                }),
+                Err(refusal::unanswered()),
+                Err(refusal::invalid("execute", "x".repeat(9_000))),
             ];
             for answer in answers {
-                let counted = answer.most_bytes();
-                let takes = to_frame(vec![(u64::MAX, Some(answer))]).encoded_len();
+                let counted = crate::answers::most_bytes(&answer);
+                let takes = to_frame(vec![(u64::MAX, answer)]).encoded_len();
                 assert!(takes <= counted, "{branches} branches: {takes} of {counted}");
             }
         }

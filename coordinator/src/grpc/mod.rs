@@ -1,15 +1,120 @@
-//! The doors: one thin file per service. A handler converts, puts an input into the loop, and waits.
+//! The gRPC server: its services, health and reflection, and the limits on connections and memory.
+//!
+//! Wire types end here. A handler validates its request, hands it to the loop and waits.
 
+mod connections;
+mod consequences;
 mod convert;
+mod listing;
 mod many;
 mod operator;
+mod operator_views;
 mod orders;
-pub(crate) mod page;
+mod page;
+mod partial_messages;
 mod participant;
-mod shown;
-pub(crate) mod status;
 mod transaction;
+mod unread_pages;
 
-pub(crate) use operator::OperatorApi;
-pub(crate) use participant::ParticipantApi;
-pub(crate) use transaction::{Defaults, TransactionApi};
+use std::sync::Arc;
+use std::time::Duration;
+
+use covenant_codec::MAX_FRAME_BYTES;
+use covenant_fault::metered;
+use covenant_proto::v1::operator_service_server::OperatorServiceServer;
+use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
+use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
+use futures_util::FutureExt;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, oneshot};
+use tonic::body::Body;
+use tonic::transport::Server;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+use tower::util::{MapRequestLayer, MapResponseLayer};
+
+use crate::driver::{Handle, Phase};
+use crate::outbox::max_outbox_bytes;
+use crate::{Config, Error};
+use connections::{MAX_CONNECTIONS, PREFACE_TIMEOUT};
+use partial_messages::{Budget, MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT};
+use unread_pages::{MAX_UNREAD_PAGE_BYTES, Unread};
+
+type Rpc<T> = Result<tonic::Response<T>, tonic::Status>;
+
+/// The most requests of one connection at a time.
+const MAX_CONCURRENT_STREAMS: u32 = 8_192;
+
+/// The most bytes of a caller's request that are read: 128 branches with the longest operation, so that a request beyond
+/// `MAX_EXECUTE_BYTES` is refused by that name. What is longer still ends as a transport error, which says nothing.
+const MAX_REQUEST_BYTES: usize = 128 * (covenant_codec::MAX_OPERATION_BYTES + 1_024);
+
+/// Serves until `stopped` resolves or its sender is dropped.
+pub(crate) async fn serve(
+    config: Config,
+    listener: TcpListener,
+    handle: Handle,
+    stopped: oneshot::Receiver<()>,
+) -> Result<(), Error> {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    // Before the first connection is taken: the reporter itself begins with SERVING.
+    set_health(&reporter, Phase::Recovering).await;
+    let mut phase = handle.phase.clone();
+    tokio::spawn(async move {
+        while phase.changed().await.is_ok() {
+            let present = *phase.borrow_and_update();
+            set_health(&reporter, present).await;
+        }
+    });
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(covenant_proto::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let transactions = TransactionServiceServer::new(transaction::TransactionApi {
+        handle: handle.clone(),
+        limits: Arc::new(config.limits()),
+        call_streams: Arc::new(Semaphore::new(many::MAX_CALL_STREAMS)),
+    });
+    let participants = ParticipantServiceServer::new(participant::ParticipantApi {
+        handle: handle.clone(),
+        max_outbox_bytes: max_outbox_bytes(&config.limits()),
+        next_session: 1.into(),
+    })
+    .max_decoding_message_size(MAX_FRAME_BYTES)
+    .max_encoding_message_size(2 * MAX_FRAME_BYTES);
+    let budget = Budget::new(MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT);
+    let bound_request = move |request: http::Request<Body>| request.map(|body| budget.bound(body));
+    let unread = Unread::new(MAX_UNREAD_PAGE_BYTES);
+    let connections = connections::bounded(metered::incoming(listener), MAX_CONNECTIONS, PREFACE_TIMEOUT);
+    let sessions = &config.sessions;
+    let server = Server::builder()
+        .layer(MapRequestLayer::new(bound_request))
+        .layer(MapResponseLayer::new(move |response| unread.bound(response)))
+        .http2_keepalive_interval(Some(Duration::from_millis(sessions.keep_alive_interval_ms)))
+        .http2_keepalive_timeout(Some(Duration::from_millis(sessions.keep_alive_timeout_ms)))
+        .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
+        .add_service(health)
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?)
+        .add_service(transactions.max_decoding_message_size(MAX_REQUEST_BYTES))
+        .add_service(participants)
+        .add_service(OperatorServiceServer::new(operator::OperatorApi { handle }))
+        .serve_with_incoming_shutdown(connections, stopped.map(drop));
+    Ok(server.await?)
+}
+
+async fn set_health(reporter: &HealthReporter, phase: Phase) {
+    let status = match phase {
+        Phase::Serving => ServingStatus::Serving,
+        _ => ServingStatus::NotServing,
+    };
+    for service in [
+        "",
+        "covenant.v1.TransactionService",
+        "covenant.v1.ParticipantService",
+        "covenant.v1.OperatorService",
+    ] {
+        reporter.set_service_status(service, status).await;
+    }
+}

@@ -1,34 +1,51 @@
-//! Orders of operators, from the wire and back.
+//! Reads an operator's order from its request, and checks it against the state that the operator looked at.
 
 use std::sync::Arc;
 
 use covenant_codec::{MAX_BRANCHES, MAX_OPERATOR_WHO_BYTES, MAX_OPERATOR_WHY_BYTES, ids, words};
-use covenant_proto::v1::{self, operate_request};
-use covenant_rules::{Decision, Name, Operator};
-use tonic::Status;
+use covenant_proto::v1::{self, operate_request::Order as Given};
+use covenant_rules::coordinator::{Order, Refusal};
+use covenant_rules::{Control, Decision, Incarnation, Lineage, Name, Operator, Xid};
+use tonic::{Code, Status};
 
-use super::convert::{name, transaction_id};
-use super::status::invalid;
-use crate::orders::{Asked, Consequence, Request};
+use super::consequences;
+use super::convert::{name, optional_name, transaction_id};
+use crate::driver::{Driver, Pending};
+use crate::etag;
+use crate::refusal::{self, invalid};
 
-pub(super) fn request(given: v1::OperateRequest) -> Result<Request, Status> {
+/// Stands for a transaction that is not running: no log ever minted this attempt, so the machine refuses the order.
+const NO_ATTEMPT: Xid = Xid {
+    lineage: Lineage::NOBODY,
+    incarnation: Incarnation { counter: 0, bits: 0 },
+    seq: 0,
+};
+
+/// What the order will do and, unless it is a dry run, its result.
+pub(super) fn operate(
+    driver: &mut Driver,
+    request: v1::OperateRequest,
+) -> Result<(Vec<v1::Consequence>, Option<Pending<()>>), Status> {
     let by = Operator {
-        who: words_of("actor", &given.actor, MAX_OPERATOR_WHO_BYTES)?,
-        why: words_of("reason", &given.reason, MAX_OPERATOR_WHY_BYTES)?,
+        who: words_of("actor", &request.actor, MAX_OPERATOR_WHO_BYTES)?,
+        why: words_of("reason", &request.reason, MAX_OPERATOR_WHY_BYTES)?,
     };
-    if given.etag.is_empty() && !given.validate_only {
-        let why = "it is required: the etag of the state that you looked at".to_owned();
+    if request.etag.is_empty() && !request.validate_only {
+        let why = "it is required: the etag of the state that you looked at";
         return Err(invalid("etag", why));
     }
-    let order = given
-        .order
-        .ok_or_else(|| invalid("order", "there is none".to_owned()))?;
-    Ok(Request {
-        asked: asked(order)?,
-        by,
-        etag: given.etag,
-        is_dry_run: given.validate_only,
-    })
+    let given = request.order.ok_or_else(|| invalid("order", "there is none"))?;
+    let order = order(driver, given)?;
+    let allowed = driver.machine.may(&order);
+    allowed.map_err(|denial| refusal::by_machine(Refusal::Denied(denial)))?;
+    if !request.etag.is_empty() && etag::of_order(&driver.machine, &order) != Some(request.etag) {
+        let why =
+            "it is not as it was when you looked at it, and nothing was done; look again, then decide again";
+        return Err(refusal::new(Code::FailedPrecondition, "OTHER_STATE", why));
+    }
+    let consequences = consequences::of(&driver.machine, &order);
+    let result = (!request.validate_only).then(|| driver.operate(order, by));
+    Ok((consequences, result))
 }
 
 /// A text that must say something, within its bound.
@@ -40,39 +57,36 @@ fn words_of(field: &str, text: &str, max: usize) -> Result<Arc<str>, Status> {
     Ok(Arc::from(text))
 }
 
-fn asked(order: operate_request::Order) -> Result<Asked, Status> {
-    use operate_request::Order as Given;
-    let attempt = |given: Option<v1::Xid>| {
-        let xid = given.map(ids::from_xid);
-        xid.ok_or_else(|| invalid("xid", "it is required: the attempt".to_owned()))
+fn order(driver: &mut Driver, given: Given) -> Result<Order, Status> {
+    let running = |id: &str| -> Result<Xid, Status> {
+        let view = driver.machine.find_view(&transaction_id(id)?);
+        Ok(view.and_then(|view| view.xid).unwrap_or(NO_ATTEMPT))
     };
-    let whom = |given: v1::DrainOrder| -> Result<Option<Name>, Status> {
-        let given = given.participant;
-        (!given.is_empty())
-            .then(|| name("participant", &given))
-            .transpose()
-    };
-    Ok(match order {
-        Given::Abort(id) => Asked::Abort(transaction_id(&id)?),
-        Given::Retry(id) => Asked::Retry(transaction_id(&id)?),
-        Given::Pause(id) => Asked::Pause(transaction_id(&id)?),
-        Given::Resume(id) => Asked::Resume(transaction_id(&id)?),
-        Given::Forget(given) => Asked::Forget {
-            xid: attempt(given.xid)?,
-            participant: name("participant", &given.participant)?,
-        },
-        Given::Decide(given) => decide(&given)?,
-        Given::ClearSuspect(v1::ClearSuspectOrder {}) => Asked::ClearSuspect,
-        Given::Drain(given) => Asked::Drain(whom(given)?),
-        Given::Undrain(given) => Asked::Undrain(whom(given)?),
-        Given::Dismiss(v1::DismissOrder {}) => Asked::Dismiss,
-        Given::Retire(given) => Asked::Retire(name("participant", &given)?),
-    })
+    Ok(Order::Control(match given {
+        Given::Abort(id) => Control::Abort(running(&id)?),
+        Given::Retry(id) => Control::Retry(running(&id)?),
+        Given::Pause(id) => Control::Pause(running(&id)?),
+        Given::Resume(id) => Control::Resume(running(&id)?),
+        Given::Drain(given) => Control::Drain(optional_name("participant", &given.participant)?),
+        Given::Undrain(given) => Control::Undrain(optional_name("participant", &given.participant)?),
+        Given::Retire(given) => Control::Retire(name("participant", &given)?),
+        Given::Dismiss(_) => Control::Dismiss,
+        Given::ClearSuspect(_) => return Ok(Order::ClearSuspect),
+        Given::Decide(given) => return decide(driver, &given),
+        Given::Forget(given) => {
+            let (xid, participant) = (attempt(given.xid)?, name("participant", &given.participant)?);
+            return Ok(Order::Forget { xid, participant });
+        }
+    }))
 }
 
-fn decide(given: &v1::DecideOrder) -> Result<Asked, Status> {
-    let xid = given.xid.map(ids::from_xid);
-    let xid = xid.ok_or_else(|| invalid("xid", "it is required: the attempt".to_owned()))?;
+fn attempt(given: Option<v1::Xid>) -> Result<Xid, Status> {
+    let xid = given.map(ids::from_xid);
+    xid.ok_or_else(|| invalid("xid", "it is required: the attempt"))
+}
+
+fn decide(driver: &mut Driver, given: &v1::DecideOrder) -> Result<Order, Status> {
+    let xid = attempt(given.xid)?;
     let decision = words::from_decision("decision", given.decision);
     let decision = decision.map_err(|why| invalid("decision", why.to_string()))?;
     let names = given.participants.iter().map(|given| name("participants", given));
@@ -89,23 +103,10 @@ fn decide(given: &v1::DecideOrder) -> Result<Asked, Status> {
         );
         return Err(invalid("participants", why));
     }
-    Ok(Asked::Decide {
+    Ok(Order::Decide {
         xid,
         decision,
         participants,
+        known: driver.checked(driver.archive.by_xid(xid))?,
     })
-}
-
-pub(super) fn response(consequences: &[Consequence]) -> v1::OperateResponse {
-    let shown = |consequence: &Consequence| v1::Consequence {
-        participant: consequence
-            .participant
-            .as_ref()
-            .map_or("", |name| name.as_str())
-            .to_owned(),
-        what: consequence.what.to_owned(),
-    };
-    v1::OperateResponse {
-        consequences: consequences.iter().map(shown).collect(),
-    }
 }

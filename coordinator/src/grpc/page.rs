@@ -1,10 +1,23 @@
-//! Page tokens: opaque to callers, one short text each.
+//! Page sizes, and the page tokens that are opaque to callers.
 
 use covenant_rules::{Name, Xid};
-use tonic::Response;
+use tonic::{Response, Status};
 
-use crate::input::Refused;
-use crate::listing::{Cursor, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE};
+use crate::refusal::invalid;
+
+const MAX_PAGE_SIZE: usize = 1_000;
+const DEFAULT_PAGE_SIZE: usize = 100;
+
+/// Where a page of transactions begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Cursor {
+    /// After this running attempt.
+    Running(Option<Xid>),
+    /// After this attempt among those that are decided, but have a heuristic or an unconfirmed abort.
+    Open(Option<Xid>),
+    /// Below this number in the archive.
+    Archived(u64),
+}
 
 /// Marks an answer as a page, whose bytes count until they are read.
 #[derive(Clone)]
@@ -25,141 +38,92 @@ pub(super) fn size(asked: u32) -> usize {
     }
 }
 
-pub(super) fn encode(cursor: Cursor) -> String {
-    match cursor {
-        Cursor::Running(after) => format!("r{}", after.map_or_else(String::new, hex)),
-        Cursor::Open(after) => format!("o{}", after.map_or_else(String::new, hex)),
-        Cursor::Archived(below) => format!("a{below}"),
+/// Takes one page of `items`. If more follow, the next page's token is made from its last item.
+pub(super) fn take<T>(
+    mut items: impl Iterator<Item = T>,
+    asked: u32,
+    token: impl Fn(&T) -> String,
+) -> (Vec<T>, String) {
+    let page: Vec<T> = items.by_ref().take(size(asked)).collect();
+    let token = items.next().and(page.last()).map(token);
+    (page, token.unwrap_or_default())
+}
+
+/// Reads a token with `parse`; `None` for the empty token of the first page.
+pub(super) fn decode<T>(token: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Status> {
+    let foreign = || invalid("page_token", "it is not one that this server gave");
+    let parsed = (!token.is_empty()).then(|| parse(token).ok_or_else(foreign));
+    parsed.transpose()
+}
+
+impl Cursor {
+    pub(super) fn token(self) -> String {
+        match self {
+            Self::Running(after) => format!("r{}", after.map_or_else(String::new, hex)),
+            Self::Open(after) => format!("o{}", after.map_or_else(String::new, hex)),
+            Self::Archived(below) => format!("a{below}"),
+        }
+    }
+
+    pub(super) fn parse(token: &str) -> Option<Self> {
+        match token.split_at_checked(1)? {
+            ("r", rest) => decode(rest, unhex).ok().map(Self::Running),
+            ("o", rest) => decode(rest, unhex).ok().map(Self::Open),
+            ("a", rest) => rest.parse().ok().map(Self::Archived),
+            _ => None,
+        }
     }
 }
 
-pub(super) fn decode(token: &str) -> Result<Cursor, Refused> {
-    let bad = || Refused::BadPageToken;
-    let Some(kind) = token.chars().next() else {
-        return Ok(Cursor::Running(None));
-    };
-    let rest = token.get(kind.len_utf8()..).ok_or_else(bad)?;
-    match kind {
-        'r' => Ok(Cursor::Running(unhex(rest)?)),
-        'o' => Ok(Cursor::Open(unhex(rest)?)),
-        'a' => rest.parse().map(Cursor::Archived).map_err(|_| bad()),
-        _ => Err(bad()),
-    }
-}
-
-pub(super) fn decode_name(token: &str) -> Result<Option<Name>, Refused> {
-    if token.is_empty() {
-        return Ok(None);
-    }
-    Name::new(token).map(Some).map_err(|_| Refused::BadPageToken)
-}
-
-pub(super) fn encode_branch((xid, participant): &(Xid, Name)) -> String {
+pub(super) fn branch_token((xid, participant): &(Xid, Name)) -> String {
     format!("{}{participant}", hex(*xid))
 }
 
-pub(super) fn decode_branch(token: &str) -> Result<Option<(Xid, Name)>, Refused> {
-    if token.is_empty() {
-        return Ok(None);
-    }
-    let (attempt, name) = token.split_at_checked(80).ok_or(Refused::BadPageToken)?;
-    let name = Name::new(name).map_err(|_| Refused::BadPageToken)?;
-    Ok(unhex(attempt)?.map(|xid| (xid, name)))
-}
-
-pub(super) fn decode_count(token: &str) -> Result<usize, Refused> {
-    if token.is_empty() {
-        return Ok(0);
-    }
-    token.parse().map_err(|_| Refused::BadPageToken)
+pub(super) fn parse_branch(token: &str) -> Option<(Xid, Name)> {
+    let (attempt, name) = token.split_at_checked(80)?;
+    Some((unhex(attempt)?, Name::new(name).ok()?))
 }
 
 fn hex(xid: Xid) -> String {
     xid.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn unhex(text: &str) -> Result<Option<Xid>, Refused> {
-    if text.is_empty() {
-        return Ok(None);
-    }
+fn unhex(text: &str) -> Option<Xid> {
     let mut bytes = [0; 40];
-    if text.len() != 2 * bytes.len() || !text.is_ascii() {
-        return Err(Refused::BadPageToken);
-    }
     for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| Refused::BadPageToken)?;
+        *byte = u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()?;
     }
-    Ok(Some(Xid::from_bytes(&bytes)))
+    (text.len() == 2 * bytes.len()).then(|| Xid::from_bytes(&bytes))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use covenant_rules::{Incarnation, Lineage};
-    use proptest::prelude::*;
 
-    proptest! {
+    proptest::proptest! {
         #[test]
-        fn every_cursor_comes_back(kind in 0..3, lineage: u128, counter: u64, bits: u64, seq: u64, below: u64) {
-            let xid = Xid { lineage: Lineage(lineage), incarnation: Incarnation { counter, bits }, seq };
-            let cursor = match kind {
-                0 => Cursor::Running(Some(xid)),
-                1 => Cursor::Open(Some(xid)),
-                _ => Cursor::Archived(below),
-            };
-            let token = encode(cursor);
-            prop_assert_eq!(decode(&token).unwrap(), cursor);
-            prop_assert!(token.len() <= 256);
+        fn every_cursor_comes_back_and_every_size_is_bounded(xid: Option<[u8; 40]>, below: u64, asked: u32) {
+            let xid = xid.as_ref().map(Xid::from_bytes);
+            for cursor in [Cursor::Running(xid), Cursor::Open(xid), Cursor::Archived(below)] {
+                assert_eq!(Cursor::parse(&cursor.token()), Some(cursor));
+                assert!(cursor.token().len() <= 256);
+            }
+            assert!((1..=MAX_PAGE_SIZE).contains(&size(asked)));
         }
 
         #[test]
         fn a_token_of_nonsense_is_refused_or_is_a_cursor(token in "[roax]?[0-9a-f]{0,90}|.{0,300}") {
-            if let Ok(cursor) = decode(&token) {
-                prop_assert_eq!(decode(&encode(cursor)).unwrap(), cursor);
-            }
-            if let Ok(Some(name)) = decode_name(&token) {
-                prop_assert_eq!(name.as_str(), token);
+            if let Some(cursor) = Cursor::parse(&token) {
+                assert_eq!(Cursor::parse(&cursor.token()), Some(cursor));
             }
         }
-
-        #[test]
-        fn a_filter_or_a_size_of_nonsense_is_refused_or_bounded(given: i32, asked: u32) {
-            let known = covenant_proto::v1::StateFilter::try_from(given).is_ok();
-            prop_assert_eq!(super::super::convert::state_filter(given).is_ok(), known);
-            prop_assert!((1..=MAX_PAGE_SIZE).contains(&size(asked)));
-        }
-    }
-
-    #[test]
-    fn a_token_gives_its_cursor_again() {
-        let xid = Xid {
-            lineage: Lineage(3),
-            incarnation: Incarnation { counter: 1, bits: 9 },
-            seq: 77,
-        };
-        for cursor in [
-            Cursor::Running(None),
-            Cursor::Running(Some(xid)),
-            Cursor::Open(Some(xid)),
-            Cursor::Archived(12_345),
-        ] {
-            assert_eq!(decode(&encode(cursor)).unwrap(), cursor);
-        }
-        assert_eq!(decode("").unwrap(), Cursor::Running(None));
     }
 
     #[test]
     fn foreign_tokens_are_refused() {
-        for token in [
-            "x",
-            "a",
-            "a-1",
-            "r12",
-            "é",
-            "rzz",
-            &format!("r{}", "é".repeat(40)),
-        ] {
-            assert!(matches!(decode(token), Err(Refused::BadPageToken)), "{token}");
+        let wide = format!("r{}", "é".repeat(40));
+        for token in ["x", "a", "a-1", "r12", "é", "rzz", &wide] {
+            assert!(decode(token, Cursor::parse).is_err(), "{token}");
         }
     }
 }

@@ -1,64 +1,59 @@
 //! ParticipantService: the participant dials in and keeps one stream.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use covenant_codec::frame;
+use covenant_codec::{frame, ids};
 use covenant_fault::metered::{Meter, MeterInfo};
+use covenant_proto::frames::FrameStream;
 use covenant_proto::v1::JoinRequest;
 use covenant_proto::v1::participant_service_server::ParticipantService;
+use covenant_rules::Lineage;
 use covenant_rules::coordinator::{JoinRefusal, SessionId};
-use covenant_rules::{Limits, Lineage};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::status;
-use crate::input::{FromSession, Handle};
-use crate::outbox::{FrameStream, Outbox, max_outbox_bytes};
+use super::Rpc;
+use crate::clock::unix_millis;
+use crate::driver::{FromSession, Handle, Session};
+use crate::outbox::{self, Outbox};
+use crate::refusal::{self, invalid};
+
+/// The most aborts that one frame confirms.
+const MAX_RELEASED: usize = 1_024;
 
 /// How long a new stream may take to say Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) struct ParticipantApi {
-    handle: Handle,
-    max_outbox_bytes: usize,
-}
-
-impl ParticipantApi {
-    pub(crate) fn new(handle: Handle, limits: &Limits) -> Self {
-        Self {
-            handle,
-            max_outbox_bytes: max_outbox_bytes(limits),
-        }
-    }
+pub(super) struct ParticipantApi {
+    pub(super) handle: Handle,
+    pub(super) max_outbox_bytes: usize,
+    pub(super) next_session: AtomicU64,
 }
 
 #[tonic::async_trait]
 impl ParticipantService for ParticipantApi {
-    type JoinStream = FrameStream;
+    type JoinStream = FrameStream<outbox::State>;
 
-    async fn join(&self, request: Request<Streaming<JoinRequest>>) -> Result<Response<FrameStream>, Status> {
+    async fn join(&self, request: Request<Streaming<JoinRequest>>) -> Rpc<Self::JoinStream> {
         if self.handle.phase.borrow().is_starting() {
-            return Err(status::join_refusal(JoinRefusal::Recovering));
+            return Err(refusal::of_join(JoinRefusal::Recovering));
         }
-        let meter = request
-            .extensions()
-            .get::<MeterInfo>()
-            .map(|info| Arc::clone(&info.meter));
-        let outbox = Outbox::new(self.max_outbox_bytes);
-        let stream = outbox.stream();
-        let session = self.handle.new_session();
+        let meter = request.extensions().get::<MeterInfo>();
         let reader = Reader {
             handle: self.handle.clone(),
-            session,
-            outbox,
-            meter,
+            session: self.next_session.fetch_add(1, Ordering::Relaxed),
+            outbox: Outbox::new(self.max_outbox_bytes),
+            meter: meter.map(|info| Arc::clone(&info.meter)),
         };
+        let stream = reader.outbox.stream();
         // The session outlives this handler.
         tokio::spawn(reader.run(request.into_inner()));
         Ok(Response::new(stream))
     }
 }
 
+/// Reads the frames of one session and passes them to the loop.
 struct Reader {
     handle: Handle,
     session: SessionId,
@@ -68,102 +63,81 @@ struct Reader {
 
 impl Reader {
     async fn run(self, mut stream: Streaming<JoinRequest>) {
-        let joined = match tokio::time::timeout(HELLO_TIMEOUT, self.hello(&mut stream)).await {
-            Ok(joined) => joined,
-            Err(_) => Err(status::refusal(
-                Code::DeadlineExceeded,
-                "NO_HELLO",
-                format!("no Hello came within HELLO_TIMEOUT {HELLO_TIMEOUT:?}; send it first"),
-                &[],
-            )),
+        let late = |_| {
+            let why = format!("no Hello came within HELLO_TIMEOUT {HELLO_TIMEOUT:?}; send it first");
+            Err(refusal::new(Code::DeadlineExceeded, "NO_HELLO", why))
         };
-        if let Err(status) = joined {
+        let joined = tokio::time::timeout(HELLO_TIMEOUT, self.hello(&mut stream)).await;
+        if let Err(status) = joined.unwrap_or_else(late) {
             return self.outbox.end(status);
         }
         let error = self.frames(&mut stream).await.err();
-        let status = error.clone();
-        self.outbox
-            .end(status.unwrap_or_else(|| Status::ok("the participant ended the session")));
+        let left = || Status::ok("the participant ended the session");
+        self.outbox.end(error.clone().unwrap_or_else(left));
         // The loop is gone only at the end of the process.
-        let _ = self
-            .handle
-            .frames
-            .send(FromSession::Left {
-                session: self.session,
-                error,
-            })
-            .await;
+        let _ = self.pass_on(FromSession::Left(error)).await;
+    }
+
+    async fn pass_on(&self, input: FromSession) -> Result<(), Status> {
+        let sent = self.handle.frames.send((self.session, input)).await;
+        sent.map_err(|_| Status::unavailable("the coordinator is shutting down"))
     }
 
     async fn hello(&self, stream: &mut Streaming<JoinRequest>) -> Result<(), Status> {
-        let first = stream.message().await?;
-        let Some(hello) = first.and_then(|first| first.hello) else {
-            return Err(status::invalid(
-                "hello",
-                "the first frame of a session must carry it".to_owned(),
-            ));
-        };
-        let (hello, version) = frame::from_hello(&hello).map_err(|why| bad_frame(&why))?;
-        // A participant that counts its starts from 1 and made its lineage by chance says neither.
+        let first = stream.message().await?.unwrap_or_default();
+        let missing = || invalid("hello", "the first frame of a session must carry it");
+        let (hello, version) = frame::from_hello(&first.hello.ok_or_else(missing)?).map_err(bad_frame)?;
         if hello.incarnation.counter == 0 {
-            let why = "it is 0; the first start of a lineage is 1".to_owned();
-            return Err(status::invalid("hello.incarnation.counter", why));
+            let why = "it is 0; the first start of a lineage is 1";
+            return Err(invalid("hello.incarnation.counter", why));
         }
         if hello.lineage == Lineage(0) {
-            let why = "it is zero; give the random UUID of the data directory".to_owned();
-            return Err(status::invalid("hello.lineage", why));
+            let why = "it is zero; give the random UUID of the data directory";
+            return Err(invalid("hello.lineage", why));
         }
-        let (session, outbox, meter) = (self.session, self.outbox.clone(), self.meter.clone());
-        let joined = FromSession::Joined {
-            session,
-            hello,
+        let session = Session {
+            name: hello.name.clone(),
+            lineage: hello.lineage,
             version,
-            outbox,
-            meter,
+            confirms_aborts: first.confirms_aborts,
+            joined_at: unix_millis(),
+            outbox: self.outbox.clone(),
+            meter: self.meter.clone(),
+            sends: Vec::new(),
         };
-        self.handle
-            .frames
-            .send(joined)
+        self.pass_on(FromSession::Joined(Box::new((hello, session))))
             .await
-            .map_err(|_| Status::unavailable("the coordinator is shutting down"))
     }
 
     async fn frames(&self, stream: &mut Streaming<JoinRequest>) -> Result<(), Status> {
-        while let Some(request) = stream.message().await? {
-            // Whoever goes on sending on a session that was ended must not keep the loop busy.
-            if self.outbox.has_ended() {
-                return Ok(());
-            }
+        // A participant that goes on sending on an ended session must not keep the loop busy.
+        while let Some(request) = stream.message().await?
+            && !self.outbox.has_ended()
+        {
             if request.hello.is_some() {
-                return Err(status::invalid("hello", "a session says it once".to_owned()));
+                return Err(invalid("hello", "a session says it once"));
             }
-            let messages = request
-                .messages
-                .into_iter()
-                .map(frame::from_participant)
-                .collect::<Result<Vec<_>, _>>();
-            let messages = messages.map_err(|why| bad_frame(&why))?;
-            let input = FromSession::Messages {
-                session: self.session,
-                messages,
-            };
-            if self.handle.frames.send(input).await.is_err() {
-                return Ok(());
+            let messages = request.messages.into_iter().map(frame::from_participant);
+            let messages = messages.collect::<Result<_, _>>().map_err(bad_frame)?;
+            if request.released.len() > MAX_RELEASED {
+                let count = request.released.len();
+                return Err(invalid(
+                    "released",
+                    format!("it has {count}; the bound is {MAX_RELEASED}"),
+                ));
             }
+            let released = request.released.into_iter().map(ids::from_xid).collect();
+            self.pass_on(FromSession::Frame(messages, released)).await?;
         }
         Ok(())
     }
 }
 
-fn bad_frame(why: &covenant_codec::Error) -> Status {
-    let code = match why {
-        covenant_codec::Error::Version { .. } => Code::FailedPrecondition,
-        _ => Code::InvalidArgument,
-    };
-    let reason = if code == Code::FailedPrecondition {
-        "PROTOCOL_VERSION"
-    } else {
-        "INVALID_FRAME"
-    };
-    status::refusal(code, reason, why.to_string(), &[])
+fn bad_frame(why: covenant_codec::Error) -> Status {
+    match why {
+        covenant_codec::Error::Version { .. } => {
+            refusal::new(Code::FailedPrecondition, "PROTOCOL_VERSION", why)
+        }
+        _ => refusal::new(Code::InvalidArgument, "INVALID_FRAME", why),
+    }
 }

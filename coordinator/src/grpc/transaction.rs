@@ -1,192 +1,120 @@
-//! TransactionService: what callers do.
+//! TransactionService: executes, looks up, lists, watches and aborts transactions for callers.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use covenant_proto::v1::transaction_service_server::TransactionService;
-use covenant_proto::v1::{
-    AbortTransactionRequest, AbortTransactionResponse, ExecuteManyRequest, ExecuteRequest, ExecuteResponse,
-    GetTransactionRequest, GetTransactionResponse, ListTransactionsRequest, ListTransactionsResponse,
-    TraceContext, Transaction, WatchTransactionsRequest, WatchTransactionsResponse,
-};
-use covenant_rules::{AbortReason, Limits};
-use futures_util::StreamExt;
-use tokio::sync::{Semaphore, broadcast};
-use tokio_stream::Stream;
+use covenant_proto::v1::*;
+use covenant_rules::Limits;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use prost_types::Timestamp;
+use tokio::sync::Semaphore;
+use tokio::sync::broadcast::error::RecvError;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{convert, many, page, status};
-use crate::input::{Call, Handle, MAX_WATCH_LAG};
-use crate::listing::TransactionQuery;
+use super::listing::{self, Filter};
+use super::page::{self, Cursor};
+use super::{Rpc, convert, many};
+use crate::driver::{Caller, Driver, Handle, MAX_WATCH_LAG, Pending};
+use crate::refusal;
+use crate::unconfirmed::Reported;
 
-/// What the door needs to know of the configuration.
-#[derive(Clone)]
-pub(crate) struct Defaults {
-    pub(crate) limits: Arc<Limits>,
-}
-
-pub(crate) struct TransactionApi {
-    handle: Handle,
-    defaults: Defaults,
-    call_streams: Arc<Semaphore>,
+pub(super) struct TransactionApi {
+    pub(super) handle: Handle,
+    pub(super) limits: Arc<Limits>,
+    pub(super) call_streams: Arc<Semaphore>,
 }
 
 impl TransactionApi {
-    pub(crate) fn new(handle: Handle, defaults: Defaults) -> Self {
-        Self {
-            handle,
-            defaults,
-            call_streams: Arc::new(Semaphore::new(many::MAX_CALL_STREAMS)),
-        }
-    }
-
-    /// What is known of an id now, without its `created`.
-    async fn present(&self, id: &str) -> Result<Transaction, Status> {
-        let transaction_id = convert::transaction_id(id)?;
-        let call = |caller| Call::Get {
-            transaction_id,
-            created: None,
-            caller,
-        };
-        let view = self.handle.ask(call).await.map_err(status::refused)?;
-        Ok(convert::transaction(&view))
+    async fn get(&self, id: &str, created: Option<Timestamp>) -> Result<Reported, Status> {
+        let (id, created) = (convert::transaction_id(id)?, convert::created(created)?);
+        self.handle.call(move |driver| driver.get(id, created)).await
     }
 }
 
-type Watch = Pin<Box<dyn Stream<Item = Result<WatchTransactionsResponse, Status>> + Send>>;
+type Watch = BoxStream<'static, Result<WatchTransactionsResponse, Status>>;
 
 #[tonic::async_trait]
 impl TransactionService for TransactionApi {
     type ExecuteManyStream = many::Frames;
     type WatchTransactionsStream = Watch;
 
-    async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
+    async fn execute(&self, request: Request<ExecuteRequest>) -> Rpc<ExecuteResponse> {
         let headers = trace_context(request.metadata());
         let mut request = request.into_inner();
         request.trace = request.trace.or(headers);
-        let execute = convert::execute(request, &self.defaults.limits)?;
-        let view = self.handle.ask(|caller| Call::Execute { execute, caller }).await;
-        let view = view.map_err(status::refused)?;
-        Ok(Response::new(ExecuteResponse {
-            transaction: Some(convert::transaction(&view)),
-        }))
+        let execute = convert::execute(request, &self.limits)?;
+        let (sender, pending) = Pending::new();
+        self.handle.execute(execute, Caller::Unary(sender));
+        let transaction = Some(convert::transaction(&pending.wait().await?));
+        Ok(Response::new(ExecuteResponse { transaction }))
     }
 
-    async fn execute_many(
-        &self,
-        request: Request<Streaming<ExecuteManyRequest>>,
-    ) -> Result<Response<many::Frames>, Status> {
-        let place = Arc::clone(&self.call_streams).try_acquire_owned();
-        let place = place.map_err(|_| {
-            let bound = many::MAX_CALL_STREAMS as u64;
-            status::exhausted("MAX_CALL_STREAMS", bound, "too many streams of calls are open")
+    async fn execute_many(&self, request: Request<Streaming<ExecuteManyRequest>>) -> Rpc<many::Frames> {
+        let place = Arc::clone(&self.call_streams).try_acquire_owned().map_err(|_| {
+            let what = "too many streams of calls are open";
+            refusal::exhausted("MAX_CALL_STREAMS", many::MAX_CALL_STREAMS, what)
         })?;
-        let (handle, limits) = (self.handle.clone(), Arc::clone(&self.defaults.limits));
+        let (handle, limits) = (self.handle.clone(), Arc::clone(&self.limits));
         let frames = many::answer(handle, limits, request.into_inner(), place);
         Ok(Response::new(frames))
     }
 
-    async fn get_transaction(
-        &self,
-        request: Request<GetTransactionRequest>,
-    ) -> Result<Response<GetTransactionResponse>, Status> {
+    async fn get_transaction(&self, request: Request<GetTransactionRequest>) -> Rpc<GetTransactionResponse> {
         let request = request.into_inner();
-        let transaction_id = convert::transaction_id(&request.transaction_id)?;
-        let created = convert::created(request.created)?;
-        let view = self
-            .handle
-            .ask(|caller| Call::Get {
-                transaction_id,
-                created,
-                caller,
-            })
-            .await;
-        let view = view.map_err(status::refused)?;
-        Ok(Response::new(GetTransactionResponse {
-            transaction: Some(convert::transaction(&view)),
-        }))
+        let found = self.get(&request.transaction_id, request.created).await?;
+        let transaction = Some(convert::transaction(&found));
+        Ok(Response::new(GetTransactionResponse { transaction }))
     }
 
     async fn list_transactions(
         &self,
         request: Request<ListTransactionsRequest>,
-    ) -> Result<Response<ListTransactionsResponse>, Status> {
+    ) -> Rpc<ListTransactionsResponse> {
         let request = request.into_inner();
-        let query = TransactionQuery {
-            filter: convert::filter(&request)?,
-            page_size: page::size(request.page_size),
-            cursor: page::decode(&request.page_token).map_err(status::refused)?,
-        };
-        let page = self
-            .handle
-            .call(|answer| Call::List { query, answer })
-            .await
-            .map_err(status::refused)?;
+        let (filter, size) = (Filter::new(&request)?, page::size(request.page_size));
+        let from = page::decode(&request.page_token, Cursor::parse)?.unwrap_or(Cursor::Running(None));
+        let list = move |driver: &mut Driver| listing::page(driver, &filter, size, from);
+        let (found, next) = self.handle.call(list).await?;
         Ok(page::answer(ListTransactionsResponse {
-            transactions: page.views.iter().map(convert::transaction).collect(),
-            next_page_token: page.next.map_or_else(String::new, page::encode),
+            transactions: found.iter().map(convert::transaction).collect(),
+            next_page_token: next.map_or_else(String::new, Cursor::token),
         }))
     }
 
-    async fn watch_transactions(
-        &self,
-        request: Request<WatchTransactionsRequest>,
-    ) -> Result<Response<Watch>, Status> {
+    async fn watch_transactions(&self, request: Request<WatchTransactionsRequest>) -> Rpc<Watch> {
         let wanted = request.into_inner().transaction_id;
         // Before its present state is asked for: no change falls between the two.
-        let changes = self.handle.changes.subscribe();
-        let present = match &*wanted {
-            "" => None,
-            id => Some(Ok(WatchTransactionsResponse {
-                transaction: Some(self.present(id).await?),
-            })),
-        };
-        let stream = futures_util::stream::unfold(Some((changes, wanted)), |state| async {
-            let (mut changes, wanted) = state?;
-            loop {
-                match changes.recv().await {
-                    Ok(view) if wanted.is_empty() || view.transaction_id.as_str() == wanted => {
-                        let transaction = Some(convert::transaction(&view));
-                        return Some((
-                            Ok(WatchTransactionsResponse { transaction }),
-                            Some((changes, wanted)),
-                        ));
-                    }
-                    Ok(_) => {}
-                    Err(broadcast::error::RecvError::Lagged(missed)) => {
-                        return Some((Err(lagged(missed)), None));
-                    }
-                    Err(broadcast::error::RecvError::Closed) => return None,
-                }
+        let changes = stream::try_unfold(self.handle.changes.subscribe(), |mut changes| async {
+            match changes.recv().await {
+                Ok(change) => Ok(Some((change, changes))),
+                Err(RecvError::Lagged(missed)) => Err(lagged(missed)),
+                Err(RecvError::Closed) => Ok(None),
             }
         });
-        Ok(Response::new(Box::pin(
-            futures_util::stream::iter(present).chain(stream),
-        )))
+        let present = match &*wanted {
+            "" => None,
+            id => Some(Ok(Arc::new(self.get(id, None).await?))),
+        };
+        let changes = stream::iter(present).chain(changes).try_filter(move |change| {
+            std::future::ready(wanted.is_empty() || change.view.transaction_id.as_str() == wanted)
+        });
+        let responses = changes.map_ok(|change| WatchTransactionsResponse {
+            transaction: Some(convert::transaction(&change)),
+        });
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn abort_transaction(
         &self,
         request: Request<AbortTransactionRequest>,
-    ) -> Result<Response<AbortTransactionResponse>, Status> {
+    ) -> Rpc<AbortTransactionResponse> {
         let request = request.into_inner();
-        let transaction_id = convert::transaction_id(&request.transaction_id)?;
+        let id = convert::transaction_id(&request.transaction_id)?;
         let created = convert::created(request.created)?;
-        let by = AbortReason::Caller;
-        let view = self
-            .handle
-            .ask(|caller| Call::Abort {
-                transaction_id,
-                created,
-                by,
-                caller,
-            })
-            .await;
-        let view = view.map_err(status::refused)?;
-        Ok(Response::new(AbortTransactionResponse {
-            transaction: Some(convert::transaction(&view)),
-        }))
+        let pending = self.handle.call(move |driver| driver.abort(id, created)).await?;
+        let transaction = Some(convert::transaction(&pending.wait().await?));
+        Ok(Response::new(AbortTransactionResponse { transaction }))
     }
 }
 
@@ -204,12 +132,12 @@ fn trace_context(metadata: &MetadataMap) -> Option<TraceContext> {
 
 /// A watcher that does not keep up is told so, and never shown a gap as if it were the whole.
 fn lagged(missed: u64) -> Status {
-    status::refusal(
+    refusal::with_values(
         Code::ResourceExhausted,
         "WATCH_LAGGED",
         format!(
             "{missed} changes were missed; the bound MAX_WATCH_LAG is {MAX_WATCH_LAG}; list, then watch again"
         ),
-        &[("missed", missed.to_string())],
+        &[("missed", &missed)],
     )
 }

@@ -117,7 +117,7 @@ impl Played {
         };
         out.send(JoinRequest {
             hello: Some(hello),
-            messages: Vec::new(),
+            ..Default::default()
         })
         .await
         .unwrap();
@@ -171,8 +171,8 @@ impl Played {
         };
         self.out
             .send(JoinRequest {
-                hello: None,
                 messages: vec![message],
+                ..Default::default()
             })
             .await
             .unwrap();

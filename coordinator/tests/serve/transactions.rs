@@ -166,7 +166,7 @@ async fn outcomes_are_found_and_listed_through_checkpoints_and_restarts() {
 async fn refused(client: &mut ParticipantServiceClient<Channel>, hello: Option<Hello>) -> Status {
     let first = tokio_stream::once(JoinRequest {
         hello,
-        messages: Vec::new(),
+        ..Default::default()
     });
     let mut frames = client.join(first).await.unwrap().into_inner();
     frames.message().await.unwrap_err()

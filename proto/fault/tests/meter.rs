@@ -84,7 +84,7 @@ fn participant_frame(payload_bytes: usize) -> JoinRequest {
     }));
     JoinRequest {
         messages: vec![ParticipantMessage { xid: None, content }],
-        hello: None,
+        ..Default::default()
     }
 }
 

@@ -275,7 +275,7 @@ fn hello(store: &Store, connection: u64) -> JoinRequest {
     };
     JoinRequest {
         hello: Some(hello),
-        messages: Vec::new(),
+        ..Default::default()
     }
 }
 
@@ -343,8 +343,8 @@ async fn say(out: &mpsc::Sender<JoinRequest>, messages: Vec<ParticipantMessage>)
         return Ok(());
     }
     let frame = JoinRequest {
-        hello: None,
         messages,
+        ..Default::default()
     };
     out.send(frame).await.map_err(|_| Ended::Session)
 }

@@ -2,80 +2,68 @@
 
 /// Who may import whom, among the modules of the coordinator.
 pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
-    ("answers", &["grpc"]),
-    ("archive", &["attempts", "damage", "error"]),
-    ("attempts", &[]),
-    (
-        "calls",
-        &[
-            "archive", "clock", "detail", "driver", "error", "input", "listing", "measured", "orders",
-            "overview",
-        ],
-    ),
+    ("answers", &["refusal", "unconfirmed"]),
+    ("archive", &["damage", "error"]),
     ("clock", &[]),
     ("config", &[]),
-    ("connections", &[]),
     ("crash", &["error"]),
     ("damage", &["error"]),
-    ("detail", &[]),
     (
         "driver",
         &[
-            "archive", "clock", "config", "crash", "detail", "error", "input", "outbox", "recovery", "tally",
-            "traced",
+            "answers",
+            "archive",
+            "clock",
+            "config",
+            "crash",
+            "error",
+            "outbox",
+            "recovery",
+            "refusal",
+            "tally",
+            "unconfirmed",
         ],
     ),
-    ("effects", &["driver", "error", "grpc", "input", "recovery"]),
     ("error", &["config"]),
+    ("etag", &[]),
     (
         "grpc",
         &[
-            "answers", "clock", "detail", "input", "listing", "orders", "outbox", "overview",
+            "answers",
+            "archive",
+            "clock",
+            "config",
+            "driver",
+            "error",
+            "etag",
+            "needs",
+            "outbox",
+            "refusal",
+            "unconfirmed",
         ],
     ),
-    (
-        "input",
-        &[
-            "answers", "detail", "error", "listing", "measured", "orders", "outbox", "overview",
-        ],
-    ),
-    ("lib", &["config", "error", "server"]),
-    ("listing", &["archive", "detail", "input", "orders"]),
-    ("measured", &["overview", "tally"]),
-    ("monitor", &["input", "measured", "tally"]),
-    ("orders", &["detail"]),
+    ("lib", &[]),
+    ("monitor", &["clock", "driver", "needs", "refusal", "tally"]),
+    ("needs", &["clock", "driver", "refusal"]),
     ("outbox", &[]),
-    ("overview", &["orders"]),
-    ("receiving", &["grpc"]),
     (
         "recovery",
         &["archive", "clock", "config", "crash", "damage", "error"],
     ),
-    ("retaining", &["config", "grpc", "input", "orders"]),
-    ("sending", &["grpc"]),
+    ("refusal", &["clock"]),
     (
         "server",
         &[
-            "config",
-            "connections",
-            "crash",
-            "driver",
-            "error",
-            "grpc",
-            "input",
-            "monitor",
-            "receiving",
-            "recovery",
-            "retaining",
-            "sending",
+            "config", "crash", "driver", "error", "grpc", "monitor", "recovery",
         ],
     ),
     ("tally", &[]),
-    ("traced", &["driver"]),
+    ("unconfirmed", &[]),
 ];
 
 /// Who may import whom, among the modules of the SDK.
 pub(crate) const PARTICIPANT: &[(&str, &[&str])] = &[
+    ("aborts", &["session"]),
     ("admin", &["error", "handle"]),
     ("call", &["error", "logged", "resource"]),
     ("calls", &["call", "logged", "resource"]),
@@ -83,8 +71,8 @@ pub(crate) const PARTICIPANT: &[(&str, &[&str])] = &[
     (
         "driver",
         &[
-            "call", "calls", "config", "error", "handle", "leave", "link", "points", "resource", "session",
-            "tally", "traced",
+            "aborts", "call", "calls", "config", "error", "handle", "leave", "link", "points", "resource",
+            "session", "tally", "traced",
         ],
     ),
     ("error", &[]),
@@ -122,7 +110,7 @@ pub(crate) const PARTICIPANT: &[(&str, &[&str])] = &[
 
 /// Which files may name the wire types, by crate: they stop at the doors.
 pub(crate) const DOORS: &[(&str, &[&str])] = &[
-    ("coordinator/src", &["grpc/", "outbox.rs", "server.rs"]),
+    ("coordinator/src", &["grpc/", "outbox.rs", "answers.rs"]),
     ("participant/src", &["admin.rs", "link.rs", "session.rs"]),
     ("proto/rules/src", &[]),
     ("proto/journal/src", &[]),

@@ -107,7 +107,7 @@ fn hello(name: &str) -> JoinRequest {
     };
     JoinRequest {
         hello: Some(hello),
-        messages: Vec::new(),
+        ..Default::default()
     }
 }
 
@@ -129,8 +129,8 @@ async fn a_frame_of_garbage_or_out_of_order_ends_its_session_and_no_other() -> R
     let cluster = Cluster::start().await?;
     let first = || encoded(&hello("stranger"));
     let empty = encoded(&JoinRequest {
-        hello: None,
         messages: vec![ParticipantMessage::default()],
+        ..Default::default()
     });
     let garbage = vec![0xff; 100];
     for (what, frames, code, words) in [
@@ -302,11 +302,11 @@ async fn votes_of_a_stranger_change_nothing() -> Result<()> {
     };
     let content = Some(covenant_proto::v1::participant_message::Content::Vote(vote));
     let forged = JoinRequest {
-        hello: None,
         messages: vec![ParticipantMessage {
             xid: Some(xid),
             content,
         }],
+        ..Default::default()
     };
     let mut stranger = ParticipantServiceClient::connect(cluster.coordinator.url()).await?;
     let frames = tokio_stream::StreamExt::chain(

@@ -25,7 +25,7 @@ from .service import LedgerService
 
 JOIN_WAIT_S = 3.0
 """How long the ready line waits for the first joining; then it says `"joined": false`."""
-MAX_CALLS = 16
+MAX_CALLS = 272
 """The most calls of the ledger's own service at a time; more of them wait."""
 CRASH_POINTS = ("p.prepare.received", "p.prepared.forced", "p.decision.received", "p.committed.forced")
 """Where `--crash-at` can end the process."""

@@ -2,7 +2,8 @@
 
 `covenant in-doubt` and `covenant branch` ask for it with `--participant-endpoint`. Add it to a gRPC server of yours:
 `participant_admin_pb2_grpc.add_ParticipantAdminServiceServicer_to_server(AdminService(participant), server)`. It needs the
-package's extra `admin`.
+package's extra `admin`. A decision by hand takes a thread for up to 5 s, so give the server 256 threads or more:
+`covenant branch resolve` sends that many at once.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from .machine import Heard, Machine
 from .values import Decision, Operator, Refusal, Xid
 
-MAX_QUESTIONS = 64
+MAX_QUESTIONS = 256
 """The most branches that operators ask about at the same time."""
 ANSWER_SILENCE_MS = 5_000
 """How long the coordinator may take to answer; then it is silent."""

@@ -25,7 +25,7 @@ from .consulting import Question, Questions
 from .machine import Alarm, Call, Heard, Machine, RaiseFloor, Say, pause_ms
 from .resource import Resource
 from .session import Session
-from .values import Decision, No, OpenBranch, Operator, Refusal, Vote, Xid
+from .values import Decision, No, OpenBranch, Operator, Refusal, State, Vote, Xid
 
 MAX_INPUTS = 256
 """The most inputs (frames, questions) that are taken before calls are made."""
@@ -39,6 +39,8 @@ LINGER_S = 0.5
 """How long a participant that leaves waits for what it said to leave, too."""
 MAX_ALARM_LINES = 20
 """The most lines that the log gets of one kind of alarm in a minute."""
+
+_HOLDS_NOTHING = (None, State.HEURISTIC, State.FORGETTING, State.FORGOTTEN)
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -85,6 +87,7 @@ class Participant:
         self._connection = self._failures = 0
         self._again: list[tuple[int, int, Call]] = []
         self._answers: list[tuple[Future[Any], Any]] = []
+        self._unconfirmed_aborts: set[Xid] = set()
         self._alarms: Counter[tuple[str, int]] = Counter()
         self._joined = threading.Event()
         self._away = "not reached yet"
@@ -262,6 +265,8 @@ class Participant:
         self._machine.frame(now, messages, floor, position)
         for message in messages:
             self._questions.heard(message)
+            if message.kind == "abort":
+                self._unconfirmed_aborts.add(message.xid)
         return None
 
     def _lost(self, why: str) -> None:
@@ -277,6 +282,7 @@ class Participant:
         self._session = None
         self._joined.clear()
         self._machine.session_ended()
+        self._unconfirmed_aborts.clear()
         # A coordinator that refuses for an hour is one line, not thousands.
         if why != self._away:
             log.warning("away from the coordinator, dialling until it takes us: %s", why)
@@ -308,8 +314,10 @@ class Participant:
                         self._pass_forced(call, answer)
                         self._machine.completed(self._now(), call, answer)
                 calls = []
-        if self._session and said:
-            for frame in wire.frames(said, self._longest_frame):
+        released = [xid for xid in self._unconfirmed_aborts if self._machine.state(xid) in _HOLDS_NOTHING]
+        self._unconfirmed_aborts.difference_update(released)
+        if self._session:
+            for frame in (*wire.frames(said, self._longest_frame), *wire.confirmations(released, self._longest_frame)):
                 if not self._session.send(frame):
                     return self._lost("the coordinator does not take what is sent")
         return None

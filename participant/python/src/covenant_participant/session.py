@@ -44,7 +44,7 @@ class Session:
         self._inputs = inputs
         self._channel = grpc.insecure_channel(target, options=_OPTIONS)
         self._outgoing: queue.SimpleQueue[pb.JoinRequest | None] = queue.SimpleQueue()
-        self._outgoing.put(pb.JoinRequest(hello=hello))
+        self._outgoing.put(pb.JoinRequest(hello=hello, confirms_aborts=True))
         self._thread = threading.Thread(target=self._run, name="covenant-session", daemon=True)
         self._thread.start()
 

@@ -138,6 +138,13 @@ def frames(said: Iterable[Say], longest: int) -> Iterator[pb.JoinRequest]:
         yield frame
 
 
+def confirmations(released: list[Xid], longest: int) -> Iterator[pb.JoinRequest]:
+    """Frames that confirm these aborts; an attempt takes less than 64 bytes, and a frame at most 1,024 of them."""
+    most = max(1, min(longest // 64, 1_024))
+    for at in range(0, len(released), most):
+        yield pb.JoinRequest(released=map(xid, released[at : at + most]))
+
+
 def _say(say: Say) -> pb.ParticipantMessage:
     message = pb.ParticipantMessage(xid=xid(say.xid))
     if isinstance(say.value, No):

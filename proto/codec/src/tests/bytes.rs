@@ -87,10 +87,8 @@ proptest! {
         at: prop::sample::Index,
         flip in 1..=255_u8,
     ) {
-        let request = v1::JoinRequest {
-            hello: Some(frame::hello(&hello)),
-            messages: sent.iter().map(frame::to_coordinator).collect(),
-        };
+        let request = v1::JoinRequest {hello: Some(frame::hello(&hello)),
+            messages: sent.iter().map(frame::to_coordinator).collect(), ..Default::default()};
         let response = v1::JoinResponse {
             messages: said.iter().map(frame::to_participant).collect(),
             ..Default::default()

@@ -121,7 +121,7 @@ proptest! {
 
     #[test]
     fn size_of_a_message_to_the_coordinator_is_bounded_closely(message in values::to_coordinator()) {
-        let wire = v1::JoinRequest { messages: vec![frame::to_coordinator(&message)], hello: None };
+        let wire = v1::JoinRequest {messages: vec![frame::to_coordinator(&message)], hello: None, ..Default::default()};
         let (bound, exact) = (frame::to_coordinator_bytes(&message), wire.encoded_len());
         prop_assert!(exact <= bound && bound <= exact + 80, "{} of {}", exact, bound);
     }
@@ -177,7 +177,7 @@ fn largest_messages_stay_within_their_bounds() {
         let vote = ToCoordinator::Vote(LARGEST_XID, vote);
         let request = v1::JoinRequest {
             messages: vec![frame::to_coordinator(&vote)],
-            hello: None,
+            ..Default::default()
         };
         assert!(request.encoded_len() <= frame::to_coordinator_bytes(&vote));
     }

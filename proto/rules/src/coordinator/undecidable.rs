@@ -7,23 +7,27 @@ use alloc::collections::BTreeMap;
 use super::Coordinator;
 use crate::{Limits, Millis, Name, Xid};
 
-/// The most attempts of one participant that are noted; more are counted as so many.
-const MAX_NOTED: usize = 64;
+/// The most attempts of one participant that are noted: as many branches as it can keep.
+const MAX_NOTED: usize = Limits::DEFAULT.max_participant_branches;
 
-/// The attempts about which a participant was told UNKNOWN, or reported in vain, with when it spoke last.
+/// The attempts about which a participant was told UNKNOWN, or reported in vain.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Undecidable(BTreeMap<Xid, Millis>);
+pub(super) struct Undecidable {
+    last_mentioned: BTreeMap<Xid, Millis>,
+    swept_at: Millis,
+}
 
 impl Undecidable {
     /// How many there are.
     pub(super) fn count(&self, now: Millis, is_joined: bool) -> usize {
-        let spoken_of = self.0.values();
+        let spoken_of = self.last_mentioned.values();
         spoken_of.filter(|at| !is_joined || is_fresh(**at, now)).count()
     }
 
     /// Who is joined and speaks no more of an attempt is done with it.
     pub(super) fn drop_stale(&mut self, now: Millis) {
-        self.0.retain(|_, at| is_fresh(*at, now));
+        self.swept_at = now;
+        self.last_mentioned.retain(|_, at| is_fresh(*at, now));
     }
 }
 
@@ -40,14 +44,14 @@ impl Coordinator {
         };
         let noted = &mut known.undecidable.0;
         if !is_so {
-            noted.0.remove(&xid);
+            noted.last_mentioned.remove(&xid);
             return;
         }
-        if noted.0.len() == MAX_NOTED && !noted.0.contains_key(&xid) {
+        if !is_fresh(noted.swept_at, self.now) {
             noted.drop_stale(self.now);
         }
-        if noted.0.len() < MAX_NOTED || noted.0.contains_key(&xid) {
-            noted.0.insert(xid, self.now);
+        if noted.last_mentioned.len() < MAX_NOTED || noted.last_mentioned.contains_key(&xid) {
+            noted.last_mentioned.insert(xid, self.now);
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::orders::{BranchAt, Case, Denial, judge};
 use crate::{BranchState, Decision, Millis, Operator, ToCoordinator, TransactionId, Xid};
 
 /// The most branches that operators ask about at the same time.
-pub const MAX_QUESTIONS: usize = 64;
+pub const MAX_QUESTIONS: usize = 256;
 
 /// An operator who waits for the coordinator's answer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

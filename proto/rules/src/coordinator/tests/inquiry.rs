@@ -249,14 +249,10 @@ fn what_nobody_here_can_decide_is_counted_until_its_participant_is_done_with_it(
         }
     };
     ask_of(&mut bench, 0..200);
-    assert_eq!(count(&bench), 64, "as many as are noted");
+    assert_eq!(count(&bench), 200, "every one is counted");
     bench.passes(2 * Limits::DEFAULT.retry_cap_ms + 1);
     ask_of(&mut bench, 100..200);
-    assert_eq!(
-        count(&bench),
-        64,
-        "those that are settled leave room for the others"
-    );
+    assert_eq!(count(&bench), 100, "settled ones are not counted");
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub(super) async fn run(
                 let lsn = *durable.borrow_and_update();
                 let messages = due(&mut owed, lsn);
                 if !messages.is_empty() {
-                    let frame = JoinRequest { hello: None, messages };
+                    let frame = JoinRequest {messages, ..Default::default()};
                     frames.send(frame).await.map_err(|error| failed(&error))?;
                 }
             }
@@ -89,7 +89,7 @@ fn hello(name: &str) -> JoinRequest {
     };
     JoinRequest {
         hello: Some(hello),
-        messages: Vec::new(),
+        ..Default::default()
     }
 }
 

@@ -1,4 +1,4 @@
-//! What callers have not read of the pages that they asked for: bounded in bytes, over all of them together.
+//! Limits the memory taken by pages that callers asked for and have not read, over all callers together.
 //!
 //! HTTP/2 keeps an answer until its caller reads it, and one connection may ask for thousands. The bytes of pages count
 //! from when they are made until they have left for the socket, wherever they are held in between; beyond
@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::grpc::page::IsPage;
-use crate::grpc::status;
+use crate::refusal;
 
 /// The most bytes of pages that were made and not read, of all callers together.
 pub(crate) const MAX_UNREAD_PAGE_BYTES: usize = 64 * 1024 * 1024;
@@ -61,9 +61,9 @@ impl Unread {
             unread: self.held.clone(),
         };
         if before + length > self.max_bytes {
-            return Err(status::exhausted(
+            return Err(refusal::exhausted(
                 "MAX_UNREAD_PAGE_BYTES",
-                self.max_bytes as u64,
+                self.max_bytes,
                 "callers have not read the pages that they asked for",
             ));
         }
@@ -132,29 +132,15 @@ mod tests {
     use std::future::poll_fn;
 
     use http_body_util::Full;
-    use tonic::Response;
 
     use super::*;
-    use crate::grpc::page;
 
     /// Asks for a page of so many bytes; what its body gave.
     async fn asks(unread: &Unread, length: usize) -> Frame<Bytes> {
         let body = Body::new(Full::new(Bytes::from(vec![7; length])));
-        let mut body = Box::pin(unread.bound(page::answer(()).with_body(body)).into_body());
+        let page = http::Response::builder().extension(IsPage).body(body).unwrap();
+        let mut body = Box::pin(unread.bound(page).into_body());
         poll_fn(|cx| body.as_mut().poll_frame(cx)).await.unwrap().unwrap()
-    }
-
-    /// A response with the marks of another and this body.
-    trait WithBody {
-        fn with_body(self, body: Body) -> http::Response<Body>;
-    }
-
-    impl WithBody for Response<()> {
-        fn with_body(self, body: Body) -> http::Response<Body> {
-            let mut response = http::Response::new(body);
-            *response.extensions_mut() = self.into_parts().2;
-            response
-        }
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! What is held of messages that have not arrived whole: bounded in bytes and in time, over all calls together.
+//! Limits the memory and the time that partly received messages may take, over all calls together.
 //!
 //! A server buffers a message until its last byte, and HTTP/2 lets one connection begin thousands. Here the bytes of all
 //! unfinished messages share [`MAX_UNFINISHED_BYTES`], and each has [`MESSAGE_TIMEOUT`]. A message that arrives in one
@@ -17,7 +17,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::grpc::status;
+use crate::refusal;
 
 /// The most bytes that are held of unfinished messages, of all calls together.
 pub(crate) const MAX_UNFINISHED_BYTES: usize = 64 * 1024 * 1024;
@@ -67,9 +67,9 @@ impl Budget {
         }
         let more = bytes - before;
         if self.held.fetch_add(more, Ordering::AcqRel) + more > self.max_bytes {
-            return Err(status::exhausted(
+            return Err(refusal::exhausted(
                 "MAX_UNFINISHED_BYTES",
-                self.max_bytes as u64,
+                self.max_bytes,
                 "too much is held of messages that have not arrived whole",
             ));
         }
@@ -166,12 +166,8 @@ impl HttpBody for Bounded {
         if polled.is_pending() && self.overdue(cx) {
             let seconds = self.budget.timeout.as_secs();
             let message = format!("a message took longer than MESSAGE_TIMEOUT, {seconds} s; send it again");
-            return Poll::Ready(Some(Err(status::refusal(
-                Code::DeadlineExceeded,
-                "MESSAGE_TIMEOUT",
-                message,
-                &[],
-            ))));
+            let late = refusal::new(Code::DeadlineExceeded, "MESSAGE_TIMEOUT", message);
+            return Poll::Ready(Some(Err(late)));
         }
         let Some(frame) = ready!(polled) else {
             return Poll::Ready(None);

@@ -1,4 +1,4 @@
-//! What the loop does for callers who record a trace, as spans of that trace.
+//! Records OpenTelemetry spans for callers who send a sampled trace context.
 //!
 //! One hook sees each event and each effect of the machine, as the tally does; without a collector there is none. A call of
 //! Execute has a span, from the loop's first sight of it to its answer. Below that of the call that began the transaction are
@@ -18,7 +18,7 @@ use covenant_rules::{
 };
 use covenant_trace::{Figures, Kind, Span, Spans, new_span_id};
 
-use crate::driver::Slot;
+use super::Session;
 
 /// The method that every call here is one of, also over a shared stream.
 const EXECUTE: &str = "covenant.v1.TransactionService/Execute";
@@ -86,7 +86,6 @@ struct Deciding {
     outcome: Arc<Outcome>,
 }
 
-/// See the module's documentation.
 pub(crate) struct Traced {
     spans: Spans,
     calls: HashMap<RequestId, Called>,
@@ -94,7 +93,7 @@ pub(crate) struct Traced {
     deciding: VecDeque<Deciding>,
 }
 
-type Sessions = HashMap<SessionId, Slot>;
+type Sessions = HashMap<SessionId, Session>;
 
 impl Traced {
     pub(crate) fn new(spans: Spans) -> Self {
@@ -168,21 +167,13 @@ impl Traced {
     pub(crate) fn event(&mut self, event: &Event, sessions: &Sessions) {
         match event {
             Event::Message { session, message, .. } => {
-                if let Some(slot) = sessions.get(session) {
-                    self.message(&slot.name, message);
+                if let Some(session) = sessions.get(session) {
+                    self.message(&session.name, message);
                 }
             }
             Event::Durable(lsn) => self.durable(*lsn),
             Event::CallerLeft { request, .. } => self.left(*request),
-            Event::Clock(_)
-            | Event::Execute { .. }
-            | Event::Get { .. }
-            | Event::Abort { .. }
-            | Event::Joined { .. }
-            | Event::Left(_)
-            | Event::Operate { .. }
-            | Event::Quarantined(_)
-            | Event::Tick => {}
+            _ => {}
         }
     }
 
@@ -190,10 +181,7 @@ impl Traced {
         let (xid, vote) = match message {
             ToCoordinator::Vote(xid, vote) => (xid, Some(vote)),
             ToCoordinator::Ack(xid) => (xid, None),
-            ToCoordinator::LostState(_)
-            | ToCoordinator::Inquire(_)
-            | ToCoordinator::Report(..)
-            | ToCoordinator::ForgetAck(_) => return,
+            _ => return,
         };
         let Some(followed) = self.transactions.get_mut(xid) else {
             return;
@@ -235,19 +223,12 @@ impl Traced {
             match effect {
                 Effect::Append { lsn, record, .. } => self.record(*lsn, record),
                 Effect::Send { session, message } => {
-                    if let Some(slot) = sessions.get(session) {
-                        self.sent(&slot.name, message, machine);
+                    if let Some(session) = sessions.get(session) {
+                        self.sent(&session.name, message, machine);
                     }
                 }
                 Effect::Reply { request, reply } => self.answered(*request, reply, machine),
-                Effect::Welcome(_)
-                | Effect::RefuseJoin(..)
-                | Effect::Replaced(_)
-                | Effect::Serving
-                | Effect::Archive(_)
-                | Effect::Expire(_)
-                | Effect::Changed(_)
-                | Effect::Alarm(_) => {}
+                _ => {}
             }
         }
     }
@@ -268,18 +249,7 @@ impl Traced {
                 }
             }
             Record::End(xid) => self.ended(*xid, "no acknowledgement; the branch was settled otherwise"),
-            Record::Lineage { .. }
-            | Record::Incarnation(_)
-            | Record::Participant { .. }
-            | Record::Heuristic { .. }
-            | Record::Forget { .. }
-            | Record::ForgetDone { .. }
-            | Record::Resolved { .. }
-            | Record::Retained(_)
-            | Record::Suspect { .. }
-            | Record::SuspectCleared { .. }
-            | Record::Control { .. }
-            | Record::Quarantined(_) => {}
+            _ => {}
         }
     }
 
@@ -301,11 +271,7 @@ impl Traced {
     fn sent(&mut self, participant: &Name, message: &ToParticipant, machine: &Coordinator) {
         let xid = match message {
             ToParticipant::Prepare { xid, .. } | ToParticipant::Commit(xid) => *xid,
-            ToParticipant::Abort(_)
-            | ToParticipant::Pending(_)
-            | ToParticipant::Unknown(_)
-            | ToParticipant::ReportRecorded(_)
-            | ToParticipant::Forget(_) => return,
+            _ => return,
         };
         let Some(context) = sampled(machine.trace(xid)) else {
             return;

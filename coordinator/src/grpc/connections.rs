@@ -1,4 +1,4 @@
-//! Which connections are kept: a bounded number, and none that stays silent.
+//! Limits the number of connections, and closes those that stay silent.
 //!
 //! HTTP/2 asks a connection whether it lives only once its preface is read, so a peer that connects and says nothing
 //! would stay for ever. Here the preface has [`PREFACE_TIMEOUT`]; from then on the keep-alive of the configuration

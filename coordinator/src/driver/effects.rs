@@ -1,0 +1,138 @@
+//! Performs the effects of the machine, and publishes changes to watchers and health checks.
+
+use std::sync::Arc;
+
+use covenant_rules::coordinator::{Alarm, AlarmCode, BranchView, Effect};
+use covenant_rules::{AbortReason, Lsn, Record, Xid};
+use tonic::Status;
+use tracing::Level;
+
+use super::{Driver, Line, Phase};
+use crate::recovery::push_record;
+use crate::refusal;
+use crate::unconfirmed::Reported;
+
+/// The log target with one line for each change of a transaction or of a branch.
+const CHANGES: &str = "covenant::transaction";
+
+fn log_change(Reported { view, unconfirmed }: &Reported) {
+    let branch = |branch: &BranchView| format!("{}={:?}", branch.participant, branch.state);
+    let branches: Vec<String> = view.branches.iter().map(branch).collect();
+    tracing::debug!(
+        target: CHANGES,
+        transaction_id = view.transaction_id.as_str(),
+        xid = view.xid.map(tracing::field::display),
+        state = view.state.map(|state| format!("{state:?}").to_uppercase()),
+        reason = view.aborted.as_ref().map(AbortReason::code),
+        branches = branches.join(" "),
+        unconfirmed_aborts = (!unconfirmed.is_empty()).then_some(unconfirmed.len()),
+        "changed"
+    );
+}
+
+impl Driver {
+    /// Performs the effects of one step, in order; appends and sends leave with the end of the round.
+    pub(super) fn perform(&mut self, mut effects: Vec<Effect>) {
+        let mut changed = Vec::new();
+        let watched = self.is_watched();
+        for effect in effects.drain(..) {
+            if self.crashing.is_some() {
+                return;
+            }
+            match effect {
+                Effect::Append { lsn, record, force } => self.append(lsn, &record, force),
+                Effect::Send { session, message } => self.send(session, message),
+                Effect::Reply { request, reply } => self.reply(request, reply),
+                Effect::Welcome(session) => self.welcome(session),
+                Effect::RefuseJoin(id, why) => self.end_session(id, Line::Refused, refusal::of_join(why)),
+                Effect::Replaced(session) => {
+                    let why = "this session was replaced by a newer one of the same participant";
+                    self.end_session(session, Line::Replaced, Status::aborted(why));
+                }
+                Effect::Serving => self.serving(),
+                Effect::Archive(outcome) => self.archive.add(&outcome),
+                Effect::Expire(since) => {
+                    self.archive.expire_before(since);
+                    self.expiring = true;
+                }
+                Effect::Changed(xid) if watched => changed.push(xid),
+                Effect::Changed(_) => {}
+                Effect::Alarm(alarm) => self.alarm(&alarm),
+            }
+        }
+        // Last: what this step finished is in the archive by now, and nowhere else.
+        changed.dedup();
+        for xid in changed {
+            self.publish(xid);
+        }
+        self.machine.reuse(effects);
+    }
+
+    fn append(&mut self, lsn: Lsn, record: &Record, force: bool) {
+        self.crash.before_append(&self.machine, lsn, record);
+        if let Record::Abort(outcome) = record {
+            self.unconfirmed.track(outcome, None);
+        }
+        push_record(&mut self.records, record, force);
+        if record.by().is_some()
+            && let Some(order) = self.audit_entry.take()
+        {
+            self.records.keep(order);
+        }
+    }
+
+    /// Publishes the phase, which an operator or the disk may have changed. A stop is never taken back.
+    pub(super) fn update_phase(&mut self) {
+        let phase = if self.machine.is_suspect() {
+            Phase::Suspect
+        } else if self.machine.drained().any(|whom| whom.is_none()) {
+            Phase::Drained
+        } else if self.room.is_full() {
+            Phase::DiskFull
+        } else {
+            Phase::Serving
+        };
+        self.inputs.phase.send_if_modified(|present| {
+            let is_other = *present != phase && *present != Phase::Stopping;
+            if is_other {
+                *present = phase;
+            }
+            is_other
+        });
+    }
+
+    fn serving(&mut self) {
+        self.update_phase();
+        tracing::info!(
+            lineage = %self.machine.lineage(),
+            incarnation = self.machine.incarnation().counter,
+            position = self.machine.position(),
+            in_progress = self.machine.in_progress(),
+            "serving"
+        );
+    }
+
+    pub(super) fn is_watched(&self) -> bool {
+        self.inputs.changes.receiver_count() > 0 || tracing::enabled!(target: CHANGES, Level::DEBUG)
+    }
+
+    pub(super) fn publish(&self, xid: Xid) {
+        if let Some(reported) = self.attempt(xid) {
+            log_change(&reported);
+            // Nobody watching any more is no error.
+            let _ = self.inputs.changes.send(Arc::new(reported));
+        }
+    }
+
+    fn alarm(&mut self, alarm: &Alarm) {
+        if let Some(held_back) = self.lines.count(self.now(), Line::Alarm(alarm.code)) {
+            let participant = alarm.participant.as_ref().map_or("", |name| name.as_str());
+            let xid = alarm.xid.map_or_else(String::new, |xid| xid.to_string());
+            tracing::error!(code = alarm.code.as_str(), participant, xid, held_back, "alarm");
+        }
+        // Before it serves it is RECOVERING, whatever it knows already.
+        if alarm.code == AlarmCode::Suspect && self.machine.is_serving() {
+            self.update_phase();
+        }
+    }
+}

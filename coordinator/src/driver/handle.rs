@@ -1,0 +1,180 @@
+//! The handle through which gRPC handlers reach the loop.
+//!
+//! Calls and frames have separate queues, so that callers cannot hold up votes. Both are bounded: a call that finds its
+//! queue full is refused at once; a session waits, and so does the participant behind it.
+
+use std::sync::Arc;
+
+use covenant_rules::coordinator::{Execute, Refusal, SessionId};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tonic::Status;
+
+use super::{Driver, FromSession};
+use crate::answers::Ticket;
+use crate::refusal;
+use crate::unconfirmed::Reported;
+
+/// The most calls that wait for the loop.
+const MAX_QUEUED_CALLS: usize = 4_096;
+
+/// The most frames of all sessions that wait for the loop.
+const MAX_QUEUED_FRAMES: usize = 64;
+
+/// The most changes a watcher may fall behind before its stream ends.
+pub(crate) const MAX_WATCH_LAG: usize = 4_096;
+
+type ResultSender<T> = oneshot::Sender<Result<T, Status>>;
+
+/// A result that the loop will give. Dropping it changes nothing in the loop.
+pub(crate) struct Pending<T>(oneshot::Receiver<Result<T, Status>>);
+
+impl<T> Pending<T> {
+    pub(crate) fn new() -> (ResultSender<T>, Self) {
+        let (sender, receiver) = oneshot::channel();
+        (sender, Self(receiver))
+    }
+
+    pub(crate) async fn wait(self) -> Result<T, Status> {
+        self.0.await.unwrap_or_else(|_| Err(refusal::unanswered()))
+    }
+
+    /// For a request that the machine answers within the same step.
+    pub(super) fn now(mut self) -> Result<T, Status> {
+        self.0.try_recv().unwrap_or_else(|_| Err(refusal::unanswered()))
+    }
+}
+
+/// Who waits for the machine's reply to a request.
+pub(crate) enum Caller {
+    Unary(ResultSender<Reported>),
+    /// One call of an ExecuteMany stream.
+    Streamed(Ticket),
+    Operator(ResultSender<()>),
+}
+
+impl Caller {
+    /// A caller that hung up is no error.
+    pub(super) fn answer(self, result: Result<Reported, Status>) {
+        match self {
+            Self::Unary(sender) => drop(sender.send(result)),
+            Self::Streamed(ticket) => ticket.send(result),
+            Self::Operator(sender) => drop(sender.send(result.map(drop))),
+        }
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        match self {
+            Self::Unary(sender) => sender.is_closed(),
+            Self::Streamed(ticket) => ticket.is_closed(),
+            Self::Operator(sender) => sender.is_closed(),
+        }
+    }
+}
+
+pub(crate) enum Call {
+    /// The hot path, which allocates nothing.
+    Execute(Execute, Caller),
+    Other(Box<dyn FnOnce(&mut Driver) + Send>),
+}
+
+/// Where the server is in its life.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Phase {
+    /// The disk has no room for a start, which waits for it.
+    NoRoom,
+    /// Replay is not over.
+    Recovering,
+    /// Replay is over.
+    Serving,
+    /// The log's tail was lost (section 5): not ready.
+    Suspect,
+    /// The disk is full: no new work, until it has room.
+    DiskFull,
+    /// An operator drains it: no new work, until it is undrained.
+    Drained,
+    /// SIGTERM: no new work, and then the end.
+    Stopping,
+}
+
+impl Phase {
+    /// Whether there is no loop yet that answers.
+    pub(crate) fn is_starting(self) -> bool {
+        matches!(self, Self::NoRoom | Self::Recovering)
+    }
+}
+
+/// The services' way to the loop.
+#[derive(Clone)]
+pub(crate) struct Handle {
+    pub(crate) calls: mpsc::Sender<Call>,
+    pub(crate) frames: mpsc::Sender<(SessionId, FromSession)>,
+    pub(crate) phase: watch::Receiver<Phase>,
+    pub(crate) changes: broadcast::Sender<Arc<Reported>>,
+}
+
+/// The loop's end of a [`Handle`].
+pub(crate) struct Inputs {
+    pub(crate) calls: mpsc::Receiver<Call>,
+    pub(crate) frames: mpsc::Receiver<(SessionId, FromSession)>,
+    pub(crate) phase: watch::Sender<Phase>,
+    pub(crate) changes: broadcast::Sender<Arc<Reported>>,
+}
+
+pub(crate) fn channel() -> (Handle, Inputs) {
+    let (calls, calls_in) = mpsc::channel(MAX_QUEUED_CALLS);
+    let (frames, frames_in) = mpsc::channel(MAX_QUEUED_FRAMES);
+    let (phase_out, phase) = watch::channel(Phase::Recovering);
+    let (changes, _) = broadcast::channel(MAX_WATCH_LAG);
+    let handle = Handle {
+        calls,
+        frames,
+        phase,
+        changes: changes.clone(),
+    };
+    let inputs = Inputs {
+        calls: calls_in,
+        frames: frames_in,
+        phase: phase_out,
+        changes,
+    };
+    (handle, inputs)
+}
+
+impl Handle {
+    /// Runs `work` on the loop, between two steps of the machine. It must be short: nothing else happens meanwhile.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Driver) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        Self::call_with(self.reserve()?, work).await
+    }
+
+    /// The same with a place in the queue that the caller has waited for.
+    pub(crate) async fn call_with<T: Send + 'static>(
+        place: mpsc::Permit<'_, Call>,
+        work: impl FnOnce(&mut Driver) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        let (sender, pending) = Pending::new();
+        place.send(Call::Other(Box::new(|driver| drop(sender.send(work(driver))))));
+        pending.wait().await
+    }
+
+    pub(crate) fn execute(&self, execute: Execute, caller: Caller) {
+        match self.reserve() {
+            Ok(place) => place.send(Call::Execute(execute, caller)),
+            Err(status) => caller.answer(Err(status)),
+        }
+    }
+
+    fn reserve(&self) -> Result<mpsc::Permit<'_, Call>, Status> {
+        if self.phase.borrow().is_starting() {
+            return Err(refusal::by_machine(Refusal::Recovering));
+        }
+        let full = "too many calls wait for the coordinator";
+        self.calls.try_reserve().map_err(|error| match error {
+            TrySendError::Full(()) => refusal::exhausted("MAX_QUEUED_CALLS", MAX_QUEUED_CALLS, full),
+            TrySendError::Closed(()) => refusal::stopping(),
+        })
+    }
+}

@@ -1,0 +1,334 @@
+//! The one loop: it owns the machine, performs its effects and feeds completions back.
+//!
+//! Its inputs, all in one `select`:
+//! * calls of callers and operators, and frames of sessions, each from a bounded queue;
+//! * the journal's durable LSN: `Event::Durable`;
+//! * the clock: `Event::Tick` exactly at the machine's next deadline, `Event::Clock` once a second;
+//! * checkpoints that finished, and slices of expiring outcomes;
+//! * the drain: from then on no new work, and the end when nothing is in progress or the time is up.
+//!
+//! *Architecture invariant:* the loop never awaits a send or a force (a crash point under test apart), so
+//! queues cannot close a ring. It drains what waits, up to a bound, steps, hands all appends to the journal
+//! as one batch, and releases all sends for one participant together.
+
+mod effects;
+mod handle;
+mod orders;
+mod requests;
+mod sessions;
+mod stopping;
+mod traced;
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use covenant_fault::CrashPoint;
+use covenant_journal::{Checkpoint, CheckpointStatus, Journal, Records, Room};
+use covenant_rules::coordinator::{AlarmCode, Effect, Event, RequestId, SessionId};
+use covenant_rules::{Coordinator, Millis, Name, RepeatedLines, UnixMillis};
+use covenant_trace::Spans;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior};
+use tonic::Status;
+
+use crate::archive::OutcomeArchive;
+use crate::clock::unix_millis;
+use crate::crash::Crash;
+use crate::recovery::{Recovered, push_record};
+use crate::tally::Tally;
+use crate::unconfirmed::UnconfirmedAborts;
+use crate::{Config, Error};
+use handle::{Call, Inputs};
+pub(crate) use handle::{Caller, Handle, MAX_WATCH_LAG, Pending, Phase, channel};
+pub(crate) use sessions::{FromSession, Session};
+pub use stopping::Unfinished;
+use traced::Traced;
+
+/// By default, a branch in doubt or an absent participant needs an operator after this time.
+pub(crate) const TOO_LONG_MS: Millis = 60_000;
+
+/// How many inputs of one kind one round of the loop takes.
+const MAX_ROUND: usize = 256;
+
+/// A checkpoint is also taken after this many bytes of log, 64 MiB: the next start reads no more, however large the
+/// records are.
+const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
+
+/// How often the machine is told the wall clock.
+const CLOCK_PERIOD: Duration = Duration::from_secs(1);
+
+/// The kinds of log lines that peers can cause at will, and that are therefore rate-limited.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Line {
+    Alarm(AlarmCode),
+    Joined,
+    Refused,
+    Replaced,
+    Broke,
+}
+
+pub(crate) struct Driver {
+    pub(crate) machine: Coordinator,
+    pub(crate) archive: OutcomeArchive,
+    pub(crate) journal: Journal,
+    pub(crate) sessions: HashMap<SessionId, Session>,
+    /// When and how the last session of each known participant failed.
+    pub(crate) session_errors: HashMap<Name, (UnixMillis, Status)>,
+    /// Since when each absent participant has been away, at most since this start.
+    pub(crate) away: BTreeMap<Name, UnixMillis>,
+    pub(crate) unconfirmed: UnconfirmedAborts,
+    pub(crate) tally: Tally,
+    /// Only with a collector.
+    pub(crate) traced: Option<Box<Traced>>,
+    pub(crate) room: Room,
+    /// The absolute path of the data directory.
+    pub(crate) store: String,
+    crash: Crash,
+    /// A message of this round that ends the process once it has left its session; no effect is performed after it.
+    crashing: Option<(SessionId, CrashPoint)>,
+    inputs: Inputs,
+    started: Instant,
+    /// Appends of this round.
+    records: Records,
+    /// The audit entry of the order that is being given; it is written with the order's record.
+    audit_entry: Option<Vec<u8>>,
+    /// Sessions with sends of this round.
+    touched: Vec<SessionId>,
+    callers: HashMap<RequestId, Caller>,
+    last_request: RequestId,
+    lines: RepeatedLines<Line>,
+    /// Ends the loop before anything of this round is written or sent.
+    failed: Option<Error>,
+    /// After SIGTERM: when the loop ends at the latest.
+    stop_at: Option<Instant>,
+    /// The session of a frozen participant ends within this time.
+    keep_alive: Duration,
+    expiring: bool,
+    /// When the next line about a log that is ahead of the clock may be written.
+    clock_line_at: Millis,
+    checkpoint_records: u64,
+    drain: Duration,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        config: &Config,
+        recovered: Recovered,
+        crash: Crash,
+        inputs: Inputs,
+        spans: Option<Spans>,
+    ) -> Self {
+        let keep_alive_ms = config.sessions.keep_alive_interval_ms + config.sessions.keep_alive_timeout_ms;
+        Self {
+            machine: recovered.machine,
+            archive: recovered.archive,
+            journal: recovered.journal,
+            crash,
+            crashing: None,
+            inputs,
+            // The machine counts from the wall clock that it was recovered with.
+            started: recovered.started,
+            records: Records::new(),
+            audit_entry: None,
+            sessions: HashMap::new(),
+            touched: Vec::new(),
+            callers: HashMap::new(),
+            session_errors: HashMap::new(),
+            away: BTreeMap::new(),
+            lines: RepeatedLines::new(),
+            last_request: 0,
+            unconfirmed: UnconfirmedAborts::default(),
+            failed: None,
+            stop_at: None,
+            keep_alive: Duration::from_millis(keep_alive_ms) + CLOCK_PERIOD,
+            tally: Tally::default(),
+            traced: spans.map(|spans| Box::new(Traced::new(spans))),
+            room: Room::of(&config.data_dir),
+            store: config.store(),
+            expiring: true,
+            clock_line_at: 0,
+            checkpoint_records: config.log.checkpoint_records,
+            drain: Duration::from_millis(config.sessions.drain_ms),
+        }
+    }
+
+    /// Runs until a drain ends. `effects` are those of the machine's start.
+    pub(crate) async fn run(
+        mut self,
+        effects: Vec<Effect>,
+        mut draining: oneshot::Receiver<()>,
+    ) -> Result<Vec<Unfinished>, Error> {
+        // Before the first append: a receiver sees only what rises after it was made.
+        let mut durable = self.journal.durable();
+        let mut checkpoints = self.journal.checkpoints();
+        self.tally.step(false, &effects, &self.machine);
+        self.perform(effects);
+        self.flush().await;
+        let mut clock = tokio::time::interval(CLOCK_PERIOD);
+        clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut calls = Vec::with_capacity(MAX_ROUND);
+        let mut frames = Vec::with_capacity(MAX_ROUND);
+        while self
+            .stop_at
+            .is_none_or(|at| self.machine.in_progress() > 0 && Instant::now() < at)
+        {
+            let wake = self.wake_at();
+            tokio::select! {
+                changed = durable.changed() => {
+                    // The journal outlives the loop.
+                    if changed.is_err() { break; }
+                    let lsn = *durable.borrow_and_update();
+                    self.step(Event::Durable(lsn));
+                }
+                taken = self.inputs.frames.recv_many(&mut frames, MAX_ROUND) => {
+                    if taken == 0 { break; }
+                    for (session, input) in frames.drain(..) { self.session_input(session, input); }
+                }
+                taken = self.inputs.calls.recv_many(&mut calls, MAX_ROUND) => {
+                    if taken == 0 { break; }
+                    for call in calls.drain(..) {
+                        match call {
+                            Call::Execute(execute, caller) => self.execute(execute, caller),
+                            Call::Other(work) => work(&mut self),
+                        }
+                    }
+                }
+                () = tokio::time::sleep_until(wake) => self.step(Event::Tick),
+                _ = clock.tick() => self.every_second(),
+                _ = checkpoints.changed() => self.archive.checkpointed(checkpoints.borrow().archive_end),
+                _ = &mut draining, if self.stop_at.is_none() => self.begin_stop(),
+                () = std::future::ready(()), if self.expiring => self.expiring = self.archive.expire()?,
+            }
+            self.failed.take().map_or(Ok(()), Err)?;
+            self.flush().await;
+            self.checkpoint_if_due(&checkpoints)?;
+        }
+        self.stop().await
+    }
+
+    pub(crate) fn now(&self) -> Millis {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Nothing new is run while the log is ahead of the clock, and the mark may not fall (section 6). The first line is
+    /// that of the start.
+    fn complain_of_clock(&mut self, wall: UnixMillis) {
+        let retained_since = self.machine.fold().retained_since;
+        if retained_since > wall && self.now() >= self.clock_line_at {
+            self.clock_line_at = self.now() + RepeatedLines::<Line>::PERIOD_MS;
+            tracing::warn!(
+                ahead_s = (retained_since - wall) / 1_000,
+                "the log was made or used while the clock was ahead: until the clock has caught up, new transactions are \
+                 answered EXPIRED or UNKNOWN and are not run. Check the clock; if it is right now, wait, or begin with a \
+                 new data directory once nothing is in doubt"
+            );
+        }
+    }
+
+    fn every_second(&mut self) {
+        let wall = unix_millis();
+        self.complain_of_clock(wall);
+        self.update_participants(wall);
+        self.settle_delivered_aborts(wall);
+        if self.machine.is_serving() {
+            self.update_phase();
+        }
+        self.step(Event::Clock(wall));
+    }
+
+    /// Notes who is away, and forgets what is out of date.
+    pub(crate) fn update_participants(&mut self, wall: UnixMillis) {
+        let since = |name: &Name| (name.clone(), self.away.get(name).copied().unwrap_or(wall));
+        self.away = self.machine.away().map(since).collect();
+        self.unconfirmed.drop_replaced(&self.machine);
+        let exhausted = &mut self.tally.exhausted;
+        exhausted.retain(|_, (at, _)| wall.saturating_sub(*at) < TOO_LONG_MS);
+    }
+
+    fn wake_at(&self) -> Instant {
+        let deadline = self.machine.next_deadline();
+        let deadline = deadline.map(|at| self.started + Duration::from_millis(at));
+        let times = deadline.into_iter().chain(self.stop_at);
+        times.fold(Instant::now() + CLOCK_PERIOD, Instant::min)
+    }
+
+    fn step(&mut self, event: Event) {
+        let is_tick = matches!(event, Event::Tick);
+        self.tally.executes += u64::from(matches!(event, Event::Execute { .. }));
+        if let Some(traced) = &mut self.traced {
+            traced.event(&event, &self.sessions);
+        }
+        let effects = self.machine.step(self.now(), event);
+        self.tally.step(is_tick, &effects, &self.machine);
+        if let Some(traced) = &mut self.traced {
+            traced.effects(&effects, &self.sessions, &self.machine);
+        }
+        self.perform(effects);
+    }
+
+    /// Hands this round's appends to the journal, then releases its sends, one batch per participant.
+    async fn flush(&mut self) {
+        // Cutting a session is a step, which may append and send again.
+        while !self.records.is_empty() || !self.touched.is_empty() {
+            if let Some((session, point)) = self.crashing {
+                self.crash_when_sent(session, point).await;
+            }
+            if !self.records.is_empty() {
+                self.journal.append(&self.records);
+                self.records.clear();
+            }
+            let touched = std::mem::take(&mut self.touched).into_iter();
+            let overflowed = touched.filter_map(|id| Some((id, self.release_sends(id).err()?)));
+            for (session, status) in overflowed.collect::<Vec<_>>() {
+                self.end_session(session, Line::Broke, status);
+                self.step(Event::Left(session));
+            }
+        }
+    }
+
+    fn checkpoint_if_due(&mut self, checkpoints: &watch::Receiver<CheckpointStatus>) -> Result<(), Error> {
+        let status = *checkpoints.borrow();
+        let records = self.machine.position().saturating_sub(status.lsn);
+        let due = is_due(records, self.journal.log_bytes(), self.checkpoint_records);
+        if !due || status.running.is_some() || !self.machine.is_serving() {
+            return Ok(());
+        }
+        self.archive.checkpointed(status.archive_end);
+        let mut records = Records::new();
+        for record in self.machine.fold().records() {
+            push_record(&mut records, &record, false);
+        }
+        let (archive, archive_drop_before) = self.archive.checkpoint();
+        let lsn = self.machine.position();
+        tracing::debug!(
+            lsn,
+            records = records.len(),
+            outcomes = archive.len(),
+            "checkpoint"
+        );
+        Ok(self.journal.checkpoint(Checkpoint {
+            lsn,
+            records,
+            archive,
+            archive_drop_before,
+        })?)
+    }
+}
+
+/// Whether so many records and bytes of log ask for a checkpoint.
+fn is_due(records: u64, bytes: u64, checkpoint_records: u64) -> bool {
+    records >= checkpoint_records || (records > 0 && bytes >= CHECKPOINT_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_is_due_by_records_or_by_bytes_but_not_without_records() {
+        assert!(is_due(50, 1, 50));
+        assert!(is_due(1, CHECKPOINT_BYTES, 50));
+        assert!(!is_due(49, CHECKPOINT_BYTES - 1, 50));
+        assert!(!is_due(0, CHECKPOINT_BYTES, 50));
+    }
+}

@@ -1,0 +1,141 @@
+//! Turns callers' requests into events of the machine, and its replies into their answers.
+
+use std::sync::Arc;
+
+use covenant_fault::CrashPoint;
+use covenant_rules::coordinator::{Event, Execute, Reply, RequestId};
+use covenant_rules::{AbortReason, Outcome, TransactionId, UnixMillis, Xid};
+use tonic::Status;
+
+use super::Driver;
+use super::handle::{Caller, Pending};
+use crate::archive::Found;
+use crate::unconfirmed::Reported;
+use crate::{Error, refusal};
+
+impl Driver {
+    pub(super) fn execute(&mut self, mut execute: Execute, caller: Caller) {
+        let known = match self.admit(&execute.transaction_id) {
+            Ok(known) => known,
+            Err(status) => return caller.answer(Err(status)),
+        };
+        let request = self.register(caller);
+        if let Some(traced) = &mut self.traced {
+            traced.called(request, &mut execute);
+        }
+        self.step(Event::Execute {
+            request,
+            execute,
+            known,
+        });
+    }
+
+    /// Checks that new work is taken, and returns the archived outcome of the id, if it has one.
+    fn admit(&mut self, id: &TransactionId) -> Result<Option<Arc<Outcome>>, Status> {
+        if self.stop_at.is_some() {
+            return Err(refusal::stopping());
+        }
+        if self.journal.is_backlogged() {
+            let bound = covenant_journal::limits::MAX_BACKLOG_BYTES;
+            let what = "the log does not keep up";
+            return Err(refusal::exhausted("MAX_BACKLOG_BYTES", bound, what));
+        }
+        if self.room.is_full() {
+            return Err(refusal::disk_full(self.room.path()));
+        }
+        self.crash.at(CrashPoint::CExecuteReceived, Some(id.as_str()));
+        self.detach_gone_callers(id);
+        self.checked(self.archive.by_id(id))
+    }
+
+    /// What is known of an id now (section 7).
+    pub(crate) fn get(&mut self, id: TransactionId, created: Option<UnixMillis>) -> Result<Reported, Status> {
+        let (sender, pending) = Pending::new();
+        let event = Event::Get {
+            known: self.checked(self.archive.by_id(&id))?,
+            request: self.register(Caller::Unary(sender)),
+            transaction_id: id,
+            created,
+        };
+        self.step(event);
+        pending.now()
+    }
+
+    pub(crate) fn abort(
+        &mut self,
+        id: TransactionId,
+        created: Option<UnixMillis>,
+    ) -> Result<Pending<Reported>, Status> {
+        self.detach_gone_callers(&id);
+        let (sender, pending) = Pending::new();
+        let event = Event::Abort {
+            known: self.checked(self.archive.by_id(&id))?,
+            request: self.register(Caller::Unary(sender)),
+            transaction_id: id,
+            created,
+            by: AbortReason::Caller,
+        };
+        self.step(event);
+        Ok(pending)
+    }
+
+    /// An attempt as it stands, whether running or archived.
+    pub(crate) fn attempt(&self, xid: Xid) -> Option<Reported> {
+        let view = self.machine.view_of_attempt(xid).or_else(|| {
+            let outcome = self.archive.by_xid(xid).ok()?.outcome?;
+            Some(self.machine.view_of_outcome(&outcome))
+        })?;
+        Some(self.unconfirmed.report(&self.machine, Box::new(view)))
+    }
+
+    /// The outcome of a look-up in the archive. The machine hears of damaged items first (R3, Q5); an archive that cannot
+    /// be read ends the loop.
+    pub(crate) fn checked(&mut self, found: Result<Found, Error>) -> Result<Option<Arc<Outcome>>, Status> {
+        let outcome = found.and_then(|found| {
+            for damaged in found.damaged {
+                self.archive.quarantine(&damaged)?;
+                self.step(Event::Quarantined(damaged.shows));
+            }
+            Ok(found.outcome)
+        });
+        outcome.map_err(|error| {
+            self.failed = Some(error);
+            refusal::unanswered()
+        })
+    }
+
+    /// Callers that hung up must not count against `max_attached_callers`.
+    fn detach_gone_callers(&mut self, id: &TransactionId) {
+        let gone = |request: &RequestId| self.callers.get(request).is_none_or(Caller::is_gone);
+        let left: Vec<RequestId> = self.machine.attached_callers(id).filter(gone).collect();
+        for request in left {
+            self.callers.remove(&request);
+            let transaction_id = id.clone();
+            self.step(Event::CallerLeft {
+                request,
+                transaction_id,
+            });
+        }
+    }
+
+    pub(super) fn register(&mut self, caller: Caller) -> RequestId {
+        self.last_request += 1;
+        self.callers.insert(self.last_request, caller);
+        self.last_request
+    }
+
+    pub(super) fn reply(&mut self, request: RequestId, reply: Reply) {
+        if reply == Reply::Done {
+            self.update_phase();
+        }
+        match (self.callers.remove(&request), reply) {
+            (Some(caller), Reply::Transaction(view)) => {
+                caller.answer(Ok(self.unconfirmed.report(&self.machine, view)));
+            }
+            (Some(caller), Reply::Refused(why)) => caller.answer(Err(refusal::by_machine(why))),
+            (Some(Caller::Operator(sender)), Reply::Forgotten | Reply::Done) => drop(sender.send(Ok(()))),
+            // Only orders are answered without a transaction.
+            (Some(_), Reply::Forgotten | Reply::Done) | (None, _) => {}
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The loop's side of participants' sessions: joining, messages in both directions, and how a session ends.
+
+use std::sync::Arc;
+
+use covenant_codec::{MAX_FRAME_BYTES, frame};
+use covenant_fault::metered::Meter;
+use covenant_fault::{CrashPoint, crash};
+use covenant_rules::coordinator::{Event, SessionId};
+use covenant_rules::{Hello, Lineage, Name, ToCoordinator, ToParticipant, UnixMillis, Xid};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::{Driver, Line};
+use crate::clock::unix_millis;
+use crate::outbox::Outbox;
+
+/// One live or joining session.
+pub(crate) struct Session {
+    pub(crate) name: Name,
+    pub(crate) lineage: Lineage,
+    pub(crate) version: u32,
+    pub(crate) confirms_aborts: bool,
+    pub(crate) joined_at: UnixMillis,
+    pub(crate) outbox: Outbox,
+    pub(crate) meter: Option<Arc<Meter>>,
+    /// The messages of the loop's current round.
+    pub(crate) sends: Vec<ToParticipant>,
+}
+
+/// What the task that reads a session tells the loop.
+pub(crate) enum FromSession {
+    Joined(Box<(Hello, Session)>),
+    /// Messages, and the attempts whose ABORT is confirmed.
+    Frame(Vec<ToCoordinator>, Vec<Xid>),
+    Left(Option<Status>),
+}
+
+impl Driver {
+    pub(super) fn session_input(&mut self, session: SessionId, input: FromSession) {
+        match input {
+            FromSession::Joined(joined) => {
+                let (hello, state) = *joined;
+                self.sessions.insert(session, state);
+                self.step(Event::Joined { session, hello });
+            }
+            FromSession::Frame(messages, released) => {
+                self.tally.received += messages.len() as u64;
+                for message in messages {
+                    if self.message(session, message).is_err() {
+                        return;
+                    }
+                }
+                self.confirm_aborts(session, released);
+            }
+            FromSession::Left(error) => {
+                match error {
+                    Some(status) => self.end_session(session, Line::Broke, status),
+                    None => drop(self.sessions.remove(&session)),
+                }
+                self.step(Event::Left(session));
+            }
+        }
+    }
+
+    fn message(&mut self, session: SessionId, message: ToCoordinator) -> Result<(), Status> {
+        let known = match self.machine.wants_archive(&message) {
+            Some(xid) => self.checked(self.archive.by_xid(xid))?,
+            None => None,
+        };
+        // A participant that asks about an aborted transaction still holds its branch.
+        if let (ToCoordinator::Inquire(_), Some(outcome)) = (&message, &known)
+            && outcome.aborted.is_some()
+            && let Some(asker) = self.sessions.get(&session)
+        {
+            self.unconfirmed.track(outcome, Some(&asker.name));
+        }
+        self.step(Event::Message {
+            session,
+            message,
+            known,
+        });
+        Ok(())
+    }
+
+    fn confirm_aborts(&mut self, session: SessionId, released: Vec<Xid>) {
+        for xid in released {
+            if let Some(session) = self.sessions.get(&session)
+                && self.unconfirmed.confirm(&session.name, session.lineage, xid)
+                && self.is_watched()
+                && !self.machine.is_running(xid)
+            {
+                self.publish(xid);
+            }
+        }
+    }
+
+    /// A participant that does not confirm aborts has at least received one when its session outlives the keep-alive.
+    pub(super) fn settle_delivered_aborts(&mut self, wall: UnixMillis) {
+        let Some(long_ago) = Instant::now().checked_sub(self.keep_alive) else {
+            return;
+        };
+        let mut delivered = Vec::new();
+        for (id, session) in &self.sessions {
+            let joined_ms = u128::from(wall.saturating_sub(session.joined_at));
+            if !session.confirms_aborts && joined_ms > self.keep_alive.as_millis() {
+                delivered.push((*id, self.unconfirmed.sent_before(&session.name, long_ago)));
+            }
+        }
+        for (id, attempts) in delivered {
+            self.confirm_aborts(id, attempts);
+        }
+    }
+
+    pub(super) fn welcome(&mut self, id: SessionId) {
+        let Some(session) = self.sessions.get(&id) else {
+            return;
+        };
+        if let Some(held_back) = self.lines.count(self.now(), Line::Joined) {
+            tracing::info!(participant = %session.name, session = id, held_back, "joined");
+        }
+        session.outbox.welcome(frame::welcome(&frame::Welcome {
+            version: session.version,
+            lineage: self.machine.lineage(),
+            incarnation: self.machine.incarnation(),
+            max_frame_bytes: MAX_FRAME_BYTES as u32,
+        }));
+        // The ABORT, or its confirmation, may have been lost with the last session.
+        let unconfirmed = self.unconfirmed.joined(&session.name, session.lineage);
+        if session.confirms_aborts {
+            for message in unconfirmed.into_iter().map(ToParticipant::Abort) {
+                self.tally.message(false, &message);
+                self.send(id, message);
+            }
+        }
+    }
+
+    /// Ends a session with this status, logs it, and keeps the reason for operators.
+    pub(super) fn end_session(&mut self, session: SessionId, line: Line, status: Status) {
+        let Some(ended) = self.sessions.remove(&session) else {
+            return;
+        };
+        let participant = ended.name;
+        if let Some(held_back) = self.lines.count(self.now(), line) {
+            let why = root_cause(&status);
+            match line {
+                Line::Refused => {
+                    tracing::info!(%participant, session, held_back, "a session was refused: {why}")
+                }
+                Line::Replaced => {
+                    tracing::info!(%participant, session, held_back, "replaced by a newer session")
+                }
+                _ => tracing::warn!(%participant, session, held_back, "the session broke: {why}"),
+            }
+        }
+        if line != Line::Replaced && self.machine.participant(&participant).is_some() {
+            let error = (unix_millis(), status.clone());
+            self.session_errors.insert(participant, error);
+        }
+        ended.outbox.end(status);
+    }
+
+    pub(super) fn send(&mut self, id: SessionId, message: ToParticipant) {
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return;
+        };
+        if let Some(point) = self.crash.sent_point(&self.machine, &message) {
+            self.crashing = Some((id, point));
+        }
+        if session.sends.is_empty() {
+            self.touched.push(id);
+        }
+        session.sends.push(message);
+    }
+
+    /// Moves the messages of this round into the session's outbox; an error if that overflows.
+    pub(super) fn release_sends(&mut self, id: SessionId) -> Result<(), Status> {
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return Ok(());
+        };
+        let (floor, position) = (self.machine.floor(&session.name), self.machine.position());
+        session.outbox.push(&mut session.sends, floor, position)
+    }
+
+    /// Ends the process once the session's messages have left through its socket.
+    pub(super) async fn crash_when_sent(&mut self, id: SessionId, point: CrashPoint) {
+        if self.release_sends(id).is_ok()
+            && let Some(session) = self.sessions.get(&id)
+            && let (Ok(handed_over), Some(meter)) = (session.outbox.drained().await, &session.meter)
+        {
+            meter.wait_data_written(handed_over).await;
+        }
+        crash(point);
+    }
+}
+
+/// The deepest cause is the one that people can act on ("connection reset").
+fn root_cause(status: &Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    let deepest = causes.last();
+    deepest.map_or_else(|| status.message().to_owned(), ToString::to_string)
+}

@@ -1,0 +1,88 @@
+//! Says in words what an operator's order will do to each participant, for dry runs and confirmations.
+
+use covenant_proto::v1::Consequence;
+use covenant_rules::coordinator::{BranchView, Order};
+use covenant_rules::{BranchState, Control, Coordinator, Heuristic, Name};
+
+use super::convert::text;
+
+/// The most participants that are listed for an order that concerns all of them.
+const MAX_LISTED: usize = 127;
+
+pub(super) fn of(machine: &Coordinator, order: &Order) -> Vec<Consequence> {
+    match order {
+        Order::Control(control) => of_control(machine, control),
+        Order::Forget { xid, participant } => {
+            let entry = machine.fold().heuristic_entry(*xid, participant);
+            let what = if entry.is_some_and(|entry| entry.what == Heuristic::Hazard) {
+                "its branch counts as resolved; what it holds stays as it is"
+            } else {
+                "it drops its record of what was done by hand, now or when it joins"
+            };
+            vec![to(Some(participant), what)]
+        }
+        Order::Decide { participants, .. } => {
+            let committed = |name| to(Some(name), "it is answered COMMIT when it asks");
+            let others = "every other branch of the attempt is answered ABORT when it asks";
+            let named = participants.iter().map(committed);
+            named.chain([to(None, others)]).collect()
+        }
+        Order::ClearSuspect => {
+            let stays = "a branch of it that is in doubt, and whose decision was lost, stays so until it is resolved there";
+            let serves = "serves again; for 1 min it answers a new id UNKNOWN and does not run it, and `covenant status` says when that is over";
+            let participants = machine.participants_after(None).take(MAX_LISTED);
+            let participants = participants.map(|view| to(Some(&view.name), stays));
+            std::iter::once(to(None, serves)).chain(participants).collect()
+        }
+    }
+}
+
+fn of_control(machine: &Coordinator, control: &Control) -> Vec<Consequence> {
+    let is_busy = |name| machine.participant(name).is_some_and(|view| view.in_progress > 0);
+    let (whom, what) = match control {
+        Control::Abort(xid) | Control::Retry(xid) | Control::Resume(xid) | Control::Pause(xid) => {
+            let view = machine.view_of_attempt(*xid);
+            let branches = view.iter().flat_map(|view| &view.branches);
+            return branches.map(|one| of_branch(machine, control, one)).collect();
+        }
+        Control::Drain(whom) => (whom.as_ref(), "takes no new transaction; what runs ends"),
+        Control::Undrain(whom) => (whom.as_ref(), "takes new transactions again"),
+        Control::Retain(_) => (None, "keeps outcomes as configured"),
+        Control::Dismiss => (
+            None,
+            "stops reporting the damaged records that name no attempt; what they may be about stays UNKNOWN",
+        ),
+        Control::Retire(name) if is_busy(name) => (
+            Some(name),
+            "loses its name; undecided transactions with it abort, and its committed branches become hazards to forget",
+        ),
+        Control::Retire(name) => (Some(name), "loses its name; it owes nothing"),
+    };
+    vec![to(whom, what)]
+}
+
+fn of_branch(machine: &Coordinator, control: &Control, branch: &BranchView) -> Consequence {
+    use BranchState::{Committing, Prepared, Preparing};
+    use Control::{Abort, Pause};
+    let is_joined = |lineage| machine.is_joined(&branch.participant, lineage);
+    let what = match (control, branch.state, branch.lineage.is_some_and(is_joined)) {
+        (Abort(_), Prepared, true) => "it is told ABORT, and releases what it holds",
+        (Abort(_), Prepared, false) => "it holds on until it joins, asks, and is answered ABORT",
+        (Abort(_), Preparing, true) => "it is told ABORT, and does not vote any more",
+        (Abort(_), Preparing, false) => "it is away: it is never asked, or answered ABORT when it asks",
+        (Abort(_), ..) => "it holds nothing, and is told nothing",
+        (Pause(_), Committing, _) => "it is sent COMMIT no more, and still answered when it asks",
+        (_, Committing, true) => "it is sent COMMIT again at once",
+        (_, Committing, false) => "it is away, and is sent COMMIT as soon as it joins",
+        _ => "it needs nothing",
+    };
+    to(Some(&branch.participant), what)
+}
+
+/// `None` stands for the coordinator itself.
+fn to(participant: Option<&Name>, what: &str) -> Consequence {
+    Consequence {
+        participant: text(participant),
+        what: what.to_owned(),
+    }
+}

@@ -1,0 +1,253 @@
+//! Builds the answers of OperatorService from the state of the loop.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use covenant_codec::{MAX_REASON_DETAIL_BYTES, ids, words};
+use covenant_proto::v1;
+use covenant_rules::coordinator::{BranchView, Moment, ParticipantView};
+use covenant_rules::{BranchState, Name};
+use tonic::Status;
+
+use super::convert::{self, text};
+use super::page;
+use crate::clock::{timestamp, unix_millis};
+use crate::driver::{Driver, TOO_LONG_MS};
+use crate::needs::{self, Needs};
+use crate::unconfirmed::Reported;
+use crate::{etag, refusal};
+
+type Result<T> = std::result::Result<T, Status>;
+
+/// The most transactions that one call looks up.
+const MAX_FOUND: usize = 256;
+
+pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Result<v1::GetStatusResponse> {
+    let too_long_ms = convert::millis("in_doubt_after", request.in_doubt_after, TOO_LONG_MS)?;
+    let participants: Vec<_> = driver.machine.participants_after(None).collect();
+    let needs = Needs::find(driver, &participants, too_long_ms);
+    let machine = &driver.machine;
+    let state = if machine.is_suspect() {
+        v1::ServerState::Suspect
+    } else if driver.room.is_full() {
+        v1::ServerState::DiskFull
+    } else if machine.drained().any(|whom| whom.is_none()) {
+        v1::ServerState::Drained
+    } else {
+        v1::ServerState::Serving
+    };
+    let overview = machine.overview();
+    let counts = overview.states.iter().map(|(state, count)| v1::StateCount {
+        state: convert::state(*state).into(),
+        count: *count as u64,
+    });
+    let listed = needs.listed.into_iter().map(|need| v1::Need {
+        code: need.code.to_owned(),
+        detail: cut(&need.detail),
+        participant: text(need.participant),
+        transaction_id: text(need.transaction_id),
+    });
+    Ok(v1::GetStatusResponse {
+        state: state.into(),
+        lineage: Some(ids::lineage(machine.lineage())),
+        incarnation: Some(ids::incarnation(machine.incarnation())),
+        started: Some(timestamp(unix_millis().saturating_sub(driver.now()))),
+        counts: counts.collect(),
+        in_doubt: overview.in_doubt as u64,
+        oldest_in_doubt: overview.oldest_in_doubt.map(timestamp),
+        unconfirmed_aborts: driver.unconfirmed.total() as u64,
+        heuristics: machine.fold().heuristics.len() as u64,
+        quarantined: needs::quarantined(driver) as u64,
+        joined: participants.iter().filter(|one| one.session.is_some()).count() as u64,
+        participants: participants.len() as u64,
+        needs: listed.collect(),
+        total_needs: needs.by_code.values().sum::<usize>() as u64,
+        etag: etag::of_server(machine),
+        store: driver.store.clone(),
+    })
+}
+
+pub(super) fn figures(driver: &mut Driver, _: v1::GetFiguresRequest) -> Result<v1::GetFiguresResponse> {
+    let log = driver.journal.stats();
+    Ok(v1::GetFiguresResponse {
+        log: Some(v1::LogFigures {
+            forces: log.forces,
+            records: log.records,
+            bytes: log.bytes,
+        }),
+        messages_sent: driver.tally.sent.iter().sum(),
+        messages_received: driver.tally.received,
+    })
+}
+
+pub(super) fn find(driver: &mut Driver, request: v1::FindTransactionsRequest) -> Result<Vec<Reported>> {
+    let ids = request.transaction_ids;
+    if ids.len() > MAX_FOUND {
+        let why = format!("{} ids are asked for; the bound is {MAX_FOUND}", ids.len());
+        return Err(refusal::invalid("transaction_ids", why));
+    }
+    let get = |id: &String| driver.get(convert::transaction_id(id)?, None);
+    ids.iter().map(get).collect()
+}
+
+pub(super) fn describe(
+    driver: &mut Driver,
+    request: v1::DescribeTransactionRequest,
+) -> Result<v1::DescribeTransactionResponse> {
+    let reported = driver.get(convert::transaction_id(&request.transaction_id)?, None)?;
+    let (view, machine) = (&reported.view, &driver.machine);
+    let timeline = view.xid.map(|xid| machine.timeline(xid)).unwrap_or_default();
+    let wait = |branch: &BranchView| {
+        let name = &branch.participant;
+        let joined = branch.lineage.is_some_and(|asked| machine.is_joined(name, asked));
+        let is_due = joined && branch.state == BranchState::Committing;
+        let may_hold = branch.is_in_doubt() || reported.unconfirmed.contains(name);
+        // A start forgets the time of the vote; then the decision, which came later, stands in.
+        let voted = Moment::Voted(name.clone());
+        let vote = timeline.moments.iter().find(|(_, moment)| *moment == voted);
+        let since = vote.map(|(at, _)| *at).or(view.decided);
+        v1::BranchWait {
+            participant: name.to_string(),
+            joined,
+            held_since: since.filter(|_| may_hold).map(timestamp),
+            next_attempt: timeline.next.filter(|_| is_due).map(timestamp),
+            last_error: last_error(driver, name),
+        }
+    };
+    let moments = timeline.moments.iter().map(|(at, moment)| {
+        let (kind, participant) = moment_kind(moment);
+        v1::Moment {
+            time: Some(timestamp(*at)),
+            kind: kind.into(),
+            participant: text(participant),
+        }
+    });
+    let paused = view.xid.and_then(|xid| machine.fold().paused.get(&xid));
+    Ok(v1::DescribeTransactionResponse {
+        paused_by: text(paused.map(|by| &by.who)),
+        paused_why: text(paused.map(|by| &by.why)),
+        transaction: Some(convert::transaction(&reported)),
+        etag: etag::of_transaction(view),
+        timeline: moments.collect(),
+        timeline_is_partial: timeline.is_partial,
+        waits: view.branches.iter().map(wait).collect(),
+    })
+}
+
+fn moment_kind(moment: &Moment) -> (v1::MomentKind, Option<&Name>) {
+    match moment {
+        Moment::Executed => (v1::MomentKind::Executed, None),
+        Moment::Asked(name) => (v1::MomentKind::PrepareSent, Some(name)),
+        Moment::Voted(name) => (v1::MomentKind::Voted, Some(name)),
+        Moment::Decided => (v1::MomentKind::Decided, None),
+        Moment::Durable => (v1::MomentKind::Durable, None),
+        Moment::Told(name) => (v1::MomentKind::CommitSent, Some(name)),
+        Moment::ToldAgain(name) => (v1::MomentKind::CommitSentAgain, Some(name)),
+        Moment::Acknowledged(name) => (v1::MomentKind::Acknowledged, Some(name)),
+        Moment::Ended => (v1::MomentKind::Ended, None),
+    }
+}
+
+pub(super) fn participants(
+    driver: &mut Driver,
+    request: v1::ListParticipantsRequest,
+) -> Result<v1::ListParticipantsResponse> {
+    let after = page::decode(&request.page_token, |token| Name::new(token).ok())?;
+    let all = driver.machine.participants_after(after.as_ref());
+    let (views, next_page_token) = match convert::optional_name("name", &request.name)? {
+        Some(name) => (Vec::from_iter(driver.machine.participant(&name)), String::new()),
+        None => page::take(all, request.page_size, |last| last.name.to_string()),
+    };
+    Ok(v1::ListParticipantsResponse {
+        participants: views.iter().map(|view| participant(driver, view)).collect(),
+        next_page_token,
+    })
+}
+
+fn participant(driver: &Driver, view: &ParticipantView) -> v1::Participant {
+    let session = view.session.and_then(|(id, _)| driver.sessions.get(&id));
+    let round_trip = view.round_trip_ms.map(Duration::from_millis);
+    v1::Participant {
+        name: view.name.to_string(),
+        lineage: Some(ids::lineage(view.lineage)),
+        joined: view.session.is_some(),
+        joined_since: session.map(|session| timestamp(session.joined_at)),
+        incarnation: view.session.map(|(_, incarnation)| ids::incarnation(incarnation)),
+        protocol_version: session.map_or(0, |session| session.version),
+        in_progress: view.in_progress as u64,
+        in_doubt: view.in_doubt as u64,
+        unconfirmed_aborts: driver.unconfirmed.count(&view.name) as u64,
+        floor: Some(ids::floor(driver.machine.floor(&view.name))),
+        oldest_in_doubt: view.oldest_in_doubt.map(timestamp),
+        retries_pending: view.retries as u64,
+        round_trip: round_trip.and_then(|time| time.try_into().ok()),
+        last_error: last_error(driver, &view.name),
+        drained: driver.machine.drained().any(|whom| whom == Some(&view.name)),
+        etag: etag::of_participant(&driver.machine, view),
+    }
+}
+
+pub(super) fn heuristics(
+    driver: &mut Driver,
+    request: v1::ListHeuristicsRequest,
+) -> Result<v1::ListHeuristicsResponse> {
+    let after = page::decode(&request.page_token, page::parse_branch)?;
+    let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let all = driver.machine.fold().heuristics.range((from, Bound::Unbounded));
+    let (found, next_page_token) = page::take(all, request.page_size, |(key, _)| page::branch_token(key));
+    let rows = found.iter().map(|((xid, name), entry)| v1::HeuristicStatus {
+        xid: Some(ids::xid(*xid)),
+        participant: name.to_string(),
+        transaction_id: text(driver.machine.transaction_id(*xid)),
+        what: words::heuristic(Some(entry.what)).into(),
+        damage: entry.damage,
+        forgetting: entry.forget.is_some(),
+        etag: etag::of_heuristic(*xid, name, entry),
+    });
+    Ok(v1::ListHeuristicsResponse {
+        heuristics: rows.collect(),
+        next_page_token,
+    })
+}
+
+/// The damaged records of the log, then those of the archive.
+pub(super) fn quarantined(
+    driver: &mut Driver,
+    request: v1::ListQuarantinedRequest,
+) -> Result<v1::ListQuarantinedResponse> {
+    let skip = page::decode(&request.page_token, |token| token.parse().ok())?.unwrap_or(0);
+    let fold = driver.machine.fold();
+    // Damage in the archive expires by itself and is never dismissed, so it has no place in the log's order.
+    let archived = driver.archive.damage().shown().map(|one| (usize::MAX, one));
+    let all = fold.quarantined.iter().enumerate().chain(archived).skip(skip);
+    let token = |_: &_| (skip + page::size(request.page_size)).to_string();
+    let (found, next_page_token) = page::take(all, request.page_size, token);
+    let rows = found.into_iter().map(|(at, record)| {
+        let resolved = record.xid.and_then(|xid| fold.resolved.get(&xid));
+        let decision = resolved.map(|resolved| words::decision(resolved.decision));
+        v1::QuarantinedRecord {
+            xid: record.xid.map(ids::xid),
+            transaction_id: text(record.transaction_id.as_ref()),
+            waiting: fold.is_waiting(at, record),
+            resolved: decision.unwrap_or_default().into(),
+        }
+    });
+    Ok(v1::ListQuarantinedResponse {
+        records: rows.collect(),
+        next_page_token,
+    })
+}
+
+fn last_error(driver: &Driver, participant: &Name) -> Option<v1::ParticipantError> {
+    let (at, status) = driver.session_errors.get(participant)?;
+    Some(v1::ParticipantError {
+        code: format!("{:?}", status.code()),
+        message: cut(status.message()),
+        time: Some(timestamp(*at)),
+    })
+}
+
+/// What fits into the bound of a detail, whole characters only.
+fn cut(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_REASON_DETAIL_BYTES)].to_owned()
+}

@@ -1,0 +1,184 @@
+//! Finds what needs an operator's attention, for `covenant status` and the metric `covenant_needs`.
+
+use std::collections::BTreeMap;
+
+use covenant_rules::coordinator::ParticipantView;
+use covenant_rules::{Coordinator, Heuristic, Millis, Name, TransactionId, UnixMillis};
+
+use crate::clock::unix_millis;
+use crate::driver::Driver;
+use crate::refusal::disk_full_text;
+
+/// The most needs that are listed; the others are only counted.
+const MAX_NEEDS: usize = 100;
+
+/// The stable codes; each has an entry in the runbook.
+const CODES: [&str; 15] = [
+    "SUSPECT",
+    "SUSPECT_CLEARED",
+    "DISK_FULL",
+    "HEURISTIC_DAMAGE",
+    "HAZARD",
+    "QUARANTINED",
+    "PARTICIPANT_AWAY",
+    "PARTICIPANT_EXHAUSTED",
+    "IN_DOUBT_TOO_LONG",
+    "ABORT_UNCONFIRMED",
+    "UNDECIDABLE",
+    "STATE_ROLLED_BACK",
+    "LINEAGE_CHANGED",
+    "DRAINED",
+    "RETRIES_PAUSED",
+];
+
+pub(crate) struct Need {
+    pub(crate) code: &'static str,
+    pub(crate) detail: String,
+    pub(crate) participant: Option<Name>,
+    pub(crate) transaction_id: Option<TransactionId>,
+}
+
+pub(crate) struct Needs {
+    /// At most [`MAX_NEEDS`].
+    pub(crate) listed: Vec<Need>,
+    /// How many there are of each code, 0 included.
+    pub(crate) by_code: BTreeMap<&'static str, usize>,
+}
+
+impl Needs {
+    /// A branch or a participant needs attention when it has been waited for longer than `too_long_ms`.
+    pub(crate) fn find(driver: &mut Driver, participants: &[ParticipantView], too_long_ms: Millis) -> Self {
+        let now = unix_millis();
+        driver.update_participants(now);
+        let mut needs = Self {
+            listed: Vec::new(),
+            by_code: CODES.map(|code| (code, 0)).into(),
+        };
+        needs.of_server(driver);
+        needs.of_orders(&driver.machine);
+        for participant in participants {
+            needs.of_participant(driver, participant, now, too_long_ms);
+        }
+        needs
+    }
+
+    fn add(&mut self, code: &'static str, detail: &str, name: Option<&Name>, id: Option<&TransactionId>) {
+        debug_assert!(CODES.contains(&code), "{code}");
+        *self.by_code.entry(code).or_default() += 1;
+        if self.listed.len() < MAX_NEEDS {
+            self.listed.push(Need {
+                code,
+                detail: detail.to_owned(),
+                participant: name.cloned(),
+                transaction_id: id.cloned(),
+            });
+        }
+    }
+
+    fn of_server(&mut self, driver: &Driver) {
+        let mut add = |code, detail: &str| self.add(code, detail, None, None);
+        if driver.machine.is_suspect() {
+            let detail = "the tail of the log was lost: nothing new is run, and nothing is presumed";
+            add("SUSPECT", detail);
+        }
+        if let Err(detail) = runs_new_ids(&driver.machine) {
+            add("SUSPECT_CLEARED", &detail);
+        }
+        if driver.room.is_full() {
+            add("DISK_FULL", &disk_full_text(driver.room.path()));
+        }
+        if let count @ 1.. = quarantined(driver) {
+            let detail = format!("{count} stored records do not decode; what they may be about is UNKNOWN");
+            add("QUARANTINED", &detail);
+        }
+    }
+
+    fn of_participant(&mut self, driver: &Driver, view: &ParticipantView, now: UnixMillis, long_ms: Millis) {
+        let name = &view.name;
+        let mut add = |code, detail: &str| self.add(code, detail, Some(name), None);
+        let is_old = |since: UnixMillis| now.saturating_sub(since) > long_ms;
+        let presence = view.session.map_or("away", |_| "joined, and does not answer");
+        if view.oldest_in_doubt.is_some_and(is_old) {
+            let count = view.in_doubt;
+            let detail = format!("{count} branches are in doubt; the participant is {presence}");
+            add("IN_DOUBT_TOO_LONG", &detail);
+        }
+        if driver.unconfirmed.oldest(name).is_some_and(is_old) {
+            let detail = format!(
+                "abort decided, not confirmed: {} branches may still hold what they reserved; the participant is {presence}",
+                driver.unconfirmed.count(name)
+            );
+            add("ABORT_UNCONFIRMED", &detail);
+        }
+        if let Some((_, why)) = driver.tally.exhausted.get(name) {
+            let detail = format!("it has no room for new work, and votes NO: {why}");
+            add("PARTICIPANT_EXHAUSTED", &detail);
+        }
+        if view.rolled_back {
+            let detail = "it does not know what it acknowledged, and is kept out: an old copy or a backup was put back";
+            add("STATE_ROLLED_BACK", detail);
+        }
+        if view.exchanged {
+            let detail = "another data directory or database took its name, and lacks what was done: if that is a mistake, stop it now";
+            add("LINEAGE_CHANGED", detail);
+        }
+        if let count @ 1.. = view.undecidable {
+            let detail = format!(
+                "it holds {count} branches that this coordinator's log does not know: decide them there, by `covenant branch`"
+            );
+            add("UNDECIDABLE", &detail);
+        }
+        if let Some(since) = driver.away.get(name).filter(|since| is_old(**since)) {
+            let detail = format!(
+                "away for {} s: a transaction with it holds what the others prepared until its deadline, and aborts; start it",
+                now.saturating_sub(*since) / 1_000
+            );
+            add("PARTICIPANT_AWAY", &detail);
+        }
+    }
+
+    fn of_orders(&mut self, machine: &Coordinator) {
+        for ((xid, participant), entry) in &machine.fold().heuristics {
+            let judged = match (&entry.forget, entry.damage) {
+                (None, Some(true)) => "against the decision",
+                (None, None) => "and the decision is not known yet",
+                _ => continue,
+            };
+            let by_hand = |how| format!("its branch was {how} by hand, {judged}");
+            let lost = "its branch was lost: nobody knows which way it went";
+            let (code, detail) = match entry.what {
+                Heuristic::Commit => ("HEURISTIC_DAMAGE", by_hand("committed")),
+                Heuristic::Abort => ("HEURISTIC_DAMAGE", by_hand("aborted")),
+                Heuristic::Mixed | Heuristic::Hazard => ("HAZARD", lost.to_owned()),
+            };
+            self.add(code, &detail, Some(participant), machine.transaction_id(*xid));
+        }
+        // Drains and pauses are listed because operators forget them.
+        for whom in machine.drained() {
+            let detail = "an operator drains it: no new transaction is run";
+            self.add("DRAINED", detail, whom, None);
+        }
+        for xid in machine.fold().paused.keys() {
+            let detail = "an operator paused it: COMMIT is not repeated";
+            self.add("RETRIES_PAUSED", detail, None, machine.transaction_id(*xid));
+        }
+    }
+}
+
+/// How many damaged records, of the log and of the archive, wait for an operator.
+pub(crate) fn quarantined(driver: &Driver) -> usize {
+    let fold = driver.machine.fold();
+    let archived = driver.archive.damage().shown();
+    fold.waiting_quarantined().count() + archived.filter(|one| fold.is_waiting(usize::MAX, one)).count()
+}
+
+/// An error while new ids are still UNKNOWN because SUSPECT was cleared (R3).
+pub(crate) fn runs_new_ids(machine: &Coordinator) -> Result<(), String> {
+    let until = machine.new_ids_unknown_until().unwrap_or(0);
+    match until.saturating_sub(unix_millis()).div_ceil(1_000) {
+        0 => Ok(()),
+        seconds => Err(format!(
+            "SUSPECT was cleared: for {seconds} s more a new id is answered UNKNOWN and not run; wait"
+        )),
+    }
+}

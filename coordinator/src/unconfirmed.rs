@@ -1,0 +1,122 @@
+//! Tracks the branches whose ABORT is decided but not confirmed: their participant may still hold money or locks.
+//!
+//! Presumed abort needs no acknowledgement, so no decision depends on this and nothing of it is stored. It exists so that
+//! callers and operators are not told that a frozen participant has let go (PROTOCOL.md, section 8).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use covenant_rules::coordinator::{BranchView, View};
+use covenant_rules::{BranchState, Coordinator, Limits, Lineage, Name, Outcome, UnixMillis, Vote, Xid};
+use tokio::time::Instant;
+
+/// The most aborts tracked for one participant: as many branches as it can keep.
+const MAX_UNCONFIRMED: usize = Limits::DEFAULT.max_participant_branches;
+
+/// A transaction as it is reported to callers and operators.
+#[derive(Debug)]
+pub(crate) struct Reported {
+    pub(crate) view: Box<View>,
+    /// The participants that have not confirmed its ABORT.
+    pub(crate) unconfirmed: Vec<Name>,
+}
+
+struct Abort {
+    /// Only the lineage that was asked to prepare can confirm.
+    lineage: Lineage,
+    decided: UnixMillis,
+    sent: Instant,
+}
+
+/// Has an entry for each participant that joined since this start.
+#[derive(Default)]
+pub(crate) struct UnconfirmedAborts(BTreeMap<Name, BTreeMap<Xid, Abort>>);
+
+impl UnconfirmedAborts {
+    /// Notes that a participant joined, and returns the aborts that it has to confirm.
+    pub(crate) fn joined(&mut self, name: &Name, lineage: Lineage) -> Vec<Xid> {
+        let aborts = self.0.entry(name.clone()).or_default().iter();
+        let own = aborts.filter(|(_, abort)| abort.lineage == lineage);
+        own.map(|(xid, _)| *xid).collect()
+    }
+
+    /// Drops the aborts of lineages that were retired or replaced: nobody will confirm them.
+    pub(crate) fn drop_replaced(&mut self, machine: &Coordinator) {
+        for (name, aborts) in self.0.iter_mut().filter(|(_, aborts)| !aborts.is_empty()) {
+            let holder = machine.participant(name).map(|view| view.lineage);
+            aborts.retain(|_, abort| Some(abort.lineage) == holder);
+        }
+    }
+
+    /// Tracks the branches of an aborted transaction that may be prepared: all of them, or `only` one.
+    pub(crate) fn track(&mut self, outcome: &Outcome, only: Option<&Name>) {
+        for branch in &outcome.branches {
+            // Without a lineage it was never sent PREPARE.
+            if let (Some(lineage), None | Some(Vote::Yes)) = (branch.lineage, &branch.vote)
+                && only.is_none_or(|only| *only == branch.participant)
+                && let Some(aborts) = self.0.get_mut(&branch.participant)
+                && aborts.len() < MAX_UNCONFIRMED
+            {
+                let abort = Abort {
+                    lineage,
+                    decided: outcome.decided,
+                    sent: Instant::now(),
+                };
+                aborts.insert(outcome.xid, abort);
+            }
+        }
+    }
+
+    /// Ends the tracking of a branch; returns whether it was tracked.
+    pub(crate) fn confirm(&mut self, name: &Name, lineage: Lineage, xid: Xid) -> bool {
+        self.0.get_mut(name).is_some_and(|aborts| {
+            aborts.get(&xid).is_some_and(|abort| abort.lineage == lineage) && aborts.remove(&xid).is_some()
+        })
+    }
+
+    fn of(&self, name: &Name) -> impl Iterator<Item = (&Xid, &Abort)> {
+        self.0.get(name).into_iter().flatten()
+    }
+
+    pub(crate) fn sent_before(&self, name: &Name, time: Instant) -> Vec<Xid> {
+        let old = self.of(name).filter(|(_, abort)| abort.sent < time);
+        old.map(|(xid, _)| *xid).collect()
+    }
+
+    /// When the oldest unconfirmed abort of a participant was decided.
+    pub(crate) fn oldest(&self, name: &Name) -> Option<UnixMillis> {
+        self.of(name).map(|(_, abort)| abort.decided).min()
+    }
+
+    pub(crate) fn count(&self, name: &Name) -> usize {
+        self.0.get(name).map_or(0, BTreeMap::len)
+    }
+
+    pub(crate) fn total(&self) -> usize {
+        self.0.values().map(BTreeMap::len).sum()
+    }
+
+    /// The first `limit` attempts after this one that have an unconfirmed branch, sorted.
+    pub(crate) fn attempts_after(&self, after: Option<Xid>, limit: usize) -> Vec<Xid> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let aborts = self.0.values().flat_map(|one| one.range(range).take(limit));
+        let attempts: BTreeSet<Xid> = aborts.map(|(xid, _)| *xid).collect();
+        attempts.into_iter().take(limit).collect()
+    }
+
+    /// Adds to a view which of its branches are unconfirmed.
+    pub(crate) fn report(&self, machine: &Coordinator, view: Box<View>) -> Reported {
+        let is_unconfirmed = |branch: &&BranchView| match self.0.get(&branch.participant) {
+            Some(aborts) => view.xid.is_some_and(|xid| aborts.contains_key(&xid)),
+            // It has not joined since this start, which does not know what it confirmed before.
+            None => {
+                let holder = machine.fold().participants.get(&branch.participant);
+                holder.is_some_and(|holder| branch.lineage == Some(holder.lineage))
+            }
+        };
+        let was_told = |branch: &&BranchView| branch.state == BranchState::Aborted && branch.reason.is_none();
+        let unconfirmed = view.branches.iter().filter(was_told).filter(is_unconfirmed);
+        let unconfirmed = unconfirmed.map(|branch| branch.participant.clone()).collect();
+        Reported { view, unconfirmed }
+    }
+}
