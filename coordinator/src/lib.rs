@@ -5,6 +5,7 @@
 //! | `server` | starts and stops everything; begin here |
 //! | `config`, `error` | the settings with their bounds; why the server ended |
 //! | `recovery` | replays the log into the machine |
+//! | `restore` | gives a log that was restored from a backup a new lineage |
 //! | `driver` | the one loop that owns the machine: `handle` reaches it; `requests`, `orders` and `sessions` feed it; `effects` carries out what it asks for; `traced` records spans; `stopping` ends it |
 //! | `grpc` | the services `transaction` (with `many`, `listing`), `participant` and `operator` (with `operator_views`, `orders`, `consequences`); their helpers `convert` and `page`; the limits `connections`, `partial_messages` and `unread_pages` |
 //! | `outbox`, `answers` | queue outgoing frames: for a participant; for a stream of callers |
@@ -35,6 +36,7 @@ mod needs;
 mod outbox;
 mod recovery;
 mod refusal;
+mod restore;
 mod server;
 mod tally;
 mod unconfirmed;
@@ -42,4 +44,5 @@ mod unconfirmed;
 pub use config::Config;
 pub use driver::Unfinished;
 pub use error::Error;
+pub use restore::renew_lineage;
 pub use server::{Listeners, Ready, serve, serve_reporting, serve_retaining};

@@ -87,18 +87,18 @@ pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error
 }
 
 /// The records of a replay, decoded or quarantined; it ends early when it fails.
-struct Reader {
+pub(crate) struct Reader {
     replay: Replay,
     /// Pieces of quarantined bytes that come next.
     pieces: VecDeque<Record>,
     replayed: u64,
     quarantined: usize,
     has_lineage: bool,
-    failed: Option<Error>,
+    pub(crate) failed: Option<Error>,
 }
 
 impl Reader {
-    fn new(replay: Replay) -> Self {
+    pub(crate) fn new(replay: Replay) -> Self {
         Self {
             replay,
             pieces: VecDeque::new(),
@@ -194,7 +194,7 @@ pub(crate) fn push_record(records: &mut Records, record: &Record, force: bool) {
     records.push(head, if force { Force::Now } else { Force::Lazy }, &payload);
 }
 
-fn random() -> Result<u128, Error> {
+pub(crate) fn random() -> Result<u128, Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(Error::Random)?;
     // The version and variant of a random UUID (RFC 9562, section 5.4).

@@ -127,7 +127,9 @@ pub async fn serve_reporting(
     };
     let _monitor = JoinSet::from_iter(metrics.map(|listener| covenant_monitor::serve(listener, monitor)));
     let (stop, stopped) = oneshot::channel::<()>();
-    let mut transport = tokio::spawn(grpc::serve(config.clone(), grpc, handle.clone(), stopped));
+    let backups = covenant_backup::Source::default();
+    let transport = grpc::serve(config.clone(), grpc, handle.clone(), backups.service(), stopped);
+    let mut transport = tokio::spawn(transport);
 
     tokio::pin!(shutdown);
     tokio::select! {
@@ -139,6 +141,7 @@ pub async fn serve_reporting(
         tokio::task::spawn_blocking(move || recovery::recover(&config, &crash)).await??
     };
     log_start(&recovered);
+    let journal = recovered.journal.clone();
     let about = Ready {
         listen,
         metrics_listen,
@@ -166,6 +169,7 @@ pub async fn serve_reporting(
         // The loop says Serving when the new incarnation is durable; without it there is no loop any more.
         if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {
             let start_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            backups.offer(&journal);
             ready(Ready { start_ms, ..about });
         }
         (&mut shutdown).await;
@@ -232,9 +236,10 @@ fn log_start(recovered: &recovery::Recovered) {
     );
     if recovered.machine.is_suspect() {
         tracing::error!(
-            "the log is SUSPECT: records that were forced in it are gone. Decisions that are still there are carried out; \
-             nothing new is run, and every other question is answered UNKNOWN. Keep the data directory, copy it, and \
-             restore the log from where it is whole; until then this coordinator is not SERVING"
+            code = "SUSPECT",
+            "the log is SUSPECT: it was restored from a backup, or its last records are gone. Decisions that it has are \
+             carried out; nothing new is run, and every other question is answered UNKNOWN. Make sure that no other copy \
+             of this coordinator runs, then run `covenant coordinator clear-suspect` (RUNBOOK.md, SUSPECT)"
         );
     }
 }

@@ -46,6 +46,7 @@ fn runtime() -> io::Result<Runtime> {
 
 fn main() -> ExitCode {
     let (command, output) = commands::parse();
+    covenant_journal::quiet_store_panics();
     let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -51,33 +51,38 @@ pub(crate) struct OrderArgs {
 
 impl ConfirmArgs {
     pub(crate) fn actor(&self) -> String {
-        self.actor.clone().unwrap_or_else(|| {
-            let user = ["USER", "LOGNAME"]
-                .into_iter()
-                .find_map(|name| std::env::var(name).ok());
-            let user = user.filter(|user| !user.is_empty()).unwrap_or_else(|| {
-                let owner = std::fs::metadata("/proc/self").map_or(0, |process| process.uid());
-                format!("uid {owner}")
-            });
-            let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-            format!("{user}@{}", host.trim())
-        })
+        self.actor.clone().unwrap_or_else(default_actor)
     }
 
     /// Whether the person at the terminal agrees, or said so before.
     pub(crate) fn agrees(&self, what: &str) -> Result<bool, Failure> {
-        if self.yes {
-            return Ok(true);
-        }
-        if !std::io::stdin().is_terminal() {
-            let why = "stdin is not a terminal: give --yes to confirm, or --dry-run to see the consequences";
-            return Err(Failure::usage("CONFIRM", why));
-        }
-        let _ = write!(std::io::stderr(), "{what}. Go on? [y/N] ");
-        let mut answer = String::new();
-        let read = std::io::stdin().lock().read_line(&mut answer);
-        Ok(read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes"))
+        Ok(self.yes || agrees(what)?)
     }
+}
+
+/// The user and the host.
+pub(crate) fn default_actor() -> String {
+    let user = ["USER", "LOGNAME"]
+        .into_iter()
+        .find_map(|name| std::env::var(name).ok());
+    let user = user.filter(|user| !user.is_empty()).unwrap_or_else(|| {
+        let owner = std::fs::metadata("/proc/self").map_or(0, |process| process.uid());
+        format!("uid {owner}")
+    });
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    format!("{user}@{}", host.trim())
+}
+
+/// Asks the person at the terminal.
+pub(crate) fn agrees(what: &str) -> Result<bool, Failure> {
+    if !std::io::stdin().is_terminal() {
+        let why = "stdin is not a terminal: give --yes to confirm, or --dry-run to see the consequences";
+        return Err(Failure::usage("CONFIRM", why));
+    }
+    let _ = write!(std::io::stderr(), "{what}. Go on? [y/N] ");
+    let mut answer = String::new();
+    let read = std::io::stdin().lock().read_line(&mut answer);
+    Ok(read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
 /// Waits for an answer, unless a signal comes before it.

@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
+pub(crate) use crate::exit::journal_failure;
 use crate::exit::{Exit, Failure};
 use crate::output;
 
@@ -175,24 +176,22 @@ impl Stop {
     }
 }
 
-/// Why a journal did not open, with its exit code.
-pub(crate) fn journal_failure(error: &covenant_journal::Error) -> Failure {
-    use covenant_journal::Error as Journal;
-    let exit = match error {
-        Journal::NotADirectory { .. }
-        | Journal::NotCovenant { .. }
-        | Journal::OtherRole { .. }
-        | Journal::CannotTellCached { .. }
-        | Journal::NotOnDisk { .. } => Exit::Usage,
-        Journal::Locked { .. } | Journal::NewerFormat { .. } => Exit::WrongState,
-        Journal::Io { source, .. } => match source.kind() {
-            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Exit::NotAllowed,
-            io::ErrorKind::NotADirectory => Exit::Usage,
-            _ => Exit::Internal,
-        },
-        _ => Exit::Internal,
-    };
-    Failure::new(exit, "DATA_DIRECTORY", error.to_string())
+/// Adds to the failure of a damaged log what is still readable, and the commands that work while nothing serves.
+pub(crate) fn damaged_log(mut failure: Failure, directory: &Path) -> Failure {
+    let found = covenant_journal::Salvage::of(directory)
+        .into_iter()
+        .flatten()
+        .flatten();
+    let readable = found.filter(|found| found.record.is_ok()).count();
+    failure.message += &format!(
+        ". {readable} records are still readable. The steps, also without a backup: RUNBOOK.md, Damaged log"
+    );
+    let directory = crate::parse::option("--data-dir", &directory.to_string_lossy());
+    failure.next = vec![
+        format!("covenant log dump --unfinished {directory}"),
+        "covenant restore --from BACKUP --data-dir NEW_DIR".to_owned(),
+    ];
+    failure
 }
 
 /// An error with all its causes on one line.

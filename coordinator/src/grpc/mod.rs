@@ -54,6 +54,7 @@ pub(crate) async fn serve(
     config: Config,
     listener: TcpListener,
     handle: Handle,
+    backups: covenant_backup::Server,
     stopped: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -95,6 +96,7 @@ pub(crate) async fn serve(
         .http2_keepalive_timeout(Some(Duration::from_millis(sessions.keep_alive_timeout_ms)))
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .add_service(health)
+        .add_service(backups)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions.max_decoding_message_size(MAX_REQUEST_BYTES))

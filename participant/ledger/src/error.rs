@@ -122,6 +122,18 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// Whether stored records are damaged or missing.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Journal(error) => error.is_damage(),
+            Self::Record { .. } | Self::Unreadable { .. } | Self::NoLineage | Self::Entry { .. } => true,
+            _ => false,
+        }
+    }
+}
+
 fn place(lsn: Option<Lsn>) -> String {
     lsn.map_or_else(|| "in the checkpoint".to_owned(), |lsn| lsn.to_string())
 }

@@ -110,6 +110,19 @@ fn decode_block(bytes: &[u8]) -> Result<impl Iterator<Item = Range<usize>>, &'st
     }))
 }
 
+/// If a block of one chunk begins here: gives its items to `take`, and returns its length.
+pub(crate) fn find_block(bytes: &[u8], mut take: impl FnMut(&[u8])) -> Option<usize> {
+    let count = block_lens(bytes.get(CRC_BYTES..FIXED_BYTES)?).next()?;
+    let lens_end = FIXED_BYTES + LEN_BYTES * count;
+    let lens = bytes
+        .get(FIXED_BYTES..lens_end)
+        .filter(|_| (1..=MAX_BLOCK_ITEMS).contains(&count))?;
+    let fits = |sum, len| (len > 0 && sum + len <= CHUNK_BYTES).then_some(sum + len);
+    let block = bytes.get(..block_lens(lens).try_fold(lens_end, fits)?)?;
+    decode_block(block).ok()?.for_each(|place| take(&block[place]));
+    Some(block.len())
+}
+
 fn block_lens(lens: &[u8]) -> impl Iterator<Item = usize> {
     lens.chunks_exact(LEN_BYTES)
         .map(|pair| usize::from(u16::from_le_bytes([pair[0], pair[1]])))
@@ -131,13 +144,13 @@ impl Bounds {
 }
 
 /// A block as [`ArchiveReader::get`] keeps it. No block ever changes.
-struct Kept {
+struct CachedBlock {
     first: u64,
     bytes: Vec<u8>,
     items: Vec<Range<usize>>,
 }
 
-impl Kept {
+impl CachedBlock {
     fn item(&self, index: u64) -> Option<&[u8]> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.items.get(at).map(|place| &self.bytes[place.clone()])
@@ -151,7 +164,7 @@ pub struct ArchiveReader {
     bounds: Arc<Bounds>,
     /// What was read last: whoever gets one item after the other mostly wants neighbours, and a block costs a search of
     /// the disk. The latest is in front.
-    kept: Arc<Mutex<VecDeque<Kept>>>,
+    kept: Arc<Mutex<VecDeque<CachedBlock>>>,
 }
 
 impl ArchiveReader {
@@ -181,7 +194,7 @@ impl ArchiveReader {
         if index < self.start() || index >= self.end() {
             return Ok(None);
         }
-        let copied = |block: &Kept| block.item(index).map(<[u8]>::to_vec);
+        let copied = |block: &CachedBlock| block.item(index).map(<[u8]>::to_vec);
         if let Some(item) = self.kept().iter().find_map(copied) {
             return Ok(Some(item));
         }
@@ -198,12 +211,12 @@ impl ArchiveReader {
         Ok(item)
     }
 
-    fn kept(&self) -> MutexGuard<'_, VecDeque<Kept>> {
+    fn kept(&self) -> MutexGuard<'_, VecDeque<CachedBlock>> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The block that holds this item.
-    fn block_with(&self, index: u64) -> Result<Kept, Error> {
+    fn block_with(&self, index: u64) -> Result<CachedBlock, Error> {
         let damaged = |why| Error::ArchiveDamaged {
             first: index,
             last: index,
@@ -227,7 +240,7 @@ impl ArchiveReader {
             }
         };
         let items = decode_block(&bytes).map_err(damaged)?.collect();
-        let found = Kept {
+        let found = CachedBlock {
             first: block.first,
             bytes,
             items,

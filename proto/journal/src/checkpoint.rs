@@ -7,7 +7,7 @@
 
 use crate::archive::{self, BlockKey};
 use crate::entry::{self, SliceKey};
-use crate::envelope::Records;
+use crate::envelope::{Records, read_u32};
 use crate::error::Error;
 use crate::image::{Batch, Image, ImageError, Key, Space};
 use crate::limits::MAX_ENTRY_BYTES;
@@ -78,7 +78,7 @@ impl Manifest {
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         let bytes: &[u8; MANIFEST_BYTES] = bytes.try_into().map_err(|_| "it has another length")?;
         let (body, crc) = bytes.split_at(MANIFEST_BYTES - 4);
-        if crc32c::crc32c(body) != entry_crc(crc) {
+        if crc32c::crc32c(body) != read_u32(crc) {
             return Err("its checksum does not hold");
         }
         if body[0] != MANIFEST_VERSION {
@@ -118,10 +118,6 @@ impl Manifest {
             running,
         }
     }
-}
-
-fn entry_crc(bytes: &[u8]) -> u32 {
-    crate::envelope::read_u32(bytes)
 }
 
 /// What a force made of the job.
@@ -242,12 +238,12 @@ impl Job {
     }
 
     /// Everything that `step` applied is durable.
-    pub(crate) fn forced(&mut self, image: &dyn Image) -> Result<Progress, ImageError> {
+    pub(crate) fn forced(&mut self, image: &dyn Image, backup_runs: bool) -> Result<Progress, ImageError> {
         match self.phase {
             Phase::Switched => {
                 // The fold is on disk: its memory can go before the sweep.
                 self.work = Checkpoint::default();
-                self.phase = Phase::Sweep(Sweep::new(image, &self.new)?);
+                self.phase = Phase::Sweep(Sweep::new(image, &self.new, backup_runs)?);
                 Ok(Progress::Switched(self.new))
             }
             Phase::Done => Ok(Progress::Done),

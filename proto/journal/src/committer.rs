@@ -5,7 +5,6 @@
 //! completed after it. While one group is forced the next one fills. A running checkpoint adds at most one
 //! bounded slice to each round, and makes rounds of its own while nothing else waits.
 
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -20,58 +19,12 @@ use crate::checkpoint::{CheckpointStatus, Job, Manifest, Progress};
 use crate::entry::{self, LogKey};
 use crate::image::{Batch, Image, ImageError, Space};
 use crate::limits::FORCES_PER_VERIFY;
+use crate::options::{FatalCause, Options, Stage};
 use crate::queue::{Due, Group, Queue};
+use crate::replay::Survey;
 use crate::sled_image::panic_message;
 use crate::spread::Spreading;
 use crate::waiters::Waiters;
-
-/// Why a journal cannot go on; the result of what was being forced is unknown.
-#[derive(Debug, thiserror::Error)]
-pub enum FatalCause {
-    /// Writing to the image failed.
-    #[error("writing the journal failed: {0}; the process must end, the next start decides")]
-    Write(#[source] ImageError),
-    /// The force failed.
-    #[error("forcing the journal failed: {0}; the process must end, the next start decides")]
-    Force(#[source] ImageError),
-    /// Writing and forcing took longer than the bound.
-    #[error(
-        "forcing the journal took longer than {timeout:?}; the process must end, the next start decides; \
-         look at the disk"
-    )]
-    TimedOut {
-        /// The bound, `Options::force_timeout`.
-        timeout: Duration,
-    },
-    /// The committer panicked.
-    #[error("the journal's committer panicked ({why}); the process must end, the next start decides")]
-    Panicked {
-        /// The panic's message.
-        why: String,
-    },
-}
-
-/// Where a probe is called.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Stage {
-    /// At open: the log file is synced and out of the page cache, nothing was read. LSNs are 0.
-    StartSynced,
-    /// At open: about half of the records were replayed; called once, if there is any record. LSNs: those
-    /// of the record that comes next (0 for one of the checkpoint).
-    ReplayMid,
-    /// An entry with these records is in the file and not yet durable.
-    Written,
-    /// The entry is durable and nobody was told.
-    Forced,
-    /// Between two slices of a checkpoint; both LSNs are the checkpoint's.
-    CheckpointMid,
-}
-
-/// A hook for crash tests: stage, first LSN, last LSN. It runs on the thread that it interrupts.
-pub type Probe = Arc<dyn Fn(Stage, u64, u64) + Send + Sync>;
-
-/// What to do when the journal cannot go on.
-pub type OnFatal = Arc<dyn Fn(FatalCause) + Send + Sync>;
 
 /// Counters since the open, for figures.
 #[derive(Debug, Default)]
@@ -97,45 +50,21 @@ pub(crate) struct Shared {
     pub(crate) bounds: Arc<Bounds>,
     /// How many links of the chain are durable.
     pub(crate) links: Arc<AtomicU64>,
-    pub(crate) on_fatal: OnFatal,
-    pub(crate) probe: Option<Probe>,
-    pub(crate) force_timeout: Duration,
+    pub(crate) options: Options,
+    pub(crate) backup_runs: AtomicBool,
     fatal: AtomicBool,
     epoch: Instant,
     /// Milliseconds from `epoch` to the beginning of the round under way, plus 1; 0: none.
     round_began_ms: AtomicU64,
 }
 
-impl fmt::Debug for Shared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared")
-            .field("durable", &self.waiters.durable())
-            .finish_non_exhaustive()
-    }
-}
-
-/// What a journal begins with.
-pub(crate) struct Beginning {
-    pub(crate) last_lsn: u64,
-    pub(crate) log_bytes: u64,
-    pub(crate) manifest: Manifest,
-    pub(crate) links: u64,
-    pub(crate) on_fatal: OnFatal,
-    pub(crate) probe: Option<Probe>,
-    pub(crate) force_timeout: Duration,
-}
-
 impl Shared {
-    pub(crate) fn new(beginning: Beginning) -> Self {
-        let Beginning {
+    pub(crate) fn new(survey: &Survey, links: u64, options: Options) -> Self {
+        let Survey {
+            manifest,
             last_lsn,
             log_bytes,
-            manifest,
-            links,
-            on_fatal,
-            probe,
-            force_timeout,
-        } = beginning;
+        } = *survey;
         let bounds = Arc::new(Bounds::default());
         bounds.publish(manifest.archive_start, manifest.archive_end);
         let counters = Counters {
@@ -143,7 +72,7 @@ impl Shared {
             ..Counters::default()
         };
         Self {
-            queue: Mutex::new(Queue::new(last_lsn + 1)),
+            queue: Mutex::new(Queue::new(last_lsn, links)),
             wake: Condvar::new(),
             waiters: Waiters::new(last_lsn),
             durable: watch::Sender::new(last_lsn),
@@ -152,9 +81,8 @@ impl Shared {
             counters,
             bounds,
             links: Arc::new(AtomicU64::new(links)),
-            on_fatal,
-            probe,
-            force_timeout,
+            options,
+            backup_runs: AtomicBool::new(false),
             fatal: AtomicBool::new(false),
             epoch: Instant::now(),
             round_began_ms: AtomicU64::new(0),
@@ -167,7 +95,7 @@ impl Shared {
     }
 
     pub(crate) fn probe(&self, stage: Stage, first: u64, last: u64) {
-        if let Some(probe) = &self.probe {
+        if let Some(probe) = &self.options.probe {
             probe(stage, first, last);
         }
     }
@@ -198,26 +126,20 @@ impl Shared {
         }
         self.waiters.freeze();
         self.lock_queue().stop(&cause.to_string());
-        (self.on_fatal)(cause);
+        (self.options.on_fatal)(cause);
     }
-}
-
-/// The default of `Options::on_fatal`: says why on the log, and aborts.
-pub(crate) fn abort_process(cause: FatalCause) {
-    tracing::error!(%cause, "the journal cannot go on");
-    std::process::abort();
 }
 
 /// Watches that no round outlasts the bound; ends when the committer, which owns the sender, ends.
 pub(crate) fn watch_rounds(shared: &Shared, committer: &Receiver<()>) {
-    let pause = (shared.force_timeout / 8).max(Duration::from_millis(1));
+    let pause = (shared.options.force_timeout / 8).max(Duration::from_millis(1));
     while committer.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         if shared
             .round_under_way()
-            .is_some_and(|round| round > shared.force_timeout)
+            .is_some_and(|round| round > shared.options.force_timeout)
         {
             shared.fail(FatalCause::TimedOut {
-                timeout: shared.force_timeout,
+                timeout: shared.options.force_timeout,
             });
             return;
         }
@@ -417,7 +339,7 @@ impl Committer {
         let last = group.last();
         let bytes = group.bytes.len();
         self.shared.links.store(self.chain.next, Ordering::Release);
-        self.shared.lock_queue().recycle(group);
+        self.shared.lock_queue().forced(group, self.chain.next);
         self.shared.backlog_bytes.fetch_sub(bytes, Ordering::AcqRel);
         if let Some(woken) = self.shared.waiters.take(last) {
             self.shared.durable.send_replace(last);
@@ -430,7 +352,8 @@ impl Committer {
             return Ok(());
         };
         let lsn = job.lsn();
-        match job.forced(&*self.image).map_err(FatalCause::Write)? {
+        let backup_runs = self.shared.backup_runs.load(Ordering::SeqCst);
+        match job.forced(&*self.image, backup_runs).map_err(FatalCause::Write)? {
             Progress::Running => {}
             Progress::Switched(manifest) => {
                 self.image.force_end().map_err(FatalCause::Force)?;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::page_cache::drop_from_cache;
+use crate::page_cache::FileSystem;
 use crate::snapshot::{self, Snapshots};
 use crate::tail::Tail;
 
@@ -30,6 +30,11 @@ const BEGUN: &str = "begun";
 /// How far the log was forced (`end_mark`).
 pub(crate) const END: &str = "end";
 
+/// The role of a directory during a restore. It and [`RETIRED`] are roles so that older versions refuse them, too.
+pub(crate) const RESTORING: &str = "restore that did not finish";
+/// What the role of a retired directory begins with.
+pub(crate) const RETIRED: &str = "retired ";
+
 /// What the `format` file says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Format {
@@ -38,6 +43,16 @@ pub(crate) struct Format {
     /// Whether the making of the directory has not ended; then it holds nothing that counts.
     #[serde(default)]
     making: bool,
+}
+
+impl Format {
+    fn ready(role: &str) -> Self {
+        Self {
+            format: FORMAT,
+            role: role.to_owned(),
+            making: false,
+        }
+    }
 }
 
 /// What the start did before anything was read.
@@ -69,27 +84,17 @@ pub struct Directory {
 /// at the snapshots.
 ///
 /// # Errors
-/// All that [`Error`] says of directories; the directory is then as it was, but for its lock file, and that one too
-/// goes after [`Error::NotOnDisk`].
+/// All that [`Error`] says of directories; the directory is then as it was, but for its lock file.
 pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
-    let mut made = Vec::new();
-    make_directory(path, &mut made)?;
-    require_ours(path)?;
-    let lock_path = path.join(LOCK);
-    let lock_is_new = !lock_path.exists();
-    let lock = take_lock(path)?;
-    if let Err(refused) = require_disk(&lock, path) {
-        // What cannot be removed stays: the refusal says what matters.
-        if lock_is_new {
-            let _ = fs::remove_file(&lock_path);
-        }
-        for path in made.iter().rev() {
-            let _ = fs::remove_dir(path);
-        }
-        return Err(refused);
+    let file_system = FileSystem::of(path);
+    if file_system == FileSystem::Memory {
+        return Err(Error::NotOnDisk { path: path.into() });
     }
+    make_directory(path)?;
+    require_ours(path)?;
+    let lock = take_lock(path)?;
     let making = match read_format(path, role)? {
-        Some(format) if !format.making => None,
+        Some(format) if !format.making && role != RESTORING => None,
         Some(_) | None => Some(begin_making(path, role)?),
     };
     let mut report = StartReport::default();
@@ -98,12 +103,17 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
     let mut newest = None;
     if making.is_none() {
         log_file.sync_data().map_err(Error::io("sync", &log_path))?;
-        (report.pages_dropped, report.drop_attempts) = drop_from_cache(&log_file, &log_path)?;
+        (report.pages_dropped, report.drop_attempts) = file_system.drop_from_cache(&log_file, &log_path)?;
         let tail = Tail::read(&log_file).map_err(Error::io("read", &log_path))?;
         let found = Snapshots::find(path, &tail)?;
         report.snapshots_removed = found.unused;
         newest = found.newest;
     } else {
+        // The warning about a file system that cannot tell should come before anything is promised on it.
+        if file_system == FileSystem::Other {
+            lock.sync_data().map_err(Error::io("sync", path))?;
+            file_system.drop_from_cache(&lock, path)?;
+        }
         snapshot::remove_others(path, None)?;
     }
     Ok(Directory {
@@ -122,7 +132,11 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
 /// All that [`Error`] says of directories that were in use.
 pub(crate) fn prepare_copy(path: &Path, role: &str) -> Result<Directory, Error> {
     let lock = take_lock(path)?;
-    if read_format(path, role)?.is_none_or(|format| format.making) {
+    let format = match read_format(path, role) {
+        Err(Error::Retired { .. }) => any_format(path),
+        other => other,
+    };
+    if format?.is_none_or(|format| format.making) {
         return Err(Error::Corrupted {
             what: path.display().to_string(),
             why: "it was never made to its end, or has no `format` file".to_owned(),
@@ -142,20 +156,6 @@ pub(crate) fn prepare_copy(path: &Path, role: &str) -> Result<Directory, Error> 
     })
 }
 
-/// On a file system that keeps its files only in memory the next start would be refused; so is the first, before
-/// anything is promised there. The lock file, just written, is what it is tried with.
-fn require_disk(lock: &File, path: &Path) -> Result<(), Error> {
-    let lock_path = path.join(LOCK);
-    lock.sync_data().map_err(Error::io("sync", &lock_path))?;
-    match drop_from_cache(lock, &lock_path) {
-        Ok(_) => Ok(()),
-        Err(Error::StillCached { .. } | Error::CannotTellCached { .. }) => Err(Error::NotOnDisk {
-            path: path.to_path_buf(),
-        }),
-        Err(other) => Err(other),
-    }
-}
-
 pub(crate) fn sync_directory(path: &Path) -> Result<(), Error> {
     File::open(path)
         .and_then(|directory| directory.sync_all())
@@ -167,8 +167,8 @@ fn sync_parent(path: &Path) -> Result<(), Error> {
     path.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Makes the directory and its parents where they are missing, and notes those, the highest first.
-fn make_directory(path: &Path, made: &mut Vec<PathBuf>) -> Result<(), Error> {
+/// Makes the directory and its parents where they are missing.
+fn make_directory(path: &Path) -> Result<(), Error> {
     match fs::metadata(path) {
         Ok(found) if found.is_dir() => Ok(()),
         Ok(_) => Err(Error::NotADirectory {
@@ -176,10 +176,9 @@ fn make_directory(path: &Path, made: &mut Vec<PathBuf>) -> Result<(), Error> {
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-                make_directory(parent, made)?;
+                make_directory(parent)?;
             }
             fs::create_dir(path).map_err(Error::io("create directory", path))?;
-            made.push(path.to_path_buf());
             sync_directory(path)?;
             sync_parent(path)
         }
@@ -262,6 +261,10 @@ pub(crate) fn role(path: &Path) -> Result<Option<String>, Error> {
 
 fn read_format(path: &Path, role: &str) -> Result<Option<Format>, Error> {
     match any_format(path)? {
+        Some(format) if format.role.starts_with(RETIRED) => Err(Error::Retired { path: path.into() }),
+        Some(format) if format.role == RESTORING && role != RESTORING => {
+            Err(Error::RestoreUnfinished { path: path.into() })
+        }
         Some(format) if format.role != role => Err(Error::OtherRole {
             path: path.to_path_buf(),
             found: format.role,
@@ -298,6 +301,11 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
     serde_json::from_slice(&text).map(Some).map_err(damaged)
 }
 
+/// Gives a finished directory to another role, durably.
+pub(crate) fn set_role(path: &Path, role: &str) -> Result<(), Error> {
+    write_format(path, &Format::ready(role))
+}
+
 fn write_format(path: &Path, format: &Format) -> Result<(), Error> {
     let temporary = path.join(FORMAT_TEMPORARY);
     let write = || {
@@ -313,11 +321,7 @@ fn write_format(path: &Path, format: &Format) -> Result<(), Error> {
 
 /// Marks the directory as being made, and clears what an earlier making left.
 fn begin_making(path: &Path, role: &str) -> Result<Format, Error> {
-    let ready = Format {
-        format: FORMAT,
-        role: role.to_owned(),
-        making: false,
-    };
+    let ready = Format::ready(role);
     write_format(
         path,
         &Format {

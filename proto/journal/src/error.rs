@@ -67,6 +67,39 @@ pub enum Error {
         /// The role asked for.
         expected: String,
     },
+    /// The directory was retired, or moved elsewhere.
+    #[error(
+        "data directory {} was retired or moved, and no server starts on it; use its successor, or if that is lost, \
+         back this one up with `covenant backup --data-dir` and restore it",
+        path.display()
+    )]
+    Retired {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// A restore into the directory was cut short.
+    #[error("the restore into {} did not finish; run the same command again", path.display())]
+    RestoreUnfinished {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// A restore would overwrite something.
+    #[error("{} is not empty, and nothing is overwritten; move it aside, or name another directory", path.display())]
+    NotEmpty {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// A file is no whole backup.
+    #[error("{} cannot be restored: {why}; give an unchanged file that `covenant backup` wrote", path.display())]
+    BadBackup {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: &'static str,
+    },
+    /// A backup cannot begin now.
+    #[error("no backup was taken: {0}; try again later")]
+    BackupBusy(&'static str),
     /// The `format` file does not decode.
     #[error("{} does not decode ({why}); keep the directory, and restore this file from a copy", path.display())]
     FormatDamaged {
@@ -100,10 +133,10 @@ pub enum Error {
         /// The file that was asked about.
         path: PathBuf,
     },
-    /// The data directory lies on a file system that keeps its files in memory, or cannot tell whether it does.
+    /// The data directory lies on a file system that keeps its files in memory.
     #[error(
-        "data directory {} is not on a disk: its file system keeps files only in memory, or cannot tell whether what \
-         is read is on the disk (tmpfs keeps nothing durable); name a directory on a disk",
+        "data directory {} is not on a disk: its file system keeps files only in memory (tmpfs keeps nothing \
+         durable); name a directory on a disk",
         path.display()
     )]
     NotOnDisk {
@@ -135,7 +168,7 @@ pub enum Error {
     },
     /// Opening panicked.
     #[error(
-        "opening {what} panicked ({why}): its bytes are probably damaged; keep the directory, copy it, \
+        "{what} is damaged: a page of its file `db` does not decode ({why}); keep the directory, copy it, \
          and restore from a backup"
     )]
     OpenPanicked {
@@ -225,6 +258,23 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether stored records are damaged or missing.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::BlobFound { .. }
+                | Self::OpenHung { .. }
+                | Self::OpenPanicked { .. }
+                | Self::Corrupted { .. }
+                | Self::Gap { .. }
+                | Self::TailLost(_)
+                | Self::CheckpointIncomplete { .. }
+                | Self::ArchiveDamaged { .. }
+                | Self::Image(_)
+        )
+    }
+
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io {
             action,

@@ -26,6 +26,16 @@ pub enum Space {
     Chain = 5,
 }
 
+impl Space {
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Log,
+        Self::Checkpoint,
+        Self::Archive,
+        Self::Meta,
+        Self::Chain,
+    ];
+}
+
 /// A short key, stored inline; at most [`KEY_BYTES_MAX`] bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
@@ -66,6 +76,11 @@ impl Key {
             key.len = end as u8;
         }
         key
+    }
+
+    /// The lowest key that begins with this number.
+    pub(crate) fn number(number: u64) -> Self {
+        Self::from_parts(&[&number.to_be_bytes()])
     }
 
     /// The key's bytes.

@@ -1,6 +1,6 @@
 //! The handle of an open journal: append, wait, checkpoint, close.
 //!
-//! Clones share one journal; the last one dropped closes it. No method blocks on the disk but `close`.
+//! Clones share one journal; the last one dropped closes it. No method blocks on the disk but `backup` and `close`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::archive::ArchiveReader;
+use crate::backup::Backup;
 use crate::chain::{ChainEnd, ChainReader};
 use crate::checkpoint::{Checkpoint, CheckpointStatus, Manifest};
 use crate::committer::{Committer, Shared, watch_rounds};
@@ -56,6 +57,7 @@ struct Threads {
 
 struct Inner {
     shared: Arc<Shared>,
+    image: Arc<dyn Image>,
     archive: ArchiveReader,
     chain: ChainReader,
     threads: Mutex<Option<Threads>>,
@@ -79,7 +81,7 @@ impl Journal {
         let chain = ChainReader::new(Arc::clone(&image), Arc::clone(&shared.links));
         let (alive, watched) = mpsc::channel::<()>();
         let (running, ended) = mpsc::channel::<()>();
-        let committer = Committer::new(Arc::clone(&shared), image, manifest, end);
+        let committer = Committer::new(Arc::clone(&shared), Arc::clone(&image), manifest, end);
         let committer = spawn("journal", move || {
             let _signals = (alive, running);
             committer.run();
@@ -94,6 +96,7 @@ impl Journal {
         Ok(Self {
             inner: Arc::new(Inner {
                 shared,
+                image,
                 archive,
                 chain,
                 threads,
@@ -213,6 +216,14 @@ impl Journal {
         self.inner.shared.checkpoints.subscribe()
     }
 
+    /// Begins a backup of everything that is durable now. Blocks while the checkpoint and the log are read.
+    ///
+    /// # Errors
+    /// [`Error::BackupBusy`], [`Error::Image`].
+    pub fn backup(&self) -> Result<Backup, Error> {
+        Backup::begin(&self.inner.shared, &self.inner.image)
+    }
+
     /// The archive's reader.
     pub fn archive(&self) -> ArchiveReader {
         self.inner.archive.clone()
@@ -273,7 +284,7 @@ impl Inner {
         if let Some(running) = threads.take() {
             self.shared.lock_queue().closing = true;
             self.shared.wake.notify_one();
-            let timeout = self.shared.force_timeout;
+            let timeout = self.shared.options.force_timeout;
             if running.ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
                 return Err(Error::CloseTimedOut { timeout });
             }

@@ -13,8 +13,11 @@
 //!
 //! [`Journal::open`] works on a directory ([`SledImage`]), [`Journal::open_image`] on any [`Image`], such as
 //! [`MemoryImage`], which can crash. Everything between is the same code.
+//!
+//! [`Journal::backup`] copies a running journal to one file, and [`BackupFile::restore`] makes a directory of it.
 
 mod archive;
+mod backup;
 mod chain;
 mod checkpoint;
 mod committer;
@@ -30,10 +33,13 @@ pub mod limits;
 mod memory_image;
 mod offline;
 mod open;
+mod options;
 mod page_cache;
 mod queue;
 mod replay;
+mod restore;
 mod room;
+mod salvage;
 mod sled_image;
 mod snapshot;
 mod spread;
@@ -42,9 +48,9 @@ mod tail;
 mod waiters;
 
 pub use archive::{ArchiveReader, ArchiveScan};
+pub use backup::{Backup, BackupHeader};
 pub use chain::{ChainHash, ChainReader, Link, chain_hash};
 pub use checkpoint::{Checkpoint, CheckpointStatus};
-pub use committer::{FatalCause, OnFatal, Probe, Stage};
 pub use directory::{Directory, FORMAT, StartReport, prepare};
 pub use end_mark::LostTail;
 pub use envelope::{Damaged, Envelope, Force, Head, HeadRef, Records, XID_BYTES, XidBytes, decode};
@@ -54,9 +60,12 @@ pub use index::{Filling, IdIndex, Tag, Tags};
 pub use journal::{Journal, Lsn, Spreads, Stats};
 pub use limits::MAX_LINK_BYTES;
 pub use memory_image::MemoryImage;
-pub use offline::{Salvage, Salvaged, copy_stopped, knows_its_end, open_copy, owner};
-pub use open::{Opened, Options};
+pub use offline::{Stopped, copy_stopped, knows_its_end, open_copy, owner};
+pub use open::Opened;
+pub use options::{FatalCause, OnFatal, Options, Probe, Stage};
 pub use replay::{Replay, Replayed};
+pub use restore::{BackupFile, Restore};
 pub use room::{MIN_ROOM_BYTES, Room};
-pub use sled_image::SledImage;
+pub use salvage::{Salvage, Salvaged};
+pub use sled_image::{SledImage, quiet_store_panics};
 pub use spread::{SPREAD_PLACES, Spread};

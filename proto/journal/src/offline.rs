@@ -1,24 +1,17 @@
 //! Reading the journal of a process that has stopped, without a write to its directory.
 //!
-//! sled changes what it opens. So the files are copied under the directory's lock, and the copy is opened. Where that
-//! cannot be opened, [`Salvage`] looks at every byte of the log file for records whose checksums hold: it finds them without sled's
-//! help, in the order of the file and not of the log, also what a checkpoint had dropped. One that lies over the end of a stored
-//! value (4 KiB) is found without its payload, or not at all.
+//! sled changes what it opens. So the files are copied under the directory's lock, and the copy is opened. Only
+//! [`Stopped::retire`] writes to the original.
 
-use std::collections::HashSet;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read};
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
-use crate::directory::{self, LOCK, LOG_FILE, holder};
+use crate::directory::{self, LOCK, RETIRED, holder};
 use crate::end_mark;
-use crate::envelope::{self, Damaged, Envelope};
 use crate::error::Error;
-use crate::limits::MAX_RECORD_BYTES;
-use crate::open::{Opened, Options, open_directory};
-
-/// Bytes of the log file that are looked at at a time.
-const WINDOW_BYTES: usize = 1024 * 1024;
+use crate::open::{Opened, open_directory};
+use crate::options::Options;
 
 /// Whose journal a directory holds: what `format` says, if it can be read. `None` also if it holds none at all.
 ///
@@ -31,7 +24,56 @@ pub fn owner(path: &Path) -> Result<Option<String>, Error> {
     }
     match directory::role(path) {
         Err(Error::FormatDamaged { .. }) => Ok(None),
-        other => other,
+        other => Ok(other?.map(|role| role.trim_start_matches(RETIRED).to_owned())),
+    }
+}
+
+/// A data directory that no server uses, and on which none starts while this value lives.
+pub struct Stopped {
+    path: PathBuf,
+    _lock: Option<File>,
+}
+
+impl Stopped {
+    /// # Errors
+    /// [`Error::Locked`] if a process has the directory, [`Error::Io`].
+    pub fn hold(path: &Path) -> Result<Self, Error> {
+        let lock_path = path.join(LOCK);
+        let lock = match File::open(&lock_path) {
+            Ok(lock) => Some(lock),
+            // A copy need not have it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(Error::io("open", &lock_path)(error)),
+        };
+        if let Some(lock) = &lock {
+            // Shared: several may look, and none of them starts anything.
+            match lock.try_lock_shared() {
+                Ok(()) => {}
+                Err(TryLockError::WouldBlock) => {
+                    let (path, holder) = (path.to_path_buf(), holder(lock));
+                    return Err(Error::Locked { path, holder });
+                }
+                Err(TryLockError::Error(source)) => return Err(Error::io("lock", &lock_path)(source)),
+            }
+        }
+        Ok(Self {
+            path: path.to_path_buf(),
+            _lock: lock,
+        })
+    }
+
+    /// Whether the directory is retired.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        matches!(directory::role(&self.path), Ok(Some(role)) if role.starts_with(RETIRED))
+    }
+
+    /// Marks the directory of this role so that no server ever starts on it again. It stays readable.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn retire(&self, role: &str) -> Result<(), Error> {
+        directory::set_role(&self.path, &format!("{RETIRED}{role}"))
     }
 }
 
@@ -40,24 +82,7 @@ pub fn owner(path: &Path) -> Result<Option<String>, Error> {
 /// # Errors
 /// [`Error::Locked`] if a process has it, [`Error::Io`].
 pub fn copy_stopped(path: &Path, into: &Path) -> Result<(), Error> {
-    let lock_path = path.join(LOCK);
-    let lock = match File::open(&lock_path) {
-        Ok(lock) => Some(lock),
-        // A copy need not have it.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(Error::io("open", &lock_path)(error)),
-    };
-    if let Some(lock) = &lock {
-        // Shared: several may look, and none of them starts anything.
-        match lock.try_lock_shared() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let (path, holder) = (path.to_path_buf(), holder(lock));
-                return Err(Error::Locked { path, holder });
-            }
-            Err(TryLockError::Error(source)) => return Err(Error::io("lock", &lock_path)(source)),
-        }
-    }
+    let _stopped = Stopped::hold(path)?;
     copy(path, into)
 }
 
@@ -92,83 +117,4 @@ pub fn knows_its_end(path: &Path) -> Result<bool, Error> {
 /// As `Journal::open`, which would say the same of the original.
 pub fn open_copy(path: &Path, options: Options) -> Result<Opened, Error> {
     open_directory(directory::prepare_copy(path, &options.role)?, options)
-}
-
-/// A record that was found at a byte of the log file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Salvaged {
-    /// Where it begins.
-    pub position: u64,
-    /// The record, or its head if the payload does not check.
-    pub record: Result<Envelope, Damaged>,
-}
-
-/// Looks for records in the log file of a copy; each content comes once.
-pub struct Salvage {
-    file: File,
-    window: Vec<u8>,
-    /// The position of the window in the file.
-    start: u64,
-    /// Where to look next in the window.
-    at: usize,
-    ended: bool,
-    seen: HashSet<u64>,
-}
-
-impl Salvage {
-    /// # Errors
-    /// [`Error::Io`] if there is no log file.
-    pub fn of(path: &Path) -> Result<Self, Error> {
-        let path = path.join(LOG_FILE);
-        Ok(Self {
-            file: File::open(&path).map_err(Error::io("open", &path))?,
-            window: Vec::new(),
-            start: 0,
-            at: 0,
-            ended: false,
-            seen: HashSet::new(),
-        })
-    }
-
-    /// Moves on so that a whole record may follow, as long as the file goes on.
-    fn refill(&mut self) -> io::Result<()> {
-        // Twice the largest payload: its head comes before it.
-        if self.ended || self.window.len() - self.at > 2 * MAX_RECORD_BYTES {
-            return Ok(());
-        }
-        self.window.drain(..self.at);
-        self.start += self.at as u64;
-        self.at = 0;
-        let read = (&mut self.file)
-            .take(WINDOW_BYTES as u64)
-            .read_to_end(&mut self.window)?;
-        self.ended = read < WINDOW_BYTES;
-        Ok(())
-    }
-}
-
-impl Iterator for Salvage {
-    type Item = io::Result<Salvaged>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Err(error) = self.refill() {
-                self.ended = true;
-                self.window.clear();
-                self.at = 0;
-                return Some(Err(error));
-            }
-            let rest = self.window.get(self.at..).filter(|rest| !rest.is_empty())?;
-            let Some((len, content, record)) = envelope::find(rest) else {
-                self.at += 1;
-                continue;
-            };
-            let position = self.start + self.at as u64;
-            self.at += len;
-            // sled writes a page again when a neighbour changes.
-            if self.seen.insert(content) {
-                return Some(Ok(Salvaged { position, record }));
-            }
-        }
-    }
 }

@@ -8,47 +8,20 @@
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Duration;
 
 use crate::archive::ArchiveReader;
 use crate::chain::ChainEnd;
-use crate::committer::{Beginning, OnFatal, Probe, Shared, Stage, abort_process};
+use crate::committer::Shared;
 use crate::directory::{self, Directory, StartReport};
 use crate::end_mark::LostTail;
 use crate::error::Error;
 use crate::image::{Image, ImageError};
 use crate::journal::Journal;
+use crate::options::{Options, Stage};
 use crate::replay::{Replay, Survey};
-use crate::sled_image::SledImage;
+use crate::sled_image::{OPEN_THREAD, SledImage};
 use crate::sweep::Sweep;
-
-/// How to open a journal.
-#[derive(Clone)]
-pub struct Options {
-    /// Who the directory belongs to, for example `coordinator`; another role refuses it.
-    pub role: String,
-    /// Longest time of one round of write and force; default 30 s.
-    pub force_timeout: Duration,
-    /// Longest time that sled may take to open and to be walked over once; default 60 s.
-    pub open_timeout: Duration,
-    /// Called once when the journal cannot go on; default: an error line on the log, then `abort()`.
-    pub on_fatal: OnFatal,
-    /// A hook for crash tests; default none.
-    pub probe: Option<Probe>,
-}
-
-impl Options {
-    /// The defaults, for this role.
-    pub fn new(role: &str) -> Self {
-        Self {
-            role: role.to_owned(),
-            force_timeout: Duration::from_secs(30),
-            open_timeout: Duration::from_secs(60),
-            on_fatal: Arc::new(abort_process),
-            probe: None,
-        }
-    }
-}
+use crate::tail::TailCopy;
 
 /// An opened journal and what it holds.
 pub struct Opened {
@@ -86,7 +59,17 @@ impl Journal {
     /// # Errors
     /// All that [`Error`] says of directories and of damaged bytes.
     pub fn open(path: &Path, options: Options) -> Result<Opened, Error> {
-        open_directory(directory::prepare(path, &options.role)?, options)
+        let directory = directory::prepare(path, &options.role)?;
+        let tail = TailCopy::read(&directory.log_file).map_err(Error::io("read", path))?;
+        let opened = open_directory(directory, options);
+        if opened
+            .as_ref()
+            .map_or_else(Error::is_damage, |opened| opened.lost_tail.is_some())
+        {
+            let forced = crate::end_mark::noted_in(path, directory::END).ok().flatten();
+            tail.save(path, forced.unwrap_or(0));
+        }
+        opened
     }
 
     /// Opens the journal that an image holds, for example a `MemoryImage`.
@@ -132,7 +115,7 @@ fn watched<T: Send + 'static>(
     }
     let (sender, receiver) = mpsc::channel();
     let thread = thread::Builder::new()
-        .name("journal-open".to_owned())
+        .name(OPEN_THREAD.to_owned())
         .spawn(move || {
             // The receiver goes only after its timeout, and then nobody needs the result.
             let _ = sender.send(open());
@@ -166,7 +149,7 @@ fn survey_and_sweep(image: &Arc<dyn Image>) -> Result<Survey, Error> {
 
 /// Removes what the checkpoint left stale before a crash; how many keys.
 fn sweep(image: &dyn Image, survey: &Survey) -> Result<usize, ImageError> {
-    let mut sweep = Sweep::new(image, &survey.manifest)?;
+    let mut sweep = Sweep::new(image, &survey.manifest, false)?;
     let mut keys = 0;
     loop {
         let swept = sweep.step(image)?;
@@ -187,15 +170,7 @@ fn start(
     let lost_tail = LostTail::of(survey.last_lsn, image.noted_end());
     let created = replay.total() == 0 && survey.last_lsn == 0;
     let chain = ChainEnd::of(&*image)?;
-    let shared = Shared::new(Beginning {
-        last_lsn: survey.last_lsn,
-        log_bytes: survey.log_bytes,
-        manifest: survey.manifest,
-        links: chain.next,
-        on_fatal: options.on_fatal,
-        probe: options.probe,
-        force_timeout: options.force_timeout,
-    });
+    let shared = Shared::new(&survey, chain.next, options);
     let journal = Journal::start(shared, image, survey.manifest, chain)?;
     let archive = journal.archive();
     Ok(Opened {

@@ -10,7 +10,8 @@
 //! (proc(5), `/proc/thread-self/io`), and tells such a page from one that had stayed. A page that was once gone is
 //! from the disk from then on: nobody else writes the file.
 //!
-//! It cannot tell what a disk has in a cache of its own.
+//! Both checks are exact on ext4 and XFS. ZFS has a cache of its own, and btrfs may compress or inline data: there a failed
+//! check is only a warning. Nothing can tell what a disk has in its own cache.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut, Read, Seek};
@@ -20,7 +21,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use rustix::fs::{Advice, SeekFrom, fadvise, seek};
+use rustix::fs::{Advice, SeekFrom, fadvise, seek, statfs};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use crate::error::Error;
@@ -30,11 +31,59 @@ const PAGE_BYTES: u64 = 4096;
 const READ_BYTES: usize = 1 << 20;
 const DROP_CACHE_PAUSE: Duration = Duration::from_millis(20);
 
+/// What a file system can show about where a read came from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileSystem {
+    /// tmpfs, ramfs, hugetlbfs: nothing is durable.
+    Memory,
+    /// ext2 to ext4, XFS: a page that looks cached is cached.
+    Exact,
+    /// Any other.
+    Other,
+}
+
+impl FileSystem {
+    /// That of a path, or of the nearest directory above it that exists. The numbers are from statfs(2).
+    pub(crate) fn of(path: &Path) -> Self {
+        let found = Path::new(".")
+            .join(path)
+            .ancestors()
+            .find_map(|path| statfs(path).ok());
+        match found.map(|found| found.f_type as u32) {
+            Some(0x0102_1994 | 0x8584_58f6 | 0x9584_58f6) => Self::Memory,
+            Some(0xef53 | 0x5846_5342) => Self::Exact,
+            _ => Self::Other,
+        }
+    }
+
+    /// Drops a synced file from the page cache; how many pages are surely gone, and the attempts that it took.
+    pub(crate) fn drop_from_cache(self, file: &File, path: &Path) -> Result<(u64, u32), Error> {
+        let attempts = if self == Self::Exact {
+            DROP_CACHE_ATTEMPTS
+        } else {
+            1
+        };
+        match drop_from_cache(file, path, attempts) {
+            Err(error @ Error::StillCached { .. }) if self == Self::Exact => Err(error),
+            Err(Error::StillCached { .. } | Error::CannotTellCached { .. }) => {
+                tracing::warn!(
+                    code = "CACHE_UNVERIFIED",
+                    path = %path.display(),
+                    "this file system cannot show that the log is read from the disk and not from a cache; \
+                     after a failed write or sync, reboot before you start this server again"
+                );
+                Ok((0, attempts))
+            }
+            other => other,
+        }
+    }
+}
+
 /// Drops the file from the page cache; how many pages it has, and the attempts that it took.
 ///
 /// # Errors
 /// [`Error::StillCached`], [`Error::CannotTellCached`], [`Error::Io`].
-pub(crate) fn drop_from_cache(file: &File, path: &Path) -> Result<(u64, u32), Error> {
+fn drop_from_cache(file: &File, path: &Path, attempts: u32) -> Result<(u64, u32), Error> {
     let pages = file
         .metadata()
         .map_err(Error::io("look at", path))?
@@ -49,7 +98,7 @@ pub(crate) fn drop_from_cache(file: &File, path: &Path) -> Result<(u64, u32), Er
         return Ok((pages, 1));
     }
     let mut unsure: Vec<u64> = (0..pages).collect();
-    for attempt in 1..=DROP_CACHE_ATTEMPTS {
+    for attempt in 1..=attempts {
         drop_it()?;
         unsure = still_cached(file, &unsure).map_err(|error| {
             if error.kind() == io::ErrorKind::Unsupported {
@@ -67,7 +116,7 @@ pub(crate) fn drop_from_cache(file: &File, path: &Path) -> Result<(u64, u32), Er
     Err(Error::StillCached {
         path: path.to_path_buf(),
         pages: unsure.len() as u64,
-        attempts: DROP_CACHE_ATTEMPTS,
+        attempts,
     })
 }
 
@@ -190,13 +239,24 @@ mod tests {
                 });
             }
             let dropped: Vec<_> = (0..100)
-                .map(|_| drop_from_cache(&file, Path::new("busy")))
+                .map(|_| drop_from_cache(&file, Path::new("busy"), DROP_CACHE_ATTEMPTS))
                 .collect();
             stop.store(true, Ordering::Relaxed);
             for result in dropped {
                 assert_eq!(result.unwrap().0, 64);
             }
         });
+    }
+
+    /// A tmpfs stands for ZFS here: neither drops pages nor counts reads from storage.
+    #[test]
+    fn a_file_system_that_cannot_tell_is_taken_without_claiming_a_page() {
+        let path = Path::new("/dev/shm");
+        let mut file = tempfile::tempfile_in(path).unwrap();
+        file.write_all(&[7; 3 * 4096]).unwrap();
+        assert!(drop_from_cache(&file, path, 1).is_err());
+        assert_eq!(FileSystem::Other.drop_from_cache(&file, path).unwrap(), (0, 1));
+        assert_eq!(FileSystem::of(&path.join("not/there")), FileSystem::Memory);
     }
 
     #[test]

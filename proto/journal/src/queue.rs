@@ -50,6 +50,8 @@ pub(crate) struct Queue {
     spare: Vec<Group>,
     next: u64,
     forced_up_to: u64,
+    /// The last durable LSN and the length of the chain at it: one value, so that a backup sees both of one moment.
+    pub(crate) durable: (u64, u64),
     /// Whether the committer sleeps and must be woken.
     pub(crate) asleep: bool,
     /// Whether the journal closes: write what waits, then end.
@@ -61,12 +63,13 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// An empty queue whose first record gets the LSN `next`.
-    pub(crate) fn new(next: u64) -> Self {
+    /// An empty queue behind a log that ends at `last`.
+    pub(crate) fn new(last: u64, links: u64) -> Self {
         Self {
             groups: VecDeque::new(),
             spare: Vec::new(),
-            next,
+            next: last + 1,
+            durable: (last, links),
             forced_up_to: 0,
             asleep: false,
             closing: false,
@@ -140,8 +143,9 @@ impl Queue {
         }
     }
 
-    /// Takes a written group's buffers back for later groups.
-    pub(crate) fn recycle(&mut self, mut group: Group) {
+    /// Notes that a group is durable, and takes its buffers back for later groups.
+    pub(crate) fn forced(&mut self, mut group: Group, links: u64) {
+        self.durable = (group.last(), links);
         if self.spare.len() < SPARE_GROUPS_MAX {
             group.bytes.clear();
             group.lens.clear();

@@ -11,11 +11,11 @@ use std::thread;
 
 use crate::archive::BlockKey;
 use crate::checkpoint::Manifest;
-use crate::committer::{Probe, Stage};
 use crate::entry::{Assembler, ChunkKey, LogKey, SliceKey, decode_records};
 use crate::envelope::{Damaged, Envelope};
 use crate::error::Error;
 use crate::image::{Image, ImageError, Key, Space};
+use crate::options::{Probe, Stage};
 
 /// One record of the replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Replay {
     pub(crate) fn new(image: Arc<dyn Image>, survey: &Survey, probe: Option<Probe>) -> Self {
         let manifest = survey.manifest;
         Self {
-            checkpoint: Assembler::new(image.scan(Space::Checkpoint, &generation_key(manifest.generation))),
+            checkpoint: Assembler::new(image.scan(Space::Checkpoint, &Key::number(manifest.generation))),
             log: Assembler::new(image.scan(Space::Log, &Key::from_parts(&[]))),
             manifest,
             ready: VecDeque::new(),
@@ -141,10 +141,6 @@ impl Iterator for Replay {
     }
 }
 
-fn generation_key(generation: u64) -> Key {
-    Key::from_parts(&[&generation.to_be_bytes()])
-}
-
 /// What one walk over all keys found, before anything is changed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Survey {
@@ -191,7 +187,7 @@ fn survey_archive(image: &dyn Image, manifest: &Manifest) -> Result<(), ImageErr
 
 fn survey_checkpoint(image: &dyn Image, manifest: &Manifest) -> Result<(), Error> {
     let mut found: u64 = 0;
-    for item in image.scan(Space::Checkpoint, &generation_key(manifest.generation)) {
+    for item in image.scan(Space::Checkpoint, &Key::number(manifest.generation)) {
         match SliceKey::parse(&item?.0) {
             Some((slice, _)) if slice.generation != manifest.generation => break,
             Some((slice, _)) if u64::from(slice.first) == found => found += u64::from(slice.count),

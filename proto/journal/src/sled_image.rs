@@ -22,6 +22,9 @@ use crate::image::{Batch, Image, ImageError, Item, Key, Scan, Space};
 use crate::limits::{LOOKUP_TOUCHES, SCAN_TOUCHES, SLED_CACHE_BYTES, SLED_LOCK_ATTEMPTS};
 use crate::snapshot;
 
+/// The name of the thread that opens a store.
+pub(crate) const OPEN_THREAD: &str = "journal-open";
+
 const SLED_LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A store in a directory; it holds the directory's lock until it is dropped.
@@ -77,9 +80,7 @@ impl SledImage {
             _lock: lock,
         })
     }
-}
 
-impl SledImage {
     fn caught_scan(
         &self,
         inner: impl Iterator<Item = sled::Result<(IVec, IVec)>> + Send + 'static,
@@ -148,6 +149,20 @@ fn item_of((key, value): (IVec, IVec)) -> Item {
     Ok((key, value.to_vec()))
 }
 
+/// Keeps panics inside sled off stderr, for the whole process. Damaged bytes cause them, and the journal reports each as an
+/// error or a time-out. Other panics are printed as before.
+pub fn quiet_store_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let is_sled = panic.location().is_some_and(|at| at.file().contains("/sled-"));
+        if is_sled || thread::current().name() == Some(OPEN_THREAD) {
+            tracing::debug!(%panic, "the store gave up");
+        } else {
+            print(panic);
+        }
+    }));
+}
+
 /// The message of a caught panic.
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     panic
@@ -163,7 +178,7 @@ fn caught<T>(action: &'static str, run: impl FnOnce() -> sled::Result<T>) -> Res
         Ok(Err(source)) => Err(ImageError::caused(action, source)),
         Err(panic) => Err(ImageError::new(
             action,
-            format!("sled panicked: {}", panic_message(&*panic)),
+            format!("a page does not decode ({})", panic_message(&*panic)),
         )),
     }
 }

@@ -36,27 +36,23 @@ pub(crate) struct Swept {
 }
 
 impl Sweep {
-    /// Finds what `manifest` makes stale.
-    pub(crate) fn new(image: &dyn Image, manifest: &Manifest) -> Result<Self, ImageError> {
-        let number = |value: u64| Key::from_parts(&[&value.to_be_bytes()]);
-        let stale = |space, from, to| Stale { space, from, to };
-        Ok(Self {
-            stale: vec![
-                stale(
-                    Space::Log,
-                    number(0),
-                    Some(number(first_kept_entry(image, manifest.lsn)?)),
-                ),
-                stale(Space::Checkpoint, number(0), Some(number(manifest.generation))),
-                stale(Space::Checkpoint, number(manifest.generation + 1), None),
-                stale(
-                    Space::Archive,
-                    number(0),
-                    first_kept_block(image, manifest)?.map(number),
-                ),
-                stale(Space::Archive, number(manifest.archive_end), None),
-            ],
-        })
+    /// Finds what `manifest` makes stale. While a backup reads the archive, its expired blocks are left for the next sweep.
+    pub(crate) fn new(image: &dyn Image, manifest: &Manifest, backup_runs: bool) -> Result<Self, ImageError> {
+        let range = |space, from, to: Option<u64>| Stale {
+            space,
+            from: Key::number(from),
+            to: to.map(Key::number),
+        };
+        let mut stale = vec![
+            range(Space::Log, 0, Some(first_kept_entry(image, manifest.lsn)?)),
+            range(Space::Checkpoint, 0, Some(manifest.generation)),
+            range(Space::Checkpoint, manifest.generation + 1, None),
+        ];
+        if !backup_runs {
+            stale.push(range(Space::Archive, 0, first_kept_block(image, manifest)?));
+        }
+        stale.push(range(Space::Archive, manifest.archive_end, None));
+        Ok(Self { stale })
     }
 
     /// Deletes the next keys, at most [`DELETE_KEYS_PER_SLICE`].
@@ -96,7 +92,7 @@ impl Sweep {
 }
 
 /// First LSN of the first entry with a record above `lsn`: an entry may reach over a checkpoint.
-fn first_kept_entry(image: &dyn Image, lsn: u64) -> Result<u64, ImageError> {
+pub(crate) fn first_kept_entry(image: &dyn Image, lsn: u64) -> Result<u64, ImageError> {
     let last_key = LogKey {
         first: lsn,
         count: u16::MAX,
@@ -110,7 +106,7 @@ fn first_kept_entry(image: &dyn Image, lsn: u64) -> Result<u64, ImageError> {
 }
 
 /// First item of the block that holds the archive's start; `None` if every block may go.
-fn first_kept_block(image: &dyn Image, manifest: &Manifest) -> Result<Option<u64>, ImageError> {
+pub(crate) fn first_kept_block(image: &dyn Image, manifest: &Manifest) -> Result<Option<u64>, ImageError> {
     if manifest.archive_start >= manifest.archive_end {
         return Ok(None);
     }

@@ -9,8 +9,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 /// sled's segment size, which the journal leaves at its default.
 const SEGMENT_BYTES: i64 = 512 * 1024;
@@ -27,15 +28,7 @@ pub(crate) struct Tail {
 impl Tail {
     /// Reads every segment header; those that do not check are no segments, as for sled.
     pub(crate) fn read(file: &File) -> io::Result<Self> {
-        let length = i64::try_from(file.metadata()?.len()).unwrap_or(i64::MAX);
-        let mut segments = BTreeMap::new();
-        let mut at = 0;
-        while at + HEADER_BYTES as i64 <= length {
-            let mut header = [0; HEADER_BYTES];
-            file.read_exact_at(&mut header, at.unsigned_abs())?;
-            segments.extend(parse(&header));
-            at += SEGMENT_BYTES;
-        }
+        let segments = headers(file)?.into_keys().collect();
         Ok(Self { segments })
     }
 
@@ -67,6 +60,51 @@ impl Tail {
             // The snapshot of a log that ends with a segment: sled makes the next when it writes there.
             Some((last, _)) => lsn == last + SEGMENT_BYTES,
             None => false,
+        }
+    }
+}
+
+/// The offsets of all segments, by what their headers say.
+fn headers(file: &File) -> io::Result<BTreeMap<(i64, i64), u64>> {
+    let last = file.metadata()?.len().saturating_sub(HEADER_BYTES as u64 - 1);
+    let mut found = BTreeMap::new();
+    for at in (0..last).step_by(SEGMENT_BYTES as usize) {
+        let mut header = [0; HEADER_BYTES];
+        file.read_exact_at(&mut header, at)?;
+        found.extend(parse(&header).map(|header| (header, at)));
+    }
+    Ok(found)
+}
+
+/// How the names of the files that [`TailCopy::save`] writes begin.
+pub(crate) const SAVED_TAIL_PREFIX: &str = "damaged-tail.";
+
+/// How many of the newest segments a [`TailCopy`] holds.
+const SAVED_SEGMENTS: usize = 4;
+
+/// The newest segments as they were before the open. sled overwrites what follows a damaged byte there, and those are the
+/// decisions that an operator needs most.
+pub(crate) struct TailCopy(Vec<u8>);
+
+impl TailCopy {
+    pub(crate) fn read(file: &File) -> io::Result<Self> {
+        let (length, mut bytes) = (file.metadata()?.len(), Vec::new());
+        for at in headers(file)?.into_values().rev().take(SAVED_SEGMENTS).rev() {
+            let mut segment = vec![0; (length - at).min(SEGMENT_BYTES as u64) as usize];
+            file.read_exact_at(&mut segment, at)?;
+            bytes.append(&mut segment);
+        }
+        Ok(Self(bytes))
+    }
+
+    /// Writes it beside the log that was forced up to this LSN. The first copy stays: later starts see less.
+    pub(crate) fn save(&self, directory: &Path, forced: u64) {
+        let path = directory.join(format!("{SAVED_TAIL_PREFIX}{forced}"));
+        let write = |mut file: File| file.write_all(&self.0).and_then(|()| file.sync_all());
+        if let Err(error) = File::create_new(&path).and_then(write)
+            && error.kind() != io::ErrorKind::AlreadyExists
+        {
+            tracing::warn!(path = %path.display(), %error, "the end of the damaged log was not saved");
         }
     }
 }

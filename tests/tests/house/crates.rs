@@ -7,11 +7,13 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
     ("covenant-journal", &[]),
     ("covenant-fault", &[]),
     ("covenant-monitor", &[]),
+    ("covenant-backup", &["covenant-journal", "covenant-proto"]),
     ("covenant-trace", &["covenant-rules"]),
     ("covenant-codec", &["covenant-proto", "covenant-rules"]),
     (
         "covenant-coordinator",
         &[
+            "covenant-backup",
             "covenant-codec",
             "covenant-fault",
             "covenant-journal",
@@ -76,6 +78,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
     (
         "covenant-kit",
         &[
+            "covenant-journal",
             "covenant-client",
             "covenant-codec",
             "covenant-ledger",
@@ -87,6 +90,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
     (
         "covenant",
         &[
+            "covenant-backup",
             "covenant-client",
             "covenant-codec",
             "covenant-coordinator",

@@ -46,6 +46,7 @@ pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
     ("monitor", &["clock", "driver", "needs", "refusal", "tally"]),
     ("needs", &["clock", "driver", "refusal"]),
     ("outbox", &[]),
+    ("restore", &["error", "recovery"]),
     (
         "recovery",
         &["archive", "clock", "config", "crash", "damage", "error"],

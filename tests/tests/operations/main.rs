@@ -1,6 +1,7 @@
 //! What operators and newcomers do with the command, tested with real processes.
 
 mod audit;
+mod backup;
 mod by_hand;
 mod damaged_logs;
 mod demo;

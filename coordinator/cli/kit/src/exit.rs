@@ -121,6 +121,36 @@ impl Failure {
     }
 }
 
+/// Why a journal did not open, with its exit code.
+pub fn journal_failure(error: &covenant_journal::Error) -> Failure {
+    use covenant_journal::Error as Journal;
+    let exit = match error {
+        Journal::NotADirectory { .. }
+        | Journal::NotCovenant { .. }
+        | Journal::OtherRole { .. }
+        | Journal::CannotTellCached { .. }
+        | Journal::NotOnDisk { .. } => Exit::Usage,
+        Journal::Locked { .. }
+        | Journal::NewerFormat { .. }
+        | Journal::Retired { .. }
+        | Journal::RestoreUnfinished { .. }
+        | Journal::NotEmpty { .. } => Exit::WrongState,
+        Journal::Io { source, .. } => match source.kind() {
+            std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => Exit::NotAllowed,
+            std::io::ErrorKind::NotADirectory => Exit::Usage,
+            _ => Exit::Internal,
+        },
+        _ => Exit::Internal,
+    };
+    Failure::new(exit, "DATA_DIRECTORY", error.to_string())
+}
+
+impl From<covenant_journal::Error> for Failure {
+    fn from(error: covenant_journal::Error) -> Self {
+        journal_failure(&error)
+    }
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let message = error.to_string();

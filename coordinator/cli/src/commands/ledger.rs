@@ -207,7 +207,10 @@ async fn serve_directory(directory: &Path, start: Start) -> Result<(), Failure> 
     }
     let ledger = Ledger::open(directory, options)
         .await
-        .map_err(|error| failure(&error))?;
+        .map_err(|error| match &error {
+            damage if damage.is_damage() => servers::damaged_log(failure(damage), directory),
+            other => failure(other),
+        })?;
     let store = Store::Directory(ledger.clone());
     let opened = join(&start, ledger.clone(), ledger.clone(), store).await?;
     serve(start, opened).await?;
@@ -270,12 +273,17 @@ async fn serve(start: Start, opened: Opened<impl Served>) -> Result<(), Failure>
         Store::Directory(ledger) => (ledger.lineage(), ledger.incarnation()),
         Store::Database(database) => (database.lineage(), database.incarnation()),
     };
+    let backups = covenant_backup::Source::default();
+    if let Store::Directory(ledger) = &opened.store {
+        backups.offer(ledger.journal());
+    }
     start.monitor.started(Monitor::new(handle.clone()), opened.store);
     let admin = AdminService::new(name.clone(), handle.clone());
     let grpc = Server::builder()
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_MS)))
+        .add_service(backups.service())
         .add_service(LedgerServiceServer::new(LedgerService::new(opened.ledger)))
         .add_service(ParticipantAdminServiceServer::new(admin))
         .serve_with_incoming_shutdown(metered::incoming(start.listener), start.stop.clone().wait());

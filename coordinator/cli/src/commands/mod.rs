@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod audit;
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod branch;
 pub(crate) mod completion;
@@ -17,6 +18,7 @@ pub(crate) mod log;
 pub(crate) mod participant;
 pub(crate) mod quarantine;
 pub(crate) mod reconcile;
+pub(crate) mod restore;
 pub(crate) mod serve;
 pub(crate) mod status;
 pub(crate) mod transfer;
@@ -85,6 +87,10 @@ pub(crate) enum Command {
     /// Look at the log of a server that has stopped, or check it.
     #[command(subcommand, arg_required_else_help = true)]
     Log(log::Verb),
+    Backup(backup::Args),
+    Restore(restore::RestoreArgs),
+    Move(restore::MoveArgs),
+    Retire(restore::RetireArgs),
     /// List or verify the audit trail of operators' orders.
     #[command(subcommand, arg_required_else_help = true)]
     Audit(audit::Verb),
@@ -138,6 +144,10 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Quarantine(verb) => quarantine::run(verb).await,
         Command::Reconcile(args) => reconcile::run(args).await,
         Command::Log(verb) => log::run(verb).await,
+        Command::Backup(args) => backup::run(args).await,
+        Command::Restore(args) => restore::restore(args).await,
+        Command::Move(args) => restore::relocate(args).await,
+        Command::Retire(args) => restore::retire(args).await,
         Command::Audit(verb) => audit::run(verb).await,
         Command::Coordinator(verb) => coordinator::run(verb).await,
         Command::Accounts(args) => accounts::run(args).await,

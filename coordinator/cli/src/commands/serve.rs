@@ -1,5 +1,6 @@
 //! `covenant serve` runs a coordinator.
 
+use std::path::Path;
 use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
@@ -64,10 +65,11 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     };
     let stopped = stop.clone().wait();
     let retention = reread_on_hangup(args.config, config.clone())?;
+    let data_dir = config.data_dir.clone();
     let server = async {
         covenant_coordinator::serve_retaining(config, listeners, crash, ready, stopped, retention)
             .await
-            .map_err(|error| failure(&error))
+            .map_err(|error| failure(&error, &data_dir))
     };
     stop.bounded(drain, server).await
 }
@@ -94,10 +96,16 @@ fn reread_on_hangup(source: ConfigArgs, mut config: Config) -> Result<watch::Rec
     Ok(retention)
 }
 
-fn failure(error: &Error) -> Failure {
+fn failure(error: &Error, data_dir: &Path) -> Failure {
     match error {
         Error::Config(error) => refused(error),
         Error::CrashPlan(error) => Failure::usage("CRASH_AT", format!("--crash-at: {error}")),
+        Error::Journal(error) if error.is_damage() => {
+            servers::damaged_log(servers::journal_failure(error), data_dir)
+        }
+        Error::TooManyQuarantined { .. } | Error::NoLineage { .. } => {
+            servers::damaged_log(Failure::internal("COORDINATOR", error.to_string()), data_dir)
+        }
         Error::Journal(error) => servers::journal_failure(error),
         other => Failure::internal("COORDINATOR", servers::one_line(other)),
     }

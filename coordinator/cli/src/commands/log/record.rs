@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use covenant_codec::record;
 use covenant_journal::{Damaged, Envelope, Head};
-use covenant_proto::log::v1::{CoordinatorRecordKind, LedgerPrepared, LedgerRecordKind};
+use covenant_proto::log::v1::{CoordinatorRecordKind, LedgerEntry, LedgerPrepared, LedgerRecordKind};
 use covenant_rules::{Outcome, Record, TransactionId, Vote, Xid};
 use prost::Message;
 use serde::Serialize;
@@ -22,7 +22,7 @@ pub(crate) enum Role {
 }
 
 impl Role {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Coordinator => "coordinator",
             Self::Ledger => "ledger",
@@ -34,6 +34,15 @@ impl Role {
         [Self::Coordinator, Self::Ledger]
             .into_iter()
             .find(|role| role.name() == name)
+    }
+
+    /// What an item of the archive shows to have ended, as [`RecordView::ends`] names it.
+    pub(super) fn archived(self, item: &[u8]) -> Option<(String, String)> {
+        let xid = match self {
+            Self::Coordinator => covenant_codec::outcome::decode_outcome(item).ok()?.xid,
+            Self::Ledger => Xid::from_bytes(LedgerEntry::decode(item).ok()?.xid.first_chunk()?),
+        };
+        Some((xid.to_string(), String::new()))
     }
 
     fn kind(self, kind: u8) -> String {
@@ -60,7 +69,7 @@ pub(super) enum Place {
 
 /// One record.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct RecordView {
+pub(crate) struct RecordView {
     /// Its number in the log; null in the checkpoint and in a log that does not open.
     lsn: Option<u64>,
     /// The byte of the file `db` at which it was found; null in a log that opens.
@@ -103,6 +112,15 @@ impl RecordView {
 
     pub(super) fn is_damaged(&self) -> bool {
         self.damage.is_some()
+    }
+
+    pub(super) fn is_salvaged(&self) -> bool {
+        self.byte.is_some()
+    }
+
+    /// What it says, wherever it was found.
+    pub(super) fn content(&self) -> (Option<String>, Option<String>, String) {
+        (self.kind.clone(), self.xid.clone(), self.detail.clone())
     }
 
     pub(super) fn kind(&self) -> &str {

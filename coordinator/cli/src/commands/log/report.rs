@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use covenant_journal::{ArchiveReader, ChainHash, ChainReader, Error, Opened, Salvage, chain_hash};
+use covenant_journal::{ArchiveReader, ChainHash, ChainReader, Error, Journal, chain_hash};
 use serde::Serialize;
 
-use super::record::{Place, RecordView, Role};
+use super::record::{RecordView, Role};
+use super::stopped::StoppedLog;
 use crate::exit::Failure;
 use crate::output::Table;
 use crate::servers::journal_failure;
@@ -46,50 +47,32 @@ struct Fault {
 }
 
 impl Report {
-    pub(super) fn of(role: Role, opened: Opened) -> Result<Self, Failure> {
+    pub(super) fn of(log: StoppedLog) -> Result<Self, Failure> {
+        let journal = log.opened.as_ref().ok().map(|opened| opened.journal.clone());
+        let knows_its_end = log.knows_its_end;
         let mut report = Self {
-            role: Some(role),
-            opens: true,
-            why: opened.lost_tail.map(|lost| lost.to_string()),
-            last: Some(opened.journal.durable_lsn()),
+            role: Some(log.role),
+            opens: journal.is_some(),
+            why: log.damage(),
+            last: journal.as_ref().map(Journal::durable_lsn),
             ..Self::default()
         };
-        for replayed in opened.replay {
-            let replayed = replayed.map_err(|error| journal_failure(&error))?;
-            let place = replayed
-                .lsns
-                .map_or(Place::Checkpoint, |lsns| Place::Log(*lsns.start()));
-            report.take(&RecordView::of(role, place, &replayed.record), "record");
-        }
-        report.archive(&opened.archive)?;
-        report.chain(&opened.journal.chain())?;
-        Ok(report)
-    }
-
-    /// A log that does not open: what is left of it.
-    pub(super) fn unopened(role: Role, why: String, salvage: Option<Salvage>) -> Self {
-        let mut report = Self {
-            role: Some(role),
-            why: Some(why),
-            ..Self::default()
-        };
-        for found in salvage.into_iter().flatten() {
-            match found {
-                Ok(found) => {
-                    let view = RecordView::of(role, Place::File(found.position), &found.record);
-                    report.take(&view, "byte");
-                }
-                Err(error) => report.fault("the file `db`".to_owned(), None, error.to_string()),
+        for record in log.records(!report.opens)? {
+            match record {
+                Ok(record) => report.take(&record, if report.opens { "record" } else { "byte" }),
+                Err(failure) => report.fault("the file `db`".to_owned(), None, failure.message),
             }
         }
-        report
-    }
-
-    /// The mark of its end is lost.
-    pub(super) fn end_unknown(&mut self) {
-        let why = "it is missing or damaged, so nobody can tell whether the log's last records are there; the next start of the \
-                   server writes it anew";
-        self.fault("the file `end`".to_owned(), None, why.to_owned());
+        if let Some(journal) = journal {
+            report.archive(&journal.archive())?;
+            report.chain(&journal.chain())?;
+        }
+        if !knows_its_end {
+            let why = "it is missing or damaged, so nobody can tell whether the log's last records are there; the next \
+                       start of the server writes it anew";
+            report.fault("the file `end`".to_owned(), None, why.to_owned());
+        }
+        Ok(report)
     }
 
     pub(super) fn is_whole(&self) -> bool {

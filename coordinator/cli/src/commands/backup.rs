@@ -1,0 +1,269 @@
+//! `covenant backup`: writes the data of a coordinator or a ledger to one file.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use covenant_journal::BackupFile;
+use covenant_kit::table::column;
+use covenant_proto::v1::BackupRequest;
+use covenant_proto::v1::backup_service_client::BackupServiceClient;
+use serde::Serialize;
+use tempfile::NamedTempFile;
+use tonic::{Code, Status};
+
+use super::log::{DirectoryArgs, interrupted};
+use crate::args::{EndpointArgs, talking};
+use crate::exit::{Exit, Failure};
+use crate::order::unless_stopped;
+use crate::output::{Output, Table};
+use crate::progress::Progress;
+use crate::servers::{Stop, damaged_log};
+
+/// How long the server may take to begin a backup, and to send each piece of it.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Write the data of a coordinator or a ledger to one file, while it runs.
+#[derive(clap::Args)]
+#[command(after_help = "\
+The file holds everything that was durable at one moment, the audit included. It gets its name only when it is complete, checked
+and on the disk, and only its owner can read it. An existing file is never overwritten.
+
+Exit codes: 0 written; 2 the file cannot be made there; 4 the server was not reached; 5 not allowed; 6 the file exists, the disk is full,
+or the server cannot take a backup now; 7 cut short, and no file was made; 70 the log is damaged.
+
+Examples:
+  covenant backup --to c1.backup
+  covenant backup --to ledger-a.backup --ledger http://127.0.0.1:7410
+  covenant backup --to c1.backup --data-dir data/c1")]
+pub(crate) struct Args {
+    /// The file to create.
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    /// Back up the ledger at this address instead of the coordinator.
+    #[arg(long, value_name = "URL", conflicts_with = "data_dir")]
+    ledger: Option<String>,
+    /// Back up the directory of a stopped server instead; needs room for a copy of it beside the file.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    let file = NewFile::create(&args.to)?;
+    let backup = match (&args.data_dir, &args.ledger) {
+        (Some(directory), _) => file.copy_stopped(directory, false).await?,
+        (None, Some(url)) => file.download(url, "ledger").await?,
+        (None, None) => file.download(&args.endpoint.endpoint, "coordinator").await?,
+    };
+    file.publish()?;
+    Summary::of(&args.to, &backup).show(args.output)
+}
+
+/// A backup under a temporary name; it is removed unless it is published.
+pub(super) struct NewFile<'a> {
+    path: &'a Path,
+    folder: &'a Path,
+    temporary: NamedTempFile,
+}
+
+impl<'a> NewFile<'a> {
+    pub(super) fn create(path: &'a Path) -> Result<Self, Failure> {
+        if path.symlink_metadata().is_ok() {
+            return Err(unwritable(path, &io::ErrorKind::AlreadyExists.into()));
+        }
+        if path == Path::new("-") || path.to_string_lossy().ends_with('/') {
+            return Err(unwritable(path, &io::ErrorKind::InvalidFilename.into()));
+        }
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+        let folder = folder.unwrap_or(Path::new("."));
+        let temporary = NamedTempFile::with_prefix_in(".covenant-backup-", folder);
+        let temporary = temporary.map_err(|error| unwritable(path, &error.kind().into()))?;
+        Ok(Self {
+            path,
+            folder,
+            temporary,
+        })
+    }
+
+    /// A function that appends a piece and shows progress.
+    fn writer(&self) -> Result<impl FnMut(&[u8]) -> Result<(), Failure> + use<>, Failure> {
+        let mut file = self
+            .temporary
+            .reopen()
+            .map_err(|error| unwritable(self.path, &error))?;
+        let (path, mut progress, mut written) = (self.path.to_owned(), mebibytes("written"), 0);
+        Ok(move |piece: &[u8]| {
+            written += piece.len() as u64;
+            progress(written);
+            file.write_all(piece).map_err(|error| unwritable(&path, &error))
+        })
+    }
+
+    pub(super) async fn copy_stopped(&self, directory: &Path, is_final: bool) -> Result<BackupFile, Failure> {
+        let (data_dir, scratch) = (directory.to_owned(), Some(self.folder.to_owned()));
+        let (source, mut write) = (
+            DirectoryArgs {
+                data_dir,
+                scratch,
+                role: None,
+            },
+            self.writer()?,
+        );
+        let copied = source.read(move |log| match (&log.opened, log.damage()) {
+            (Ok(opened), None) => {
+                let backup = opened.journal.backup()?;
+                let mut pieces = if is_final { backup.into_final() } else { backup };
+                pieces.try_for_each(|piece| write(&piece?))
+            }
+            (_, why) => {
+                let failure = Failure::internal("DATA_DIRECTORY", why.unwrap_or_default());
+                Err(damaged_log(failure, &log.original))
+            }
+        });
+        copied.await?;
+        self.check()
+    }
+
+    async fn download(&self, url: &str, role: &str) -> Result<BackupFile, Failure> {
+        let (link, mut write) = (talking(url)?, self.writer()?);
+        // No deadline on the request: it would end the stream, too.
+        let call = |channel, _| async move {
+            match BackupServiceClient::new(channel).backup(BackupRequest {}).await {
+                Err(status) if refusal(&status).is_none() => Err(status),
+                answer => Ok(answer),
+            }
+        };
+        let received = async move {
+            let mut pieces = link.ask(PATIENCE, call).await?.map_err(failed)?.into_inner();
+            loop {
+                let piece = tokio::time::timeout(PATIENCE, pieces.message()).await;
+                let silent = |_| Err(Status::deadline_exceeded("the server stopped sending"));
+                match piece.unwrap_or_else(silent).map_err(failed)? {
+                    Some(piece) => write(&piece.data)?,
+                    None => return Ok::<_, Failure>(()),
+                }
+            }
+        };
+        unless_stopped(Stop::on_signal()?, received)
+            .await
+            .ok_or_else(interrupted)??;
+        let backup = self.check()?;
+        if backup.header.role != role {
+            let found = &backup.header.role;
+            let why = format!("{url} is a {found}: give a coordinator as --endpoint, a ledger as --ledger");
+            return Err(Failure::usage("BACKUP_FAILED", why));
+        }
+        Ok(backup)
+    }
+
+    /// Forces the file and reads it back.
+    fn check(&self) -> Result<BackupFile, Failure> {
+        let forced = self.temporary.as_file().sync_all();
+        forced.map_err(|error| unwritable(self.path, &error))?;
+        Ok(BackupFile::check(self.temporary.path(), mebibytes("checked"))?)
+    }
+
+    pub(super) fn publish(self) -> Result<(), Failure> {
+        let named = self
+            .temporary
+            .persist_noclobber(self.path)
+            .map_err(io::Error::from);
+        let forced = named.and_then(|_| File::open(self.folder)?.sync_all());
+        forced.map_err(|error| unwritable(self.path, &error))
+    }
+}
+
+/// The exit code of an answer that asking again at once would not change.
+fn refusal(status: &Status) -> Option<Exit> {
+    match status.code() {
+        Code::Aborted | Code::FailedPrecondition | Code::Unimplemented => Some(Exit::WrongState),
+        Code::DataLoss => Some(Exit::Internal),
+        _ => None,
+    }
+}
+
+fn failed(status: Status) -> Failure {
+    let why = match status.code() {
+        Code::Unimplemented => {
+            "this server offers no backups: stop an older Covenant and give --data-dir; back up a database with its own tools"
+        }
+        _ => status.message(),
+    };
+    Failure::new(
+        refusal(&status).unwrap_or(Exit::Unknown),
+        "BACKUP_FAILED",
+        format!("{why}; no file was made"),
+    )
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    use io::ErrorKind as Kind;
+    let exit = match error.kind() {
+        Kind::AlreadyExists | Kind::StorageFull | Kind::QuotaExceeded => Exit::WrongState,
+        Kind::PermissionDenied | Kind::ReadOnlyFilesystem => Exit::NotAllowed,
+        Kind::NotFound | Kind::NotADirectory | Kind::InvalidFilename => Exit::Usage,
+        _ => Exit::Internal,
+    };
+    let why = format!(
+        "--to {}: {error}; name a new file in a writable directory with room",
+        path.display()
+    );
+    Failure::new(exit, "BACKUP_FILE", why)
+}
+
+/// A function that shows a count of bytes whenever another MiB is done.
+pub(super) fn mebibytes(done: &'static str) -> impl FnMut(u64) {
+    let (progress, mut shown) = (Progress::default(), 0);
+    move |bytes| {
+        if std::mem::replace(&mut shown, bytes >> 20) != bytes >> 20 {
+            progress.show(&format!("{shown} MiB {done}"));
+        }
+    }
+}
+
+/// A backup file as `backup`, `restore` and `move` show it.
+#[derive(Serialize)]
+pub(super) struct Summary {
+    file: String,
+    role: String,
+    taken: String,
+    position: u64,
+    bytes: u64,
+    sha256: String,
+    /// Null unless a coordinator was restored.
+    pub(super) lineage: Option<String>,
+    pub(super) former_lineage: Option<String>,
+}
+
+impl Summary {
+    pub(super) fn of(path: &Path, backup: &BackupFile) -> Self {
+        Self {
+            file: path.display().to_string(),
+            role: backup.header.role.clone(),
+            taken: crate::parse::time_text(backup.header.taken_unix_ms),
+            position: backup.header.position,
+            bytes: backup.bytes,
+            sha256: backup.sha256.clone(),
+            lineage: None,
+            former_lineage: None,
+        }
+    }
+
+    pub(super) fn show(&self, output: Output) -> Result<Exit, Failure> {
+        let columns = [
+            column("FILE", "file"),
+            column("ROLE", "role"),
+            column("TAKEN", "taken"),
+            column("POSITION", "position").right(),
+            column("BYTES", "bytes").right(),
+            column("SHA256", "sha256"),
+        ];
+        output.one(self, |wide| vec![Table::of(&columns, [self], wide)])?;
+        Ok(Exit::Done)
+    }
+}

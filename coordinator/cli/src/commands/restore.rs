@@ -1,0 +1,251 @@
+//! `covenant restore`, `move` and `retire`: give a server a data directory from a file, or take one out of service.
+
+use std::path::{Path, PathBuf};
+
+use covenant_codec::Audited;
+use covenant_journal::{BackupFile, Stopped};
+use covenant_rules::Operator;
+use serde_json::json;
+
+use super::backup::{NewFile, Summary, mebibytes};
+use super::log::DirectoryArgs;
+use crate::exit::{Exit, Failure};
+use crate::order::{agrees, default_actor};
+use crate::output::{Output, Table, say};
+use crate::parse::{option, time_text};
+
+/// Make a data directory from a backup. No server needs to run.
+#[derive(clap::Args)]
+#[command(after_help = "\
+The directory must be missing or empty. A restore that was cut short is run again; no server starts on it before that.
+
+A coordinator gets a new lineage. It finishes the commits that the backup has, and answers UNKNOWN, never ABORT, about what came later.
+It starts as SUSPECT: make sure that the old one has stopped, then run `covenant coordinator clear-suspect`.
+
+A ledger keeps its lineage, so that decisions still reach its prepared branches. If it lacks commits, its coordinator keeps it
+out (STATE_ROLLED_BACK). RUNBOOK.md has all steps under Restore.
+
+Exit codes: 0 restored; 2 the file is no whole backup; 5 not allowed; 6 the directory is not empty.
+
+Examples:
+  covenant restore --from c1.backup --dry-run
+  covenant restore --from c1.backup --data-dir data/c1 --reason 'the disk failed'")]
+pub(crate) struct RestoreArgs {
+    /// The file that `covenant backup` wrote.
+    #[arg(long, value_name = "FILE")]
+    from: PathBuf,
+    /// The directory to create.
+    #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
+    data_dir: Option<PathBuf>,
+    /// Only check the file and say what it is.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    by: AuditArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Move the data of a stopped server to another host, with its identity and its unfinished work.
+#[derive(clap::Args)]
+#[command(after_help = "\
+--to writes the file and retires the old directory, so that the two never both run. --from makes the new directory and deletes the
+file. Use a file once only, and delete its copies: after the new server has run, they are old backups, fit only for `covenant restore`.
+
+Exit codes: 0 done; 1 not confirmed; 2 the file is not from `move --to`; 6 the directory is in use, retired or not empty.
+
+Examples:
+  covenant move --data-dir data/c1 --to c1.move      on the old host
+  covenant move --data-dir data/c1 --from c1.move    on the new host")]
+#[command(group = clap::ArgGroup::new("direction").required(true))]
+pub(crate) struct MoveArgs {
+    /// The data directory on this host.
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Move out: the file to create.
+    #[arg(long, value_name = "FILE", group = "direction", conflicts_with = "reason")]
+    to: Option<PathBuf>,
+    /// Move in: the file that `move --to` wrote.
+    #[arg(long, value_name = "FILE", group = "direction")]
+    from: Option<PathBuf>,
+    /// Do not ask.
+    #[arg(long, short = 'y')]
+    yes: bool,
+    #[command(flatten)]
+    by: AuditArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Mark the data directory of a stopped server so that nothing starts on it again.
+#[derive(clap::Args)]
+#[command(after_help = "\
+Nothing is deleted: `covenant log` and `covenant backup --data-dir` still read it. To free a participant's name at its
+coordinator, see `covenant participant retire`.
+
+Exit codes: 0 retired; 1 not confirmed; 2 it is no log; 6 it is in use, damaged, or has unfinished work.
+
+Examples:
+  covenant retire --data-dir data/c1")]
+pub(crate) struct RetireArgs {
+    #[command(flatten)]
+    directory: DirectoryArgs,
+    /// Also if it is damaged or has unfinished work: for a directory that a restore has replaced.
+    #[arg(long)]
+    force: bool,
+    /// Only say whether it could be retired.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask.
+    #[arg(long, short = 'y')]
+    yes: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(clap::Args)]
+struct AuditArgs {
+    /// Why; it is recorded in the new directory's audit.
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Who does it; it is recorded. By default the user and the host.
+    #[arg(long, value_name = "NAME", env = "COVENANT_ACTOR")]
+    actor: Option<String>,
+}
+
+impl AuditArgs {
+    fn entry(self, order: &str, backup: &BackupFile, after: &str) -> Vec<u8> {
+        let (who, why) = (
+            self.actor.unwrap_or_else(default_actor),
+            self.reason.unwrap_or_default(),
+        );
+        let taken = time_text(backup.header.taken_unix_ms);
+        Audited {
+            at: covenant_client::unix_now(),
+            by: &Operator {
+                who: who.into(),
+                why: why.into(),
+            },
+            order,
+            transaction_id: None,
+            xid: None,
+            participants: &[],
+            before: &format!("file of {taken}, SHA-256 {}", backup.sha256),
+            after,
+        }
+        .encode()
+    }
+}
+
+pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
+    let backup = check(&args.from)?;
+    let mut summary = Summary::of(&args.from, &backup);
+    let Some(directory) = args.data_dir.filter(|_| !args.dry_run) else {
+        return summary.show(args.output);
+    };
+    let restore = backup.restore(&directory, mebibytes("restored"))?;
+    let (after, next) = if backup.header.role == "coordinator" {
+        let renewed = covenant_coordinator::renew_lineage(restore.open()?).await;
+        let (former, new) = renewed.map_err(|error| Failure::internal("COORDINATOR", error.to_string()))?;
+        (summary.former_lineage, summary.lineage) = (Some(former.to_string()), Some(new.to_string()));
+        let next = "make sure that the old coordinator has stopped, start this one, and run `covenant coordinator clear-suspect`";
+        (format!("lineage {new}, former {former}"), next)
+    } else {
+        restore.open()?.journal.close()?;
+        let next = "make sure that the old ledger has stopped, start this one, and run `covenant status`";
+        ("same lineage".to_owned(), next)
+    };
+    restore.finish(&args.by.entry("Restore", &backup, &after))?;
+    say(&format!("restored ({after}); now {next} (RUNBOOK.md, Restore)"));
+    summary.show(args.output)
+}
+
+fn check(path: &Path) -> Result<BackupFile, Failure> {
+    BackupFile::check(path, mebibytes("checked")).map_err(|error| {
+        let Failure { exit, message, .. } = error.into();
+        let exit = if exit == Exit::NotAllowed {
+            exit
+        } else {
+            Exit::Usage
+        };
+        Failure::new(exit, "BACKUP_FILE", message)
+    })
+}
+
+pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
+    let (directory, output) = (&args.data_dir, args.output);
+    if let Some(path) = &args.to {
+        let stopped = Stopped::hold(directory)?;
+        // Its successor may have run since, so a second file would not be final.
+        if stopped.is_retired() {
+            return Err(covenant_journal::Error::Retired { path: args.data_dir }.into());
+        }
+        if !confirm(args.yes, directory)? {
+            return Ok(Exit::Negative);
+        }
+        let file = NewFile::create(path)?;
+        let backup = file.copy_stopped(directory, true).await?;
+        // In this order: a final file never has its name beside a directory that can still start.
+        stopped.retire(&backup.header.role)?;
+        file.publish()?;
+        return Summary::of(path, &backup).show(output);
+    }
+    let path = args.from.unwrap_or_default();
+    let backup = check(&path)?;
+    if !backup.header.is_final {
+        let why = "is a backup, and its server may have gone on after it; use `covenant restore`";
+        return Err(Failure::usage("BACKUP_FILE", format!("{} {why}", path.display())));
+    }
+    let restore = backup.restore(directory, mebibytes("restored"))?;
+    restore.open()?.journal.close()?;
+    restore.finish(&args.by.entry("Move", &backup, "same lineage"))?;
+    if let Err(error) = std::fs::remove_file(&path) {
+        say(&format!(
+            "delete {} yourself ({error}): it must not be used twice",
+            path.display()
+        ));
+    }
+    Summary::of(&path, &backup).show(output)
+}
+
+pub(crate) async fn retire(args: RetireArgs) -> Result<Exit, Failure> {
+    let (role, directory) = (args.directory.role()?, &args.directory.data_dir);
+    let (stopped, place) = (Stopped::hold(directory)?, directory.to_string_lossy());
+    // First: once the log is being read, Ctrl-C no longer ends a question.
+    if !args.dry_run && !confirm(args.yes, directory)? {
+        return Ok(Exit::Negative);
+    }
+    if !args.force && !stopped.is_retired() {
+        let read = args
+            .directory
+            .read(|log| Ok((log.damage(), log.unfinished(false)?)));
+        let found = match read.await? {
+            (Some(_), _) | (_, (_, true)) => Some("is damaged".to_owned()),
+            (_, (open, _)) => (!open.is_empty()).then(|| format!("has unfinished work ({})", open.len())),
+        };
+        if let Some(found) = found {
+            let why = format!(
+                "{place} {found}; let its server finish, or give --force if a restore has replaced it"
+            );
+            let mut failure = Failure::new(Exit::WrongState, "NOT_FINISHED", why);
+            failure.next = vec![format!(
+                "covenant log dump --unfinished {}",
+                option("--data-dir", &place)
+            )];
+            return Err(failure);
+        }
+    }
+    if !args.dry_run {
+        stopped.retire(role.name())?;
+    }
+    let mut table = Table::new(&["DIRECTORY", "ROLE", "RETIRED"]);
+    let retired = if args.dry_run { "would be" } else { "yes" };
+    table.row([&place, role.name(), retired].map(str::to_owned).into());
+    let shown = json!({"data_dir": place, "role": role, "dry_run": args.dry_run});
+    args.output.one(&shown, |_| vec![table])?;
+    Ok(Exit::Done)
+}
+
+fn confirm(yes: bool, directory: &Path) -> Result<bool, Failure> {
+    Ok(yes || agrees(&format!("No server will start on {} again", directory.display()))?)
+}

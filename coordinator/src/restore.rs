@@ -1,0 +1,55 @@
+//! Gives a log that was restored from a backup a new lineage (PROTOCOL.md, section 5).
+//!
+//! The copy does not know what was decided after it was taken. With the old lineage kept as *former*, its COMMITs are still
+//! carried out and nothing else is presumed aborted (Q1, Q2). The log is also SUSPECT until an operator confirms that the old
+//! coordinator has stopped: ids first used before that stay UNKNOWN and are not run again (R3).
+
+use covenant_codec::MAX_FORMER_LINEAGES;
+use covenant_codec::outcome::encode_outcome;
+use covenant_journal::{Checkpoint, Opened, Records};
+use covenant_rules::Lineage;
+use covenant_rules::coordinator::{Acknowledged, Fold};
+
+use crate::Error;
+use crate::recovery::{Reader, push_record, random};
+
+/// Rewrites a restored log under a new lineage and closes it. Returns the former lineage and the new one.
+/// It blocks on the disk, so nothing else should run on the caller's task.
+///
+/// # Errors
+/// What a start would say about a damaged log.
+pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> {
+    let (journal, mut reader) = (opened.journal, Reader::new(opened.replay));
+    let (mut fold, last) = (Fold::default(), journal.durable_lsn());
+    let finished = reader.by_ref().filter_map(|record| fold.apply(record));
+    let archive = finished.map(|outcome| encode_outcome(&outcome)).collect();
+    if let Some(failed) = reader.failed {
+        return Err(failed);
+    }
+    let lineage = Lineage(random()?);
+    let former = fold.lineage.replace(lineage).ok_or(Error::NoLineage { last })?;
+    fold.former.insert(0, former);
+    fold.former.truncate(MAX_FORMER_LINEAGES);
+    // Positions and acknowledgements count per lineage; the old ones would accuse every participant of being an old copy.
+    (fold.suspect, fold.cleared) = (Some((None, last)), None);
+    for holder in fold.participants.values_mut() {
+        holder.acknowledged = Acknowledged::default();
+    }
+    let mut records = Records::new();
+    for record in fold.records() {
+        push_record(&mut records, &record, false);
+    }
+    journal.checkpoint(Checkpoint {
+        lsn: last,
+        records,
+        archive,
+        archive_drop_before: 0,
+    })?;
+    // The sender lives as long as the journal.
+    let _ = journal
+        .checkpoints()
+        .wait_for(|status| status.running.is_none())
+        .await;
+    journal.close()?;
+    Ok((former, lineage))
+}

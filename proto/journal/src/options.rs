@@ -1,0 +1,88 @@
+//! The settings of a journal, and its hooks for fatal failures and crash tests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::image::ImageError;
+
+/// How to open a journal.
+#[derive(Clone)]
+pub struct Options {
+    /// Who the directory belongs to, for example `coordinator`; another role refuses it.
+    pub role: String,
+    /// Longest time of one round of write and force; default 30 s.
+    pub force_timeout: Duration,
+    /// Longest time that sled may take to open and to be walked over once; default 60 s.
+    pub open_timeout: Duration,
+    /// Called once when the journal cannot go on; default: an error line on the log, then `abort()`.
+    pub on_fatal: OnFatal,
+    /// A hook for crash tests; default none.
+    pub probe: Option<Probe>,
+}
+
+impl Options {
+    /// The defaults, for this role.
+    pub fn new(role: &str) -> Self {
+        Self {
+            role: role.to_owned(),
+            force_timeout: Duration::from_secs(30),
+            open_timeout: Duration::from_secs(60),
+            on_fatal: Arc::new(abort_process),
+            probe: None,
+        }
+    }
+}
+
+/// Why a journal cannot go on; the result of what was being forced is unknown.
+#[derive(Debug, thiserror::Error)]
+pub enum FatalCause {
+    /// Writing to the image failed.
+    #[error("writing the journal failed: {0}; the process must end, the next start decides")]
+    Write(#[source] ImageError),
+    /// The force failed.
+    #[error("forcing the journal failed: {0}; the process must end, the next start decides")]
+    Force(#[source] ImageError),
+    /// Writing and forcing took longer than the bound.
+    #[error(
+        "forcing the journal took longer than {timeout:?}; the process must end, the next start decides; \
+         look at the disk"
+    )]
+    TimedOut {
+        /// The bound, `Options::force_timeout`.
+        timeout: Duration,
+    },
+    /// The committer panicked.
+    #[error("the journal's committer panicked ({why}); the process must end, the next start decides")]
+    Panicked {
+        /// The panic's message.
+        why: String,
+    },
+}
+
+/// Where a probe is called.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Stage {
+    /// At open: the log file is synced and out of the page cache, nothing was read. LSNs are 0.
+    StartSynced,
+    /// At open: about half of the records were replayed; called once, if there is any record. LSNs: those
+    /// of the record that comes next (0 for one of the checkpoint).
+    ReplayMid,
+    /// An entry with these records is in the file and not yet durable.
+    Written,
+    /// The entry is durable and nobody was told.
+    Forced,
+    /// Between two slices of a checkpoint; both LSNs are the checkpoint's.
+    CheckpointMid,
+}
+
+/// A hook for crash tests: stage, first LSN, last LSN. It runs on the thread that it interrupts.
+pub type Probe = Arc<dyn Fn(Stage, u64, u64) + Send + Sync>;
+
+/// What to do when the journal cannot go on.
+pub type OnFatal = Arc<dyn Fn(FatalCause) + Send + Sync>;
+
+/// The default of `Options::on_fatal`: says why on the log, and aborts.
+fn abort_process(cause: FatalCause) {
+    tracing::error!(%cause, "the journal cannot go on");
+    std::process::abort();
+}
