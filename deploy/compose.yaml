@@ -34,9 +34,9 @@ x-healthcheck: &healthcheck
 services:
   coordinator:
     <<: *covenant
-    command: ["serve", "--name", "c1", "--data-dir", "/data/c1", "--listen", "0.0.0.0:7400"]
+    command: ["serve", "--name", "c1", "--data-dir", "/data/c1", "--listen", "0.0.0.0:7400", "--metrics-listen", "0.0.0.0:7401"]
     volumes: ["coordinator:/data"]
-    ports: ["127.0.0.1:7400:7400"]
+    ports: ["127.0.0.1:7400:7400", "127.0.0.1:7401:7401"]
     healthcheck:
       <<: *healthcheck
       # Answers only when the log is replayed.
@@ -50,9 +50,10 @@ services:
       - --data-dir=/data/ledger-a
       - --coordinator=http://coordinator:7400
       - --listen=0.0.0.0:7410
+      - --metrics-listen=0.0.0.0:7421
       - --open=alice=500000:THB
     volumes: ["ledger-a:/data"]
-    ports: ["127.0.0.1:7410:7410"]
+    ports: ["127.0.0.1:7410:7410", "127.0.0.1:7421:7421"]
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "covenant", "accounts", "--ledger", "http://127.0.0.1:7410"]
@@ -65,9 +66,10 @@ services:
       - --data-dir=/data/ledger-b
       - --coordinator=http://coordinator:7400
       - --listen=0.0.0.0:7410
+      - --metrics-listen=0.0.0.0:7421
       - --open=bob=0:THB
     volumes: ["ledger-b:/data"]
-    ports: ["127.0.0.1:7411:7410"]
+    ports: ["127.0.0.1:7411:7410", "127.0.0.1:7422:7421"]
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "covenant", "accounts", "--ledger", "http://127.0.0.1:7410"]

@@ -18,15 +18,7 @@ use crate::exit::Failure;
 const PREFIX: &str = "COVENANT_";
 
 /// Variables, without the prefix, that are options of commands rather than configuration keys.
-const OPTIONS: &[&str] = &[
-    "ACTOR",
-    "CONFIG",
-    "ENDPOINT",
-    "LEDGER",
-    "LOG",
-    "LOG_FORMAT",
-    "POSTGRES",
-];
+const OPTIONS: &[&str] = &["ACTOR", "CONFIG", "ENDPOINT", "LEDGER", "LOG", "LOG_FORMAT"];
 
 /// OpenTelemetry's variable for the collector of traces. `COVENANT_OTLP_ENDPOINT` overrides it.
 pub(crate) const COLLECTOR: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";

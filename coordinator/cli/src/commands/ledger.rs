@@ -70,8 +70,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR", required_unless_present = "postgres")]
     data_dir: Option<PathBuf>,
     /// Keep it in a PostgreSQL database instead, e.g. postgresql://user@host/database; its tables are made if there are none.
-    #[arg(long, value_name = "URL", env = "COVENANT_POSTGRES", hide_env_values = true)]
-    #[arg(conflicts_with_all = ["data_dir", "checkpoint_records", "no_init"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["data_dir", "checkpoint_records", "no_init"])]
     postgres: Option<String>,
     #[command(flatten)]
     init: InitArgs,

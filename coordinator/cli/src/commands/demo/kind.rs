@@ -4,7 +4,7 @@
 //! the flags of `covenant ledger`, `--crash-at p.decision.received` and `--stop-with-stdin` included.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
 use clap::ValueEnum;
@@ -46,10 +46,7 @@ impl Kind {
     pub(super) async fn program(self, data: &Path, databases: &mut Vec<Server>) -> Result<Program, Failure> {
         match self {
             Self::Sled => Program::this(&["ledger", "--data-dir", &data.display().to_string()]),
-            Self::Python => {
-                let program = Program::new(&python().await?, &["-m", "covenant_ledger"]);
-                Ok(program.with(&["--data-dir", &data.display().to_string()]))
-            }
+            Self::Python => Ok(python().await?.with(&["--data-dir", &data.display().to_string()])),
             Self::Postgres => {
                 let installed = Installed::find().map_err(failed)?;
                 let server =
@@ -62,18 +59,26 @@ impl Kind {
     }
 }
 
-/// Makes the virtual environment below `target/` if it is not there; its python. Progress goes to stderr.
-async fn python() -> Result<PathBuf, Failure> {
+/// The Python ledger: that of the checkout, installed below `target/` at first use; outside a checkout, the one on the path.
+async fn python() -> Result<Program, Failure> {
     let failed = |why: String| Failure::new(Exit::WrongState, "PYTHON", why);
     let here = [std::env::current_exe(), std::env::current_dir()];
     let repository = here
         .iter()
         .flatten()
         .flat_map(|place| place.ancestors())
-        .find(|place| place.join(ENVIRONMENT).is_file())
-        .ok_or_else(|| {
-            failed("the Python ledger is in the repository; run the demo in a checkout of it".to_owned())
-        })?;
+        .find(|place| place.join(ENVIRONMENT).is_file());
+    let Some(repository) = repository else {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let mut candidates = std::env::split_paths(&path).map(|place| place.join("covenant-ledger-python"));
+        let why = "covenant-ledger-python is not on the PATH; install the Python package with \
+                   `pip install 'covenant-participant[ledger] @ git+REPOSITORY_URL#subdirectory=participant/python'`";
+        let installed = candidates.find(|program| program.is_file());
+        return Ok(Program::new(
+            &installed.ok_or_else(|| failed(why.to_owned()))?,
+            &[],
+        ));
+    };
     let made = tokio::process::Command::new("python3")
         .arg(repository.join(ENVIRONMENT))
         .arg(repository.join("target/python"))
@@ -95,7 +100,11 @@ async fn python() -> Result<PathBuf, Failure> {
             "no virtual environment for the Python ledger: {way}"
         )));
     }
-    Ok(Path::new(String::from_utf8_lossy(&made.stdout).trim_end()).to_owned())
+    let python = String::from_utf8_lossy(&made.stdout);
+    Ok(Program::new(
+        python.trim_end().as_ref(),
+        &["-m", "covenant_ledger"],
+    ))
 }
 
 fn failed(error: Error) -> Failure {

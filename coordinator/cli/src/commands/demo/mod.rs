@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// Leave the three processes running at the end, and say how to talk to them.
     #[arg(long)]
     keep: bool,
-    /// The kinds of ledger-a and ledger-b: sled; python (in a checkout; installs itself at first); postgres (PostgreSQL 15
+    /// The kinds of ledger-a and ledger-b: sled; python (in a checkout, or installed with pip); postgres (PostgreSQL 15
     /// must be installed).
     #[arg(long, value_name = "KIND,KIND", default_value = "sled,sled", value_parser = Kind::pair)]
     ledgers: [Kind; 2],

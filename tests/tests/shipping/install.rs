@@ -1,0 +1,148 @@
+//! Installs Covenant in each documented way on an empty [`Machine`], then runs the demo and serves there.
+
+use std::path::Path;
+
+use covenant_tests::metrics::page;
+use covenant_tests::postgres::Postgres;
+use covenant_tests::prelude::*;
+
+use crate::deploy::Machine;
+use crate::start;
+
+/// Commits the working tree into a new bare repository of this name, and returns its URL. Path and dates are fixed, so
+/// cargo builds an unchanged tree only once.
+fn publish(name: &str) -> Result<String> {
+    let bare = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let script = r#"
+        unset GIT_DIR GIT_INDEX_FILE
+        export GIT_CONFIG_GLOBAL=/dev/null GIT_AUTHOR_DATE='@0 +0000' GIT_COMMITTER_DATE='@0 +0000'
+        rm -rf "$0" && git init --bare "$0"
+        export GIT_DIR="$0" GIT_WORK_TREE=.
+        git add . && git -c user.name=test -c user.email=test@localhost commit -m test"#;
+    program("sh -ec")
+        .arg(script)
+        .arg(&bare)
+        .dir(repository())
+        .output()?;
+    Ok(format!("file://{}", bare.display()))
+}
+
+/// Runs the demo, then a coordinator and two ledgers, of which the second is this program.
+async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<()> {
+    machine.run(&format!("covenant demo --ledgers {kinds}")).await?;
+    let joins = "--listen 127.0.0.1:0 --coordinator http://127.0.0.1:7400";
+    let mut running = Vec::new();
+    for server in [
+        "covenant serve --init --listen 127.0.0.1:7400",
+        &format!("covenant ledger --name ledger-a --data-dir a --open alice=1:THB {joins}"),
+        &format!("{ledger} --name ledger-b --data-dir b --open bob=0:THB {joins}"),
+    ] {
+        running.push(start(machine.sh(&format!("exec {server}"))).await?);
+    }
+    machine.transfers().await
+}
+
+#[tokio::test]
+async fn cargo_installs_from_a_git_url() -> Result<()> {
+    let (machine, url) = (Machine::new()?, publish("cargo.git")?);
+    // With the tests' profile, features and build directory, cargo reuses most dependencies. The separate target
+    // directory keeps it from replacing the binary that other tests run.
+    let reuse = "--debug --features tokio/test-util,serde/rc,serde/alloc,rustix/time --target-dir target";
+    let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("");
+    Cmd::new(env!("CARGO"))
+        .words(format!(
+            "install --locked --git {url:?} covenant --root usr/local {reuse}"
+        ))
+        .env("CARGO_BUILD_BUILD_DIR", built)
+        .env("CARGO_INCREMENTAL", "0")
+        .dir(machine.path(""))
+        .timeout(Duration::from_secs(900))
+        .exits(0)
+        .await?;
+    demo_and_serve(&machine, "sled,sled", "covenant ledger").await
+}
+
+#[tokio::test]
+async fn the_archive_and_the_debian_package_install_and_their_units_start() -> Result<()> {
+    let built = scratch()?;
+    let package = Cmd::new(repository().join("deploy/package"));
+    package.arg(built.path()).arg(binary()?).exits(0).await?;
+    tokio::try_join!(archive(built.path()), debian(built.path())).map(drop)
+}
+
+async fn archive(built: &Path) -> Result<()> {
+    let machine = Machine::new()?;
+    let install = format!(
+        "mkdir -p usr/local etc/covenant
+         tar -xf {built:?}/covenant-*.tar.gz -C usr/local --strip-components=1 --no-overwrite-dir
+         cp usr/local/share/covenant/covenant.toml usr/local/share/covenant/*.env etc/covenant"
+    );
+    machine.run(&install).await?;
+    check_installed(&machine, "usr/local").await.map(drop)
+}
+
+/// Here ledger-b is in PostgreSQL.
+async fn debian(built: &Path) -> Result<()> {
+    let (machine, postgres) = (Machine::new()?, Postgres::shared()?);
+    let database = postgres.database("ledger").await?.replace('&', r"\&");
+    let dpkg = "dpkg --root=$PWD --log=dpkg.log --force-depends,not-root,script-chrootless";
+    let install = format!(
+        r"mkdir -p var/lib/dpkg
+          {dpkg} --install {built:?}/covenant_*.deb
+          cp usr/share/covenant/ledger-*.env etc/covenant
+          sed -i 's|^#LEDGER_STORE|LEDGER_STORE|; s|postgresql:.*|{database}\&password=secret|' etc/covenant/ledger-b.env"
+    );
+    machine.run(&install).await?;
+    let running = check_installed(&machine, "usr").await?;
+    let metrics = page(&machine.localize("127.0.0.1:7422"), "/metrics").await?.text;
+    contains(&metrics, &["covenant_store_info{store=\"postgresql://"])?;
+    ensure!(!metrics.contains("secret"), "{metrics}");
+    drop(running);
+    machine.run(&format!("{dpkg} --purge covenant")).await?;
+    ensure!(!machine.path("usr/bin/covenant").exists());
+    ensure!(machine.path("var/lib/covenant-coordinator/db").exists());
+    Ok(())
+}
+
+async fn check_installed(machine: &Machine, prefix: &str) -> Result<Vec<Process>> {
+    let checks = format!(
+        "covenant demo
+         cd {prefix}/share
+         bash -c '. bash-completion/completions/covenant; complete -p covenant'
+         test -s zsh/*/_covenant -a -s fish/vendor_completions.d/covenant.fish
+         grep 'Apache License' doc/covenant/copyright"
+    );
+    machine.run(&checks).await?;
+    let running = machine.start_units(prefix).await?;
+    machine.transfers().await?;
+    machine.is_watched(&format!("{prefix}/share/covenant")).await?;
+    Ok(running)
+}
+
+#[tokio::test]
+async fn pip_installs_the_wheel() -> Result<()> {
+    let source = repository().join("participant/python");
+    pip(&format!(
+        "pip wheel --no-deps {source:?}; pip install \"$(ls *.whl)[ledger]\""
+    ))
+    .await
+}
+
+#[tokio::test]
+async fn pip_installs_from_a_git_url() -> Result<()> {
+    let url = publish("pip.git")? + "#subdirectory=participant/python";
+    pip(&format!("pip install 'covenant-participant[ledger] @ git+{url}'")).await
+}
+
+async fn pip(install: &str) -> Result<()> {
+    let machine = Machine::new()?;
+    let venv = program("python3 -m venv").arg(machine.path("venv"));
+    venv.exits(0).await?;
+    machine.run(&format!("cp {:?} venv/bin", binary()?)).await?;
+    let too_early = machine.sh("covenant demo --ledgers sled,python").await?;
+    too_early.prints(&["covenant-ledger-python is not on the PATH"])?;
+    machine.run(install).await?;
+    let licence = "grep 'Apache License' venv/lib/*/site-packages/covenant_participant-*/licenses/LICENSE";
+    machine.run(licence).await?;
+    demo_and_serve(&machine, "sled,python", "covenant-ledger-python").await
+}

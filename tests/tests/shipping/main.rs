@@ -1,0 +1,18 @@
+//! Tests what is shipped: each way to install, the files of deploy/, first starts, and compatibility with the release.
+
+mod deploy;
+mod first_start;
+mod install;
+mod released;
+mod released_program;
+
+use covenant_tests::prelude::*;
+use covenant_tests::server::READY_TIMEOUT;
+
+/// Starts a server and waits for its ready line.
+async fn start(server: Cmd) -> Result<(Process, Value)> {
+    let mut process = server.spawn()?;
+    let ready: Value = process.first_line(READY_TIMEOUT).await?.parse()?;
+    ready.has("ready=true")?;
+    Ok((process, ready))
+}
