@@ -1,4 +1,4 @@
-//! How much may happen in one run of the model: the faults, calls and jumps of time that are left to it.
+//! The bounds of a run: how many faults, calls and jumps of time may happen.
 //!
 //! Each is a budget that an action uses up, so a state space is finite, and two states that differ in what may
 //! still happen are two states.
@@ -6,59 +6,71 @@
 use covenant_rules::Limits;
 
 /// The most participants: histories keep one branch for each.
-pub const MAX_PARTICIPANTS: usize = 3;
+pub(crate) const MAX_PARTICIPANTS: usize = 3;
 
 /// The bounds of a run, and what its transactions do.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Bounds {
+#[derive(Clone, PartialEq, Eq, Hash, Debug, clap::Args)]
+pub(crate) struct Bounds {
     /// One initial state for each: what every participant does with its operation, one letter a participant.
     /// `y` votes YES, `r` votes READ_ONLY.
-    pub contents: Vec<String>,
+    #[arg(long = "content", value_delimiter = ',')]
+    pub(crate) contents: Vec<String>,
+    /// How many participants, if no content says it: all vote YES.
+    #[arg(long, default_value_t = 2)]
+    participants: usize,
     /// How many callers' ids there are.
-    pub transactions: u8,
-    /// What may happen.
-    pub budget: Budget,
+    #[arg(long, default_value_t = 1)]
+    pub(crate) transactions: u8,
+    #[command(flatten)]
+    pub(crate) budget: Budget,
     /// Whether participants learn the coordinator's position. Without, no join says one, and SUSPECT is out
     /// of the picture.
-    pub positions: bool,
+    #[arg(long)]
+    pub(crate) positions: bool,
 }
 
 /// What may still happen.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Budget {
+#[derive(Clone, PartialEq, Eq, Hash, Debug, clap::Args)]
+pub(crate) struct Budget {
     /// Crashes of the coordinator, a force that fails among them.
-    pub coordinator_crashes: u8,
-    /// Crashes of each participant.
-    pub participant_crashes: Vec<u8>,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) coordinator_crashes: u8,
+    /// Crashes of each participant: one number for all, or one each.
+    #[arg(long, default_value = "0", value_delimiter = ',')]
+    pub(crate) participant_crashes: Vec<u8>,
     /// Sessions cut while both ends live.
-    pub cuts: u8,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) cuts: u8,
     /// Jumps to the coordinator's next deadline.
-    pub coordinator_ticks: u8,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) coordinator_ticks: u8,
     /// Jumps to a participant's next deadline, of all of them together.
-    pub participant_ticks: u8,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) participant_ticks: u8,
     /// Attempts that callers may begin by sending an id again, of all ids together.
-    pub retries: u8,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) retries: u8,
     /// AbortTransaction.
-    pub aborts: u8,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) aborts: u8,
     /// NO votes of participants that could vote YES.
-    pub refusals: u8,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) refusals: u8,
     /// Branches that an operator decides by hand.
-    pub heuristics: u8,
+    #[arg(long, default_value_t = 0)]
+    pub(crate) heuristics: u8,
 }
 
 impl Bounds {
-    /// How many participants every transaction has.
-    #[must_use]
-    pub fn participants(&self) -> usize {
-        self.contents.first().map_or(0, String::len)
-    }
-
-    /// Checks that the machines and the histories can be asked for so much.
-    ///
-    /// # Errors
-    /// Names the value and the bound.
-    pub fn validate(&self) -> anyhow::Result<()> {
-        let participants = self.participants();
+    /// Fills in what the flags leave open, and checks that the model can hold so much.
+    pub(crate) fn complete(&mut self) -> anyhow::Result<()> {
+        if self.contents.is_empty() {
+            self.contents.push("y".repeat(self.participants));
+        }
+        let participants = self.contents[0].len();
+        if let [each] = self.budget.participant_crashes[..] {
+            self.budget.participant_crashes = vec![each; participants];
+        }
         anyhow::ensure!(
             (1..=MAX_PARTICIPANTS).contains(&participants),
             "a content has 1 to {MAX_PARTICIPANTS} letters, not {participants}"

@@ -1,4 +1,4 @@
-//! The model as stateright takes it, and a run of it.
+//! Hands the model to stateright and collects what it finds.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +12,8 @@ use stateright::{
 use crate::bounds::Bounds;
 use crate::invariants::INVARIANTS;
 use crate::sightings::SIGHTINGS;
+use crate::snapshot::Snapshot;
 use crate::step::Step;
-use crate::world::World;
 
 struct TwoPhaseCommit {
     bounds: Bounds,
@@ -22,8 +22,8 @@ struct TwoPhaseCommit {
 }
 
 impl TwoPhaseCommit {
-    fn holds(&self, at: usize, world: &World) -> bool {
-        (INVARIANTS[at].1)(world) || self.broken[at].swap(true, Ordering::Relaxed)
+    fn holds(&self, at: usize, state: &Snapshot) -> bool {
+        (INVARIANTS[at].1)(state) || self.broken[at].swap(true, Ordering::Relaxed)
     }
 }
 
@@ -31,27 +31,27 @@ impl TwoPhaseCommit {
 macro_rules! properties {
     ([$($always:literal)*], [$($sometimes:literal)*]) => {
         vec![
-            $(Property::always(INVARIANTS[$always].0, |model: &TwoPhaseCommit, world| model.holds($always, world)),)*
-            $(Property::sometimes(SIGHTINGS[$sometimes].0, |_, world| (SIGHTINGS[$sometimes].1)(world)),)*
+            $(Property::always(INVARIANTS[$always].0, |model: &TwoPhaseCommit, state| model.holds($always, state)),)*
+            $(Property::sometimes(SIGHTINGS[$sometimes].1, |_, state| (SIGHTINGS[$sometimes].2)(state)),)*
         ]
     };
 }
 
 impl Model for TwoPhaseCommit {
-    type State = World;
+    type State = Snapshot;
     type Action = Step;
 
-    fn init_states(&self) -> Vec<World> {
-        let world = |content: &String| World::new(content, &self.bounds);
-        self.bounds.contents.iter().map(world).collect()
+    fn init_states(&self) -> Vec<Snapshot> {
+        let state = |content: &String| Snapshot::new(content, &self.bounds);
+        self.bounds.contents.iter().map(state).collect()
     }
 
-    fn actions(&self, world: &World, steps: &mut Vec<Step>) {
-        world.steps(&self.bounds, steps);
+    fn actions(&self, state: &Snapshot, steps: &mut Vec<Step>) {
+        state.steps(&self.bounds, steps);
     }
 
-    fn next_state(&self, world: &World, step: Step) -> Option<World> {
-        world.after(&step)
+    fn next_state(&self, state: &Snapshot, step: Step) -> Option<Snapshot> {
+        state.after(&step)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -70,70 +70,41 @@ impl Model for TwoPhaseCommit {
 
 /// What a run found.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// Different states.
-    pub states: usize,
+    pub(crate) states: usize,
     /// Steps taken.
-    pub steps: usize,
+    pub(crate) steps: usize,
     /// The longest run of steps.
-    pub depth: usize,
+    pub(crate) depth: usize,
     /// Invariants that broke, each with the steps that lead there.
-    pub broken: BTreeMap<&'static str, Vec<String>>,
+    pub(crate) broken: BTreeMap<&'static str, Vec<String>>,
     /// What was seen.
-    pub seen: Vec<&'static str>,
+    pub(crate) seen: Vec<&'static str>,
 }
 
 /// Explores all states within the bounds, or up to the first broken invariant. `shortest` finds the shortest way to
-/// one, on one thread and with more memory. `progress` hears how far it is, now and then.
-///
-/// # Errors
-/// The bounds are out of bounds themselves.
-pub fn explore(
-    bounds: Bounds,
-    threads: usize,
-    shortest: bool,
-    progress: &mut dyn FnMut(&str),
-) -> Result<Findings> {
-    bounds.validate()?;
+/// one, on one thread and with more memory. Progress goes to stderr.
+pub(crate) fn explore(mut bounds: Bounds, threads: usize, shortest: bool) -> Result<Findings> {
+    bounds.complete()?;
     let model = TwoPhaseCommit {
         bounds,
         broken: Default::default(),
     };
     let builder = model.checker().finish_when(HasDiscoveries::AnyFailures);
-    let mut listener = Listener {
-        progress,
-        findings: Findings::default(),
-    };
+    let mut findings = Findings::default();
     if shortest {
-        finish(builder.threads(1).spawn_bfs(), &mut listener);
+        builder.threads(1).spawn_bfs().report(&mut findings);
     } else {
-        finish(builder.threads(threads).spawn_dfs(), &mut listener);
+        builder.threads(threads).spawn_dfs().report(&mut findings);
     }
-    Ok(listener.findings)
+    Ok(findings)
 }
 
-fn finish(checker: impl Checker<TwoPhaseCommit>, listener: &mut Listener) {
-    let checker = checker.report(listener);
-    listener.findings.states = checker.unique_state_count();
-    listener.findings.steps = checker.state_count();
-    listener.findings.depth = checker.max_depth();
-}
-
-struct Listener<'a> {
-    progress: &'a mut dyn FnMut(&str),
-    findings: Findings,
-}
-
-impl Reporter<TwoPhaseCommit> for Listener<'_> {
+impl Reporter<TwoPhaseCommit> for Findings {
     fn report_checking(&mut self, data: ReportData) {
-        (self.progress)(&format!(
-            "{} s: {} states, {} steps, depth {}{}",
-            data.duration.as_secs(),
-            data.unique_states,
-            data.total_states,
-            data.max_depth,
-            if data.done { ", done" } else { "" },
-        ));
+        (self.states, self.steps, self.depth) = (data.unique_states, data.total_states, data.max_depth);
+        eprintln!("{} s: {} states", data.duration.as_secs(), self.states);
     }
 
     fn report_discoveries(
@@ -145,9 +116,9 @@ impl Reporter<TwoPhaseCommit> for Listener<'_> {
             if model.property(name).expectation.discovery_is_failure() {
                 let steps = discovery.path.into_actions();
                 let steps = steps.iter().map(|step| format!("{step:?}")).collect();
-                self.findings.broken.insert(name, steps);
+                self.broken.insert(name, steps);
             } else {
-                self.findings.seen.push(name);
+                self.seen.push(name);
             }
         }
     }

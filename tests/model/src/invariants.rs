@@ -6,10 +6,10 @@
 use covenant_rules::{Decision, Record, ToParticipant, Xid, coordinator::State};
 
 use crate::names::name_of;
+use crate::snapshot::{LOG, Snapshot};
 use crate::truth::{Attempt, Branch, Told};
-use crate::world::{LOG, World};
 
-type Holds = fn(&World) -> bool;
+type Holds = fn(&Snapshot) -> bool;
 
 /// All of them, by name.
 pub(crate) const INVARIANTS: &[(&str, Holds)] = &[
@@ -36,12 +36,12 @@ pub(crate) const INVARIANTS: &[(&str, Holds)] = &[
     ("no machine asserts", no_machine_asserts),
 ];
 
-fn all(world: &World, holds: impl Fn(&Attempt) -> bool) -> bool {
-    world.truth.attempts.iter().all(holds)
+fn all(state: &Snapshot, holds: impl Fn(&Attempt) -> bool) -> bool {
+    state.truth.attempts.iter().all(holds)
 }
 
-fn s1_agreement(world: &World) -> bool {
-    all(world, |attempt| {
+fn s1_agreement(state: &Snapshot) -> bool {
+    all(state, |attempt| {
         let effect = attempt.untouched().any(|(_, branch)| branch.effect);
         let aborted = attempt.untouched().any(|(_, branch)| branch.aborted || branch.no);
         !(effect && aborted)
@@ -49,11 +49,11 @@ fn s1_agreement(world: &World) -> bool {
 }
 
 /// Looked at from the moment when COMMIT is appended: every branch that does not only read was durably PREPARED.
-fn s2_commit_validity(world: &World) -> bool {
-    let writes = |place: usize| world.content.as_bytes().get(place) == Some(&b'y');
-    all(world, |attempt| {
+fn s2_commit_validity(state: &Snapshot) -> bool {
+    let writes = |place: usize| state.content.as_bytes().get(place) == Some(&b'y');
+    all(state, |attempt| {
         let decided = !attempt.commit_appended
-            || (0..world.sites.len()).all(|place| {
+            || (0..state.sites.len()).all(|place| {
                 let prepared = attempt.branches[place].prepared;
                 prepared == writes(place) && prepared == attempt.voters[place]
             });
@@ -65,14 +65,14 @@ fn s2_commit_validity(world: &World) -> bool {
 }
 
 /// A run without faults, jumps of time, refusals and aborts has spent nothing of what it may.
-fn s3_non_triviality(world: &World) -> bool {
-    let undisturbed = !world.disturbed && world.is_quiet();
-    let committed = |id: usize| !world.sent[id] || matches!(world.truth.told[id], Some(Told::Committed(_)));
+fn s3_non_triviality(state: &Snapshot) -> bool {
+    let undisturbed = !state.disturbed && state.is_quiet();
+    let committed = |id: usize| !state.sent[id] || matches!(state.truth.told[id], Some(Told::Committed(_)));
     !undisturbed || (committed(0) && committed(1))
 }
 
-fn s4_stability(world: &World) -> bool {
-    all(world, |attempt| {
+fn s4_stability(state: &Snapshot) -> bool {
+    all(state, |attempt| {
         let contrary = |(place, branch): (usize, &Branch)| {
             branch.abort_sent && (branch.commit_sent || (attempt.commit_durable && attempt.voters[place]))
         };
@@ -81,12 +81,12 @@ fn s4_stability(world: &World) -> bool {
     })
 }
 
-fn s5_send_after_force(world: &World) -> bool {
-    let told = world.truth.told.iter().flatten().all(|told| match told {
-        Told::Committed(xid) => is(world, *xid, |attempt| attempt.commit_durable),
-        Told::Aborted(xid) => is(world, *xid, |attempt| attempt.abort_durable),
+fn s5_send_after_force(state: &Snapshot) -> bool {
+    let told = state.truth.told.iter().flatten().all(|told| match told {
+        Told::Committed(xid) => is(state, *xid, |attempt| attempt.commit_durable),
+        Told::Aborted(xid) => is(state, *xid, |attempt| attempt.abort_durable),
     });
-    told && all(world, |attempt| {
+    told && all(state, |attempt| {
         attempt.branches.iter().all(|branch| {
             (!branch.commit_sent || attempt.commit_durable)
                 && (!branch.yes || branch.prepared)
@@ -95,28 +95,28 @@ fn s5_send_after_force(world: &World) -> bool {
     })
 }
 
-fn is(world: &World, xid: Xid, so: impl Fn(&Attempt) -> bool) -> bool {
-    world.truth.attempt(xid).is_some_and(so)
+fn is(state: &Snapshot, xid: Xid, so: impl Fn(&Attempt) -> bool) -> bool {
+    state.truth.attempt(xid).is_some_and(so)
 }
 
 /// END needs every voter's durable effect, or its heuristic forgotten; no PREPARE, and no COMMIT that is owed an
 /// effect, is on its way to a participant that holds a floor above it.
-fn s6_forget_rule(world: &World) -> bool {
-    let ended = all(world, |attempt| {
+fn s6_forget_rule(state: &Snapshot) -> bool {
+    let ended = all(state, |attempt| {
         let owes = |(place, branch): (usize, &Branch)| {
             attempt.voters[place] && branch.effects == 0 && !branch.forgotten
         };
         !attempt.end_appended || !attempt.branches.iter().enumerate().any(owes)
     });
-    let floor = |place: usize| world.sites[place].machine.floor(LOG);
+    let floor = |place: usize| state.sites[place].machine.floor(LOG);
     let owed = |place: usize, xid: &Xid| {
-        is(world, *xid, |attempt| {
+        is(state, *xid, |attempt| {
             let branch = &attempt.branches[place];
             branch.effects == 0 && branch.by_hand.is_none()
         })
     };
     ended
-        && world.on_their_way().all(|(place, message)| match message {
+        && state.on_their_way().all(|(place, message)| match message {
             ToParticipant::Prepare { xid, .. } => !xid.is_below(floor(place)),
             ToParticipant::Commit(xid) => !(xid.is_below(floor(place)) && owed(place, xid)),
             _ => true,
@@ -125,9 +125,9 @@ fn s6_forget_rule(world: &World) -> bool {
 
 /// ABORT leaves only when the coordinator does not run the attempt, or has decided it so; and no COMMIT that names
 /// a branch is ever appended once an ABORT left to any branch it names.
-fn s7_presumption(world: &World) -> bool {
-    let server = &world.server;
-    all(world, |attempt| {
+fn s7_presumption(state: &Snapshot) -> bool {
+    let server = &state.server;
+    all(state, |attempt| {
         let sent = |branch: &Branch| branch.abort_sent;
         if !attempt.branches.iter().any(sent) {
             return true;
@@ -145,19 +145,19 @@ fn s7_presumption(world: &World) -> bool {
 }
 
 /// PREPARED stays, across restarts too, until a decision left the coordinator or a heuristic is forced.
-fn s8_immobility(world: &World) -> bool {
-    let by_decision = all(world, |attempt| {
+fn s8_immobility(state: &Snapshot) -> bool {
+    let by_decision = all(state, |attempt| {
         attempt
             .branches
             .iter()
             .all(|branch| (!branch.aborted || branch.abort_sent) && (!branch.effect || branch.commit_sent))
     });
-    by_decision && world.sites.iter().all(|site| site.keeps_what_it_prepared())
+    by_decision && state.sites.iter().all(|site| site.keeps_what_it_prepared())
 }
 
-fn s9_no_resurrection(world: &World) -> bool {
-    all(world, |attempt| {
-        world.sites.iter().all(|site| {
+fn s9_no_resurrection(state: &Snapshot) -> bool {
+    all(state, |attempt| {
+        state.sites.iter().all(|site| {
             let pending =
                 site.disk.pending.iter().filter(
                     |entry| matches!(entry, crate::site::Entry::Committed(xid) if *xid == attempt.xid),
@@ -171,13 +171,13 @@ fn s9_no_resurrection(world: &World) -> bool {
 
 /// What a branch decided by hand is in the coordinator's fold, judged as the decision says, until FORGET; and
 /// damage is forgotten by operators only.
-fn s10_heuristic_accounting(world: &World) -> bool {
-    let quiet = world.is_quiet();
-    all(world, |attempt| {
+fn s10_heuristic_accounting(state: &Snapshot) -> bool {
+    let quiet = state.is_quiet();
+    all(state, |attempt| {
         attempt.branches.iter().enumerate().all(|(place, branch)| {
             let Some(what) = branch.by_hand else { return true };
             let damage = what != attempt.decision_for(place);
-            let entry = world
+            let entry = state
                 .server
                 .machine
                 .fold()
@@ -192,9 +192,9 @@ fn s10_heuristic_accounting(world: &World) -> bool {
     })
 }
 
-fn s11_caller_truth(world: &World) -> bool {
+fn s11_caller_truth(state: &Snapshot) -> bool {
     let committed = |xid: Xid| {
-        is(world, xid, |attempt| {
+        is(state, xid, |attempt| {
             !attempt.untouched().any(|(_, branch)| branch.aborted || branch.no)
         })
     };
@@ -202,45 +202,42 @@ fn s11_caller_truth(world: &World) -> bool {
         let takes_effect = |attempt: &Attempt| {
             attempt.commit_durable || attempt.untouched().any(|(_, branch)| branch.effect)
         };
-        let mut of_id = world
+        let mut of_id = state
             .truth
             .attempts
             .iter()
             .filter(|attempt| usize::from(attempt.id) == id);
         !of_id.any(takes_effect)
     };
-    let told = world.truth.told.iter().enumerate().all(|(id, told)| match told {
+    let told = state.truth.told.iter().enumerate().all(|(id, told)| match told {
         Some(Told::Committed(xid)) => committed(*xid),
-        Some(Told::Aborted(xid)) => aborted(id) && !is(world, *xid, |attempt| attempt.duplicate),
+        Some(Told::Aborted(xid)) => aborted(id) && !is(state, *xid, |attempt| attempt.duplicate),
         None => true,
     });
-    told && !world.truth.told_otherwise
+    told && !state.truth.told_otherwise
 }
 
-fn s12_identity(world: &World) -> bool {
-    let own = world.server.machine.incarnation();
-    let mut starts = world.server.machine.fold().starts.iter();
+fn s12_identity(state: &Snapshot) -> bool {
+    let own = state.server.machine.incarnation();
+    let mut starts = state.server.machine.fold().starts.iter();
     let rises = starts.all(|start| start.counter < own.counter || *start == own);
-    rises && !world.truth.xid_reused
+    rises && !state.truth.xid_reused
 }
 
 /// The first participant pays one to each of the others, within every attempt.
-fn s14_conservation(world: &World) -> bool {
-    let touched = all(world, |attempt| {
-        attempt.branches.iter().any(|branch| branch.by_hand.is_some())
-    });
-    let others = world
+fn s14_conservation(state: &Snapshot) -> bool {
+    let others = state
         .content
         .bytes()
         .skip(1)
         .filter(|letter| *letter == b'y')
         .count();
     // A transfer needs somebody on both sides.
-    let moves = world.content.starts_with('y') && others > 0;
-    if touched || !moves || !world.is_quiet() {
+    let moves = state.content.starts_with('y') && others > 0;
+    if !moves || !state.is_quiet() {
         return true;
     }
-    all(world, |attempt| {
+    all(state, |attempt| {
         if attempt.branches.iter().any(|branch| branch.by_hand.is_some()) {
             return true;
         }
@@ -253,9 +250,9 @@ fn s14_conservation(world: &World) -> bool {
     })
 }
 
-fn s15_one_commit(world: &World) -> bool {
+fn s15_one_commit(state: &Snapshot) -> bool {
     (0..2).all(|id| {
-        let mut attempts = world.truth.attempts.iter().filter(|attempt| attempt.id == id);
+        let mut attempts = state.truth.attempts.iter().filter(|attempt| attempt.id == id);
         let effective = |attempt: &&Attempt| {
             attempt.commit_durable
                 || attempt.branches.iter().any(|branch| {
@@ -268,40 +265,40 @@ fn s15_one_commit(world: &World) -> bool {
 }
 
 /// At a quiet point nothing waits for votes any more, but for time.
-fn l1_leaves_preparing(world: &World) -> bool {
-    !world.is_quiet()
-        || world
+fn l1_leaves_preparing(state: &Snapshot) -> bool {
+    !state.is_quiet()
+        || state
             .server
             .machine
             .running_after(None)
             .all(|view| view.state != Some(State::Preparing))
 }
 
-fn l2_doubt_ends(world: &World) -> bool {
-    !world.is_quiet() || world.sites.iter().all(|site| site.in_doubt().is_empty())
+fn l2_doubt_ends(state: &Snapshot) -> bool {
+    !state.is_quiet() || state.sites.iter().all(|site| site.in_doubt().is_empty())
 }
 
-fn l3_reaches_end(world: &World) -> bool {
-    !world.is_quiet() || world.server.machine.in_progress() == 0
+fn l3_reaches_end(state: &Snapshot) -> bool {
+    !state.is_quiet() || state.server.machine.in_progress() == 0
 }
 
 /// At a quiet point nothing is open at the coordinator, and no participant waits with a PREPARE.
-fn l4_nothing_is_kept(world: &World) -> bool {
-    let fold = world.server.machine.fold();
-    !world.is_quiet()
+fn l4_nothing_is_kept(state: &Snapshot) -> bool {
+    let fold = state.server.machine.fold();
+    !state.is_quiet()
         || (fold.open.is_empty()
             && fold.heuristics.is_empty()
-            && world.sites.iter().all(|site| site.machine.waiting() == 0))
+            && state.sites.iter().all(|site| site.machine.waiting() == 0))
 }
 
-fn no_alarm(world: &World) -> bool {
-    !world.truth.alarmed
+fn no_alarm(state: &Snapshot) -> bool {
+    !state.truth.alarmed
 }
 
-fn nobody_is_locked_out(world: &World) -> bool {
-    !world.truth.locked_out
+fn nobody_is_locked_out(state: &Snapshot) -> bool {
+    !state.truth.locked_out
 }
 
-fn no_machine_asserts(world: &World) -> bool {
-    !world.truth.asserted
+fn no_machine_asserts(state: &Snapshot) -> bool {
+    !state.truth.asserted
 }

@@ -1,104 +1,67 @@
-//! Explores the model with bounds given by flags: progress on stderr, what was found on stdout, and exit code 1 with
-//! the steps that lead there if an invariant broke.
+//! The exhaustive model: every interleaving of the *shipped* machines ([`covenant_rules::Coordinator`] and
+//! [`covenant_rules::Participant`]) within bounds, by stateright.
 //!
-//! `cargo run --release -p covenant-model -- --coordinator-crashes 2 --participant-crashes 1 --retries 1`
+//! A state holds both machines as they are, the logs, what is on its way, and what was ever durable, sent or told
+//! (`truth.rs`). A step is one event: a frame arrives, one record is forced, a session ends, a process dies and
+//! keeps any prefix of what it had not forced, time jumps to a deadline, a caller or an operator acts (`step.rs`).
+//! In every state every invariant of PROTOCOL.md section 10 must hold (`invariants.rs`), and what that section
+//! wants to be seen sometimes is counted (`sightings.rs`). Faults, calls and jumps are budgets (`bounds.rs`).
+//!
+//! It shows that no order of these steps breaks a rule, up to the bounds: a few faults, at most three participants,
+//! two ids. L1 to L4 are looked at where nothing is left to do but faults, calls and jumps of time.
+//!
+//! It does not show bytes, disks or the two drivers; S13 (a force that fails ends the process: here it is a crash);
+//! quarantine, checkpoints, retention, restored logs and changed lineages, which the unit tests of the machines look
+//! at. What is merged into one step, and why nothing is lost by it, stands in `step.rs`. States are told apart by 64
+//! bits of hash: that one of a million states is taken for another has a chance of 1 in 30 million.
+
+mod bounds;
+mod configurations;
+mod explore;
+mod invariants;
+mod names;
+mod server;
+mod sightings;
+mod site;
+mod snapshot;
+mod step;
+mod truth;
+
 use anyhow::Result;
 use clap::Parser;
-use covenant_model::{Bounds, Budget, explore};
 
-/// Explores every interleaving of the shipped machines within these bounds.
+/// Explores every interleaving of the shipped machines within these bounds; exit code 1 if an invariant breaks.
 #[derive(Parser)]
 struct Args {
-    /// What each participant does, one letter a participant (y: YES, r: READ_ONLY); may be repeated.
-    #[arg(long = "content")]
-    contents: Vec<String>,
-    /// How many participants, if no content says it: all vote YES.
-    #[arg(long, default_value_t = 2)]
-    participants: usize,
-    /// How many callers' ids.
-    #[arg(long, default_value_t = 1)]
-    transactions: u8,
-    /// Crashes of the coordinator.
-    #[arg(long, default_value_t = 0)]
-    coordinator_crashes: u8,
-    /// Crashes of each participant.
-    #[arg(long, default_value_t = 0)]
-    participant_crashes: u8,
-    /// Sessions cut.
-    #[arg(long, default_value_t = 0)]
-    cuts: u8,
-    /// Jumps to the coordinator's next deadline.
-    #[arg(long, default_value_t = 0)]
-    coordinator_ticks: u8,
-    /// Jumps to a participant's next deadline, of all of them together.
-    #[arg(long, default_value_t = 0)]
-    participant_ticks: u8,
-    /// Attempts begun by sending an id again.
-    #[arg(long, default_value_t = 0)]
-    retries: u8,
-    /// AbortTransaction.
-    #[arg(long, default_value_t = 0)]
-    aborts: u8,
-    /// NO votes of participants that could vote YES.
-    #[arg(long, default_value_t = 0)]
-    refusals: u8,
-    /// Branches decided by hand.
-    #[arg(long, default_value_t = 0)]
-    heuristics: u8,
-    /// Participants learn the coordinator's position, and say it when they join.
-    #[arg(long)]
-    positions: bool,
+    #[command(flatten)]
+    bounds: bounds::Bounds,
+    /// Explore every configuration of the built-in table instead, and compare the pinned counts.
+    #[arg(long, exclusive = true)]
+    all: bool,
     /// Threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: u8,
-    /// Look breadth first, on one thread: what is found has the shortest way to it.
+    /// Search breadth first, on one thread, to find the shortest way to a broken invariant.
     #[arg(long)]
     shortest: bool,
 }
 
-#[allow(clippy::print_stdout)]
+#[allow(clippy::print_stdout, reason = "the findings are this command's output")]
 fn main() -> Result<()> {
     let args = Args::parse();
-    let contents = if args.contents.is_empty() {
-        vec!["y".repeat(args.participants)]
-    } else {
-        args.contents
-    };
-    let participants = contents.first().map_or(0, String::len);
-    let bounds = Bounds {
-        contents,
-        transactions: args.transactions,
-        budget: Budget {
-            coordinator_crashes: args.coordinator_crashes,
-            participant_crashes: vec![args.participant_crashes; participants],
-            cuts: args.cuts,
-            coordinator_ticks: args.coordinator_ticks,
-            participant_ticks: args.participant_ticks,
-            retries: args.retries,
-            aborts: args.aborts,
-            refusals: args.refusals,
-            heuristics: args.heuristics,
-        },
-        positions: args.positions,
-    };
-    let findings = explore(bounds, args.threads.into(), args.shortest, &mut |line| {
-        eprintln!("{line}")
-    })?;
-    println!(
-        "states {} steps {} depth {}",
-        findings.states, findings.steps, findings.depth
-    );
-    for name in &findings.seen {
+    if args.all {
+        return configurations::check(usize::MAX).map(drop);
+    }
+    let found = explore::explore(args.bounds, args.threads.into(), args.shortest)?;
+    let (states, steps, depth) = (found.states, found.steps, found.depth);
+    println!("states {states} steps {steps} depth {depth}");
+    for name in &found.seen {
         println!("seen: {name}");
     }
-    for (name, steps) in &findings.broken {
-        println!("BROKEN: {name}");
-        for step in steps {
-            println!("    {step}");
-        }
+    for (name, steps) in &found.broken {
+        println!("BROKEN: {name}\n    {}", steps.join("\n    "));
     }
-    let broken = findings.broken.len();
-    anyhow::ensure!(broken == 0, "{broken} invariants broke");
+    anyhow::ensure!(found.broken.is_empty(), "{} invariants broke", found.broken.len());
     Ok(())
 }
 

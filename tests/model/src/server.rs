@@ -13,8 +13,8 @@ use covenant_rules::{
 };
 
 use crate::bounds::limits;
+use crate::snapshot::{LOG, STARTED};
 use crate::truth::Truth;
-use crate::world::{LOG, STARTED};
 
 /// The coordinator's process and what it stores.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -17,8 +17,8 @@ use covenant_rules::{
 
 use crate::bounds::limits;
 use crate::names::name_of;
+use crate::snapshot::LOG;
 use crate::truth::Truth;
-use crate::world::LOG;
 
 /// One participant.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -33,20 +33,11 @@ pub(crate) struct Site {
 /// What its resource stores.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Disk {
-    pub(crate) branches: BTreeMap<Xid, Stored>,
+    pub(crate) branches: BTreeMap<Xid, (Branch, RecoveredState)>,
     pub(crate) floor: Floor,
     position: Lsn,
     /// Appended and not durable, oldest first.
     pub(crate) pending: Vec<Entry>,
-}
-
-/// One branch on disk.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Stored {
-    Prepared(Branch),
-    Committed(Branch),
-    Heuristic(Branch, Decision),
-    Forgotten(Branch, Decision),
 }
 
 /// One record (section 2).
@@ -83,20 +74,12 @@ impl Entry {
     }
 }
 
-impl Stored {
-    fn branch(&self) -> &Branch {
-        match self {
-            Self::Prepared(branch)
-            | Self::Committed(branch)
-            | Self::Heuristic(branch, _)
-            | Self::Forgotten(branch, _) => branch,
-        }
-    }
-
-    /// Whether a floor may drop it.
-    fn is_tombstone(&self) -> bool {
-        matches!(self, Self::Committed(_) | Self::Forgotten(..))
-    }
+/// Whether a floor may drop a branch in this state.
+fn is_tombstone(state: &RecoveredState) -> bool {
+    matches!(
+        state,
+        RecoveredState::Committed | RecoveredState::Forgotten { .. }
+    )
 }
 
 impl Disk {
@@ -105,55 +88,39 @@ impl Disk {
         match entry {
             Entry::Prepared(branch) => {
                 self.position = self.position.max(branch.position);
-                self.branches.insert(branch.xid, Stored::Prepared(branch));
+                let operation = branch.operation.clone();
+                let state = RecoveredState::Prepared { operation };
+                self.branches.insert(branch.xid, (branch, state));
             }
-            Entry::Committed(xid) => self.turn(xid, Stored::Committed),
+            Entry::Committed(xid) => self.turn(xid, RecoveredState::Committed),
             Entry::Aborted(xid) => {
                 self.branches.remove(&xid);
             }
-            Entry::Heuristic(xid, what) => self.turn(xid, |branch| Stored::Heuristic(branch, what)),
+            Entry::Heuristic(xid, what) => self.turn(xid, RecoveredState::Heuristic(what)),
             Entry::Forgotten(xid) => {
-                let what = match self.branches.get(&xid) {
-                    Some(Stored::Heuristic(_, what)) => *what,
-                    _ => Decision::Abort,
-                };
-                self.turn(xid, |branch| Stored::Forgotten(branch, what));
+                let state = self.branches.get(&xid).map(|(_, state)| state);
+                let committed = state == Some(&RecoveredState::Heuristic(Decision::Commit));
+                self.turn(xid, RecoveredState::Forgotten { committed });
             }
             Entry::Floor(floor) => self.floor = self.floor.max(floor),
         }
         // Tombstones go by the fold of what is durable (section 6).
         let floor = self.floor;
         self.branches
-            .retain(|xid, stored| !(stored.is_tombstone() && xid.is_below(floor)));
+            .retain(|xid, (_, state)| !(is_tombstone(state) && xid.is_below(floor)));
     }
 
-    fn turn(&mut self, xid: Xid, into: impl FnOnce(Branch) -> Stored) {
-        if let Some(stored) = self.branches.get(&xid) {
-            let branch = stored.branch().clone();
-            self.branches.insert(xid, into(branch));
-        }
+    fn turn(&mut self, xid: Xid, into: RecoveredState) {
+        self.branches.entry(xid).and_modify(|(_, state)| *state = into);
     }
 
     /// Everything that a start finds.
     fn recovered(&self, identity: Identity) -> Recovered {
-        let branch = |stored: &Stored| {
-            let state = match stored {
-                Stored::Prepared(branch) => RecoveredState::Prepared {
-                    operation: branch.operation.clone(),
-                },
-                Stored::Committed(_) => RecoveredState::Committed,
-                Stored::Heuristic(_, what) => RecoveredState::Heuristic(*what),
-                Stored::Forgotten(_, what) => RecoveredState::Forgotten {
-                    committed: *what == Decision::Commit,
-                },
-            };
-            let of = stored.branch();
-            RecoveredBranch {
-                xid: of.xid,
-                transaction_id: of.transaction_id.clone(),
-                state,
-                trace: covenant_rules::Trace::default(),
-            }
+        let branch = |(branch, state): &(Branch, RecoveredState)| RecoveredBranch {
+            xid: branch.xid,
+            transaction_id: branch.transaction_id.clone(),
+            state: state.clone(),
+            trace: branch.trace.clone(),
         };
         Recovered {
             identity,
@@ -200,8 +167,8 @@ impl Site {
                 }
                 Effect::Floor { floor, .. } => {
                     // A floor with nothing below it is worth no record.
-                    let drops = |(xid, stored): (&Xid, &Stored)| stored.is_tombstone() && xid.is_below(floor);
-                    if self.disk.branches.iter().any(drops) {
+                    let mut stored = self.disk.branches.iter();
+                    if stored.any(|(xid, (_, state))| is_tombstone(state) && xid.is_below(floor)) {
                         self.append(Entry::Floor(floor), truth);
                     }
                     None
@@ -293,11 +260,10 @@ impl Site {
 
     /// S8: what the log shows as prepared, with nothing behind it, is prepared in the machine too.
     pub(crate) fn keeps_what_it_prepared(&self) -> bool {
-        let is_prepared = |stored: &Stored| matches!(stored, Stored::Prepared(_));
         self.disk
             .branches
             .iter()
-            .filter(|(_, stored)| is_prepared(stored))
+            .filter(|(_, (_, state))| matches!(state, RecoveredState::Prepared { .. }))
             .filter(|(xid, _)| !self.disk.pending.iter().any(|entry| entry.xid() == Some(**xid)))
             .all(|(xid, _)| self.machine.state(*xid) == BranchState::Prepared)
     }

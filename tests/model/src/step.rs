@@ -1,4 +1,4 @@
-//! What may happen next: every action of the model and when it is on offer.
+//! Lists the actions of the model, and when each is possible.
 //!
 //! Merged into one step, because no order is lost by it:
 //! * all that one event makes a machine do at once, up to the messages that are then on their way, and appending:
@@ -15,11 +15,11 @@
 use covenant_rules::{Decision, Millis, ToParticipant, Xid, coordinator::State};
 
 use crate::bounds::Bounds;
-use crate::world::{Down, World};
+use crate::snapshot::{Down, Snapshot};
 
 /// One action. Participants are named by their place.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// A caller runs an id, or sends it again.
     Execute(u8),
     /// A caller aborts an id.
@@ -43,15 +43,10 @@ pub enum Step {
     /// A participant gives its session up and joins again, before the coordinator knows.
     Replace(usize),
     /// The coordinator dies, keeps this many records beyond the durable ones, and starts again.
-    Crash {
-        /// How many.
-        kept: usize,
-    },
+    Crash { kept: usize },
     /// A participant dies, likewise.
     CrashAt {
-        /// Which.
         place: usize,
-        /// How many records beyond the durable ones it keeps.
         kept: usize,
         /// Whether the coordinator notices before it is back: it is away until it joins. Otherwise its new session
         /// replaces the old one.
@@ -67,7 +62,7 @@ pub enum Step {
     Forget,
 }
 
-impl World {
+impl Snapshot {
     /// Everything that may happen next.
     pub(crate) fn steps(&self, bounds: &Bounds, steps: &mut Vec<Step>) {
         if self.truth.asserted {

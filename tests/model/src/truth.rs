@@ -1,10 +1,10 @@
-//! What is true, seen from outside: what was ever durable, sent and told. No crash takes any of it back.
+//! Records what was ever durable, sent and told. No crash takes any of it back.
 //!
 //! It is part of the state, so it is as small as the invariants allow: a few bits for each branch of each attempt.
 
 use covenant_rules::{
     AbortReason, Decision, OutcomeKind, Record, ToCoordinator, ToParticipant, TransactionId, Vote, Xid,
-    coordinator::{Effect, Reply, View},
+    coordinator::{AlarmCode, Effect, Reply, View},
 };
 
 use crate::bounds::MAX_PARTICIPANTS;
@@ -128,8 +128,11 @@ impl Truth {
         self.attempts.iter_mut().find(|attempt| attempt.xid == xid)
     }
 
-    fn branch(&mut self, xid: Xid, place: usize) -> Option<&mut Branch> {
-        self.attempt_mut(xid).map(|attempt| &mut attempt.branches[place])
+    /// Changes what is recorded of a branch, if its attempt is known.
+    fn mark(&mut self, xid: Xid, place: usize, change: impl FnOnce(&mut Branch)) {
+        if let Some(attempt) = self.attempt_mut(xid) {
+            change(&mut attempt.branches[place]);
+        }
     }
 
     /// An attempt was heard of: its PREPARE leaves, or its decision is appended.
@@ -153,34 +156,12 @@ impl Truth {
                     self.coordinator_sends(message, place, process);
                 }
             }
-            Effect::Reply { reply, .. } => {
-                if let Reply::Transaction(view) = reply {
-                    self.caller_hears(view);
-                }
-            }
-            Effect::Alarm(alarm) => {
-                use covenant_rules::coordinator::AlarmCode as Code;
-                self.alarmed |= match alarm.code {
-                    Code::HeuristicDamage => false,
-                    Code::ContraryVote
-                    | Code::FitsNoRow
-                    | Code::LostState
-                    | Code::LineageChanged
-                    | Code::ForeignLineage
-                    | Code::NeverMinted
-                    | Code::IncarnationConflict
-                    | Code::RolledBack
-                    | Code::Suspect
-                    | Code::TooManyHeuristics => true,
-                };
-            }
-            Effect::Welcome(_)
-            | Effect::RefuseJoin(..)
-            | Effect::Replaced(_)
-            | Effect::Serving
-            | Effect::Archive(_)
-            | Effect::Expire(_)
-            | Effect::Changed(_) => {}
+            Effect::Reply {
+                reply: Reply::Transaction(view),
+                ..
+            } => self.caller_hears(view),
+            Effect::Alarm(alarm) => self.alarmed |= alarm.code != AlarmCode::HeuristicDamage,
+            _ => {}
         }
     }
 
@@ -223,11 +204,9 @@ impl Truth {
                 xid,
                 participant,
                 by: Some(_),
-            } => {
-                if let Some(branch) = self.branch(*xid, place_of(participant)) {
-                    branch.operator_forgot = true;
-                }
-            }
+            } => self.mark(*xid, place_of(participant), |branch| {
+                branch.operator_forgot = true
+            }),
             _ => {}
         }
     }
@@ -239,20 +218,9 @@ impl Truth {
             } => {
                 self.heard_of(*xid, transaction_id, process);
             }
-            ToParticipant::Commit(xid) => {
-                if let Some(branch) = self.branch(*xid, place) {
-                    branch.commit_sent = true;
-                }
-            }
-            ToParticipant::Abort(xid) => {
-                if let Some(branch) = self.branch(*xid, place) {
-                    branch.abort_sent = true;
-                }
-            }
-            ToParticipant::Pending(_)
-            | ToParticipant::Unknown(_)
-            | ToParticipant::ReportRecorded(_)
-            | ToParticipant::Forget(_) => {}
+            ToParticipant::Commit(xid) => self.mark(*xid, place, |branch| branch.commit_sent = true),
+            ToParticipant::Abort(xid) => self.mark(*xid, place, |branch| branch.abort_sent = true),
+            _ => {}
         }
     }
 
@@ -274,37 +242,20 @@ impl Truth {
     /// A participant says this.
     pub(crate) fn participant_sends(&mut self, message: &ToCoordinator, place: usize) {
         match message {
-            ToCoordinator::Vote(xid, vote) => {
-                if let Some(branch) = self.branch(*xid, place) {
-                    branch.yes |= *vote == Vote::Yes;
-                    branch.no = matches!(vote, Vote::No(_));
-                }
-            }
-            ToCoordinator::Ack(xid) => {
-                if let Some(branch) = self.branch(*xid, place) {
-                    branch.ack = true;
-                }
-            }
-            ToCoordinator::LostState(_)
-            | ToCoordinator::Inquire(_)
-            | ToCoordinator::Report(..)
-            | ToCoordinator::ForgetAck(_) => {}
+            ToCoordinator::Vote(xid, vote) => self.mark(*xid, place, |branch| {
+                branch.yes |= *vote == Vote::Yes;
+                branch.no = matches!(vote, Vote::No(_));
+            }),
+            ToCoordinator::Ack(xid) => self.mark(*xid, place, |branch| branch.ack = true),
+            _ => {}
         }
     }
 
     /// A participant's record was appended.
     pub(crate) fn participant_appended(&mut self, entry: &Entry, place: usize) {
         match entry {
-            Entry::Committed(xid) => {
-                if let Some(branch) = self.branch(*xid, place) {
-                    branch.effect = true;
-                }
-            }
-            Entry::Aborted(xid) => {
-                if let Some(branch) = self.branch(*xid, place) {
-                    branch.aborted = true;
-                }
-            }
+            Entry::Committed(xid) => self.mark(*xid, place, |branch| branch.effect = true),
+            Entry::Aborted(xid) => self.mark(*xid, place, |branch| branch.aborted = true),
             Entry::Prepared(_) | Entry::Heuristic(..) | Entry::Forgotten(_) | Entry::Floor(_) => {}
         }
     }
@@ -312,15 +263,12 @@ impl Truth {
     /// A participant's record is durable.
     pub(crate) fn participant_durable(&mut self, entry: &Entry, place: usize) {
         let Some(xid) = entry.xid() else { return };
-        let Some(branch) = self.branch(xid, place) else {
-            return;
-        };
-        match entry {
+        self.mark(xid, place, |branch| match entry {
             Entry::Prepared(_) => branch.prepared = true,
             Entry::Committed(_) => branch.effects = branch.effects.saturating_add(1),
             Entry::Heuristic(_, what) => branch.by_hand = Some(*what),
             Entry::Forgotten(_) => branch.forgotten = true,
             Entry::Aborted(_) | Entry::Floor(_) => {}
-        }
+        });
     }
 }

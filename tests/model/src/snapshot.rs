@@ -28,7 +28,7 @@ const SESSIONS: u64 = 3;
 
 /// One state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct World {
+pub(crate) struct Snapshot {
     pub(crate) content: String,
     pub(crate) server: Server,
     pub(crate) sites: Vec<Site>,
@@ -68,11 +68,11 @@ pub(crate) enum Down {
     Frame(Vec<ToParticipant>, Floor, Lsn),
 }
 
-impl World {
+impl Snapshot {
     /// Everybody is joined, and everything so far is durable.
     pub(crate) fn new(content: &str, bounds: &Bounds) -> Self {
         let mut truth = Truth::default();
-        let mut world = Self {
+        let mut state = Self {
             content: content.to_owned(),
             server: Server::new(&mut truth),
             sites: (0..content.len()).map(Site::new).collect(),
@@ -84,13 +84,13 @@ impl World {
             disturbed: false,
             positions: bounds.positions,
         };
-        world.force_all();
+        state.force_all();
         for place in 0..content.len() {
-            world.dial(place);
-            world.down(place, false);
+            state.dial(place);
+            state.down(place, false);
         }
-        world.force_all();
-        world
+        state.force_all();
+        state
     }
 
     fn force_all(&mut self) {
