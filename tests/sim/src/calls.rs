@@ -51,6 +51,16 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    /// The call that asks for its outcome.
+    pub fn get(&self) -> Ask {
+        Ask::Get(self.transaction_id.clone(), Some(self.created))
+    }
+
+    /// The call that aborts it.
+    pub fn abort(&self) -> Ask {
+        Ask::Abort(self.transaction_id.clone(), Some(self.created))
+    }
+
     /// The call that runs it.
     #[must_use]
     pub fn execute(&self) -> Execute {

@@ -2,7 +2,7 @@
 
 use covenant_fault::CrashPoint;
 use covenant_ledger::simulated::Shown;
-use covenant_rules::{Lineage, Lsn, TransactionId};
+use covenant_rules::{Lineage, Lsn};
 
 use crate::node::Node;
 use crate::seen::Seen;
@@ -210,12 +210,12 @@ impl World {
         self.after(down, Happening::Restart(node));
     }
 
-    /// The named point of the next such moment kills this node in this way; with an id, of that transaction only.
-    pub fn crash_at(&mut self, node: Node, point: CrashPoint, id: Option<&TransactionId>, death: Death) {
+    /// Makes the node die in this way when it next reaches the point.
+    pub fn crash_at(&mut self, node: Node, point: CrashPoint, death: Death) {
         self.armed.push(Armed {
             point,
             node,
-            transaction_id: id.cloned(),
+            transaction_id: None,
             death,
             down_us: None,
         });

@@ -19,7 +19,7 @@
 //!
 //! let mut world = World::new(Setup { trace: true, ..Setup::default() });
 //! let transfer = world.transaction("T1", &[(0, Does::Moves(0, -5)), (1, Does::Moves(0, 5))]);
-//! world.crash_at(Node::Coordinator, CrashPoint::CCommitForced, None, Death::Process);
+//! world.crash_at(Node::Coordinator, CrashPoint::CCommitForced, Death::Process);
 //! let call = world.ask(Ask::Execute(transfer.execute()));
 //! assert!(world.run_until_crashed(10_000));
 //! world.run_for(20_000); // the others time out meanwhile

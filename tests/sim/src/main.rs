@@ -46,6 +46,9 @@ struct Args {
 enum Command {
     /// Plays every script of the failure matrix and says which golden pages differ.
     Matrix {
+        /// Print this page instead; golden/digests.txt lists the names.
+        #[arg(conflicts_with = "write")]
+        page: Option<String>,
         /// Write the pages anew.
         #[arg(long)]
         write: bool,
@@ -54,8 +57,8 @@ enum Command {
 
 fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
-    if let Some(Command::Matrix { write }) = args.command {
-        return play_matrix(write);
+    if let Some(Command::Matrix { page, write }) = args.command {
+        return play_matrix(page, write);
     }
     // An assertion of the shipped code is reported like any violation, with its seed.
     std::panic::set_hook(Box::new(|_| {}));
@@ -97,26 +100,21 @@ fn exit(holds: bool) -> ExitCode {
     }
 }
 
-fn play_matrix(write: bool) -> anyhow::Result<ExitCode> {
-    let mut out = std::io::stdout().lock();
-    let pages = match matrix::pages() {
-        Ok(pages) => pages,
-        Err(wrong) => {
-            for one in wrong {
-                writeln!(out, "{one}")?;
-            }
-            return Ok(ExitCode::FAILURE);
-        }
-    };
-    let directory = matrix::directory();
-    if write {
-        matrix::write(&pages, &directory)?;
+fn play_matrix(name: Option<String>, write: bool) -> anyhow::Result<ExitCode> {
+    let (pages, directory) = (matrix::pages()?, matrix::GOLDEN.as_ref());
+    if let Some(name) = name {
+        let Some(page) = pages.iter().find(|page| page.name == name) else {
+            let names: Vec<&str> = pages.iter().map(|page| page.name).collect();
+            anyhow::bail!("there is no page {name:?}; choose one of {}", names.join(" "));
+        };
+        write!(std::io::stdout(), "# `{name}`\n{}", page.text)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let differences = matrix::differences(&pages, &directory)?;
-    for difference in &differences {
-        writeln!(out, "{difference}")?;
+    if write {
+        matrix::write(&pages, directory)?;
     }
+    let differences = matrix::differences(&pages, directory);
+    write!(std::io::stdout(), "{differences}")?;
     Ok(exit(differences.is_empty()))
 }
 

@@ -363,6 +363,12 @@ impl World {
         self.participants[who].process.as_ref()?.machine.as_ref()
     }
 
+    /// The branches in doubt at a participant that runs.
+    pub fn in_doubt(&self, who: usize) -> Vec<Xid> {
+        let doubts = self.participant(who).into_iter().flat_map(Participant::in_doubt);
+        doubts.map(|doubt| doubt.xid).collect()
+    }
+
     /// A participant's ledger, if its process runs.
     #[must_use]
     pub fn ledger(&self, who: usize) -> Option<&SimulatedLedger> {

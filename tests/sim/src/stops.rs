@@ -21,7 +21,7 @@ pub(crate) struct Stop {
 impl World {
     /// The next such message, to or from a participant, is held back with all that follows it in its session, until
     /// [`World::let_go`].
-    pub fn stop_at(&mut self, who: usize, message: Message) {
+    pub(crate) fn stop_at(&mut self, who: usize, message: Message) {
         self.stops.push(Stop { who, message });
     }
 

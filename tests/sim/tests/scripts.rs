@@ -1,8 +1,8 @@
-//! Scripts over the simulated world: what one can say, and that it happens as it is said.
+//! Hand-written scenarios that neither the failure matrix nor the seeds pin down.
 
 use covenant_fault::CrashPoint;
 use covenant_rules::coordinator::Reply;
-use covenant_rules::{Decision, OutcomeKind};
+use covenant_rules::{Decision, OutcomeKind, ToCoordinator, ToParticipant, Vote};
 use covenant_sim::{Answer, Ask, Death, Does, Fault, Node, Setup, Transaction, World};
 
 fn world() -> World {
@@ -17,8 +17,7 @@ fn transfer(world: &World) -> Transaction {
 }
 
 fn outcome(world: &mut World, transaction: &Transaction) -> OutcomeKind {
-    let asked = Ask::Get(transaction.transaction_id.clone(), Some(transaction.created));
-    let call = world.ask(asked);
+    let call = world.ask(transaction.get());
     assert!(
         world.run_until(1_000, |world| world.answer(call).is_some()),
         "no answer"
@@ -54,7 +53,7 @@ fn a_crash_between_append_and_force_keeps_or_loses_the_decision_as_the_disk_did(
         let mut world = world();
         let transfer = transfer(&world);
         let point = CrashPoint::CCommitAppended;
-        world.crash_at(Node::Coordinator, point, Some(&transfer.transaction_id), death);
+        world.crash_at(Node::Coordinator, point, death);
         world.ask(Ask::Execute(transfer.execute()));
         assert!(world.run_until_crashed(10_000), "{death:?}");
         assert_eq!(world.crashed_at(), Some((point, Node::Coordinator)));
@@ -69,7 +68,7 @@ fn what_a_process_left_in_the_page_cache_can_be_lost_until_the_next_start_has_fo
     let mut world = world();
     let transfer = transfer(&world);
     let who = Node::Participant(0);
-    world.crash_at(who, CrashPoint::PPreparedAppended, None, Death::Process);
+    world.crash_at(who, CrashPoint::PPreparedAppended, Death::Process);
     world.ask(Ask::Execute(transfer.execute()));
     assert!(world.run_until_crashed(10_000));
     world.lose_power(who, 0);
@@ -83,57 +82,12 @@ fn what_a_process_left_in_the_page_cache_can_be_lost_until_the_next_start_has_fo
 }
 
 #[test]
-fn every_crash_point_of_a_commit_can_be_reached_and_survived() {
-    let of_a_commit = [
-        "c.execute.received",
-        "c.prepare.sent_some",
-        "c.votes.all",
-        "c.commit.appended",
-        "c.commit.forced",
-        "c.commit.sent_some",
-        "c.acks.all",
-        "c.end.appended",
-        "p.prepare.received",
-        "p.prepared.appended",
-        "p.prepared.forced",
-        "p.vote.sent",
-        "p.decision.received",
-        "p.committed.appended",
-        "p.committed.forced",
-        "p.ack.sent",
-    ];
-    for name in of_a_commit {
-        for death in [Death::Process, Death::Power] {
-            let mut world = world();
-            let transfer = transfer(&world);
-            let point: CrashPoint = name.parse().unwrap();
-            let node = if name.starts_with('c') {
-                Node::Coordinator
-            } else {
-                Node::Participant(1)
-            };
-            world.crash_at(node, point, None, death);
-            world.ask(Ask::Execute(transfer.execute()));
-            assert!(world.run_until_crashed(10_000), "{name} is never reached");
-            world.run_for(20_000);
-            world.restart(node);
-            assert!(world.settle(), "{name} {death:?}: {:?}", world.violation());
-        }
-    }
-}
-
-#[test]
 fn forget_that_is_acknowledged_is_not_sent_again_while_the_disk_is_slow() {
     let mut world = world();
     let transfer = transfer(&world);
     world.ask(Ask::Execute(transfer.execute()));
-    let in_doubt = |world: &World| {
-        let machine = world.participant(1)?;
-        machine.in_doubt().next().map(|doubt| doubt.xid)
-    };
-    assert!(world.run_until(1_000, |world| in_doubt(world).is_some()));
-    let xid = in_doubt(&world).unwrap();
-    world.resolve(1, xid, Decision::Commit);
+    assert!(world.run_until(1_000, |world| !world.in_doubt(1).is_empty()));
+    world.resolve(1, world.in_doubt(1)[0], Decision::Commit);
     let lines = |world: &World, text: &str| {
         let lines = world.trace().lines().iter();
         lines.filter(|line| line.contains(text)).count()
@@ -169,7 +123,7 @@ fn what_a_lost_tail_held_is_presumed_by_nobody_and_stays_unknown_when_that_is_cl
         }
         let transfer = transfer(&world);
         let (away, point) = (Node::Participant(1), CrashPoint::PDecisionReceived);
-        world.crash_at(away, point, Some(&transfer.transaction_id), Death::Process);
+        world.crash_at(away, point, Death::Process);
         world.ask(Ask::Execute(transfer.execute()));
         assert!(world.run_until_crashed(10_000));
         assert_eq!(outcome(&mut world, &transfer), OutcomeKind::Committed);
@@ -193,5 +147,29 @@ fn what_a_lost_tail_held_is_presumed_by_nobody_and_stays_unknown_when_that_is_cl
             "not NOT_FOUND"
         );
         assert!(world.settle(), "{:?}", world.violation());
+    }
+}
+
+/// The short form of `examples/teeth.rs`: a forged message stands in for a fault in the source.
+#[test]
+fn the_checkers_notice_a_forged_message() {
+    for (forged, invariant) in [("COMMIT", "S2"), ("YES", "S2"), ("ABORT", "S11"), ("ACK", "S6")] {
+        let mut world = world();
+        world.fault(Fault::SlowForce(Node::Participant(1), 1_000_000));
+        world.ask(Ask::Execute(transfer(&world).execute()));
+        world.run_for(100);
+        let xid = world.in_doubt(0)[0];
+        match forged {
+            "COMMIT" => world.repeat(0, ToParticipant::Commit(xid)),
+            "ABORT" => world.repeat(0, ToParticipant::Abort(xid)),
+            "YES" => world.say(1, ToCoordinator::Vote(xid, Vote::Yes)),
+            _ => {
+                world.partition(0, false);
+                world.run_for(2_000);
+                world.say(0, ToCoordinator::Ack(xid));
+            }
+        }
+        assert!(!world.settle(), "{forged}");
+        assert_eq!(world.violation().unwrap().invariant, invariant, "{forged}");
     }
 }

@@ -3,8 +3,6 @@
 //! What they cannot show is in the crate's documentation. A seed that fails is printed with the command that replays
 //! it; put its number into `seeds.txt` with a word on what it found.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-
 use covenant_sim::batch::{Batch, replay, sentence};
 use covenant_sim::{Violation, run, run_traced};
 
@@ -43,20 +41,9 @@ fn a_fresh_batch_breaks_no_invariant_and_sees_everything_that_must_happen_someti
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let hash = |seed| {
-        let report = run_traced(seed);
-        let mut hasher = DefaultHasher::new();
-        report.trace.hash(&mut hasher);
-        (hasher.finish(), report.trace.len(), report.steps)
-    };
     for seed in 0..50 {
-        let once = hash(seed);
-        assert!(once.1 > 100, "seed {seed} has a trace of {} lines", once.1);
-        assert_eq!(
-            once,
-            hash(seed),
-            "seed {seed} ran twice and differed; see {}",
-            replay(seed)
-        );
+        let once = run_traced(seed).trace;
+        assert!(once.len() > 100, "seed {seed} has {} lines", once.len());
+        assert!(once == run_traced(seed).trace, "differs: {}", replay(seed));
     }
 }

@@ -1,126 +1,67 @@
-//! The pages on disk, and how they differ from what the scripts do.
+//! Writes and compares the directory `golden/`: eight pages in full, and a digest of every page.
 
-use std::collections::BTreeSet;
-use std::fmt::{self, Write};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::{fs, io};
+
+use sha2::{Digest, Sha256};
 
 use super::Page;
 
-/// Lines shown around the first difference of a page.
-const AROUND: usize = 6;
+/// The directory in the sources that this was built from.
+pub const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden");
 
-/// A page that is not what its scripts do.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Difference {
-    /// The file's name.
-    pub name: String,
-    /// What differs.
-    pub what: String,
+/// What a page teaches, if it is one of those that are kept in full.
+fn lesson(page: &str) -> Option<&'static str> {
+    Some(match page {
+        "c.prepare.sent_some" => "No record exists, so a YES voter that asks is told ABORT (Q7).",
+        "c.commit.appended" => "The next start commits if it finds the record, and aborts if not.",
+        "c.commit.forced" => "The decision is durable and nobody knows it: every start says COMMIT.",
+        "c.abort.appended" => "If ABORT is lost, the id is NOT_FOUND and the branches abort anyway.",
+        "p.vote.sent" => "A YES voter is in doubt until it hears the decision, however late.",
+        "p.committed.forced" => "COMMIT comes again and is acknowledged without a second effect (P17).",
+        "p.heuristic.forced" => "A decision by hand survives the crash, and the next start reports it.",
+        "k.answer.lost" => "A caller that hears nothing repeats its call and gets the same answer.",
+        _ => return None,
+    })
 }
 
-impl fmt::Display for Difference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.name, self.what)
+/// The name and content of each generated file.
+fn files(pages: &[Page]) -> Vec<(String, String)> {
+    let (mut files, mut digests) = (Vec::new(), String::new());
+    for Page { name, scripts, text } in pages {
+        let hash = Sha256::digest(text);
+        let hex: String = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        digests += &format!("{name:<22} {scripts:>2} scripts  {hex}\n");
+        if let Some(lesson) = lesson(name) {
+            files.push((format!("{name}.md"), format!("# `{name}`\n\n{lesson}\n{text}")));
+        }
     }
+    files.push(("digests.txt".to_owned(), digests));
+    files
 }
 
-/// Where the pages are, in the sources that this was built from.
-#[must_use]
-pub fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("golden")
-}
-
-/// Writes the pages, and removes what is no page any more.
+/// Writes the generated files.
 ///
 /// # Errors
 /// The directory cannot be written.
 pub fn write(pages: &[Page], directory: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(directory)?;
-    for name in left_over(pages, directory)? {
-        std::fs::remove_file(directory.join(name))?;
-    }
-    for page in pages {
-        std::fs::write(directory.join(&page.name), &page.text)?;
-    }
-    Ok(())
+    let mut files = files(pages).into_iter();
+    files.try_for_each(|(name, text)| fs::write(directory.join(name), text))
 }
 
-/// Every page that is not what its scripts do, that is missing, or that no script makes.
-///
-/// # Errors
-/// The directory cannot be read.
-pub fn differences(pages: &[Page], directory: &Path) -> io::Result<Vec<Difference>> {
-    let mut found = Vec::new();
-    for page in pages {
-        let what = match std::fs::read_to_string(directory.join(&page.name)) {
-            Ok(text) if text == page.text => continue,
-            Ok(text) => diff(&text, &page.text),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => "is missing".to_owned(),
-            Err(error) => return Err(error),
-        };
-        found.push(Difference {
-            name: page.name.clone(),
-            what,
-        });
-    }
-    for name in left_over(pages, directory)? {
-        let what = "no script makes this page".to_owned();
-        found.push(Difference { name, what });
-    }
-    Ok(found)
-}
-
-fn left_over(pages: &[Page], directory: &Path) -> io::Result<Vec<String>> {
-    let known: BTreeSet<&str> = pages.iter().map(|page| page.name.as_str()).collect();
-    let mut left = Vec::new();
-    for entry in std::fs::read_dir(directory)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if !known.contains(name.as_str()) {
-            left.push(name);
+/// For each file that is missing or outdated, its first differing lines.
+#[must_use]
+pub fn differences(pages: &[Page], directory: &Path) -> String {
+    let mut report = String::new();
+    for (name, now) in files(pages) {
+        let stored = fs::read_to_string(directory.join(&name)).unwrap_or_else(|error| error.to_string());
+        if stored != now {
+            report += &format!("{name} differs\n");
+        }
+        let pairs = (1..).zip(stored.lines().zip(now.lines()));
+        for (line, (old, new)) in pairs.filter(|(_, (old, new))| old != new).take(6) {
+            report += &format!("{line:>5} - {old}\n{line:>5} + {new}\n");
         }
     }
-    left.sort();
-    Ok(left)
-}
-
-/// What stands between the lines that both begin with and those that both end with, with its heading.
-fn diff(golden: &str, now: &str) -> String {
-    let (old, new): (Vec<&str>, Vec<&str>) = (golden.lines().collect(), now.lines().collect());
-    let same = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
-    let heading = old[..same].iter().rev().find(|line| line.starts_with('#'));
-    let mix = old[..same].iter().rev().find(|line| line.starts_with("## "));
-    let mut text = format!(
-        "differs from line {} on, under {} {}\n",
-        same + 1,
-        mix.unwrap_or(&""),
-        heading.filter(|line| Some(*line) != mix).unwrap_or(&"")
-    );
-    let mut lines = |sign: char, lines: &[&str]| {
-        for line in lines.iter().take(AROUND) {
-            // Writing to a String cannot fail.
-            let _ = writeln!(text, "{sign} {line}");
-        }
-    };
-    lines(' ', &old[same.saturating_sub(AROUND)..same]);
-    lines('-', &old[same..]);
-    lines('+', &new[same..]);
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_difference_shows_its_heading_and_both_sides() {
-        let golden = "# p\n\n## commit\n\n### dies\nsame\nold\n";
-        let now = "# p\n\n## commit\n\n### dies\nsame\nnew\n";
-        let text = diff(golden, now);
-        assert!(
-            text.starts_with("differs from line 7 on, under ## commit ### dies\n"),
-            "{text}"
-        );
-        assert!(text.ends_with("  same\n- old\n+ new\n"), "{text}");
-    }
+    report
 }

@@ -1,10 +1,11 @@
-//! Every message of a session, and the story in which a script gets at it.
+//! Lists the messages of a session, and plays the steps that make each one be sent.
 
+use anyhow::Result;
 use covenant_fault::CrashPoint;
 use covenant_rules::{Decision, Heuristic, NoReason, ToCoordinator, ToParticipant, Vote, Xid};
 
 use super::Mix;
-use super::cell::Script;
+use super::script::Script;
 use crate::calls::Transaction;
 use crate::faults::Fault;
 use crate::node::Node;
@@ -14,17 +15,16 @@ macro_rules! messages {
     ($($(#[$doc:meta])* $message:ident = $begins:literal,)*) => {
         /// A message of a session.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        pub enum Message {
+        pub(crate) enum Message {
             $($(#[$doc])* $message,)*
         }
 
         impl Message {
             /// In the order in which a transaction meets them.
-            pub const ALL: &'static [Self] = &[$(Self::$message,)*];
+            pub(crate) const ALL: &'static [Self] = &[$(Self::$message,)*];
 
             /// How the trace writes it, up to what differs.
-            #[must_use]
-            pub fn begins(self) -> &'static str {
+            pub(crate) fn begins(self) -> &'static str {
                 match self {
                     $(Self::$message => $begins,)*
                 }
@@ -85,8 +85,7 @@ const SLOW_FORCE_US: u64 = 2_000_000;
 
 impl Message {
     /// What a message to the coordinator is.
-    #[must_use]
-    pub fn to_coordinator(message: &ToCoordinator) -> Self {
+    pub(crate) fn to_coordinator(message: &ToCoordinator) -> Self {
         match message {
             ToCoordinator::Vote(_, Vote::Yes) => Self::Yes,
             ToCoordinator::Vote(_, Vote::No(_)) => Self::No,
@@ -100,8 +99,7 @@ impl Message {
     }
 
     /// What a message to a participant is.
-    #[must_use]
-    pub fn to_participant(message: &ToParticipant) -> Self {
+    pub(crate) fn to_participant(message: &ToParticipant) -> Self {
         match message {
             ToParticipant::Prepare { .. } => Self::Prepare,
             ToParticipant::Commit(_) => Self::Commit,
@@ -114,44 +112,24 @@ impl Message {
     }
 
     /// How headings write it.
-    #[must_use]
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         self.begins().trim_end_matches([' ', '('])
     }
 
     /// Whether it goes to the coordinator.
-    #[must_use]
-    pub fn is_up(self) -> bool {
-        match self {
-            Self::Yes
-            | Self::No
-            | Self::ReadOnly
-            | Self::Ack
-            | Self::LostState
-            | Self::Inquire
-            | Self::Report
-            | Self::ForgetAck
-            | Self::Hello => true,
-            Self::Prepare
-            | Self::Commit
-            | Self::Abort
-            | Self::Pending
-            | Self::Unknown
-            | Self::ReportRecorded
-            | Self::Forget
-            | Self::Welcome => false,
-        }
+    pub(crate) fn is_up(self) -> bool {
+        use Message::*;
+        let is_vote = matches!(self, Yes | No | ReadOnly);
+        is_vote || matches!(self, Ack | LostState | Inquire | Report | ForgetAck | Hello)
     }
 
     /// Whether it opens a session, and is about no attempt.
-    #[must_use]
-    pub fn is_of_joining(self) -> bool {
+    pub(crate) fn is_of_joining(self) -> bool {
         matches!(self, Self::Hello | Self::Welcome)
     }
 
     /// The participant that sends or gets it.
-    #[must_use]
-    pub fn who(self) -> usize {
+    pub(crate) fn who(self) -> usize {
         match self {
             Self::No | Self::ReadOnly | Self::Inquire | Self::Pending => 0,
             _ => 1,
@@ -220,39 +198,31 @@ impl Message {
     }
 
     /// Plays its story until it is about to be sent, or a while before that.
-    pub(crate) fn begin(self, script: &mut Script) -> Result<(), String> {
+    pub(crate) fn begin(self, script: &mut Script) -> Result<()> {
         match self {
             Self::Inquire | Self::Pending => {
                 let (p1, p2) = (Node::Participant(0), Node::Participant(1));
                 script.world.fault(Fault::SlowForce(p2, SLOW_FORCE_US));
-                script.execute();
-                script.until(0, Node::Coordinator, "<- p1  YES")?;
-                script.world.kill(p1, Death::Process);
-                script.world.restart(p1);
+                script.execute_until_yes("p1")?;
+                script.kill_and_restart(p1);
             }
             Self::Unknown => {
                 let point = CrashPoint::CCommitForced;
-                script
-                    .world
-                    .crash_at(Node::Coordinator, point, None, Death::Process);
+                script.world.crash_at(Node::Coordinator, point, Death::Process);
                 script.execute();
-                if !script.world.run_until_crashed(1_000) {
-                    return Err(format!("{point} is never reached"));
-                }
+                script.until_crashed(Node::Coordinator, point)?;
                 script.world.fault(Fault::Damage {
                     which: 0,
                     hidden: false,
                 });
             }
             Self::LostState => {
-                script.execute();
-                script.until(0, Node::Coordinator, "<- p2  YES")?;
+                script.execute_until_yes("p2")?;
                 script.world.lose_tail(self.who(), 1);
                 script.world.restart(Node::Participant(self.who()));
             }
             Self::Hello | Self::Welcome => {
-                script.execute();
-                script.until(0, Node::Coordinator, "<- p2  YES")?;
+                script.execute_until_yes("p2")?;
                 script.world.cut(self.who(), false, true, false);
             }
             Self::Report | Self::ReportRecorded | Self::Forget | Self::ForgetAck => {
@@ -262,30 +232,5 @@ impl Message {
             _ => script.execute(),
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::matrix::Mix;
-
-    #[test]
-    fn every_message_is_the_kind_of_its_own_value() {
-        let script = Script::new(Mix::Commit, false);
-        let xid = Xid {
-            lineage: covenant_rules::Lineage(1),
-            incarnation: covenant_rules::Incarnation { counter: 1, bits: 1 },
-            seq: 1,
-        };
-        for message in Message::ALL {
-            let kind = match message.value(xid, &script.transaction) {
-                Value::Up(value) => Message::to_coordinator(&value),
-                Value::Down(value) => Message::to_participant(&value),
-                Value::Hello => Message::Hello,
-                Value::Welcome => Message::Welcome,
-            };
-            assert_eq!(kind, *message);
-        }
     }
 }

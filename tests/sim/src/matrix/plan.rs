@@ -8,7 +8,7 @@ use crate::node::Node;
 
 /// What a script does until the point is reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum How {
+pub(crate) enum How {
     /// The transaction runs.
     Runs,
     /// The transaction runs, its caller aborts it when the READ_ONLY is in.
@@ -23,14 +23,8 @@ pub enum How {
     Expires,
 }
 
-/// A way to a crash point.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Plan {
-    /// Who dies.
-    pub node: Node,
-    /// How the point is reached.
-    pub how: How,
-}
+/// Who dies, and how the point is reached.
+pub(crate) type Plan = (Node, How);
 
 const READER: Node = Node::Participant(0);
 const YES_VOTER: Node = Node::Participant(1);
@@ -49,15 +43,10 @@ const NOT_ABORTED: &str = "the decision is COMMIT: ABORT, the only cause of ABOR
 ///
 /// # Errors
 /// Why it cannot be.
-pub fn plan(point: CrashPoint, mix: Mix) -> Result<Plan, &'static str> {
+pub(crate) fn plan(point: CrashPoint, mix: Mix) -> Result<Plan, &'static str> {
     use CrashPoint as At;
-    let coordinator = |how| {
-        Ok(Plan {
-            node: Node::Coordinator,
-            how,
-        })
-    };
-    let voter = |how| Ok(Plan { node: YES_VOTER, how });
+    let coordinator = |how| Ok((Node::Coordinator, how));
+    let voter = |how| Ok((YES_VOTER, how));
     let aborts = if mix == Mix::ReadOnly {
         How::CallerAborts
     } else {
@@ -89,10 +78,7 @@ pub fn plan(point: CrashPoint, mix: Mix) -> Result<Plan, &'static str> {
         (At::CStartSynced | At::CReplayMid, _) => coordinator(How::Start(At::CCommitAppended)),
         (At::CCheckpointMid, Mix::Abort) => coordinator(How::Checkpoint("appends ABORT")),
         (At::CCheckpointMid, _) => coordinator(How::Checkpoint("forced COMMIT")),
-        (At::PPrepareReceived | At::PVoteSent, Mix::ReadOnly) => Ok(Plan {
-            node: READER,
-            how: How::Runs,
-        }),
+        (At::PPrepareReceived | At::PVoteSent, Mix::ReadOnly) => Ok((READER, How::Runs)),
         (
             At::PPrepareReceived
             | At::PPreparedAppended

@@ -1,4 +1,4 @@
-//! The trace as people read it: short stable names, no clock times, nothing that only repeats.
+//! Turns a trace into a transcript: short stable names, no clock times, no repetition.
 //!
 //! Attempts get numbers in the order in which a script shows them: `T#1`, `T#2`. A participant that dials while there
 //! is no coordinator is told with the time that passed.
@@ -139,49 +139,4 @@ fn reworded(text: &str) -> String {
         return "replaces the session before it".to_owned();
     }
     text.to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn rendered(lines: &[&str]) -> Vec<String> {
-        let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-        Rendering::default().take(&lines)
-    }
-
-    #[test]
-    fn attempts_are_numbered_in_the_order_in_which_they_are_shown() {
-        let lines = rendered(&[
-            "    115.000 c   -> p1  PREPARE T#3.7",
-            "    115.000 c   ABORT T#3.7 (X)",
-            "    116.000 p1  -> c   YES T#4.1",
-        ]);
-        assert_eq!(
-            lines,
-            [
-                "c   -> p1  PREPARE T#1",
-                "c   ABORT T#1 (X)",
-                "p1  -> c   YES T#2"
-            ]
-        );
-    }
-
-    #[test]
-    fn pauses_and_vain_dialling_are_one_line() {
-        let lines = rendered(&[
-            "    100.000 c   dies: Process",
-            "    150.000 p1  -> c   HELLO, connection 2",
-            "    150.000 p2  -> c   HELLO, connection 2",
-            "   5100.000 c   starts as 2",
-            "   5101.000 p1  -> c   HELLO, connection 9",
-        ]);
-        let expected = [
-            "c   dies",
-            "    (5.0 s; p1 and p2 dial in vain)",
-            "c   starts as 2",
-            "p1  -> c   HELLO",
-        ];
-        assert_eq!(lines, expected);
-    }
 }

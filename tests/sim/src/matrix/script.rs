@@ -1,0 +1,169 @@
+//! The steps that scripts are written in, on a cluster that runs the one transaction `T`.
+
+use anyhow::{Context, Result, bail, ensure};
+use covenant_fault::CrashPoint;
+use covenant_rules::coordinator::{Reply, RequestId};
+use covenant_rules::{Decision, Limits, OutcomeKind, Xid};
+
+use super::Mix;
+use super::render::Rendering;
+use crate::{Answer, Ask, Death, Does, Node, Setup, Transaction, World};
+
+/// The opening balance of every account.
+const OPENING: i64 = 1_000;
+/// The longest wait for the next step of a script.
+pub(super) const PATIENCE_MS: u64 = 10_000;
+/// Long enough for a transaction without further faults to finish.
+pub(super) const OVER_MS: u64 = 5_000;
+/// Longer than the deadline (5 s), the keep-alive (3 s), the alarm (10 s) and the backdating of a log's birth (5 s).
+pub(super) const AWAY_MS: u64 = 12_000;
+/// Long enough for everybody to join and inquire.
+pub(super) const JOINED_MS: u64 = 500;
+
+pub(crate) struct Script {
+    pub(super) world: World,
+    pub(super) transaction: Transaction,
+    rendering: Rendering,
+    /// How many lines of the trace are rendered already.
+    shown: usize,
+}
+
+impl Script {
+    pub(crate) fn new(mix: Mix, expires: bool) -> Self {
+        let mut limits = Limits::DEFAULT;
+        if expires {
+            (limits.retention_ms, limits.retention_check_ms) = (3_000, 10_000);
+        }
+        let mut world = World::new(Setup {
+            limits,
+            accounts: vec![OPENING, OPENING],
+            trace: true,
+            ..Setup::default()
+        });
+        // The lazy records of the first joining.
+        world.run_for(100);
+        world.trace.clear();
+        let branches = match mix {
+            Mix::Commit => [Does::Moves(0, -5), Does::Moves(0, 5)],
+            Mix::Abort => [Does::Moves(0, -5 * OPENING), Does::Moves(0, 5 * OPENING)],
+            Mix::ReadOnly => [Does::Looks(0, OPENING), Does::Shifts(0, 1, 5)],
+        };
+        let transaction = world.transaction("T", &[(0, branches[0]), (1, branches[1])]);
+        Self {
+            world,
+            transaction,
+            rendering: Rendering::default(),
+            shown: 0,
+        }
+    }
+
+    pub(crate) fn execute(&mut self) {
+        self.world.ask(Ask::Execute(self.transaction.execute()));
+    }
+
+    /// Accounts that are not as they were opened.
+    fn moved(&self) -> Vec<String> {
+        let mut moved = Vec::new();
+        for who in 0..self.world.participants() {
+            let Some(ledger) = self.world.ledger(who) else {
+                continue;
+            };
+            for account in ["a0", "a1"] {
+                let posted = ledger.books().get(account).map_or(0, |account| account.posted);
+                if posted != OPENING {
+                    moved.push(format!("p{} {account} {:+}", who + 1, posted - OPENING));
+                }
+            }
+        }
+        moved
+    }
+
+    /// The present length of the trace, for a later [`Self::until`].
+    pub(super) fn mark(&self) -> usize {
+        self.world.trace.lines().len()
+    }
+
+    /// Runs until the trace after `from` has a line of this node with this text.
+    pub(super) fn until(&mut self, from: usize, node: Node, text: &str) -> Result<()> {
+        let of_node = format!(" {node:<3} ");
+        let fits = |line: &String| line.contains(&of_node) && line.contains(text);
+        let said = |world: &World| world.trace.lines()[from..].iter().any(fits);
+        let done = self.world.run_until(PATIENCE_MS, said);
+        ensure!(done, "{node} never does {text:?}");
+        Ok(())
+    }
+
+    /// Starts the transaction and runs until the coordinator has the YES of `voter`.
+    pub(super) fn execute_until_yes(&mut self, voter: &str) -> Result<()> {
+        self.execute();
+        self.until(0, Node::Coordinator, &format!("<- {voter}  YES"))
+    }
+
+    /// Runs until the armed crash point has killed the node.
+    pub(super) fn until_crashed(&mut self, node: Node, point: CrashPoint) -> Result<()> {
+        let dead = |world: &World| world.crashed_at == Some((point, node)) && world.running(node).is_none();
+        let died = self.world.run_until(2 * PATIENCE_MS, dead);
+        ensure!(died, "{node} never dies at {point}");
+        Ok(())
+    }
+
+    pub(super) fn until_answered(&mut self, call: RequestId) -> Result<Answer> {
+        let answered = |world: &World| world.answer(call).is_some();
+        self.world.run_until(PATIENCE_MS, answered);
+        self.world.answer(call).cloned().context("no answer")
+    }
+
+    pub(super) fn kill_and_restart(&mut self, node: Node) {
+        self.world.kill(node, Death::Process);
+        self.world.restart(node);
+    }
+
+    /// The coordinator stays away for long, and gets an empty disk.
+    pub(super) fn replace_coordinator(&mut self) {
+        self.world.kill(Node::Coordinator, Death::Process);
+        self.world.run_for(AWAY_MS);
+        self.world.wipe_coordinator();
+    }
+
+    /// The latest attempt.
+    pub(super) fn attempt(&self) -> Result<Xid> {
+        let last = self.world.history.minted.keys().next_back();
+        last.copied().context("there is no attempt")
+    }
+
+    /// An operator decides p2's branch as soon as it is prepared.
+    pub(super) fn by_hand(&mut self, what: Decision) -> Result<()> {
+        let in_doubt = |world: &World| !world.in_doubt(1).is_empty();
+        ensure!(self.world.run_until(PATIENCE_MS, in_doubt), "p2 never prepares");
+        self.world.resolve(1, self.attempt()?, what);
+        Ok(())
+    }
+
+    /// Renders the trace from where the last call ended up to this line.
+    pub(super) fn transcript(&mut self, until: usize) -> String {
+        let from = std::mem::replace(&mut self.shown, until);
+        let lines = self.rendering.take(&self.world.trace.lines()[from..until]);
+        lines.join("\n")
+    }
+
+    /// Ends all faults, checks the invariants, and gives the rest of the transcript. With `agree`, money must have moved
+    /// exactly if the caller is told COMMITTED.
+    pub(super) fn finish(mut self, agree: bool) -> Result<String> {
+        ensure!(self.world.settle(), "{:?}", self.world.violation());
+        let lines = self.transcript(self.mark());
+        let call = self.world.ask(self.transaction.get());
+        let Answer::Said(Reply::Transaction(view)) = self.until_answered(call)? else {
+            bail!("nobody says what became of T");
+        };
+        let (told, mut moved) = (crate::show::view(&view), self.moved().join(", "));
+        // An id whose record does not decode stays UNKNOWN.
+        if agree && view.outcome != OutcomeKind::Unknown {
+            let committed = view.outcome == OutcomeKind::Committed;
+            ensure!(committed != moved.is_empty(), "told {told}, moved {moved:?}");
+        }
+        if moved.is_empty() {
+            moved += "no money moved";
+        }
+        Ok(format!("```\n{lines}\n=   {told}; {moved}\n```"))
+    }
+}
