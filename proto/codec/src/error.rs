@@ -1,4 +1,4 @@
-//! What can be wrong with bytes that somebody else wrote.
+//! The errors of decoding.
 
 use covenant_rules::IdError;
 

@@ -1,5 +1,4 @@
-//! Fields of protobuf messages, one after the other: for what is written of every branch, and read of every outcome at
-//! a start, without building a generated message. Tests compare what comes of it with those.
+//! Writes and reads single protobuf fields, for hot paths on which a generated message costs too much.
 //!
 //! As proto3 has it, a field that is 0 or empty is left out. Numbers of fields are below 16.
 
@@ -26,6 +25,23 @@ pub fn put_message(buffer: &mut Vec<u8>, field: u8, message: &impl Message) {
     buffer.push(field << 3 | LENGTH_DELIMITED);
     put_varint(buffer, message.encoded_len() as u64);
     buffer.extend(message.encode_to_vec());
+}
+
+/// A message whose fields `write` appends; it is there even if it is empty.
+#[inline]
+pub(crate) fn put_nested(buffer: &mut Vec<u8>, field: u8, write: impl FnOnce(&mut Vec<u8>)) {
+    // The length nearly always fits the one byte reserved for it.
+    buffer.extend_from_slice(&[field << 3 | LENGTH_DELIMITED, 0]);
+    let start = buffer.len();
+    write(buffer);
+    let length = buffer.len() - start;
+    if length < 0x80 {
+        buffer[start - 1] = length as u8;
+    } else {
+        let mut prefix = Vec::new();
+        put_varint(&mut prefix, length as u64);
+        buffer.splice(start - 1..start, prefix);
+    }
 }
 
 /// `uint64`.

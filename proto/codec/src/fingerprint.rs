@@ -1,4 +1,4 @@
-//! What a transaction id stands for (section 7, "Fingerprint").
+//! Hashes the content of a transaction, to tell a retry from a reused id (section 7).
 
 use covenant_rules::{Fingerprint, Name};
 use sha2::{Digest, Sha256};

@@ -1,4 +1,4 @@
-//! The messages of a session between the rules and the wire (section 8).
+//! Converts the messages of a session to and from wire types (section 8).
 //!
 //! `to_participant` and `from_coordinator` are the two ends of one direction, `to_coordinator` and
 //! `from_participant` of the other. A frame is cut by the drivers, with [`to_participant_bytes`] and

@@ -1,4 +1,4 @@
-//! Lineages, incarnations, attempts and floors between the rules and the wire.
+//! Converts lineages, incarnations, xids and floors to and from wire types.
 //!
 //! Each `x` gives the wire type and each `from_x` the plain one; none of them can fail, for every number is one.
 

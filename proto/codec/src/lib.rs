@@ -1,4 +1,4 @@
-//! Between the rules and their bytes: what a session sends and what a log stores, in both directions.
+//! Encodes and decodes what a session sends and what the coordinator's log stores.
 //!
 //! The coordinator and participants never import each other; what both must agree on about bytes is here, once.
 //! [`frame`] turns the messages of a session into wire types and back, [`record`] the coordinator's log records
@@ -21,7 +21,6 @@ pub mod outcome;
 pub mod record;
 pub mod trace;
 pub mod words;
-mod written;
 
 #[cfg(test)]
 mod tests;

@@ -1,27 +1,31 @@
-//! Decided attempts as bytes: for the archive of finished ones, and inside COMMIT, ABORT and HEURISTIC records.
+//! Encodes and decodes outcomes, for the archive and for COMMIT, ABORT and HEURISTIC records.
 //!
 //! An archived outcome is self-contained. Inside a record the envelope has the attempt and the transaction id, so
 //! the payload leaves them out.
 
 use std::borrow::Cow;
 
-use covenant_proto::log::v1 as stored;
+use covenant_proto::log::v1::{self as stored, AbortCause};
 use covenant_proto::v1;
 use covenant_rules::{
-    AbortReason, BranchRecord, Fingerprint, Heuristic, Lineage, Name, Outcome, TransactionId, Vote, Xid,
+    AbortReason, BranchRecord, Fingerprint, Heuristic, Lineage, NoReason, Outcome, TransactionId, Vote, Xid,
 };
-use prost::Message;
 
 use crate::error::required;
-use crate::fields::Fields;
+use crate::fields::{Fields, put_bytes, put_fixed64, put_message, put_nested, put_number, put_signed};
 use crate::limits::{BRANCHES, REASON_CODE, REASON_DETAIL};
-use crate::{Error, ids, trace, words, written};
+use crate::record::read;
+use crate::{Error, ids, trace, words};
 
 /// A self-contained outcome for the archive: 132 bytes for two branches with names of 8 bytes and an id of 4, of
 /// which 72 are random (lineages, incarnation, fingerprint).
 #[must_use]
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
-    written::outcome(outcome, true)
+    let mut bytes = buffer_for(outcome);
+    put_message(&mut bytes, 1, &ids::xid(outcome.xid));
+    put_bytes(&mut bytes, 2, outcome.transaction_id.as_str().as_bytes());
+    put_outcome(&mut bytes, outcome);
+    bytes
 }
 
 /// The inverse of [`encode_outcome`].
@@ -29,10 +33,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
 /// # Errors
 /// Bytes that are no such outcome, or one with a field beyond its bounds.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, Error> {
-    let record = stored::OutcomeRecord::decode(bytes).map_err(|source| Error::Payload {
-        message: "OutcomeRecord",
-        source,
-    })?;
+    let record: stored::OutcomeRecord = read("OutcomeRecord", bytes)?;
     let xid = ids::from_xid(required("OutcomeRecord.xid", record.xid)?);
     let transaction_id = ids::transaction_id("OutcomeRecord.transaction_id", &record.transaction_id)?;
     from_payload(xid, transaction_id, &record)
@@ -53,21 +54,6 @@ pub struct Summary<'a> {
     pub fence: bool,
 }
 
-/// The fields of `OutcomeRecord` that a [`Summary`] needs, under the same numbers.
-#[derive(Clone, PartialEq, prost::Message)]
-struct OutcomeHead {
-    #[prost(message, optional, tag = "1")]
-    xid: Option<v1::Xid>,
-    #[prost(string, tag = "2")]
-    transaction_id: String,
-    #[prost(uint64, tag = "5")]
-    created_unix_ms: u64,
-    #[prost(sint64, tag = "6")]
-    decided_after_ms: i64,
-    #[prost(message, optional, tag = "7")]
-    reason: Option<stored::StoredReason>,
-}
-
 impl<'a> Summary<'a> {
     fn new(xid: v1::Xid, transaction_id: Cow<'a, str>, created: u64, after: i64, fence: bool) -> Self {
         let decided = created.wrapping_add(after.cast_unsigned());
@@ -83,7 +69,7 @@ impl<'a> Summary<'a> {
     /// For an outcome as [`encode_outcome`] writes it; `None` for all else. A start reads a million of them, and the
     /// generated message takes three times as long.
     fn of_written(bytes: &'a [u8]) -> Option<Self> {
-        const FENCE: u64 = stored::AbortCause::Fence as u64;
+        const FENCE: u64 = AbortCause::Fence as u64;
         let mut fields = Fields::of(bytes);
         let xid = ids::read_xid(fields.bytes(1)?)?;
         let transaction_id = str::from_utf8(fields.bytes(2)?).ok()?;
@@ -105,12 +91,9 @@ pub fn summarize_outcome(bytes: &[u8]) -> Result<Summary<'_>, Error> {
     if let Some(summary) = Summary::of_written(bytes) {
         return Ok(summary);
     }
-    let head = OutcomeHead::decode(bytes).map_err(|source| Error::Payload {
-        message: "OutcomeRecord",
-        source,
-    })?;
+    let head: stored::OutcomeRecord = read("OutcomeRecord", bytes)?;
     let xid = required("OutcomeRecord.xid", head.xid)?;
-    let is_fence = |reason: stored::StoredReason| reason.cause() == stored::AbortCause::Fence;
+    let is_fence = |reason: stored::StoredReason| reason.cause() == AbortCause::Fence;
     Ok(Summary::new(
         xid,
         head.transaction_id.into(),
@@ -120,27 +103,96 @@ pub fn summarize_outcome(bytes: &[u8]) -> Result<Summary<'_>, Error> {
     ))
 }
 
-/// An outcome without what an envelope carries.
-pub(crate) fn payload(outcome: &Outcome) -> stored::OutcomeRecord {
-    let fingerprint = outcome
-        .fingerprint
-        .map(|Fingerprint(bytes)| ids::halves(u128::from_be_bytes(bytes)));
-    stored::OutcomeRecord {
-        xid: None,
-        transaction_id: String::new(),
-        fingerprint_high: fingerprint.map(|(high, _)| high),
-        fingerprint_low: fingerprint.map(|(_, low)| low),
-        created_unix_ms: outcome.created,
-        // A difference of 64 bits that wraps gives the same time back by wrapping again.
-        decided_after_ms: outcome.decided.wrapping_sub(outcome.created).cast_signed(),
-        reason: outcome.aborted.as_ref().map(reason),
-        branches: outcome.branches.iter().map(branch).collect(),
-        heuristic: forgotten(outcome.heuristic),
-        // After an ABORT nothing is left to do.
-        trace: match outcome.aborted {
-            None => trace::context(&outcome.trace),
-            Some(_) => None,
-        },
+/// The payload of a COMMIT or ABORT record.
+pub(crate) fn payload(outcome: &Outcome) -> Vec<u8> {
+    let mut bytes = buffer_for(outcome);
+    put_outcome(&mut bytes, outcome);
+    // Only a COMMIT leaves work that a later start continues in the caller's trace.
+    if outcome.aborted.is_none()
+        && let Some(trace) = trace::context(&outcome.trace)
+    {
+        put_message(&mut bytes, 10, &trace);
+    }
+    bytes
+}
+
+/// Room for an outcome without a reason or a trace.
+fn buffer_for(outcome: &Outcome) -> Vec<u8> {
+    const FIXED_BYTES: usize = 96;
+    const BRANCH_BYTES: usize = 27;
+    let branch = |branch: &BranchRecord| BRANCH_BYTES + branch.participant.as_str().len();
+    let branches: usize = outcome.branches.iter().map(branch).sum();
+    Vec::with_capacity(FIXED_BYTES + outcome.transaction_id.as_str().len() + branches)
+}
+
+/// Writes fields 3 to 9 of `OutcomeRecord`. Building the generated message first would cost more than the writing.
+fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
+    if let Some(Fingerprint(fingerprint)) = outcome.fingerprint {
+        put_halves(bytes, 3, u128::from_be_bytes(fingerprint));
+    }
+    put_number(bytes, 5, outcome.created);
+    // A difference that wraps gives the same time back by wrapping again.
+    let after = outcome.decided.wrapping_sub(outcome.created).cast_signed();
+    put_signed(bytes, 6, after);
+    if let Some(reason) = &outcome.aborted {
+        put_nested(bytes, 7, |bytes| put_reason(bytes, reason));
+    }
+    for branch in &outcome.branches {
+        put_nested(bytes, 8, |bytes| put_branch(bytes, branch));
+    }
+    put_heuristic(bytes, 9, outcome.heuristic);
+}
+
+fn put_branch(bytes: &mut Vec<u8>, branch: &BranchRecord) {
+    put_bytes(bytes, 1, branch.participant.as_str().as_bytes());
+    if let Some(Lineage(lineage)) = branch.lineage {
+        put_halves(bytes, 2, lineage);
+    }
+    match &branch.vote {
+        None => {}
+        Some(Vote::Yes) => put_number(bytes, 4, stored::StoredVote::Yes as u64),
+        Some(Vote::ReadOnly) => put_number(bytes, 4, stored::StoredVote::ReadOnly as u64),
+        Some(Vote::No(no)) => {
+            put_number(bytes, 4, stored::StoredVote::No as u64);
+            put_no(bytes, 5, no);
+        }
+    }
+    put_heuristic(bytes, 7, branch.forgotten);
+}
+
+fn put_reason(bytes: &mut Vec<u8>, reason: &AbortReason) {
+    let (cause, participant) = match reason {
+        AbortReason::VoteNo(name, _) => (AbortCause::VoteNo, name.as_str()),
+        AbortReason::Deadline => (AbortCause::Deadline, ""),
+        AbortReason::Caller => (AbortCause::Caller, ""),
+        AbortReason::Operator => (AbortCause::Operator, ""),
+        AbortReason::HeuristicAbort(name) => (AbortCause::HeuristicAbort, name.as_str()),
+        AbortReason::LineageChanged(name) => (AbortCause::LineageChanged, name.as_str()),
+        AbortReason::Fence => (AbortCause::Fence, ""),
+    };
+    put_number(bytes, 1, cause as u64);
+    put_bytes(bytes, 2, participant.as_bytes());
+    if let AbortReason::VoteNo(_, no) = reason {
+        put_no(bytes, 3, no);
+    }
+}
+
+/// Code and detail, in this field and the next.
+fn put_no(bytes: &mut Vec<u8>, field: u8, no: &NoReason) {
+    put_bytes(bytes, field, REASON_CODE.cut(&no.code).as_bytes());
+    put_bytes(bytes, field + 1, REASON_DETAIL.cut(&no.detail).as_bytes());
+}
+
+/// Upper and lower half, in this field and the next.
+fn put_halves(bytes: &mut Vec<u8>, field: u8, value: u128) {
+    let (high, low) = ids::halves(value);
+    put_fixed64(bytes, field, high);
+    put_fixed64(bytes, field + 1, low);
+}
+
+fn put_heuristic(bytes: &mut Vec<u8>, field: u8, what: Option<Heuristic>) {
+    if what.is_some() {
+        put_number(bytes, field, words::heuristic(what) as u64);
     }
 }
 
@@ -186,42 +238,6 @@ fn pair(field: &'static str, high: Option<u64>, low: Option<u64>) -> Result<Opti
     }
 }
 
-pub(crate) fn vote(vote: Option<&Vote>) -> stored::StoredVote {
-    match vote {
-        None => stored::StoredVote::Unspecified,
-        Some(Vote::Yes) => stored::StoredVote::Yes,
-        Some(Vote::No(_)) => stored::StoredVote::No,
-        Some(Vote::ReadOnly) => stored::StoredVote::ReadOnly,
-    }
-}
-
-pub(crate) fn branch(branch: &BranchRecord) -> stored::StoredBranch {
-    let lineage = branch.lineage.map(|Lineage(value)| ids::halves(value));
-    let no = match &branch.vote {
-        Some(Vote::No(reason)) => Some(reason),
-        Some(Vote::Yes | Vote::ReadOnly) | None => None,
-    };
-    stored::StoredBranch {
-        participant: branch.participant.as_str().to_owned(),
-        lineage_high: lineage.map(|(high, _)| high),
-        lineage_low: lineage.map(|(_, low)| low),
-        vote: vote(branch.vote.as_ref()).into(),
-        code: no.map(|reason| REASON_CODE.cut(&reason.code)).unwrap_or_default(),
-        detail: no
-            .map(|reason| REASON_DETAIL.cut(&reason.detail))
-            .unwrap_or_default(),
-        forgotten: forgotten(branch.forgotten),
-    }
-}
-
-/// Unspecified, and so without a byte, where nothing was decided by hand.
-pub(crate) fn forgotten(what: Option<Heuristic>) -> i32 {
-    match what {
-        None => v1::Heuristic::Unspecified.into(),
-        some => words::heuristic(some).into(),
-    }
-}
-
 fn from_branch(branch: &stored::StoredBranch) -> Result<BranchRecord, Error> {
     let vote = match stored::StoredVote::try_from(branch.vote) {
         Ok(stored::StoredVote::Unspecified) => None,
@@ -251,35 +267,7 @@ fn from_branch(branch: &stored::StoredBranch) -> Result<BranchRecord, Error> {
     })
 }
 
-pub(crate) fn reason(reason: &AbortReason) -> stored::StoredReason {
-    use stored::AbortCause;
-
-    let bare = |cause: AbortCause, participant: Option<&Name>| stored::StoredReason {
-        cause: cause.into(),
-        participant: participant
-            .map(|name| name.as_str().to_owned())
-            .unwrap_or_default(),
-        code: String::new(),
-        detail: String::new(),
-    };
-    match reason {
-        AbortReason::VoteNo(participant, no) => stored::StoredReason {
-            code: REASON_CODE.cut(&no.code),
-            detail: REASON_DETAIL.cut(&no.detail),
-            ..bare(AbortCause::VoteNo, Some(participant))
-        },
-        AbortReason::Deadline => bare(AbortCause::Deadline, None),
-        AbortReason::Caller => bare(AbortCause::Caller, None),
-        AbortReason::Operator => bare(AbortCause::Operator, None),
-        AbortReason::HeuristicAbort(participant) => bare(AbortCause::HeuristicAbort, Some(participant)),
-        AbortReason::LineageChanged(participant) => bare(AbortCause::LineageChanged, Some(participant)),
-        AbortReason::Fence => bare(AbortCause::Fence, None),
-    }
-}
-
 fn from_reason(reason: &stored::StoredReason) -> Result<AbortReason, Error> {
-    use stored::AbortCause;
-
     let participant = || ids::name("StoredReason.participant", &reason.participant);
     Ok(match AbortCause::try_from(reason.cause) {
         Ok(AbortCause::VoteNo) => {

@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::error::required;
 use crate::limits::{BRANCHES, FORMER_LINEAGES, OPERATOR_WHO, OPERATOR_WHY};
-use crate::{Error, control, ids, outcome, words, written};
+use crate::{Error, control, fields, ids, outcome, words};
 
 /// The kind byte and the payload of a record.
 ///
@@ -65,13 +65,10 @@ fn payload(record: &Record) -> Vec<u8> {
             acknowledged: (*acknowledged != Floor::default()).then(|| ids::floor(*acknowledged)),
         }
         .encode_to_vec(),
-        Record::Commit(decided) => {
-            assert!(decided.aborted.is_none(), "a COMMIT has no reason to abort");
-            written::outcome(decided, false)
-        }
-        Record::Abort(decided) => {
-            assert!(decided.aborted.is_some(), "an ABORT has a reason");
-            written::outcome(decided, false)
+        Record::Commit(decided) | Record::Abort(decided) => {
+            let is_abort = matches!(record, Record::Abort(_));
+            assert!(is_abort == decided.aborted.is_some(), "only ABORT has a reason");
+            outcome::payload(decided)
         }
         Record::End(_) => Vec::new(),
         Record::Heuristic {
@@ -81,7 +78,7 @@ fn payload(record: &Record) -> Vec<u8> {
             damage,
             outcome,
             ..
-        } => heuristic_record(participant, *lineage, *what, *damage, outcome.as_deref()).encode_to_vec(),
+        } => heuristic_record(participant, *lineage, *what, *damage, outcome.as_deref()),
         Record::Forget { participant, by, .. } => {
             let (participant, by) = (text(participant), by.as_ref().map(operator));
             stored::ForgetRecord { participant, by }.encode_to_vec()
@@ -101,24 +98,13 @@ fn payload(record: &Record) -> Vec<u8> {
         Record::Suspect {
             participant,
             position,
-        } => {
-            let participant = participant.as_ref().map(text).unwrap_or_default();
-            let position = *position;
-            stored::SuspectRecord {
-                participant,
-                position,
-            }
-            .encode_to_vec()
+        } => suspect_record(participant.as_ref(), *position).encode_to_vec(),
+        Record::SuspectCleared { at, start, by } => stored::SuspectClearedRecord {
+            by: Some(operator(by)),
+            cleared_unix_ms: *at,
+            start: *start,
         }
-        Record::SuspectCleared { at, start, by } => {
-            let (cleared_unix_ms, start, by) = (*at, *start, Some(operator(by)));
-            stored::SuspectClearedRecord {
-                by,
-                cleared_unix_ms,
-                start,
-            }
-            .encode_to_vec()
-        }
+        .encode_to_vec(),
         Record::Quarantined(quarantined) => {
             let bytes = quarantined.bytes.to_vec();
             stored::QuarantinedRecord { bytes }.encode_to_vec()
@@ -175,7 +161,7 @@ pub fn decode(
     }
 }
 
-fn read<M: Message + Default>(message: &'static str, payload: &[u8]) -> Result<M, Error> {
+pub(crate) fn read<M: Message + Default>(message: &'static str, payload: &[u8]) -> Result<M, Error> {
     M::decode(payload).map_err(|source| Error::Payload { message, source })
 }
 
@@ -253,14 +239,19 @@ fn heuristic_record(
     what: Heuristic,
     damage: Option<bool>,
     outcome: Option<&Outcome>,
-) -> stored::HeuristicRecord {
-    stored::HeuristicRecord {
+) -> Vec<u8> {
+    let head = stored::HeuristicRecord {
         participant: text(participant),
         lineage: Some(ids::lineage(lineage)),
         what: words::heuristic(Some(what)).into(),
         damage,
-        outcome: outcome.map(outcome::payload),
+        outcome: None,
+    };
+    let mut bytes = head.encode_to_vec();
+    if let Some(outcome) = outcome {
+        fields::put_nested(&mut bytes, 5, |bytes| bytes.extend(outcome::payload(outcome)));
     }
+    bytes
 }
 
 fn from_heuristic_record(
@@ -319,6 +310,13 @@ fn from_resolved_record(xid: Xid, message: &stored::ResolvedRecord) -> Result<Re
 fn retained_record(mark: UnixMillis) -> stored::RetainedRecord {
     stored::RetainedRecord {
         retained_since_unix_ms: mark,
+    }
+}
+
+fn suspect_record(participant: Option<&Name>, position: u64) -> stored::SuspectRecord {
+    stored::SuspectRecord {
+        participant: participant.map(text).unwrap_or_default(),
+        position,
     }
 }
 

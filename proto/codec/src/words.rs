@@ -1,4 +1,4 @@
-//! Votes, reasons, heuristics and decisions between the rules and the wire.
+//! Converts votes, reasons, heuristics and decisions to and from wire types.
 
 use std::borrow::Cow;
 

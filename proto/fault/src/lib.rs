@@ -1,4 +1,4 @@
-//! Crash points by name, and the socket meter that makes the sent ones exact.
+//! Ends a process at a named crash point, for tests and drills.
 //!
 //! A [`CrashPlan`] says at which of the points of section 9 a process shall end; [`crash`] ends it there as a
 //! power switch would, without unwinding and without flushing. Release builds carry it too, so that what is tested

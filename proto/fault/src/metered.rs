@@ -1,4 +1,4 @@
-//! How much of what was handed over has left through a socket.
+//! Counts the bytes of gRPC messages that have really left through a socket.
 //!
 //! A frame given to tonic lies in queues for a while. At a *sent* crash point the process must not end before the
 //! named message has left, and nothing behind it may leave. A [`MeteredStream`] reads the HTTP/2 frame headers that

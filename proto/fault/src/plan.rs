@@ -1,4 +1,4 @@
-//! At which points a process shall end.
+//! Parses and holds the crash points at which a process is to end.
 
 use crate::{CrashPoint, Error, Side};
 

@@ -1,4 +1,4 @@
-//! What is due when. Much of it is due in the same millisecond, so it is kept by millisecond.
+//! A timer queue, grouped by millisecond because many timers share one.
 
 use alloc::collections::{BTreeMap, VecDeque, btree_map};
 

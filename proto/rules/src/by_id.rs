@@ -1,4 +1,4 @@
-//! Attempts by the caller's id: none or one for nearly every id, more where one was tried again.
+//! An index from a transaction id to its attempts; nearly every id has at most one.
 
 use alloc::collections::{BTreeMap, BTreeSet, btree_map};
 

@@ -1,4 +1,4 @@
-//! Who and when: lineages, incarnations, transaction ids, names, and the units of time.
+//! Identifiers and units of time: lineages, incarnations, xids, transaction ids and names.
 //!
 //! All of them are plain values that somebody outside made; this crate only compares them.
 

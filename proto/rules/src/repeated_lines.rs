@@ -1,4 +1,4 @@
-//! How many lines a log gets of what a peer can repeat, for both drivers.
+//! Limits the rate of log lines that a peer can cause again and again.
 //!
 //! A peer may repeat what raises an alarm with every frame, ten thousand branches that nobody knows ask again with
 //! every back-off, and a participant that is refused dials for ever. Of each code at most [`RepeatedLines::MAX`] lines are written in [`RepeatedLines::PERIOD_MS`]; the next

@@ -1,4 +1,4 @@
-//! Where a transaction stands in its caller's trace. No rule looks at it.
+//! The caller's trace context, carried along with a transaction. No rule looks at it.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

@@ -1,4 +1,4 @@
-//! A map from attempts to what is kept of them, in their order. The latest are found by their number, without a search.
+//! An ordered map keyed by xid, with constant-time access to the latest attempts.
 //!
 //! A coordinator numbers the attempts of one start without gaps, and those under way are mostly the latest. They stand in
 //! a *row*, each at the place of its number. Those that others left far behind, and those of earlier starts, stand beside

@@ -308,7 +308,7 @@ fn check_start(trace: &Trace, who: Who) -> Result<()> {
         ),
         ("name of its own snapshot", named),
         ("sync of that name", place("sync of that name", durable)?),
-        // Only what is read then tells whether the log needs one (PROTOCOL.md section 11).
+        // Only what is read then tells whether the log needs one (PROTOCOL.md section 2).
         ("removal of snapshots", place("removal of snapshots", removed)?),
     ];
     for pair in steps.windows(2) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use covenant_proto::log::v1::OutcomeRecord;
 use covenant_proto::v1;
 use covenant_rules::{
     AbortReason, BranchRecord, Fingerprint, Floor, Hello, Incarnation, Lineage, Name, NoReason, Outcome,
@@ -84,16 +85,9 @@ proptest! {
 
     #[test]
     fn what_is_written_by_hand_is_what_the_generated_message_writes(stored in values::outcome()) {
-        let mut message = outcome::payload(&stored);
-        let (_, written) = record::encode(&match stored.aborted {
-            None => Record::Commit(Arc::new(stored.clone())),
-            Some(_) => Record::Abort(Arc::new(stored.clone())),
-        });
-        prop_assert_eq!(written, message.encode_to_vec());
-        message.trace = None;
-        message.xid = Some(ids::xid(stored.xid));
-        message.transaction_id = stored.transaction_id.as_str().to_owned();
-        prop_assert_eq!(outcome::encode_outcome(&stored), message.encode_to_vec());
+        for bytes in [outcome::payload(&stored), outcome::encode_outcome(&stored)] {
+            prop_assert_eq!(OutcomeRecord::decode(&*bytes).unwrap().encode_to_vec(), bytes);
+        }
     }
 
     #[test]

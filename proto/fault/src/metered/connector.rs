@@ -1,4 +1,4 @@
-//! Dialling with a meter.
+//! Opens outgoing connections whose writes are counted.
 
 use std::io;
 use std::pin::Pin;

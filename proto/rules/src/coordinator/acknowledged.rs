@@ -1,4 +1,4 @@
-//! What participants acknowledged, so that an older state of one does not join (section 8).
+//! Tracks what each participant acknowledged, to refuse one that comes back with an older state (section 8).
 //!
 //! ACK leaves after COMMITTED is forced, and a participant keeps that until its floor has passed the attempt. So its
 //! Hello always lies above all that it acknowledged. One below was restored from a backup, or is an older copy: what

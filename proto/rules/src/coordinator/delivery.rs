@@ -1,4 +1,4 @@
-//! COMMIT on its way: sent, sent again with back-off, and at once to whoever joins (C9, C11).
+//! Sends COMMIT, and repeats it with back-off and whenever the participant joins (C9, C11).
 
 use super::{Coordinator, Effect, State};
 use crate::{Backoff, Name, ToParticipant, Xid};

@@ -1,4 +1,4 @@
-//! What a durable record sets free. Nothing that depends on a record is sent or told anywhere else (S5).
+//! Acts on records once they are durable. Nothing that depends on a record is sent from anywhere else (S5).
 
 use super::notes::At;
 use super::{Coordinator, Effect, State, Timer, Transaction};
@@ -27,7 +27,7 @@ impl Coordinator {
                 break;
             };
             self.durable = next;
-            self.on_its_way.durable(&record);
+            self.unforced.durable(&record);
             if let Record::Heuristic {
                 outcome: Some(finished),
                 ..
@@ -157,7 +157,7 @@ impl Coordinator {
                 {
                     let known = self.participants.entry(participant.clone());
                     known
-                        .or_insert_with(|| super::Known::new(voter))
+                        .or_insert_with(|| super::Member::new(voter))
                         .owed
                         .insert(xid, ());
                 }

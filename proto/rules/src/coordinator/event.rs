@@ -1,4 +1,4 @@
-//! The seam: everything that can happen to the coordinator, and everything it asks of the world.
+//! The coordinator's interface: the events that it takes and the effects that it returns.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -142,7 +142,7 @@ pub enum Effect {
         /// What to say.
         message: ToParticipant,
     },
-    /// Answer a caller.
+    /// InquiryAnswer a caller.
     Reply {
         /// Whom.
         request: RequestId,

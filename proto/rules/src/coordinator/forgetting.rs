@@ -1,4 +1,4 @@
-//! FORGET: from its record to its acknowledgement, and what a start does with heuristics.
+//! Records, sends and repeats FORGET, and resumes open heuristics at a start.
 //!
 //! There may be as many heuristics as `max_heuristics`, all of one participant. Whatever looks at more than one of
 //! them does so in slices with a pause between: neither a start nor a participant that joins holds up the others.
@@ -31,7 +31,7 @@ impl Coordinator {
     pub(super) fn append_forget(&mut self, xid: Xid, participant: &Name, by: Option<Operator>) {
         let entry = self.fold.heuristic_entry(xid, participant);
         let wanted = entry.is_some_and(|entry| entry.forget.is_none());
-        if wanted && !self.on_its_way.has_forget(xid, participant) {
+        if wanted && !self.unforced.has_forget(xid, participant) {
             self.append(
                 Record::Forget {
                     xid,
@@ -71,7 +71,7 @@ impl Coordinator {
         let gone = holder != Some(entry.lineage);
         if entry.what == Heuristic::Hazard {
             // A report that came meanwhile takes the hazard's place, and must be forgotten itself.
-            if self.on_its_way.heuristic(xid, participant).is_none() {
+            if self.unforced.heuristic(xid, participant).is_none() {
                 self.forgotten(xid, participant);
             }
             return;
@@ -88,7 +88,7 @@ impl Coordinator {
             return;
         };
         // Acknowledged, though that is not durable: only a crash that loses FORGET_DONE makes it due again.
-        if self.on_its_way.has_forget_done(xid, &participant) {
+        if self.unforced.has_forget_done(xid, &participant) {
             return;
         }
         // A hazard was found here: its branch may be prepared, and knows nothing to forget.
@@ -119,7 +119,7 @@ impl Coordinator {
     }
 
     fn forgotten(&mut self, xid: Xid, participant: &Name) {
-        if self.on_its_way.has_forget_done(xid, participant) {
+        if self.unforced.has_forget_done(xid, participant) {
             return;
         }
         self.append(

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{AlarmCode, Coordinator, Fold, State, inquiry::Answer};
+use super::{AlarmCode, Coordinator, Fold, State, inquiry::InquiryAnswer};
 use crate::{AbortReason, Decision, Heuristic, Lineage, Name, Outcome, Record, ToParticipant, Vote, Xid};
 
 impl Coordinator {
@@ -60,7 +60,7 @@ impl Coordinator {
             self.answer(xid, lineage, known).decision()
         };
         let damage = decision.map(|decision| differs(what, decision));
-        if let (None, Answer::Unknown(Some(code))) = (decision, self.answer(xid, lineage, known)) {
+        if let (None, InquiryAnswer::Unknown(Some(code))) = (decision, self.answer(xid, lineage, known)) {
             self.alarm(code, Some(participant), Some(xid));
         }
         self.record_heuristic(xid, participant, lineage, what, damage, known);
@@ -97,11 +97,11 @@ impl Coordinator {
             }
             return;
         }
-        let new = entry.is_none() && self.on_its_way.heuristic(xid, participant).is_none();
-        if self.on_its_way.has_heuristic(xid, participant, what, damage) {
+        let new = entry.is_none() && self.unforced.heuristic(xid, participant).is_none();
+        if self.unforced.has_heuristic(xid, participant, what, damage) {
             return;
         }
-        let kept = self.fold.heuristics.len() + self.on_its_way.heuristics();
+        let kept = self.fold.heuristics.len() + self.unforced.heuristics();
         // Reports about attempts that nobody here knows cost a forger nothing: half of the room is not theirs.
         let is_known = self.transactions.contains_key(&xid)
             || self.fold.open.contains_key(&xid)
@@ -207,7 +207,7 @@ impl Coordinator {
     /// C12: the voting lineage lost its state, or its name is held by another one.
     pub(super) fn hazard(&mut self, xid: Xid, participant: &Name, voter: Lineage, why: AlarmCode) {
         let known = self.fold.heuristic_entry(xid, participant).is_some();
-        if known || self.on_its_way.heuristic(xid, participant).is_some() {
+        if known || self.unforced.heuristic(xid, participant).is_some() {
             return;
         }
         self.alarm(why, Some(participant), Some(xid));
@@ -232,7 +232,7 @@ impl Coordinator {
             .fold
             .heuristic_entry(xid, participant)
             .map(|entry| entry.what);
-        if self.on_its_way.heuristic(xid, participant).or(entry) == Some(Heuristic::Hazard) {
+        if self.unforced.heuristic(xid, participant).or(entry) == Some(Heuristic::Hazard) {
             self.append(
                 Record::ForgetDone {
                     xid,

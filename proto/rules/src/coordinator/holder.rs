@@ -1,8 +1,8 @@
-//! Who holds a participant's name: the lineage that joined last while no other lived (section 8).
+//! Decides which lineage holds a participant's name: the last that joined while no other was connected (section 8).
 
 use alloc::vec::Vec;
 
-use super::sessions::{Known, SessionId};
+use super::sessions::{Member, SessionId};
 use super::{AlarmCode, Coordinator, State, Timer};
 use crate::{AbortReason, Floor, Lineage, Millis, Name, Record, Xid};
 
@@ -101,7 +101,7 @@ impl Coordinator {
         let known = self
             .participants
             .entry(name.clone())
-            .or_insert_with(|| Known::new(lineage));
+            .or_insert_with(|| Member::new(lineage));
         known.lineage = lineage;
         self.forget_the_gone(name);
         let known = self.participants.get(name);

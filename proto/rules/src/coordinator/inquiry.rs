@@ -5,7 +5,7 @@ use crate::{Decision, Lineage, Name, Outcome, ToCoordinator, ToParticipant, Xid}
 
 /// The answer to an inquiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Answer {
+pub(super) enum InquiryAnswer {
     /// Q1.
     Commit,
     /// Q3, Q7.
@@ -16,7 +16,7 @@ pub(super) enum Answer {
     Unknown(Option<AlarmCode>),
 }
 
-impl Answer {
+impl InquiryAnswer {
     pub(super) fn decision(self) -> Option<Decision> {
         match self {
             Self::Commit => Some(Decision::Commit),
@@ -43,7 +43,7 @@ impl Coordinator {
     }
 
     /// What the asker's lineage is told of `xid`. `known` is what the archive has.
-    pub(super) fn answer(&self, xid: Xid, asker: Lineage, known: Option<&Outcome>) -> Answer {
+    pub(super) fn answer(&self, xid: Xid, asker: Lineage, known: Option<&Outcome>) -> InquiryAnswer {
         let resolved = self
             .fold
             .resolved
@@ -53,13 +53,13 @@ impl Coordinator {
         let durable = self.fold.open.get(&xid).map(|open| &*open.outcome).or(known);
         let commits = durable.is_some_and(|outcome| outcome.xid == xid && outcome.commits(asker));
         if own && (commits || resolved == Some(Decision::Commit)) {
-            return Answer::Commit; // Q1
+            return InquiryAnswer::Commit; // Q1
         }
         if xid.lineage != self.lineage {
-            return Answer::Unknown(Some(AlarmCode::ForeignLineage)); // Q2
+            return InquiryAnswer::Unknown(Some(AlarmCode::ForeignLineage)); // Q2
         }
         if resolved == Some(Decision::Abort) {
-            return Answer::Abort; // Q3
+            return InquiryAnswer::Abort; // Q3
         }
         let current = xid.incarnation == self.incarnation;
         let minted = self.fold.starts.contains(&xid.incarnation) && !(current && xid.seq >= self.next_seq);
@@ -69,15 +69,15 @@ impl Coordinator {
             } else {
                 AlarmCode::NeverMinted
             };
-            return Answer::Unknown(Some(alarm)); // Q4
+            return InquiryAnswer::Unknown(Some(alarm)); // Q4
         }
         if self.is_behind_quarantine(xid, durable) {
-            return Answer::Unknown(None); // Q5
+            return InquiryAnswer::Unknown(None); // Q5
         }
         match self.transactions.get(&xid).map(|transaction| transaction.state) {
-            Some(State::Preparing | State::Deciding) => Answer::Pending, // Q6
+            Some(State::Preparing | State::Deciding) => InquiryAnswer::Pending, // Q6
             Some(State::Committing | State::Committed | State::Aborting | State::Aborted) | None => {
-                Answer::Abort // Q7
+                InquiryAnswer::Abort // Q7
             }
         }
     }
@@ -108,12 +108,16 @@ impl Coordinator {
     ) {
         let answer = self.answer(xid, asker, known);
         // What a quarantined record hides is decided here, and asks for somebody by itself (Q5).
-        self.note_undecidable(participant, xid, matches!(answer, Answer::Unknown(Some(_))));
+        self.note_undecidable(
+            participant,
+            xid,
+            matches!(answer, InquiryAnswer::Unknown(Some(_))),
+        );
         let message = match answer {
-            Answer::Commit => ToParticipant::Commit(xid),
-            Answer::Abort => ToParticipant::Abort(xid),
-            Answer::Pending => ToParticipant::Pending(xid),
-            Answer::Unknown(alarm) => {
+            InquiryAnswer::Commit => ToParticipant::Commit(xid),
+            InquiryAnswer::Abort => ToParticipant::Abort(xid),
+            InquiryAnswer::Pending => ToParticipant::Pending(xid),
+            InquiryAnswer::Unknown(alarm) => {
                 if let Some(code) = alarm {
                     self.alarm(code, Some(participant), Some(xid));
                 }

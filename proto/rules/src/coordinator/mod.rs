@@ -1,34 +1,13 @@
 //! The coordinator: the table of all transactions, sessions and what is durable (sections 3, 5, 6, 7, 8).
 //!
-//! | file | what |
-//! |---|---|
-//! | `mod.rs` | the machine: `recover`, `step`, `next_deadline` |
-//! | `event.rs` | the seam: events and effects, replies and alarms |
-//! | `fold.rs` | what durable records add up to |
-//! | `transaction.rs` | the life of one transaction: C1 to C10 |
-//! | `delivery.rs` | COMMIT on its way: C9, C11 |
-//! | `durable.rs` | what a durable record sets free |
-//! | `heuristics.rs` | C12, C13 |
-//! | `forgetting.rs` | FORGET, from its record to its acknowledgement; heuristics at a start |
-//! | `operators.rs` | what operators order |
-//! | `on_its_way.rs` | what was appended about a branch and is not durable |
-//! | `quarantine.rs` | what did not decode, and what it stands in the way of |
-//! | `reporters.rs` | whose the heuristics are |
-//! | `inquiry.rs` | section 5 |
-//! | `calls.rs` | section 7: Execute, GetTransaction, AbortTransaction |
-//! | `sessions.rs` | section 8: joining, and who may say what |
-//! | `holder.rs` | section 8: who holds a name |
-//! | `acknowledged.rs` | section 8: who joins with an older state |
-//! | `undecidable.rs` | what participants hold and nobody here can decide |
-//! | `retention.rs` | section 6: how long outcomes stay |
-//! | `notes.rs` | when what happened, for people |
+//! Start with `event.rs`, the interface, and `transaction.rs`, the life of one transaction.
 //!
 //! Finished outcomes live in an archive outside (there may be millions): the machine emits
 //! [`Effect::Archive`] and [`Effect::Expire`], and an event that may concern a finished transaction brings
 //! what the archive knows (`known`).
 
 mod acknowledged;
-mod calls;
+mod checkpoint;
 mod delivery;
 mod durable;
 mod event;
@@ -36,9 +15,9 @@ mod fold;
 mod forgetting;
 mod heuristics;
 mod holder;
+mod idempotency;
 mod inquiry;
 mod notes;
-mod on_its_way;
 mod operators;
 mod quarantine;
 mod reporters;
@@ -48,6 +27,7 @@ mod sessions;
 mod tests;
 mod transaction;
 mod undecidable;
+mod unforced;
 mod view;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -73,11 +53,11 @@ use crate::{
 use forgetting::Walk;
 use heuristics::differs;
 use notes::Ended;
-use on_its_way::OnItsWay;
 use quarantine::Quarantine;
 use retention::Retention;
-use sessions::{Known, Session};
+use sessions::{Member, Session};
 use transaction::Transaction;
+use unforced::Unforced;
 
 /// What a start brings along beside the records.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -125,7 +105,7 @@ pub struct Coordinator {
     /// Appended and not durable, oldest first.
     pending: VecDeque<(Lsn, Record)>,
     /// What of `pending` is about single branches.
-    on_its_way: OnItsWay,
+    unforced: Unforced,
     appended: Lsn,
     durable: Lsn,
     next_seq: u64,
@@ -140,7 +120,7 @@ pub struct Coordinator {
     committing: usize,
     /// Bytes of the operations that they hold.
     operation_bytes: usize,
-    participants: BTreeMap<Name, Known>,
+    participants: BTreeMap<Name, Member>,
     sessions: BTreeMap<SessionId, Session>,
     /// Of transactions: the deadline while PREPARING, the next delivery of COMMIT while COMMITTING.
     deadlines: Agenda<Xid>,
@@ -197,7 +177,7 @@ impl Coordinator {
             serving: false,
             quarantine,
             pending: VecDeque::new(),
-            on_its_way: OnItsWay::default(),
+            unforced: Unforced::default(),
             appended: last,
             durable: last,
             next_seq: 1,
@@ -221,40 +201,45 @@ impl Coordinator {
             fold,
             effects,
         };
-        let replayed: Vec<Arc<Outcome>> = machine.effects.iter().filter_map(archived).cloned().collect();
+        machine.finish_recovery(identity.tail_lost);
+        let effects = core::mem::take(&mut machine.effects);
+        (machine, effects)
+    }
+
+    /// Indexes what replay found, and appends the records of this start.
+    fn finish_recovery(&mut self, tail_lost: Option<Lsn>) {
+        let replayed: Vec<Arc<Outcome>> = self.effects.iter().filter_map(archived).cloned().collect();
         for outcome in replayed {
-            machine.retention.add(&outcome);
+            self.retention.add(&outcome);
         }
-        machine.forget_expired();
-        for (xid, open) in machine.fold.open.iter() {
-            machine.ids.insert(open.outcome.transaction_id.clone(), xid);
+        self.forget_expired();
+        for (xid, open) in self.fold.open.iter() {
+            self.ids.insert(open.outcome.transaction_id.clone(), xid);
         }
-        for (name, holder) in machine.fold.participants.clone() {
-            let mut known = Known::new(holder.lineage);
+        for (name, holder) in self.fold.participants.clone() {
+            let mut known = Member::new(holder.lineage);
             known.acknowledged = holder.acknowledged;
-            machine.participants.insert(name, known);
+            self.participants.insert(name, known);
         }
-        if machine.fold.lineage.is_none() {
-            let birth = identity.started.saturating_sub(BIRTH_MARGIN_MS);
-            machine.append(
+        if self.fold.lineage.is_none() {
+            let birth = self.started.saturating_sub(BIRTH_MARGIN_MS);
+            self.append(
                 Record::Lineage {
-                    lineage: machine.lineage,
+                    lineage: self.lineage,
                     birth,
                     former: Vec::new(),
                 },
                 true,
             );
         }
-        if let Some(position) = identity.tail_lost
-            && machine.fold.suspect.is_none()
+        if let Some(position) = tail_lost
+            && self.fold.suspect.is_none()
         {
             // Before INCARNATION: what forces that overwrites what is known of the lost tail.
-            machine.suspect(None, position);
+            self.suspect(None, position);
         }
-        machine.incarnation.counter = machine.next_counter(identity.tail_lost);
-        machine.append(Record::Incarnation(machine.incarnation), true);
-        let effects = core::mem::take(&mut machine.effects);
-        (machine, effects)
+        self.incarnation.counter = self.next_counter(tail_lost);
+        self.append(Record::Incarnation(self.incarnation), true);
     }
 
     /// The counter of this start, whose INCARNATION is the next record (S12).
@@ -413,7 +398,7 @@ impl Coordinator {
     fn append(&mut self, record: Record, force: bool) {
         self.appended += 1;
         let lsn = self.appended;
-        self.on_its_way.appended(&record);
+        self.unforced.appended(&record);
         self.pending.push_back((lsn, record.clone()));
         self.effects.push(Effect::Append { lsn, record, force });
     }

@@ -1,4 +1,4 @@
-//! When what happened to a transaction: times for people, of this start only. The log keeps none of them.
+//! Keeps the timeline of each transaction for operators, in memory only.
 //!
 //! No rule looks at a [`Noted`] value.
 
@@ -81,8 +81,8 @@ impl Noted<BranchTimes> {
 
 impl Noted<Option<Millis>> {
     /// Takes another duration into a smoothed one, kept in sixteenths of a millisecond.
-    pub(super) fn smooth(&mut self, of: &Noted<BranchTimes>) {
-        if let (Some(asked), Some(voted)) = (of.0.asked.get(), of.0.voted.get()) {
+    pub(super) fn smooth(&mut self, Noted(times): &Noted<BranchTimes>) {
+        if let (Some(asked), Some(voted)) = (times.asked.get(), times.voted.get()) {
             let took = (voted - asked) * 16;
             self.0 = Some(self.0.map_or(took, |before| (before * 7 + took) / 8));
         }

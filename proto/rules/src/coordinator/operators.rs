@@ -6,7 +6,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{Coordinator, Known, Refusal, Reply, RequestId, State};
+use super::{Coordinator, Member, Refusal, Reply, RequestId, State};
 use crate::orders::{
     Case, Denial, DoorAt, HeuristicAt, KeptAt, LogAt, NameAt, NamelessAt, RecordAt, TransactionAt, judge,
 };
@@ -139,7 +139,7 @@ impl Coordinator {
     /// Nobody holds the name any more: as when another lineage took it (C4, C12). Who joined as its holder while the order was
     /// being forced has it as if he had joined after.
     fn retired(&mut self, name: &Name) {
-        let joined = self.participants.get(name).and_then(Known::full_session);
+        let joined = self.participants.get(name).and_then(Member::full_session);
         self.name_taken(name, Lineage::NOBODY);
         if let Some(known) = self.participants.get_mut(name) {
             known.retire();
@@ -153,7 +153,7 @@ impl Coordinator {
 
     /// A retired name goes when nothing refers to it any more.
     pub(super) fn drop_retired(&mut self, name: &Name) {
-        let is_free = |known: &Known| known.is_retired() && known.is_idle();
+        let is_free = |known: &Member| known.is_retired() && known.is_idle();
         if self.participants.get(name).is_some_and(is_free) && !self.fold.participants.contains_key(name) {
             self.participants.remove(name);
         }

@@ -1,4 +1,4 @@
-//! What stored bytes that did not decode stand in the way of: presumption (Q5) and callers' answers (R3).
+//! Says which inquiries (Q5) and calls (R3) get UNKNOWN because a stored record does not decode.
 //!
 //! Derived from the fold's quarantined records and from what the archive found damaged; a question costs a look-up,
 //! however many there are. Nothing leaves here while the process lives: only an operator's RESOLVED decides for an

@@ -1,4 +1,4 @@
-//! Whose the heuristics are: the attempts of each participant lineage, and those of them with a durable FORGET.
+//! An index of open heuristics by participant lineage, and of those with a durable FORGET.
 //!
 //! Derived from the fold's heuristics, so that a participant that joins, or a lineage that takes a name, is not
 //! answered by a look at everybody's.

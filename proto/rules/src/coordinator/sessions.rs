@@ -1,4 +1,4 @@
-//! Sessions (section 8): joining, replacing, and who may say what.
+//! Admits, replaces and refuses participants' sessions, and routes their messages (section 8).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -75,9 +75,9 @@ impl Starts {
     }
 }
 
-/// One participant name.
+/// What the coordinator keeps for one participant name.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Known {
+pub(super) struct Member {
     /// The lineage that holds the name.
     pub(super) lineage: Lineage,
     /// Live sessions, by lineage.
@@ -102,7 +102,7 @@ pub(super) struct Known {
     pub(super) undecidable: Noted<Undecidable>,
 }
 
-impl Known {
+impl Member {
     pub(super) fn new(lineage: Lineage) -> Self {
         Self {
             lineage,
@@ -186,7 +186,7 @@ impl Coordinator {
 
     /// Those who hold a name and have no session, sorted.
     pub fn away(&self) -> impl Iterator<Item = &Name> {
-        let is_away = |known: &Known| !known.is_retired() && !known.sessions.contains_key(&known.lineage);
+        let is_away = |known: &Member| !known.is_retired() && !known.sessions.contains_key(&known.lineage);
         let participants = self.participants.iter();
         participants.filter_map(move |(name, known)| is_away(known).then_some(name))
     }
@@ -204,7 +204,7 @@ impl Coordinator {
         Some(self.participant_view(name, known))
     }
 
-    fn participant_view(&self, name: &Name, known: &Known) -> ParticipantView {
+    fn participant_view(&self, name: &Name, known: &Member) -> ParticipantView {
         let session = known.sessions.get(&known.lineage);
         let session = session.and_then(|id| self.sessions.get(id).map(|session| (*id, session.incarnation)));
         let mut view = ParticipantView {
@@ -294,7 +294,7 @@ impl Coordinator {
         let known = self
             .participants
             .entry(name.clone())
-            .or_insert_with(|| Known::new(lineage));
+            .or_insert_with(|| Member::new(lineage));
         known.starts.remember(lineage, incarnation, known.lineage);
         // It asks again at once.
         known.undecidable = Noted::default();

@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::notes::{At, BranchTimes, TransactionTimes};
-use super::sessions::Known;
+use super::sessions::Member;
 use super::{AlarmCode, Coordinator, Effect, Reply, RequestId, SessionId, View};
 use crate::agenda::Agenda;
 use crate::{
@@ -71,7 +71,8 @@ impl Branch {
     fn prepare(
         &mut self,
         xid: Xid,
-        of: (&TransactionId, &Trace),
+        id: &TransactionId,
+        trace: &Trace,
         to: Lineage,
         now: Millis,
     ) -> Option<ToParticipant> {
@@ -83,14 +84,14 @@ impl Branch {
         self.times.asked(now);
         Some(ToParticipant::Prepare {
             xid,
-            transaction_id: of.0.clone(),
+            transaction_id: id.clone(),
             operation,
-            trace: of.1.clone(),
+            trace: trace.clone(),
         })
     }
 
     /// No PREPARE of it is sent any more: what that would bring is not held.
-    pub(super) fn free_operation(&mut self, participants: &mut BTreeMap<Name, Known>, held: &mut usize) {
+    pub(super) fn free_operation(&mut self, participants: &mut BTreeMap<Name, Member>, held: &mut usize) {
         let Some(operation) = self.operation.take() else {
             return;
         };
@@ -187,7 +188,7 @@ impl Coordinator {
     pub(super) fn begin(&mut self, request: RequestId, execute: super::Execute) {
         let xid = self.mint();
         self.effects.push(Effect::Changed(xid));
-        let of = (&execute.transaction_id, &execute.trace);
+        let (id, trace) = (&execute.transaction_id, &execute.trace);
         let mut branches = Vec::with_capacity(execute.branches.len());
         for (participant, operation) in execute.branches {
             let bytes = operation.len();
@@ -205,7 +206,7 @@ impl Coordinator {
                 known.operation_bytes += bytes;
                 self.operation_bytes += bytes;
                 if let Some((session, lineage)) = known.full_session()
-                    && let Some(message) = branch.prepare(xid, of, lineage, self.now)
+                    && let Some(message) = branch.prepare(xid, id, trace, lineage, self.now)
                 {
                     self.effects.push(Effect::Send { session, message });
                 }
@@ -245,7 +246,7 @@ impl Coordinator {
         };
         let (id, trace) = (transaction.transaction_id.clone(), transaction.trace.clone());
         let branch = transaction.branch(participant);
-        if let Some(message) = branch.and_then(|b| b.prepare(xid, (&id, &trace), lineage, self.now)) {
+        if let Some(message) = branch.and_then(|b| b.prepare(xid, &id, &trace, lineage, self.now)) {
             self.send(session, message);
         }
     }

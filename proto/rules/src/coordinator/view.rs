@@ -263,7 +263,7 @@ impl Coordinator {
         }
     }
 
-    /// The view of an id whose record does not decode and whose every attempt shown an operator decided (section 11, R3).
+    /// The view of an id whose record does not decode and whose every attempt shown an operator decided (R3).
     #[must_use]
     pub fn resolved_view(&self, id: &TransactionId) -> Option<View> {
         let mut found = None;

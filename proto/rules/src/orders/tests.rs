@@ -94,7 +94,7 @@ fn the_table_of_orders_is_the_one_in_the_specification() {
     for row in page() {
         assert!(
             specification.lines().any(|line| line == row),
-            "PROTOCOL.md, section 12, lacks this row:\n{}",
+            "PROTOCOL.md, section 11, lacks this row:\n{}",
             page().join("\n")
         );
     }

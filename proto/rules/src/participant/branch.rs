@@ -1,4 +1,4 @@
-//! The life of one branch as its participant keeps it.
+//! The states of one branch at its participant.
 
 use alloc::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Before a person decides a prepared branch, its coordinator is asked (P14): only UNKNOWN or silence leave it to them.
+//! Asks the coordinator before an operator may decide a branch by hand (P14); only UNKNOWN or silence allow it.
 //!
 //! The question is an ordinary inquiry, and an answered decision is carried out as always; the operator is told so.
 

@@ -1,4 +1,4 @@
-//! What goes into the participant machine and what comes out of it: the whole interface to the world.
+//! The participant's interface: the events that it takes and the effects that it returns.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

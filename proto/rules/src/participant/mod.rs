@@ -45,7 +45,7 @@ pub const RESOURCE_EXHAUSTED: &str = "RESOURCE_EXHAUSTED";
 
 /// What is kept of one coordinator log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-struct Known {
+struct CoordinatorLog {
     floor: Floor,
     position: Lsn,
     /// (counter, seq, bits) of COMMITTED and FORGOTTEN branches: the order in which a floor drops them.
@@ -72,7 +72,7 @@ pub struct Participant {
     connection: u64,
     /// The coordinator log of the session that is up.
     session: Option<Lineage>,
-    known: BTreeMap<Lineage, Known>,
+    known: BTreeMap<Lineage, CoordinatorLog>,
     branches: XidMap<Entry>,
     by_transaction: ById,
     waiting: BTreeSet<Xid>,

@@ -8,11 +8,11 @@
 
 mod bench;
 mod bounds;
-mod calls;
 mod checks;
 mod disk;
 mod floods;
 mod heuristics;
+mod idempotency;
 mod inquiry;
 mod model;
 mod network;

@@ -1,4 +1,4 @@
-//! What was appended about single branches and is not durable yet, found by branch.
+//! An index by branch of the records that are appended and not yet durable.
 //!
 //! The machine asks here before it appends a HEURISTIC, FORGET or FORGET_DONE once more. It is derived from the
 //! pending records and costs a look-up per record, however many wait: a flood of reports stays linear. Other kinds
@@ -13,7 +13,7 @@ type Branch = (Xid, Name);
 
 /// See the module's documentation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct OnItsWay {
+pub(super) struct Unforced {
     /// What was done, and whether it is damage, oldest first; at most one of each content.
     heuristics: BTreeMap<Branch, VecDeque<(Heuristic, Option<bool>)>>,
     forgets: BTreeSet<Branch>,
@@ -55,7 +55,7 @@ fn said(record: &Record) -> Option<(Branch, Said)> {
     Some(((*xid, participant.clone()), said))
 }
 
-impl OnItsWay {
+impl Unforced {
     /// The record was appended.
     pub(super) fn appended(&mut self, record: &Record) {
         let Some((branch, said)) = said(record) else {

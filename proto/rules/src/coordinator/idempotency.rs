@@ -1,4 +1,4 @@
-//! The callers' boundary (section 7): one table for Execute, GetTransaction and AbortTransaction.
+//! Answers Execute, GetTransaction and AbortTransaction by the one table of section 7.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
