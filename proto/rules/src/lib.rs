@@ -27,6 +27,8 @@ pub mod orders;
 pub mod participant;
 mod record;
 mod repeated_lines;
+#[cfg(test)]
+mod test_table;
 mod trace;
 mod words;
 mod xid_map;

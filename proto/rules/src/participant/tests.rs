@@ -3,19 +3,21 @@
 
 extern crate std;
 
-mod consulting;
-mod decisions;
 mod properties;
 mod rows;
+mod script;
 mod sessions;
 mod table;
 
+use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use script::{Play, after, event, told};
 
 use super::*;
-use crate::{ToCoordinator, ToParticipant, Vote};
+use crate::{NoReason, ToCoordinator, ToParticipant, Vote};
 
 const HOME: Lineage = Lineage(7 << 96);
 const COORDINATOR: Incarnation = Incarnation { counter: 3, bits: 30 };
@@ -68,33 +70,6 @@ fn participant(recovered: Recovered) -> Participant {
     Participant::recover(limits(), Name::new("ledger-a").unwrap(), recovered)
 }
 
-/// A participant with a session and no branch.
-fn joined() -> Participant {
-    let mut machine = participant(recovered(vec![]));
-    join(&mut machine, 0);
-    machine
-}
-
-fn join(machine: &mut Participant, now: Millis) -> Vec<Effect> {
-    machine.step(now, Event::Dialed);
-    machine.step(
-        now,
-        Event::Welcomed {
-            lineage: HOME,
-            incarnation: COORDINATOR,
-        },
-    )
-}
-
-fn prepare(seq: u64, id_text: &str) -> ToParticipant {
-    ToParticipant::Prepare {
-        xid: xid(seq),
-        transaction_id: id(id_text),
-        operation: operation("debit 1"),
-        trace: crate::Trace::default(),
-    }
-}
-
 fn frame(message: ToParticipant) -> Event {
     Event::Frame {
         messages: vec![message],
@@ -103,67 +78,16 @@ fn frame(message: ToParticipant) -> Event {
     }
 }
 
-fn floor(seq: u64) -> Event {
-    let floor = Floor {
-        counter: COORDINATOR.counter,
-        seq,
-    };
-    Event::Frame {
-        messages: vec![],
-        floor: Some(floor),
-        position: 0,
-    }
-}
-
-/// A branch of transaction "T1" that is PREPARED, at time 0.
-fn prepared(seq: u64) -> Participant {
-    let mut machine = joined();
-    machine.step(0, frame(prepare(seq, "T1")));
-    machine.step(0, Event::Prepared(xid(seq), Vote::Yes));
-    machine
-}
-
-fn sent(message: ToCoordinator) -> Vec<Effect> {
-    vec![Effect::Send(message)]
-}
-
-fn no_code(effects: &[Effect]) -> &str {
-    match effects {
-        [Effect::Send(ToCoordinator::Vote(_, Vote::No(reason)))] => &reason.code,
-        other => panic!("not one NO: {other:?}"),
-    }
-}
-
-fn alarm_code(effects: &[Effect]) -> AlarmCode {
-    match effects {
-        [Effect::Alarm(alarm), ..] => alarm.code,
-        other => panic!("no alarm first: {other:?}"),
-    }
-}
-
-fn prepare_effect(seq: u64, id_text: &str) -> Vec<Effect> {
-    let branch = Branch {
+fn stored(seq: u64, id_text: &str, state: RecoveredState) -> RecoveredBranch {
+    RecoveredBranch {
         xid: xid(seq),
         transaction_id: id(id_text),
-        operation: operation("debit 1"),
-        position: 0,
+        state,
         trace: crate::Trace::default(),
-    };
-    vec![Effect::Prepare(branch)]
+    }
 }
 
-/// A branch of "T1" decided by hand.
-fn by_hand(seq: u64, what: Decision) -> Participant {
-    let mut machine = prepared(seq);
-    machine.step(
-        1,
-        Event::Resolve {
-            request: 5,
-            xid: xid(seq),
-            what,
-            by: operator(),
-        },
-    );
-    machine.step(1, Event::Resolved(xid(seq)));
-    machine
+fn in_doubt() -> RecoveredState {
+    let operation = operation("debit");
+    RecoveredState::Prepared { operation }
 }

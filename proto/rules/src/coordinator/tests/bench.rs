@@ -1,4 +1,4 @@
-//! A coordinator on a bench: a log, an archive, named sessions, and a clock that moves only when told.
+//! The test bench: a coordinator with a log, an archive, named sessions, and a clock that moves only when told.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -6,8 +6,9 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::super::{Archived, Coordinator, Effect, Event, Execute, Identity, Order, SessionId};
-use super::script::{parse_message, parse_xid, render};
+use super::super::{Archived, Coordinator, Effect, Event, Execute, Fold, Identity, Order, SessionId};
+use super::render::render;
+use super::script::{parse_message, parse_xid};
 use crate::{
     AbortReason, Fingerprint, Floor, Hello, Incarnation, Limits, Lineage, Lsn, Millis, Name, Operator,
     Outcome, Quarantined, Record, Seen, ToCoordinator, TransactionId, UnixMillis, Wait, Xid,
@@ -48,6 +49,40 @@ pub(super) fn operator() -> Operator {
         who: Arc::from("ops"),
         why: Arc::from("test"),
     }
+}
+
+/// What is left of a record that does not decode.
+pub(super) fn unreadable(xid: Option<Xid>, id: Option<&str>) -> Quarantined {
+    Quarantined {
+        xid,
+        transaction_id: id.map(tid),
+        bytes: Arc::from(*b"?"),
+    }
+}
+
+pub(super) fn damaged(xid: Option<Xid>, id: Option<&str>) -> Record {
+    Record::Quarantined(unreadable(xid, id))
+}
+
+/// An operator decided attempt 1/1, with these YES voters.
+pub(super) fn resolved(decision: crate::Decision, voters: &str) -> Record {
+    Record::Resolved {
+        xid: xid(1, 1),
+        decision,
+        voters: voters.split_whitespace().map(lineage_of).collect(),
+        by: operator(),
+    }
+}
+
+pub(super) fn second_start(records: Vec<Record>) -> Bench {
+    Bench::new("a b").restarted_with(records)
+}
+
+/// The default limits with a change.
+pub(super) fn limits(change: impl FnOnce(&mut Limits)) -> Limits {
+    let mut limits = Limits::DEFAULT;
+    change(&mut limits);
+    limits
 }
 
 /// An operator cleared SUSPECT at the start with this counter.
@@ -115,11 +150,10 @@ pub(super) struct Bench {
     pub(super) archive: Archive,
     /// The effects of the last event, whole.
     pub(super) effects: Vec<Effect>,
-    /// The last event.
-    pub(super) event: Option<Event>,
+
     /// When each id was first used.
     created: BTreeMap<String, UnixMillis>,
-    labels: BTreeMap<SessionId, String>,
+    pub(super) labels: BTreeMap<SessionId, String>,
     requests: u64,
     connections: u64,
 }
@@ -154,6 +188,13 @@ impl Bench {
         bench
     }
 
+    /// SERVING a minute later, on this log and these records after it, with `a` and `b` joined.
+    pub(super) fn restarted_with(mut self, records: impl IntoIterator<Item = Record>) -> Self {
+        self.log.extend(records);
+        let next = Self::recovering(self.log, Archive::default(), self.limits, START + 60_000);
+        next.after("force; join a; join b")
+    }
+
     /// A start on a log of which nothing was forced yet: RECOVERING.
     pub(super) fn recovering(records: Vec<Record>, archive: Archive, limits: Limits, at: UnixMillis) -> Self {
         let last = records.len() as Lsn;
@@ -166,7 +207,6 @@ impl Bench {
             log: records,
             archive,
             effects: Vec::new(),
-            event: None,
             created: BTreeMap::new(),
             labels: BTreeMap::new(),
             requests: 0,
@@ -177,7 +217,6 @@ impl Bench {
     }
 
     pub(super) fn step(&mut self, event: Event) -> Vec<String> {
-        self.event = Some(event.clone());
         let effects = self.machine.step(self.now, event);
         self.perform(effects)
     }
@@ -211,9 +250,15 @@ impl Bench {
         render(&self.effects, &self.labels)
     }
 
-    /// All that was appended becomes durable.
+    /// All that was appended becomes durable. In every test, a checkpoint of that must replay to the same state.
     pub(super) fn forces(&mut self) -> Vec<String> {
-        self.step(Event::Durable(self.log.len() as Lsn))
+        let effects = self.step(Event::Durable(self.log.len() as Lsn));
+        let mut replayed = Fold::default();
+        for record in self.machine.fold().records() {
+            assert_eq!(replayed.apply(record), None);
+        }
+        assert_eq!(replayed, *self.machine.fold());
+        effects
     }
 
     /// Time passes.
@@ -350,16 +395,8 @@ impl Bench {
 
     /// An operator lets the heuristic of a branch be forgotten.
     pub(super) fn forgets(&mut self, attempt: &str, participant: &str) -> Vec<String> {
-        let request = self.request();
-        let xid = parse_xid(attempt);
-        self.step(Event::Operate {
-            request,
-            order: Order::Forget {
-                xid,
-                participant: name(participant),
-            },
-            by: operator(),
-        })
+        let (xid, participant) = (parse_xid(attempt), name(participant));
+        self.orders(Order::Forget { xid, participant })
     }
 
     /// An operator gives an order.

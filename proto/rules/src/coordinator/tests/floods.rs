@@ -1,31 +1,21 @@
 //! Floods: what one of many heuristics costs does not depend on how many there are, and no single event, a start
 //! included, asks for unbounded work.
 
+use super::*;
+
 extern crate std;
 
-use alloc::vec::Vec;
 use std::time::Duration;
-
-use super::super::{Effect, Event};
-use super::bench::{START, lineage_of};
-use super::{Archive, Bench, name, xid};
-use crate::{Heuristic, Limits, Lineage, Lsn, Record, ToCoordinator};
 
 /// The most effects that one event may have beside those it is answered with: slices, timers, their records.
 const MOST_EFFECTS: usize = 4_096;
 
 /// A machine in its second start that `a` has joined, so that attempts of the first are judged by presumption.
-fn second_start() -> Bench {
+fn roomy() -> Bench {
     // Nobody knows these attempts, so they may take half of the room.
-    let limits = Limits {
-        max_heuristics: 2 * Limits::DEFAULT.max_heuristics,
-        ..Limits::DEFAULT
-    };
-    let mut bench = Bench::recovering(Bench::new("a b").log, Archive::default(), limits, START + 1_000);
-    bench.forces();
-    bench.joins("a");
-    bench.forces();
-    bench
+    let limits = limits(|limits| limits.max_heuristics = 2 * Limits::DEFAULT.max_heuristics);
+    Bench::recovering(Bench::new("a b").log, Archive::default(), limits, START + 1_000)
+        .after("force; join a; force")
 }
 
 /// How long this thread has been on a processor: unlike the clock it does not count what a busy machine did beside it.
@@ -38,7 +28,7 @@ fn cpu_time() -> Duration {
 }
 
 /// `count` messages of `a` about attempts of the first start; how long each took on average.
-fn floods(bench: &mut Bench, count: u64, message: impl Fn(crate::Xid) -> ToCoordinator) -> Duration {
+fn floods(bench: &mut Bench, count: u64, message: impl Fn(Xid) -> ToCoordinator) -> Duration {
     let session = bench.session("a");
     let began = cpu_time();
     for seq in 1..=count {
@@ -71,14 +61,14 @@ fn ticks(bench: &mut Bench) -> usize {
     most
 }
 
-fn report(what: Heuristic) -> impl Fn(crate::Xid) -> ToCoordinator {
+fn report(what: Heuristic) -> impl Fn(Xid) -> ToCoordinator {
     move |xid| ToCoordinator::Report(xid, what)
 }
 
 #[test]
 fn a_report_costs_the_same_among_many() {
     let per_report = |count| {
-        let mut bench = second_start();
+        let mut bench = roomy();
         // Said twice: the second time each is found among those on their way.
         let each = floods(&mut bench, count, report(Heuristic::Commit))
             + floods(&mut bench, count, report(Heuristic::Commit));
@@ -95,7 +85,7 @@ fn a_report_costs_the_same_among_many() {
 #[test]
 fn forgetting_costs_the_same_among_many() {
     let per_report = |count| {
-        let mut bench = second_start();
+        let mut bench = roomy();
         let began = cpu_time();
         floods(&mut bench, count, report(Heuristic::Abort));
         forces(&mut bench);
@@ -109,8 +99,8 @@ fn forgetting_costs_the_same_among_many() {
     assert!(many < 20 * few, "{many:?} among 100,000, {few:?} among 1,000");
 }
 
-/// A log with so many heuristics of `a` that agree with presumption; with a FORGET of each, or without one.
-fn log_of(count: u64, forget: bool) -> Vec<Record> {
+/// A start with so many heuristics of `a` that agree with presumption; with a FORGET of each, or without one.
+fn start_with(count: u64, forget: bool) -> Bench {
     let mut log = Bench::new("a b").log;
     for seq in 1..=count {
         log.push(Record::Heuristic {
@@ -129,34 +119,22 @@ fn log_of(count: u64, forget: bool) -> Vec<Record> {
             });
         }
     }
-    log
+    Bench::recovering(log, Archive::default(), Limits::DEFAULT, START + 1_000)
 }
 
 #[test]
 fn a_start_with_many_heuristics_is_paced_and_gets_through_all_of_them() {
-    let began = cpu_time();
-    let mut bench = Bench::recovering(
-        log_of(100_000, false),
-        Archive::default(),
-        Limits::DEFAULT,
-        START + 1_000,
-    );
+    let mut bench = start_with(100_000, false);
     let upto = bench.log.len() as Lsn;
     assert!(bench.takes(Event::Durable(upto)) <= MOST_EFFECTS);
     assert!(ticks(&mut bench) <= MOST_EFFECTS);
     let forgets = |record: &&Record| matches!(record, Record::Forget { .. });
     assert_eq!(bench.log.iter().filter(forgets).count(), 100_000);
-    std::eprintln!("start with 100,000 heuristics: {:?}", (cpu_time() - began));
 }
 
 #[test]
 fn a_join_with_many_forgets_due_is_paced_and_gets_all_of_them() {
-    let mut bench = Bench::recovering(
-        log_of(10_000, true),
-        Archive::default(),
-        Limits::DEFAULT,
-        START + 1_000,
-    );
+    let mut bench = start_with(10_000, true);
     bench.forces();
     ticks(&mut bench);
     bench.joins("a");
@@ -174,12 +152,7 @@ fn a_join_with_many_forgets_due_is_paced_and_gets_all_of_them() {
 
 #[test]
 fn a_name_that_is_taken_from_many_heuristics_is_paced_and_resolves_all_of_them() {
-    let mut bench = Bench::recovering(
-        log_of(10_000, true),
-        Archive::default(),
-        Limits::DEFAULT,
-        START + 1_000,
-    );
+    let mut bench = start_with(10_000, true);
     bench.forces();
     ticks(&mut bench);
     bench.joins_as("a", Lineage(0x99), 1);
@@ -193,7 +166,7 @@ fn forgets_sent(effects: &[Effect]) -> usize {
         matches!(
             effect,
             Effect::Send {
-                message: crate::ToParticipant::Forget(_),
+                message: ToParticipant::Forget(_),
                 ..
             }
         )

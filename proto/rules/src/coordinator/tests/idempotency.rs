@@ -1,56 +1,30 @@
 //! Rows R1 to R7 of section 7, for all three calls, with the fingerprint.
 
-use alloc::sync::Arc;
-use alloc::vec;
-use alloc::vec::Vec;
-
-use super::super::Event;
-use super::bench::{START, cleared, execute};
-use super::rows::{aborting, committed, committing, deciding, preparing};
-use super::{Archive, Bench, operator, tid, xid};
-use crate::{Decision, Limits, Quarantined, Record, Wait};
-
-const NOTHING: [&str; 0] = [];
-
-/// SERVING on a log of one earlier start and these records behind it.
-fn second_start(extra: Vec<Record>) -> Bench {
-    let mut records = Bench::new("a b").log;
-    records.extend(extra);
-    let mut bench = Bench::recovering(records, Archive::default(), Limits::DEFAULT, START + 60_000);
-    bench.forces();
-    bench.joins("a");
-    bench.joins("b");
-    bench
-}
-
-fn damaged(id: Option<&str>) -> Record {
-    Record::Quarantined(Quarantined {
-        xid: None,
-        transaction_id: id.map(tid),
-        bytes: Arc::from(*b"?"),
-    })
-}
+use super::*;
 
 #[test]
 fn before_serving_every_call_is_refused() {
     let mut bench = Bench::recovering(Vec::new(), Archive::default(), Limits::DEFAULT, START);
-    assert_eq!(bench.execute("T1", "a b"), ["r1 ! Recovering"]);
-    assert_eq!(bench.gets("T1"), ["r2 ! Recovering"]);
-    assert_eq!(bench.aborts("T1"), ["r3 ! Recovering"]);
-    assert_eq!(bench.forgets("1/1", "a"), ["r4 ! Recovering"]);
-    assert_eq!(bench.joins("a"), ["a refused Recovering"]);
-    assert_eq!(bench.forces(), ["serving"]);
+    bench.play(
+        "execute T1 a b => r1 ! Recovering
+         get T1 => r2 ! Recovering
+         abort T1 => r3 ! Recovering
+         forget 1/1 a => r4 ! Recovering
+         join a => a refused Recovering
+         force => serving",
+    );
 }
 
 #[test]
 fn r1_running_get_says_in_progress_and_execute_attaches() {
     let mut bench = preparing();
-    assert_eq!(bench.gets("T1"), ["r2 = InProgress Preparing"]);
-    assert_eq!(bench.execute("T1", "a b"), NOTHING);
-    bench.says("a", "YES 1/1");
-    bench.says("b", "YES 1/1");
-    assert_eq!(bench.gets("T1"), ["r4 = InProgress Deciding"]);
-    assert_eq!(bench.execute("T1", "a b"), NOTHING);
+    bench.play(
+        "get T1 => r2 = InProgress Preparing
+         execute T1 a b => nothing
+         a: YES 1/1; b: YES 1/1
+         get T1 => r4 = InProgress Deciding
+         execute T1 a b => nothing",
+    );
     let told = bench.forces();
     let told: Vec<_> = told.iter().filter(|line| line.starts_with('r')).collect();
     assert_eq!(
@@ -66,9 +40,11 @@ fn r1_running_get_says_in_progress_and_execute_attaches() {
 #[test]
 fn r1_abort_not_durable_is_in_progress() {
     let mut bench = aborting();
-    assert_eq!(bench.gets("T1"), ["r2 = InProgress Aborting"]);
-    assert_eq!(bench.execute("T1", "a b"), NOTHING);
-    assert_eq!(bench.aborts("T1"), NOTHING);
+    bench.play(
+        "get T1 => r2 = InProgress Aborting
+         execute T1 a b => nothing
+         abort T1 => nothing",
+    );
     let told = bench.forces();
     assert_eq!(
         told.iter()
@@ -79,124 +55,71 @@ fn r1_abort_not_durable_is_in_progress() {
 }
 
 #[test]
-fn r1_abort_of_what_is_deciding_attaches_and_hears_committed() {
-    let mut bench = deciding();
-    assert_eq!(bench.aborts("T1"), NOTHING);
-    assert!(bench.forces().contains(&"r2 = Committed Committing".into()));
-}
-
-#[test]
 fn r1_an_abort_that_is_refused_aborts_nothing() {
-    let limits = Limits {
-        max_attached_callers: 1,
-        ..Limits::DEFAULT
-    };
-    let mut bench = Bench::with_limits("a b", limits);
-    bench.execute("T1", "a b");
-    let refused = ["r2 ! Exhausted { bound: \"max_attached_callers\", value: 1 }"];
-    assert_eq!(bench.aborts("T1"), refused);
-    assert_eq!(bench.gets("T1"), ["r3 = InProgress Preparing"]);
-}
-
-#[test]
-fn r2_a_retained_outcome_answers_every_call() {
-    let mut bench = committed();
-    assert_eq!(bench.gets("T1"), ["r2 = Committed Committed"]);
-    assert_eq!(
-        bench.execute("T1", "a b"),
-        ["r3 = Committed Committed"],
-        "nothing runs again"
+    let mut bench = Bench::with_limits("a b", limits(|limits| limits.max_attached_callers = 1));
+    bench.play(
+        "execute T1 a b
+         abort T1 => r2 ! max_attached_callers is 1
+         get T1 => r3 = InProgress Preparing",
     );
-    assert_eq!(
-        bench.executes("T1", "a b", Wait::Completed),
-        ["r4 = Committed Committed"]
-    );
-    assert_eq!(bench.aborts("T1"), ["r5 = Committed Committed"]);
-    let mut bench = aborting();
-    bench.forces();
-    assert_eq!(bench.gets("T1"), ["r2 = Aborted Aborted NO_FUNDS"]);
-    assert_eq!(bench.execute("T1", "a b"), ["r3 = Aborted Aborted NO_FUNDS"]);
-    assert_eq!(bench.aborts("T1"), ["r4 = Aborted Aborted NO_FUNDS"]);
 }
 
 #[test]
 fn c10_who_waits_for_completed_from_the_start_hears_nothing_at_the_decision() {
-    let mut bench = Bench::new("a b");
-    bench.executes("T1", "a b", Wait::Completed);
-    bench.says("a", "YES 1/1");
-    bench.says("b", "YES 1/1");
-    assert_eq!(bench.forces(), ["a < COMMIT 1/1", "b < COMMIT 1/1"]);
-    bench.says("a", "ACK 1/1");
-    assert_eq!(
-        bench.says("b", "ACK 1/1"),
-        ["append END 1/1", "r1 = Committed Committed"]
+    Bench::new("a b").play(
+        "execute T1 a b until completed; a: YES 1/1; b: YES 1/1
+         force => a < COMMIT 1/1 | b < COMMIT 1/1
+         a: ACK 1/1
+         b: ACK 1/1 => append END 1/1 | r1 = Committed Committed",
     );
 }
 
 #[test]
 fn r2_while_committing_decided_is_answered_and_completed_attaches() {
-    let mut bench = committing();
-    assert_eq!(bench.execute("T1", "a b"), ["r2 = Committed Committing"]);
-    assert_eq!(bench.aborts("T1"), ["r3 = Committed Committing"]);
-    assert_eq!(bench.executes("T1", "a b", Wait::Completed), NOTHING);
-    bench.says("a", "ACK 1/1");
-    assert_eq!(
-        bench.says("b", "ACK 1/1"),
-        ["append END 1/1", "r4 = Committed Committed"]
-    );
-    assert_eq!(
-        bench.gets("T1"),
-        ["r5 = Committed Committed"],
-        "END is not durable yet"
+    committing().play(
+        "execute T1 a b => r2 = Committed Committing
+         abort T1 => r3 = Committed Committing
+         execute T1 a b until completed => nothing
+         a: ACK 1/1
+         b: ACK 1/1 => append END 1/1 | r4 = Committed Committed
+         get T1 => r5 = Committed Committed  # END is not durable yet",
     );
 }
 
 #[test]
 fn r2_outcomes_survive_a_restart() {
-    let mut bench = committed();
-    bench.crashes();
-    bench.forces();
-    assert_eq!(bench.gets("T1"), ["r2 = Committed Committed"]);
+    committed().play("crash; force; get T1 => r2 = Committed Committed");
 }
 
 #[test]
 fn r3_a_quarantined_record_that_shows_the_id_is_unknown() {
-    let mut bench = second_start(vec![damaged(Some("T1"))]);
-    assert_eq!(bench.gets("T1"), ["r1 = Unknown"]);
-    assert_eq!(bench.execute("T1", "a b"), ["r2 = Unknown"], "nothing is run");
-    assert_eq!(bench.aborts("T1"), ["r3 = Unknown"]);
-    assert_eq!(bench.gets("T2"), ["r4 = NotFound"]);
+    let mut bench = second_start(vec![damaged(None, Some("T1"))]);
+    bench.play(
+        "get T1 => r1 = Unknown
+         execute T1 a b => r2 = Unknown  # nothing is run
+         abort T1 => r3 = Unknown
+         get T2 => r4 = NotFound",
+    );
 }
 
 #[test]
 fn r3_what_an_operator_resolved_is_told_and_no_second_attempt_is_run() {
-    let quarantined = Quarantined {
-        xid: Some(xid(1, 1)),
-        transaction_id: Some(tid("T1")),
-        bytes: Arc::from([]),
-    };
-    let resolved = Record::Resolved {
-        xid: xid(1, 1),
-        decision: Decision::Commit,
-        voters: Vec::new(),
-        by: operator(),
-    };
-    let mut bench = second_start(vec![Record::Quarantined(quarantined), resolved]);
-    assert_eq!(
-        bench.execute("T1", "a b"),
-        ["r1 = Committed Committed heuristic Commit"],
-        "a second attempt could commit beside it"
+    let resolved = resolved(Decision::Commit, "");
+    let mut bench = second_start(vec![damaged(Some(xid(1, 1)), Some("T1")), resolved]);
+    bench.play(
+        "# A second attempt could commit beside it:
+         execute T1 a b => r1 = Committed Committed heuristic Commit",
     );
 }
 
 #[test]
 fn r3_a_quarantined_record_without_an_id_hides_all_that_may_be_older_than_this_start() {
-    let mut bench = second_start(vec![damaged(None)]);
+    let mut bench = second_start(vec![damaged(None, None)]);
     let ahead = Limits::DEFAULT.max_created_ahead_ms;
     // It may have been asked for before this start, by a caller whose clock is as far ahead as R5 lets it be.
     let before = START + 60_000 + ahead;
     assert_eq!(bench.gets_of("T1", Some(before)), ["r1 = Unknown"]);
-    assert_eq!(bench.gets_of("T1", None), ["r2 = Unknown"]);
+    bench.play("get T1 undated => r2 = Unknown");
     let old = execute("T1", "a b", before, Wait::Decided);
     assert_eq!(bench.runs(old), ["r3 = Unknown"]);
     bench.passes(1);
@@ -208,7 +131,7 @@ fn r3_a_quarantined_record_without_an_id_hides_all_that_may_be_older_than_this_s
 #[test]
 fn r3_a_clock_that_was_set_back_uncovers_no_id_of_an_earlier_start() {
     let mut records = committed().log;
-    records.push(damaged(None));
+    records.push(damaged(None, None));
     let set_back = START - 3_600_000;
     let mut bench = Bench::recovering(records, Archive::default(), Limits::DEFAULT, set_back);
     bench.forces();
@@ -219,14 +142,14 @@ fn r3_a_clock_that_was_set_back_uncovers_no_id_of_an_earlier_start() {
 fn r3_suspect_runs_nothing_but_knows_what_it_knows() {
     let mut records = committed().log;
     records.push(Record::Suspect {
-        participant: Some(super::name("a")),
+        participant: Some(name("a")),
         position: 99,
     });
     let mut bench = Bench::recovering(records, Archive::default(), Limits::DEFAULT, START + 60_000);
     bench.forces();
     assert_eq!(bench.gets_of("T1", Some(START)), ["r1 = Committed Committed"]);
-    assert_eq!(bench.execute("T2", "a b"), ["r2 = Unknown"]);
-    assert_eq!(bench.aborts("T2"), ["r3 = Unknown"]);
+    bench.play("execute T2 a b => r2 = Unknown");
+    bench.play("abort T2 => r3 = Unknown");
 }
 
 /// Its caller may have been told COMMITTED or ABORTED, and the record was lost with the tail.
@@ -235,8 +158,7 @@ fn r3_a_cleared_suspect_runs_no_id_that_may_be_from_before() {
     let mut records = committed().log;
     records.push(cleared(START + 5_000, 2));
     let mut bench = Bench::recovering(records, Archive::default(), Limits::DEFAULT, START + 10_000);
-    bench.forces();
-    bench.joins("a");
+    bench.play("force; join a");
     assert_eq!(bench.gets_of("T1", Some(START)), ["r1 = Committed Committed"]);
     let last = START + 5_000 + Limits::DEFAULT.max_created_ahead_ms;
     let before = execute("T2", "a", last, Wait::Decided);
@@ -245,7 +167,7 @@ fn r3_a_cleared_suspect_runs_no_id_that_may_be_from_before() {
         ["r2 = Unknown"],
         "R5 let it be that far ahead"
     );
-    assert_eq!(bench.gets_of("T2", None), ["r3 = Unknown"]);
+    bench.play("get T2 undated => r3 = Unknown");
     let after = execute("T3", "a", last + 1, Wait::Decided);
     assert_eq!(bench.runs(after), ["a < PREPARE 2/1 T3"]);
 
@@ -254,11 +176,7 @@ fn r3_a_cleared_suspect_runs_no_id_that_may_be_from_before() {
     bench.restarts_on(records);
     bench.forces();
     assert_eq!(bench.gets_of("T2", Some(last)), ["r5 = Expired"]);
-    assert_eq!(
-        bench.gets_of("T2", None),
-        ["r6 = NotFound"],
-        "no record since then"
-    );
+    bench.play("get T2 undated => r6 = NotFound  # no record since then");
 }
 
 #[test]
@@ -289,20 +207,15 @@ fn r5_created_too_far_ahead_is_refused() {
     let mut bench = Bench::new("a b");
     let ahead = START + 60_001;
     let refused = "CreatedAhead { created: 1000060001, now: 1000000000, max_ahead_ms: 60000 }";
-    let run = bench.runs(execute("T1", "a b", ahead, Wait::Decided));
-    assert_eq!(run, [alloc::format!("r1 ! {refused}")]);
     assert_eq!(
-        bench.gets_of("T1", Some(ahead)),
-        [alloc::format!("r2 ! {refused}")]
+        bench.runs(execute("T1", "a b", ahead, Wait::Decided)),
+        [format!("r1 ! {refused}")]
     );
+    assert_eq!(bench.gets_of("T1", Some(ahead)), [format!("r2 ! {refused}")]);
+    assert_eq!(bench.aborts_of("T1", Some(ahead)), [format!("r3 ! {refused}")]);
+    bench.step(Event::Clock(START + 1));
     assert_eq!(
-        bench.aborts_of("T1", Some(ahead)),
-        [alloc::format!("r3 ! {refused}")]
-    );
-    bench.step(super::super::Event::Clock(START + 1));
-    let run = bench.runs(execute("T1", "a b", ahead, Wait::Decided));
-    assert_eq!(
-        run,
+        bench.runs(execute("T1", "a b", ahead, Wait::Decided)),
         ["a < PREPARE 1/1 T1", "b < PREPARE 1/1 T1"],
         "by the clock as last told"
     );
@@ -310,80 +223,44 @@ fn r5_created_too_far_ahead_is_refused() {
 
 #[test]
 fn r6_a_participant_that_never_joined_is_refused() {
-    let mut bench = Bench::new("a");
-    assert_eq!(bench.execute("T1", "a b"), ["r1 ! ParticipantUnknown(b)"]);
-    assert_eq!(bench.gets("T1"), ["r2 = NotFound"]);
-    bench.leaves("a");
-    assert_eq!(
-        bench.execute("T1", "a"),
-        NOTHING,
-        "one that is away has joined once"
+    Bench::new("a").play(
+        "execute T1 a b => r1 ! ParticipantUnknown(b)
+         get T1 => r2 = NotFound
+         leave a
+         execute T1 a => nothing  # one that is away has joined once",
     );
 }
 
 #[test]
 fn r7_an_id_that_never_ran_is_not_found() {
-    let mut bench = Bench::new("a b");
-    assert_eq!(bench.gets("T1"), ["r1 = NotFound"]);
-    assert_eq!(bench.gets_of("T1", None), ["r2 = NotFound"]);
-    assert_eq!(bench.aborts_of("T1", None), ["r3 = NotFound"]);
-    assert_eq!(
-        bench.execute("T1", "a b"),
-        ["a < PREPARE 1/1 T1", "b < PREPARE 1/1 T1"]
+    Bench::new("a b").play(
+        "get T1 => r1 = NotFound
+         get T1 undated => r2 = NotFound
+         abort T1 undated => r3 = NotFound
+         execute T1 a b => a < PREPARE 1/1 T1 | b < PREPARE 1/1 T1",
     );
 }
 
 #[test]
 fn r7_a_fence_keeps_out_an_execute_still_under_way() {
-    let mut bench = Bench::new("a b");
-    assert_eq!(bench.aborts("T1"), ["append! ABORT 1/1 T1 FENCED_BEFORE_EXECUTE"]);
-    assert_eq!(
-        bench.execute("T1", "a b"),
-        NOTHING,
-        "attached: a fence matches everything"
-    );
-    let told = [
-        "r1 = Aborted Aborted FENCED_BEFORE_EXECUTE",
-        "r2 = Aborted Aborted FENCED_BEFORE_EXECUTE",
-        "archive 1/1 T1",
-    ];
-    assert_eq!(bench.forces(), told);
-    assert_eq!(
-        bench.execute("T1", "b"),
-        ["r3 = Aborted Aborted FENCED_BEFORE_EXECUTE"]
-    );
-    bench.crashes();
-    bench.forces();
-    assert_eq!(
-        bench.execute("T1", "a"),
-        ["r4 = Aborted Aborted FENCED_BEFORE_EXECUTE"]
+    Bench::new("a b").play(
+        "abort T1 => append! ABORT 1/1 T1 FENCED_BEFORE_EXECUTE
+         execute T1 a b => nothing  # attached: a fence matches everything
+         force => r1 = Aborted Aborted FENCED_BEFORE_EXECUTE | r2 = Aborted Aborted FENCED_BEFORE_EXECUTE
+             | archive 1/1 T1
+         execute T1 b => r3 = Aborted Aborted FENCED_BEFORE_EXECUTE
+         crash; force
+         execute T1 a => r4 = Aborted Aborted FENCED_BEFORE_EXECUTE",
     );
 }
 
 #[test]
 fn r7_a_crash_before_the_decision_leaves_no_record_and_a_new_attempt_runs() {
-    let mut bench = preparing();
-    bench.says("a", "YES 1/1");
-    bench.crashes();
-    bench.forces();
-    bench.joins("a");
-    bench.joins("b");
-    assert_eq!(bench.gets("T1"), ["r2 = NotFound"]);
-    assert_eq!(
-        bench.execute("T1", "a b"),
-        ["a < PREPARE 2/1 T1", "b < PREPARE 2/1 T1"]
+    preparing().play(
+        "a: YES 1/1; crash; force; join a; join b
+         get T1 => r2 = NotFound
+         execute T1 a b => a < PREPARE 2/1 T1 | b < PREPARE 2/1 T1",
     );
-}
-
-#[test]
-fn another_fingerprint_is_refused_whatever_the_state() {
-    for mut bench in [preparing(), deciding(), aborting(), committing(), committed()] {
-        let said = bench.execute("T1", "a");
-        assert_eq!(said, ["r2 ! OtherContent"]);
-    }
-    let mut bench = aborting();
-    bench.forces();
-    assert_eq!(bench.execute("T1", "a"), ["r2 ! OtherContent"]);
 }
 
 /// SERVING in its second start with an archive of which these items do not decode.
@@ -393,40 +270,30 @@ fn second_start_over(quarantined: Vec<Quarantined>) -> Bench {
         ..Archive::default()
     };
     let log = Bench::new("a b").log;
-    let mut bench = Bench::recovering(log, archive, Limits::DEFAULT, START + 60_000);
-    bench.forces();
-    bench.joins("a");
-    bench
+    Bench::recovering(log, archive, Limits::DEFAULT, START + 60_000).after("force; join a")
 }
 
 #[test]
 fn r3_q5_an_archived_outcome_that_does_not_decode_is_unknown_by_id_and_by_attempt() {
-    let shown = Quarantined {
-        xid: Some(xid(1, 1)),
-        transaction_id: Some(tid("T1")),
-        bytes: Arc::from([]),
-    };
+    let shown = unreadable(Some(xid(1, 1)), Some("T1"));
     let mut found_later = second_start_over(Vec::new());
     assert_eq!(found_later.step(Event::Quarantined(shown.clone())), NOTHING);
     for mut bench in [second_start_over(vec![shown]), found_later] {
-        assert_eq!(bench.execute("T1", "a b"), ["r1 = Unknown"], "nothing is run");
-        assert_eq!(bench.aborts("T1"), ["r2 = Unknown"], "and nothing fenced");
-        assert_eq!(bench.gets("T2"), ["r3 = NotFound"], "the rest is served");
-        assert_eq!(bench.says("a", "INQUIRE 1/1"), ["a < UNKNOWN 1/1"]);
-        assert_eq!(bench.says("a", "INQUIRE 1/2"), ["a < ABORT 1/2"]);
+        bench.play(
+            "execute T1 a b => r1 = Unknown  # nothing is run
+             abort T1 => r2 = Unknown  # and nothing fenced
+             get T2 => r3 = NotFound  # the rest is served
+             a: INQUIRE 1/1 => a < UNKNOWN 1/1
+             a: INQUIRE 1/2 => a < ABORT 1/2",
+        );
     }
 }
 
 #[test]
 fn r3_q5_an_archived_outcome_that_shows_nothing_may_be_any_of_an_earlier_start() {
-    let blind = Quarantined {
-        xid: None,
-        transaction_id: None,
-        bytes: Arc::from([]),
-    };
-    let mut bench = second_start_over(vec![blind]);
-    assert_eq!(bench.says("a", "INQUIRE 1/2"), ["a < UNKNOWN 1/2"]);
-    assert_eq!(bench.gets_of("T3", None), ["r1 = Unknown"]);
+    let mut bench = second_start_over(vec![unreadable(None, None)]);
+    bench.play("a: INQUIRE 1/2 => a < UNKNOWN 1/2");
+    bench.play("get T3 undated => r1 = Unknown");
     let new = START + 60_000 + Limits::DEFAULT.max_created_ahead_ms + 1;
     bench.passes(1);
     assert_eq!(

@@ -1,25 +1,19 @@
-//! Tests of the coordinator's machine, by theme.
+//! Tests of the coordinator's machine, by theme. Most are scripts (`script.rs`) played on a [`Bench`].
 //!
-//! Row tests are golden scripts: a [`Bench`] feeds one event and gives the effects back as short lines
-//! (`script.rs`). `table.rs` meets every state with every event. `properties.rs` runs random schedules of a
-//! small world (`world.rs`, `network.rs`, `disk.rs`, `model.rs`) against the invariants of section 10 (`checks.rs`).
-//!
-//! What they cannot show: that a driver performs effects in order, and that a log keeps what it forced.
+//! They cannot show that a driver performs the effects in order, or that a log keeps what it forced. Both machines
+//! together are checked by covenant-sim and covenant-model.
 
 mod bench;
 mod bounds;
-mod checks;
-mod disk;
 mod floods;
 mod heuristics;
 mod idempotency;
 mod inquiry;
-mod model;
-mod network;
 mod notes;
 mod operators;
 mod properties;
 mod recovery;
+mod render;
 mod retention;
 mod rows;
 mod script;
@@ -27,6 +21,18 @@ mod sessions;
 mod table;
 mod trace;
 mod views;
-mod world;
 
-use bench::{Archive, Bench, LOG, name, operator, tid, xid};
+use alloc::collections::BTreeSet;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use bench::*;
+use rows::{aborting, committed, committing, deciding, preparing};
+use script::parse_xid;
+
+use super::{Effect, Event, Execute, MAX_NOTED_RETRIES, Moment, Order, ParticipantView, Reply, View};
+use crate::*;
+
+const NOTHING: [&str; 0] = [];

@@ -1,12 +1,6 @@
 //! The times that people see, and that no rule does.
 
-use alloc::vec::Vec;
-
-use super::super::{MAX_NOTED_RETRIES, Moment};
-use super::bench::START;
-use super::rows::{committing, preparing};
-use super::{Bench, name, tid, xid};
-use crate::Limits;
+use super::*;
 
 fn moments(bench: &Bench, seq: u64) -> Vec<(u64, Moment)> {
     let timeline = bench.machine.timeline(xid(1, seq));
@@ -20,14 +14,7 @@ fn moments(bench: &Bench, seq: u64) -> Vec<(u64, Moment)> {
 #[test]
 fn a_timeline_has_every_step_with_its_time_also_after_the_end() {
     let mut bench = preparing();
-    bench.passes(10);
-    bench.says("a", "YES 1/1");
-    bench.passes(10);
-    bench.says("b", "YES 1/1");
-    bench.passes(5);
-    bench.forces();
-    bench.says("a", "ACK 1/1");
-    bench.passes(500);
+    bench.play("wait 10; a: YES 1/1; wait 10; b: YES 1/1; wait 5; force; a: ACK 1/1; wait 500");
     let (a, b) = (name("a"), name("b"));
     let mut expected = Vec::from([
         (0, Moment::Executed),
@@ -57,9 +44,7 @@ fn a_timeline_has_every_step_with_its_time_also_after_the_end() {
 
 #[test]
 fn what_a_start_forgot_is_said() {
-    let mut bench = committing();
-    bench.crashes();
-    bench.forces();
+    let mut bench = committing().after("crash; force");
     let timeline = bench.machine.timeline(xid(1, 1));
     assert!(timeline.is_partial);
     bench.joins("a");
@@ -74,22 +59,16 @@ fn what_a_start_forgot_is_said() {
 
 #[test]
 fn times_of_finished_transactions_and_of_retries_are_bounded() {
-    let limits = Limits {
-        max_timelines: 2,
-        ..Limits::DEFAULT
-    };
-    let mut bench = Bench::with_limits("a", limits);
+    let mut bench = Bench::with_limits("a", limits(|limits| limits.max_timelines = 2));
     for seq in 1..=3 {
-        bench.execute(&alloc::format!("T{seq}"), "a");
-        bench.says("a", &alloc::format!("NO 1/{seq} X"));
+        bench.execute(&format!("T{seq}"), "a");
+        bench.says("a", &format!("NO 1/{seq} X"));
         bench.forces();
     }
     assert!(bench.machine.timeline(xid(1, 1)).is_partial);
     assert!(!bench.machine.timeline(xid(1, 2)).is_partial);
 
-    bench.execute("T4", "a");
-    bench.says("a", "YES 1/4");
-    bench.forces();
+    bench.play("execute T4 a; a: YES 1/4; force");
     for _ in 0..2 * MAX_NOTED_RETRIES {
         bench.passes(20_000);
     }
@@ -115,13 +94,7 @@ fn machines_that_differ_only_in_their_notes_are_the_same() {
 #[test]
 fn a_participant_shows_its_oldest_doubt_its_retries_and_its_round_trip() {
     let mut bench = preparing();
-    bench.passes(8);
-    bench.says("a", "YES 1/1");
-    bench.says("b", "YES 1/1");
-    bench.forces();
-    bench.execute("T2", "a");
-    bench.says("a", "YES 1/2");
-    bench.passes(1_000);
+    bench.play("wait 8; a: YES 1/1; b: YES 1/1; force; execute T2 a; a: YES 1/2; wait 1000");
     let view = bench.machine.participant(&name("a")).unwrap();
     assert_eq!((view.in_progress, view.in_doubt, view.retries), (2, 2, 1));
     assert_eq!(view.oldest_in_doubt, Some(START + 8));
@@ -137,9 +110,7 @@ fn a_participant_shows_its_oldest_doubt_its_retries_and_its_round_trip() {
 #[test]
 fn what_was_decided_by_hand_is_not_counted_as_in_doubt() {
     let mut bench = committing();
-    bench.says("b", "ACK 1/1");
-    bench.says("a", "REPORT 1/1 ABORT");
-    bench.forces();
+    bench.play("b: ACK 1/1; a: REPORT 1/1 ABORT; force");
     let branches = bench.machine.find_view(&tid("T1")).unwrap().in_doubt();
     let participant = bench.machine.participant(&name("a")).unwrap();
     let overview = bench.machine.overview();

@@ -1,102 +1,86 @@
-//! Random schedules of the small world keep the invariants of section 10: S1, S2, S4, S5, S8 to S12, S15, the
-//! floors of section 6, L1 to L3, and that a checkpoint is the fold.
+//! Random scripts in which two lineages take turns with one name, and participants say anything at any time.
 //!
-//! What they cannot show: forces of participants that take time, and expiry, which needs seven days.
-
-use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
+//! covenant-sim checks honest clusters. Here the coordinator must keep its own promises against any peer: one decision
+//! per attempt, nothing told before it is durable, floors that only rise, no failed assertion, and an end to everything.
 
 use proptest::prelude::*;
-use proptest::strategy::ValueTree;
-use proptest::test_runner::TestRunner;
 
-use super::world::{Damage, Op, World};
+use super::*;
 
-fn damage() -> impl Strategy<Value = Damage> {
-    prop_oneof![
-        3 => Just(Damage::None),
-        2 => any::<u8>().prop_map(Damage::Payload),
-        1 => any::<u8>().prop_map(Damage::Whole),
-    ]
-}
+/// `$` stands for a recent session and `@` for an attempt. A step that is listed twice is drawn twice as often.
+const STEPS: &str = "execute T1 a b, execute T2 a, execute T3 a b until completed, execute T4 a, abort T1, get T2, \
+    $: YES @, $: YES @, $: YES @, $: YES @, $: NO @ X, $: READ_ONLY @, $: ACK @, $: ACK @, $: LOST_STATE @, \
+    $: INQUIRE @, $: REPORT @ COMMIT, $: REPORT @ ABORT, $: FORGET_ACK @, forget @ a, force, force, force, \
+    join a, join b, leave $; join a as 99, leave $; join a, wait 300, wait 20000, crash; force; join a; join b";
 
-/// Callers, the network, the disk and time.
-fn traffic() -> impl Strategy<Value = Op> {
-    prop_oneof![
-        8 => (any::<u8>(), prop::bool::weighted(0.1), any::<bool>())
-            .prop_map(|(id, other, completed)| Op::Execute { id, other, completed }),
-        2 => any::<u8>().prop_map(|id| Op::Get { id }),
-        1 => any::<u8>().prop_map(|id| Op::AbortCall { id }),
-        16 => any::<u8>().prop_map(|link| Op::Down { link }),
-        16 => any::<u8>().prop_map(|link| Op::Up { link }),
-        6 => Just(Op::Flow),
-        10 => (0..4u8).prop_map(|but| Op::Force { but }),
-        3 => prop::sample::select(Vec::from([1, 300, 5_000, 20_000])).prop_map(|ms| Op::Pass { ms }),
-    ]
-}
-
-/// What goes wrong.
-fn faults() -> impl Strategy<Value = Op> {
-    prop_oneof![
-        6 => any::<u8>().prop_map(|who| Op::Dial { who }),
-        3 => any::<u8>().prop_map(|link| Op::Cut { link }),
-        4 => (any::<u8>(), any::<u8>()).prop_map(|(who, what)| Op::Again { who, what }),
-        3 => (any::<u8>(), any::<u8>()).prop_map(|(who, what)| Op::Inquire { who, what }),
-        3 => (any::<u8>(), any::<u8>(), any::<bool>())
-            .prop_map(|(who, which, commit)| Op::ByHand { who, which, commit }),
-        1 => (any::<u8>(), any::<u8>()).prop_map(|(who, which)| Op::Lose { who, which }),
-        2 => any::<u8>().prop_map(|which| Op::Forget { which }),
-        4 => (0..4u8, damage(), any::<bool>())
-            .prop_map(|(keep, damage, from_checkpoint)| Op::Crash { keep, damage, from_checkpoint }),
-        2 => Just(Op::Checkpoint),
-    ]
-}
-
-/// A schedule; one in a few has a false suspicion in it, which silences much of the rest.
-fn schedule() -> impl Strategy<Value = Vec<Op>> {
-    let suspect = any::<u8>().prop_map(|who| Op::Suspect { who });
-    let calm = prop::collection::vec(prop_oneof![5 => traffic(), 2 => faults()], 1..120);
-    let suspicious =
-        prop::collection::vec(prop_oneof![40 => traffic(), 16 => faults(), 1 => suspect], 1..120);
-    prop_oneof![5 => calm, 1 => suspicious]
-}
-
-fn run(schedule: Vec<Op>) -> World {
-    let mut world = World::new();
-    for op in schedule {
-        world.run(op);
+/// Checks the effects of the last event against the log.
+fn check(bench: &Bench) {
+    let decision = |log: &[Record], xid: Xid| {
+        let mut found = log
+            .iter()
+            .filter(|record| matches!(record, Record::Commit(of) | Record::Abort(of) if of.xid == xid));
+        let first = found.next().cloned();
+        assert_eq!(found.next(), None, "S4: a second decision");
+        first
+    };
+    let durable = &bench.log[..bench.machine.position() as usize];
+    for effect in &bench.effects {
+        if let Effect::Send { session, message } = effect {
+            let to = bench.machine.sessions[session].lineage;
+            let commits = |log, xid| matches!(decision(log, xid), Some(Record::Commit(of)) if of.commits(to));
+            match *message {
+                ToParticipant::Commit(xid) => assert!(commits(durable, xid), "S5, S12"),
+                ToParticipant::Abort(xid) => assert!(!commits(&bench.log, xid), "S4"),
+                ToParticipant::Pending(xid) => assert_eq!(decision(durable, xid), None, "Q6"),
+                ToParticipant::Prepare { xid, .. } => assert_eq!(decision(&bench.log, xid), None, "C4"),
+                ToParticipant::Unknown(xid) => panic!("Q4, Q5: nothing hides {xid}"),
+                ToParticipant::ReportRecorded(_) | ToParticipant::Forget(_) => {}
+            }
+        }
     }
-    world.heal();
-    world
+}
+
+fn run(start: Bench, choices: &[[usize; 3]]) {
+    let (mut bench, mut attempts) = (start, vec!["1/1".to_string()]);
+    let steps: Vec<&str> = STEPS.split(", ").collect();
+    for [step, session, attempt] in choices {
+        let session = bench.labels.values().rev().cycle().nth(session % 3).unwrap();
+        let step = steps[step % steps.len()].replace('$', session);
+        let floor = bench.machine.floor(&name("a"));
+        bench.play(&step.replace('@', &attempts[attempt % attempts.len()]));
+        check(&bench);
+        assert!(step.contains("crash") || floor <= bench.machine.floor(&name("a")));
+        for xid in bench.machine.running_after(None).filter_map(|view| view.xid) {
+            attempts.push(format!("{}/{}", xid.incarnation.counter, xid.seq));
+        }
+    }
+    attempts.sort();
+    attempts.dedup();
+    // Each lineage in turn joins and acknowledges everything.
+    bench.play("wait 60000; force; force");
+    for join in ["a", "a as 99", "b"].repeat(2) {
+        for session in bench.labels.clone().values() {
+            bench.leaves(session);
+        }
+        bench.play(&format!("join {join}; force"));
+        let (who, session) = (&join[..1], bench.labels.values().last().unwrap().clone());
+        for attempt in &attempts {
+            bench.play(&format!("{session}: ACK {attempt}; forget {attempt} {who}"));
+            bench.play(&format!("force; {session}: FORGET_ACK {attempt}; force"));
+        }
+    }
+    let fold = bench.machine.fold();
+    assert_eq!(bench.machine.in_progress(), 0, "L1, L3");
+    assert!(fold.open.is_empty() && fold.heuristics.is_empty(), "L4");
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_schedule_breaks_an_invariant(schedule in schedule()) {
-        run(schedule);
+    fn no_script_breaks_a_promise(choices in prop::collection::vec([0..900_usize, 0..3, 0..900], 1..80)) {
+        for start in [preparing(), deciding(), committing()] {
+            run(start, &choices);
+        }
     }
-}
-
-/// A run that never sees these proves nothing.
-#[test]
-fn schedules_sometimes_see_what_matters() {
-    let mut runner = TestRunner::deterministic();
-    let mut seen = BTreeSet::new();
-    for _ in 0..250 {
-        let schedule = schedule().new_tree(&mut runner).unwrap().current();
-        seen.extend(run(schedule).truth.seen);
-    }
-    let all = [
-        "commit below the floor",
-        "committed across a crash",
-        "damage",
-        "lost state",
-        "presumption",
-        "unknown",
-        "unknown by damage",
-        "unknown to a caller",
-    ];
-    assert_eq!(Vec::from_iter(seen), all);
 }

@@ -1,17 +1,6 @@
 //! Recovery: the log becomes the machine again, and a checkpoint is the fold of durable records.
 
-use alloc::collections::BTreeSet;
-use alloc::sync::Arc;
-use alloc::vec;
-use alloc::vec::Vec;
-
-use super::super::{Effect, Fold};
-use super::bench::START;
-use super::rows::{aborting, committed, committing, deciding, preparing};
-use super::{Archive, Bench, LOG};
-use crate::{Limits, Quarantined, Record};
-
-const NOTHING: [&str; 0] = [];
+use super::*;
 
 #[test]
 fn a_new_log_begins_with_its_lineage_and_start_forced_before_it_serves() {
@@ -19,11 +8,11 @@ fn a_new_log_begins_with_its_lineage_and_start_forced_before_it_serves() {
     assert_eq!(bench.shown(), ["append! LINEAGE", "append! INCARNATION 1"]);
     assert!(!bench.machine.is_serving());
     assert_eq!(
-        bench.step(super::super::Event::Durable(1)),
+        bench.step(Event::Durable(1)),
         NOTHING,
         "LINEAGE alone is not enough"
     );
-    assert_eq!(bench.forces(), ["serving"]);
+    bench.play("force => serving");
     assert_eq!(bench.machine.fold().birth, START - 5_000);
     assert_eq!(bench.machine.lineage(), LOG);
 }
@@ -33,12 +22,12 @@ fn s12_incarnations_only_rise_and_attempts_are_never_minted_again() {
     let mut bench = preparing();
     for counter in 2..5 {
         bench.crashes();
-        assert_eq!(bench.shown(), [alloc::format!("append! INCARNATION {counter}")]);
-        bench.forces();
-        bench.joins("a");
-        bench.joins("b");
-        let sent = bench.execute(&alloc::format!("T{counter}"), "a");
-        assert_eq!(sent, [alloc::format!("a < PREPARE {counter}/1 T{counter}")]);
+        assert_eq!(bench.shown(), [format!("append! INCARNATION {counter}")]);
+        bench.play("force; join a; join b");
+        assert_eq!(
+            bench.execute(&format!("T{counter}"), "a"),
+            [format!("a < PREPARE {counter}/1 T{counter}")]
+        );
     }
 }
 
@@ -47,27 +36,22 @@ fn while_recovering_nothing_happens() {
     let mut bench = committing();
     bench.crashes();
     assert_eq!(bench.shown(), ["append! INCARNATION 2"]);
-    assert_eq!(bench.passes(600_000), NOTHING);
+    bench.play("wait 600000 => nothing");
     assert_eq!(bench.machine.next_deadline(), None);
-    assert_eq!(bench.joins("a"), ["a refused Recovering"]);
-    assert_eq!(bench.says("a", "ACK 1/1"), NOTHING);
+    bench.play("join a => a refused Recovering");
+    bench.play("a: ACK 1/1 => nothing");
 }
 
 #[test]
 fn a_commit_in_the_log_goes_on_and_asks_for_every_ack_again() {
-    let mut bench = committing();
-    bench.says("a", "ACK 1/1");
-    bench.crashes();
-    assert_eq!(bench.forces(), ["serving"]);
-    assert_eq!(
-        bench.joins("a"),
-        ["a welcome", "a < COMMIT 1/1"],
-        "acknowledgements are volatile"
+    committing().play(
+        "a: ACK 1/1; crash
+         force => serving
+         join a => a welcome | a < COMMIT 1/1  # acknowledgements are volatile
+         get T1 => r2 = Committed Committing
+         a: ACK 1/1; join b
+         b: ACK 1/1 => append END 1/1",
     );
-    assert_eq!(bench.gets("T1"), ["r2 = Committed Committing"]);
-    bench.says("a", "ACK 1/1");
-    bench.joins("b");
-    assert_eq!(bench.says("b", "ACK 1/1"), ["append END 1/1"]);
 }
 
 #[test]
@@ -84,28 +68,19 @@ fn a_commit_that_reached_the_disk_unnoticed_is_found_and_one_that_did_not_is_not
 
 #[test]
 fn a_commit_without_yes_voters_whose_end_was_lost_ends_at_once() {
-    let mut bench = preparing();
-    bench.says("a", "READ_ONLY 1/1");
-    bench.says("b", "READ_ONLY 1/1");
-    bench.forces();
-    bench.crashes();
-    assert_eq!(bench.forces(), ["serving", "append END 1/1"]);
-    assert_eq!(bench.forces(), ["archive 1/1 T1"]);
+    preparing().play(
+        "a: READ_ONLY 1/1; b: READ_ONLY 1/1; force; crash
+         force => serving | append END 1/1
+         force => archive 1/1 T1",
+    );
 }
 
 #[test]
 fn a_lineage_that_took_the_name_before_the_crash_makes_a_hazard_after_it() {
-    let mut bench = committing();
-    bench.leaves("a");
-    bench.joins_as("a", crate::Lineage(0x99), 1);
+    let mut bench = committing().after("leave a; join a as 99");
     // PARTICIPANT is kept, HEURISTIC is lost.
     bench.crashes_keeping(bench.log.len() as u64 - 1);
-    let due = [
-        "serving",
-        "alarm LINEAGE_CHANGED a 1/1",
-        "append! HEURISTIC 1/1 a Hazard damage",
-    ];
-    assert_eq!(bench.forces(), due);
+    bench.play("force => serving | alarm LINEAGE_CHANGED a 1/1 | append! HEURISTIC 1/1 a Hazard damage");
 }
 
 #[test]
@@ -114,8 +89,7 @@ fn replay_hands_finished_outcomes_to_the_archive() {
     bench.crashes();
     assert_eq!(bench.shown(), ["archive 1/1 T1", "append! INCARNATION 2"]);
     let mut bench = aborting();
-    bench.forces();
-    bench.crashes();
+    bench.play("force; crash");
     assert_eq!(bench.shown(), ["archive 1/1 T1", "append! INCARNATION 2"]);
 }
 
@@ -123,37 +97,10 @@ fn replay_hands_finished_outcomes_to_the_archive() {
 fn a_checkpoint_is_the_fold_of_durable_records_not_of_the_live_machine() {
     let mut bench = committing();
     let fold = bench.machine.fold().clone();
-    bench.says("a", "ACK 1/1");
-    bench.says("b", "ACK 1/1");
-    bench.execute("T2", "a b");
-    bench.says("a", "NO 1/2 X");
+    bench.play("a: ACK 1/1; b: ACK 1/1; execute T2 a b; a: NO 1/2 X");
     assert!(*bench.machine.fold() == fold);
     bench.forces();
     assert!(*bench.machine.fold() != fold);
-}
-
-/// What `records()` of a fold replays to.
-pub(super) fn replayed(fold: &Fold) -> (Fold, Vec<Arc<crate::Outcome>>) {
-    let mut again = Fold::default();
-    let mut finished = Vec::new();
-    for record in fold.records() {
-        finished.extend(again.apply(record));
-    }
-    (again, finished)
-}
-
-#[test]
-fn a_checkpoint_replays_to_the_same_fold() {
-    for bench in [
-        Bench::new("a b"),
-        preparing(),
-        committing(),
-        committed(),
-        aborting(),
-    ] {
-        let fold = bench.machine.fold();
-        assert_eq!(replayed(fold), (fold.clone(), vec![]));
-    }
 }
 
 #[test]
@@ -166,22 +113,15 @@ fn a_checkpoint_keeps_that_the_tail_was_lost() {
     bench.forces();
     let fold = bench.machine.fold();
     assert_eq!(fold.suspect, Some((None, 99)));
-    assert_eq!(replayed(fold), (fold.clone(), vec![]));
 }
 
 #[test]
 fn a_checkpoint_keeps_a_branch_whose_heuristic_came_back_after_its_forget() {
     let mut bench = committing();
-    bench.says("a", "REPORT 1/1 COMMIT");
-    bench.forces();
-    bench.forces();
-    bench.says("a", "FORGET_ACK 1/1");
-    bench.forces();
-    bench.says("a", "REPORT 1/1 COMMIT");
-    bench.forces();
+    bench.play("a: REPORT 1/1 COMMIT; force; force; a: FORGET_ACK 1/1; force; a: REPORT 1/1 COMMIT");
+    bench.play("force");
     let fold = bench.machine.fold();
     assert_eq!(fold.heuristics.len(), 1);
-    assert_eq!(replayed(fold), (fold.clone(), vec![]));
 }
 
 #[test]
@@ -212,23 +152,16 @@ fn a_start_needs_no_time_but_what_it_is_given() {
 
 #[test]
 fn s12_a_start_whose_incarnation_does_not_decode_keeps_its_counter() {
-    let hidden = || {
-        Record::Quarantined(Quarantined {
-            xid: None,
-            transaction_id: None,
-            bytes: Arc::from(*b"?"),
-        })
-    };
     let mut used = BTreeSet::from([1]);
     let mut bench = Bench::new("a");
     // Starts; then those after the first stop decoding one after the other, the latest first or last.
-    for damaged in [vec![], vec![0], vec![], vec![0, 1], vec![]] {
+    for hidden in [vec![], vec![0], vec![], vec![0, 1], vec![]] {
         let mut log = bench.log.clone();
         let starts: Vec<usize> = (2..log.len())
             .filter(|at| matches!(log[*at], Record::Incarnation(_)))
             .collect();
-        for back in damaged {
-            log[starts[starts.len() - 1 - back]] = hidden();
+        for back in hidden {
+            log[starts[starts.len() - 1 - back]] = damaged(None, None);
         }
         bench.restarts_on(log);
         bench.forces();
@@ -252,7 +185,7 @@ fn section_5_a_log_that_lost_its_tail_is_suspect_at_once_and_before_its_start_is
     };
     let mut bench = Bench::recovering(bench.log.clone(), known, Limits::DEFAULT, bench.wall());
     assert!(bench.machine.is_suspect());
-    let start = |bench: &Bench| alloc::format!("append! INCARNATION {}", bench.machine.incarnation().counter);
+    let start = |bench: &Bench| format!("append! INCARNATION {}", bench.machine.incarnation().counter);
     let begun = ["alarm SUSPECT", "append! SUSPECT - 99", &start(&bench)];
     assert_eq!(bench.shown(), begun);
     assert!(bench.machine.incarnation().counter > 99, "S12");
@@ -262,14 +195,12 @@ fn section_5_a_log_that_lost_its_tail_is_suspect_at_once_and_before_its_start_is
     assert!(bench.machine.is_suspect());
     assert_eq!(bench.shown(), [start(&bench)]);
     assert!(bench.machine.incarnation().counter > 99, "S12");
-    assert_eq!(bench.forces(), ["serving"]);
-    bench.joins("a");
-    assert_eq!(
-        bench.says("a", "INQUIRE 1/1"),
-        ["alarm SUSPECT a 1/1", "a < UNKNOWN 1/1"],
-        "no presumption (Q4)"
+    bench.play(
+        "force => serving
+         join a
+         a: INQUIRE 1/1 => alarm SUSPECT a 1/1 | a < UNKNOWN 1/1  # no presumption (Q4)
+         execute T9 a => r1 = Unknown  # nothing is run (R3)",
     );
-    assert_eq!(bench.execute("T9", "a"), ["r1 = Unknown"], "nothing is run (R3)");
 }
 
 #[test]

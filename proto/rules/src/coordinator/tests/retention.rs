@@ -1,11 +1,6 @@
 //! Section 6: how long outcomes stay, and the participants' floors.
 
-use super::bench::{START, execute};
-use super::rows::committed;
-use super::{Archive, Bench, name};
-use crate::{Floor, Limits, Wait};
-
-const NOTHING: [&str; 0] = [];
+use super::*;
 
 /// Room for three outcomes.
 fn three() -> Limits {
@@ -19,9 +14,9 @@ fn three() -> Limits {
 /// Runs `id` at `a` and finishes it.
 fn finish(bench: &mut Bench, id: &str, seq: u64) {
     bench.execute(id, "a");
-    bench.says("a", &alloc::format!("YES 1/{seq}"));
+    bench.says("a", &format!("YES 1/{seq}"));
     bench.forces();
-    bench.says("a", &alloc::format!("ACK 1/{seq}"));
+    bench.says("a", &format!("ACK 1/{seq}"));
     bench.forces();
 }
 
@@ -53,19 +48,12 @@ fn the_mark_moves_with_the_monotonic_clock_and_outcomes_go_after_it_is_durable()
 #[test]
 fn a_wall_clock_set_ahead_moves_no_mark() {
     let mut bench = committed();
-    bench.step(super::super::Event::Clock(
-        START + 10 * Limits::DEFAULT.retention_ms,
-    ));
-    assert_eq!(bench.passes(60_000), NOTHING);
-    let limits = Limits {
-        max_retained_outcomes: 1,
-        ..Limits::DEFAULT
-    };
-    let mut bench = Bench::with_limits("a", limits);
+    bench.step(Event::Clock(START + 10 * Limits::DEFAULT.retention_ms));
+    bench.play("wait 60000 => nothing");
+    let mut bench = Bench::with_limits("a", limits(|limits| limits.max_retained_outcomes = 1));
     finish(&mut bench, "T1", 1);
-    bench.step(super::super::Event::Clock(START + Limits::DEFAULT.retention_ms));
-    let refused = ["r2 ! Exhausted { bound: \"max_retained_outcomes\", value: 1 }"];
-    assert_eq!(bench.execute("T2", "a"), refused, "nor at the bound");
+    bench.step(Event::Clock(START + Limits::DEFAULT.retention_ms));
+    bench.play("execute T2 a => r2 ! max_retained_outcomes is 1  # nor at the bound");
 }
 
 #[test]
@@ -78,14 +66,11 @@ fn at_the_bound_the_mark_jumps_just_far_enough_for_one_more() {
     finish(&mut bench, "T3", 3);
     bench.passes(121_000);
     let jump = START + 1_000;
-    let due = [
-        alloc::format!("append! RETAINED {jump}"),
-        "a < PREPARE 1/4 T4".into(),
-    ];
+    let due = [format!("append! RETAINED {jump}"), "a < PREPARE 1/4 T4".into()];
     assert_eq!(bench.execute("T4", "a"), due);
-    assert_eq!(bench.forces(), [alloc::format!("expire {jump}")]);
-    assert_eq!(bench.gets("T1"), ["r5 = Expired"]);
-    assert_eq!(bench.gets("T2"), ["r6 = Committed Committed"]);
+    assert_eq!(bench.forces(), [format!("expire {jump}")]);
+    bench.play("get T1 => r5 = Expired");
+    bench.play("get T2 => r6 = Committed Committed");
 }
 
 /// After a quiet time every second holds one outcome only, so each jump makes room for one.
@@ -93,26 +78,24 @@ fn at_the_bound_the_mark_jumps_just_far_enough_for_one_more() {
 fn at_the_bound_a_sudden_load_waits_for_no_force_while_there_is_anything_old() {
     let mut bench = Bench::with_limits("a", three());
     for seq in 1..=3 {
-        finish(&mut bench, &alloc::format!("T{seq}"), seq);
+        finish(&mut bench, &format!("T{seq}"), seq);
         bench.passes(1_000);
     }
     bench.passes(121_000);
     for seq in 4..=6 {
         let jump = START + (seq - 3) * 1_000;
         let due = [
-            alloc::format!("append! RETAINED {jump}"),
-            alloc::format!("a < PREPARE 1/{seq} T{seq}"),
+            format!("append! RETAINED {jump}"),
+            format!("a < PREPARE 1/{seq} T{seq}"),
         ];
-        assert_eq!(bench.execute(&alloc::format!("T{seq}"), "a"), due);
+        assert_eq!(bench.execute(&format!("T{seq}"), "a"), due);
     }
-    let refused = ["r7 ! Exhausted { bound: \"max_retained_outcomes\", value: 3 }"];
-    assert_eq!(bench.execute("T7", "a"), refused, "all of them are under way");
-    assert_eq!(bench.gets("T3"), ["r8 = Committed Committed"], "not durable yet");
-    bench.forces();
-    assert_eq!(bench.gets("T3"), ["r9 = Expired"]);
-    assert_eq!(
-        bench.execute("T7", "a"),
-        ["r10 ! Exhausted { bound: \"max_retained_outcomes\", value: 3 }"]
+    bench.play(
+        "execute T7 a => r7 ! max_retained_outcomes is 3  # all of them are under way
+         get T3 => r8 = Committed Committed  # not durable yet
+         force
+         get T3 => r9 = Expired
+         execute T7 a => r10 ! max_retained_outcomes is 3",
     );
 }
 
@@ -121,7 +104,7 @@ fn at_the_bound_a_sudden_load_waits_for_no_force_while_there_is_anything_old() {
 fn the_mark_jumps_as_far_as_it_must_and_not_at_all_if_that_is_not_enough() {
     let mut bench = Bench::with_limits("a", three());
     for seq in 1..=3 {
-        finish(&mut bench, &alloc::format!("T{seq}"), seq);
+        finish(&mut bench, &format!("T{seq}"), seq);
         bench.passes(1_000);
     }
     bench.passes(121_000);
@@ -132,14 +115,13 @@ fn the_mark_jumps_as_far_as_it_must_and_not_at_all_if_that_is_not_enough() {
             ..three()
         };
         let mut bench = Bench::recovering(records.clone(), Archive::default(), limits, START + 200_000);
-        bench.forces();
-        bench.joins("a");
+        bench.play("force; join a");
         let due = [
-            alloc::format!("append! RETAINED {}", START + jump),
+            format!("append! RETAINED {}", START + jump),
             "a < PREPARE 2/1 T4".into(),
         ];
         assert_eq!(bench.execute("T4", "a"), due);
-        let refused = alloc::format!("r2 ! Exhausted {{ bound: \"max_retained_outcomes\", value: {bound} }}");
+        let refused = format!("r2 ! max_retained_outcomes is {bound}");
         let next = bench.execute("T5", "a");
         assert_eq!(next == [refused], bound == 1, "{next:?}");
     }
@@ -149,12 +131,13 @@ fn the_mark_jumps_as_far_as_it_must_and_not_at_all_if_that_is_not_enough() {
 fn the_jump_never_comes_near_to_now() {
     let mut bench = Bench::with_limits("a", three());
     for seq in 1..=3 {
-        finish(&mut bench, &alloc::format!("T{seq}"), seq);
+        finish(&mut bench, &format!("T{seq}"), seq);
     }
-    bench.passes(120_999);
-    let refused = ["r4 ! Exhausted { bound: \"max_retained_outcomes\", value: 3 }"];
-    assert_eq!(bench.execute("T4", "a"), refused);
-    bench.passes(1);
+    bench.play(
+        "wait 120999
+         execute T4 a => r4 ! max_retained_outcomes is 3
+         wait 1",
+    );
     assert_eq!(
         bench.execute("T4", "a").len(),
         2,
@@ -165,78 +148,44 @@ fn the_jump_never_comes_near_to_now() {
 #[test]
 fn unfinished_ones_count_once_and_are_not_expired() {
     let mut bench = Bench::with_limits("a", three());
-    bench.execute("T1", "a");
-    bench.says("a", "YES 1/1");
-    bench.forces();
-    bench.execute("T2", "a");
-    bench.says("a", "YES 1/2");
-    bench.forces();
-    assert_eq!(
-        bench.execute("T3", "a"),
-        ["a < PREPARE 1/3 T3"],
-        "COMMITTING counts once"
+    bench.play(
+        "execute T1 a; a: YES 1/1; force; execute T2 a; a: YES 1/2; force
+         execute T3 a => a < PREPARE 1/3 T3  # COMMITTING counts once
+         execute T4 a => r4 ! max_retained_outcomes is 3
+         a: NO 1/3 X; force; wait 200000; execute T4 a; force
+         get T1 => r6 = Committed Committing  # not finished, however old
+         a: INQUIRE 1/1 => a < COMMIT 1/1",
     );
-    let refused = ["r4 ! Exhausted { bound: \"max_retained_outcomes\", value: 3 }"];
-    assert_eq!(bench.execute("T4", "a"), refused);
-    bench.says("a", "NO 1/3 X");
-    bench.forces();
-    bench.passes(200_000);
-    bench.execute("T4", "a");
-    bench.forces();
-    assert_eq!(
-        bench.gets("T1"),
-        ["r6 = Committed Committing"],
-        "not finished, however old"
-    );
-    assert_eq!(bench.says("a", "INQUIRE 1/1"), ["a < COMMIT 1/1"]);
 }
 
 #[test]
 fn an_outcome_finished_below_the_mark_goes_at_once_and_blocks_nothing() {
     let mut bench = Bench::with_limits("a b", three());
-    bench.execute("T1", "b");
-    bench.says("b", "YES 1/1");
-    bench.forces();
-    bench.passes(1_000);
+    bench.play("execute T1 b; b: YES 1/1; force; wait 1000");
     finish(&mut bench, "T2", 2);
     bench.passes(200_000);
     finish(&mut bench, "T3", 3);
-    bench.execute("T4", "a");
-    bench.forces();
-    assert_eq!(bench.gets("T2"), ["r5 = Expired"]);
-    bench.says("b", "ACK 1/1");
-    assert_eq!(bench.forces(), NOTHING, "T1 was decided below the mark");
-    assert_eq!(bench.gets("T1"), ["r6 = Expired"]);
-    assert_eq!(bench.execute("T5", "a"), ["a < PREPARE 1/5 T5"]);
+    bench.play(
+        "execute T4 a; force
+         get T2 => r5 = Expired
+         b: ACK 1/1
+         force => nothing  # T1 was decided below the mark
+         get T1 => r6 = Expired
+         execute T5 a => a < PREPARE 1/5 T5",
+    );
 }
 
 #[test]
 fn fences_have_a_bound_of_their_own_and_count_before_they_are_durable() {
-    let mut bench = Bench::with_limits(
-        "a",
-        Limits {
-            max_fences: 2,
-            ..Limits::DEFAULT
-        },
-    );
-    bench.aborts("T1");
-    bench.aborts("T2");
-    let refused = ["r3 ! Exhausted { bound: \"max_fences\", value: 2 }"];
-    assert_eq!(bench.aborts("T3"), refused);
-    bench.forces();
-    assert_eq!(
-        bench.aborts("T3"),
-        ["r4 ! Exhausted { bound: \"max_fences\", value: 2 }"]
-    );
-    bench.crashes();
-    bench.forces();
-    assert_eq!(
-        bench.aborts("T3"),
-        ["r5 ! Exhausted { bound: \"max_fences\", value: 2 }"]
-    );
-    assert_eq!(
-        bench.execute("T1", "a"),
-        ["r6 = Aborted Aborted FENCED_BEFORE_EXECUTE"]
+    let mut bench = Bench::with_limits("a", limits(|limits| limits.max_fences = 2));
+    bench.play(
+        "abort T1; abort T2
+         abort T3 => r3 ! max_fences is 2
+         force
+         abort T3 => r4 ! max_fences is 2
+         crash; force
+         abort T3 => r5 ! max_fences is 2
+         execute T1 a => r6 = Aborted Aborted FENCED_BEFORE_EXECUTE",
     );
 }
 
@@ -244,33 +193,22 @@ fn fences_have_a_bound_of_their_own_and_count_before_they_are_durable() {
 fn after_a_restart_what_lies_below_the_mark_counts_no_more() {
     let mut bench = Bench::with_limits("a", three());
     for seq in 1..=3 {
-        finish(&mut bench, &alloc::format!("T{seq}"), seq);
+        finish(&mut bench, &format!("T{seq}"), seq);
     }
-    bench.passes(200_000);
-    bench.execute("T4", "a");
-    bench.forces();
-    bench.crashes();
-    bench.forces();
-    bench.joins("a");
-    assert_eq!(bench.execute("T5", "a"), ["a < PREPARE 2/1 T5"]);
+    bench.play("wait 200000; execute T4 a; force; crash; force; join a");
+    bench.play("execute T5 a => a < PREPARE 2/1 T5");
 }
 
 #[test]
 fn decided_never_runs_backwards() {
     let mut bench = Bench::new("a");
     finish(&mut bench, "T1", 1);
-    bench.step(super::super::Event::Clock(START - 4_000));
+    bench.step(Event::Clock(START - 4_000));
     finish(&mut bench, "T2", 2);
-    bench.crashes();
-    bench.forces();
-    bench.joins("a");
-    bench.step(super::super::Event::Clock(START - 4_000));
-    bench.execute("T3", "a");
-    bench.says("a", "YES 2/1");
-    bench.forces();
-    bench.says("a", "ACK 2/1");
-    bench.forces();
-    let decided: alloc::vec::Vec<_> = bench
+    bench.play("crash; force; join a");
+    bench.step(Event::Clock(START - 4_000));
+    bench.play("execute T3 a; a: YES 2/1; force; a: ACK 2/1; force");
+    let decided: Vec<_> = bench
         .archive
         .outcomes
         .values()
@@ -284,11 +222,9 @@ fn the_floor_is_the_lowest_attempt_that_is_owed() {
     let mut bench = Bench::new("a b");
     let floor = |bench: &Bench, whose: &str| bench.machine.floor(&name(whose));
     let at = |counter, seq| Floor { counter, seq };
-    bench.execute("T1", "a b");
-    bench.execute("T2", "a");
+    bench.play("execute T1 a b; execute T2 a");
     assert_eq!(floor(&bench, "a"), at(1, 1), "it may still get PREPARE");
-    bench.says("a", "YES 1/1");
-    bench.says("b", "READ_ONLY 1/1");
+    bench.play("a: YES 1/1; b: READ_ONLY 1/1");
     assert_eq!(floor(&bench, "b"), at(1, 3), "READ_ONLY owes nothing");
     bench.forces();
     assert_eq!(floor(&bench, "a"), at(1, 1), "COMMIT is not acknowledged");
@@ -301,15 +237,9 @@ fn the_floor_is_the_lowest_attempt_that_is_owed() {
 #[test]
 fn one_dead_participant_holds_back_nobody_elses_floor_and_restarts_keep_its_own() {
     let mut bench = Bench::new("a b");
-    bench.execute("T1", "a b");
-    bench.says("a", "YES 1/1");
-    bench.says("b", "YES 1/1");
-    bench.forces();
-    bench.leaves("a");
-    bench.says("b", "ACK 1/1");
+    bench.play("execute T1 a b; a: YES 1/1; b: YES 1/1; force; leave a; b: ACK 1/1");
     assert_eq!(bench.machine.floor(&name("b")), Floor { counter: 1, seq: 2 });
-    bench.crashes();
-    bench.forces();
+    bench.play("crash; force");
     assert_eq!(
         bench.machine.floor(&name("a")),
         Floor { counter: 1, seq: 1 },

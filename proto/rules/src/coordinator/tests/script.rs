@@ -1,206 +1,130 @@
-//! Effects as short lines, and messages from short texts: what row tests are written in.
+//! Plays scripts on a [`Bench`]. A line has steps, separated by `;`, and may say what the last one must cause:
+//!
+//! ```text
+//! a: YES 1/1; b: YES 1/1 => append! COMMIT 1/1 T1: a b    # exactly these effects, or `nothing`
+//! force ~> a < COMMIT | b < COMMIT                        # effects that contain these, among others
+//! ```
+//!
+//! A line that begins with `|` or `=>` continues the one before. `1/2` is the second attempt of the first start.
 
-use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::super::{Effect, Reply, SessionId, View};
-use super::{name, xid};
-use crate::{Control, Heuristic, Name, NoReason, Outcome, Record, ToCoordinator, ToParticipant, Vote, Xid};
+use super::super::{Event, Order};
+use super::bench::{knows, lineage_of};
+use super::{Bench, name, tid, xid};
+use crate::{Control, Hello, Heuristic, Incarnation, Lineage, NoReason, ToCoordinator, Vote, Wait, Xid};
 
-/// `counter/seq`, with the lineage before it if it is not the bench's log.
-fn short(xid: Xid) -> String {
-    let of = if xid.lineage == super::LOG {
-        String::new()
-    } else {
-        format!("{:x}:", xid.lineage.0)
-    };
-    format!("{of}{}/{}", xid.incarnation.counter, xid.seq)
+fn lineage(hex: &str) -> Lineage {
+    Lineage(u128::from_str_radix(hex, 16).unwrap())
 }
 
-/// The inverse of [`short`] for the bench's own log: `1/2` is the second attempt of the first start.
+/// `counter/seq`, after `lineage:` if it is of another log.
 pub(super) fn parse_xid(text: &str) -> Xid {
-    let (counter, seq) = text.split_once('/').unwrap();
-    xid(counter.parse().unwrap(), seq.parse().unwrap())
+    let (log, attempt) = text.split_once(':').unwrap_or(("10c", text));
+    let (counter, seq) = attempt.split_once('/').unwrap();
+    Xid {
+        lineage: lineage(log),
+        ..xid(counter.parse().unwrap(), seq.parse().unwrap())
+    }
 }
 
-/// A message from its text, e.g. `YES 1/1`, `NO 1/1 CODE`, `REPORT 1/1 COMMIT`.
 pub(super) fn parse_message(text: &str) -> ToCoordinator {
     let words: Vec<&str> = text.split(' ').collect();
     let xid = parse_xid(words[1]);
-    match words[0] {
-        "YES" => ToCoordinator::Vote(xid, Vote::Yes),
-        "READ_ONLY" => ToCoordinator::Vote(xid, Vote::ReadOnly),
-        "NO" => ToCoordinator::Vote(xid, Vote::No(NoReason::new(words[2], ""))),
-        "ACK" => ToCoordinator::Ack(xid),
-        "LOST_STATE" => ToCoordinator::LostState(xid),
-        "INQUIRE" => ToCoordinator::Inquire(xid),
-        "FORGET_ACK" => ToCoordinator::ForgetAck(xid),
-        "REPORT" => ToCoordinator::Report(
-            xid,
-            match words[2] {
-                "COMMIT" => Heuristic::Commit,
-                "ABORT" => Heuristic::Abort,
-                "HAZARD" => Heuristic::Hazard,
-                other => panic!("no such report: {other}"),
-            },
-        ),
-        other => panic!("no such message: {other}"),
+    match words[..] {
+        ["YES", _] => ToCoordinator::Vote(xid, Vote::Yes),
+        ["READ_ONLY", _] => ToCoordinator::Vote(xid, Vote::ReadOnly),
+        ["NO", _, code] => ToCoordinator::Vote(xid, Vote::No(NoReason::new(code, ""))),
+        ["ACK", _] => ToCoordinator::Ack(xid),
+        ["LOST_STATE", _] => ToCoordinator::LostState(xid),
+        ["INQUIRE", _] => ToCoordinator::Inquire(xid),
+        ["FORGET_ACK", _] => ToCoordinator::ForgetAck(xid),
+        ["REPORT", _, "COMMIT"] => ToCoordinator::Report(xid, Heuristic::Commit),
+        ["REPORT", _, "ABORT"] => ToCoordinator::Report(xid, Heuristic::Abort),
+        ["REPORT", _, "HAZARD"] => ToCoordinator::Report(xid, Heuristic::Hazard),
+        _ => panic!("no such message: {text}"),
     }
 }
 
-fn record(record: &Record) -> String {
-    match record {
-        Record::Lineage { .. } => "LINEAGE".to_string(),
-        Record::Incarnation(start) => format!("INCARNATION {}", start.counter),
-        Record::Participant { name, lineage, .. } => format!("PARTICIPANT {name} {:x}", lineage.0),
-        Record::Commit(outcome) => {
-            let voters: String = outcome.yes_voters().map(|(name, _)| format!(" {name}")).collect();
-            format!(
-                "COMMIT {} {}:{voters}",
-                short(outcome.xid),
-                outcome.transaction_id
-            )
-        }
-        Record::Abort(outcome) => {
-            let reason = outcome.aborted.as_ref().map_or("", |reason| reason.code());
-            format!("ABORT {} {} {reason}", short(outcome.xid), outcome.transaction_id)
-        }
-        Record::End(xid) => format!("END {}", short(*xid)),
-        Record::Heuristic {
-            xid,
-            participant,
-            what,
-            damage,
-            outcome,
-            ..
-        } => {
-            let damage = damage.map_or("unjudged", |damage| if damage { "damage" } else { "agrees" });
-            let carries = if outcome.is_some() { " with outcome" } else { "" };
-            format!(
-                "HEURISTIC {} {participant} {what:?} {damage}{carries}",
-                short(*xid)
-            )
-        }
-        Record::Forget { xid, participant, by } => {
-            let by = by.as_ref().map_or("", |_| " by operator");
-            format!("FORGET {} {participant}{by}", short(*xid))
-        }
-        Record::ForgetDone { xid, participant } => format!("FORGET_DONE {} {participant}", short(*xid)),
-        Record::Resolved { xid, decision, .. } => format!("RESOLVED {} {decision:?}", short(*xid)),
-        Record::Retained(since) => format!("RETAINED {since}"),
-        Record::Suspect {
-            participant,
-            position,
-        } => format!(
-            "SUSPECT {} {position}",
-            participant.as_ref().map_or("-", |name| name.as_str())
-        ),
-        Record::SuspectCleared { .. } => "SUSPECT_CLEARED".to_string(),
-        Record::Control { what, .. } => match what {
-            Control::Abort(xid) => format!("CONTROL abort {}", short(*xid)),
-            Control::Retry(xid) => format!("CONTROL retry {}", short(*xid)),
-            Control::Pause(xid) => format!("CONTROL pause {}", short(*xid)),
-            Control::Resume(xid) => format!("CONTROL resume {}", short(*xid)),
-            Control::Drain(whom) => format!("CONTROL drain {}", whom.as_ref().map_or("all", Name::as_str)),
-            Control::Undrain(whom) => {
-                format!("CONTROL undrain {}", whom.as_ref().map_or("all", Name::as_str))
+impl Bench {
+    #[track_caller]
+    pub(super) fn play(&mut self, script: &str) {
+        let lines = script.lines().map(|line| line.split('#').next().unwrap().trim());
+        let script = lines.collect::<Vec<_>>().join("\n");
+        let script = script.replace("\n|", " |").replace("\n=>", " =>");
+        for line in script.lines().filter(|line| !line.is_empty()) {
+            let (exact, among) = (line.split_once(" => "), line.split_once(" ~> "));
+            for step in exact.or(among).map_or(line, |(steps, _)| steps).split("; ") {
+                self.does(step);
             }
-            Control::Retire(name) => format!("CONTROL retire {name}"),
-            Control::Retain(limits) => format!("CONTROL retain {}", limits.max_outcomes),
-            Control::Dismiss => "CONTROL dismiss".into(),
-        },
-        Record::Quarantined(_) => "QUARANTINED".to_string(),
-    }
-}
-
-fn message(message: &ToParticipant) -> String {
-    match message {
-        ToParticipant::Prepare {
-            xid, transaction_id, ..
-        } => format!("PREPARE {} {transaction_id}", short(*xid)),
-        ToParticipant::Commit(xid) => format!("COMMIT {}", short(*xid)),
-        ToParticipant::Abort(xid) => format!("ABORT {}", short(*xid)),
-        ToParticipant::Pending(xid) => format!("PENDING {}", short(*xid)),
-        ToParticipant::Unknown(xid) => format!("UNKNOWN {}", short(*xid)),
-        ToParticipant::ReportRecorded(xid) => format!("REPORT_RECORDED {}", short(*xid)),
-        ToParticipant::Forget(xid) => format!("FORGET {}", short(*xid)),
-    }
-}
-
-fn view(view: &View) -> String {
-    let mut line = format!("{:?}", view.outcome);
-    if let Some(state) = view.state {
-        line += &format!(" {state:?}");
-    }
-    if let Some(reason) = &view.aborted {
-        line += &format!(" {}", reason.code());
-    }
-    if let Some(heuristic) = view.heuristic {
-        line += &format!(" heuristic {heuristic:?}");
-    }
-    line
-}
-
-fn archived(outcome: &Outcome) -> String {
-    let heuristic = outcome
-        .heuristic
-        .map_or(String::new(), |what| format!(" heuristic {what:?}"));
-    format!(
-        "archive {} {}{heuristic}",
-        short(outcome.xid),
-        outcome.transaction_id
-    )
-}
-
-/// One effect as a line; `Changed` is left out, and an `append!` is a forced one.
-pub(super) fn render(effects: &[Effect], labels: &BTreeMap<SessionId, String>) -> Vec<String> {
-    let at = |session: &SessionId| {
-        labels
-            .get(session)
-            .cloned()
-            .unwrap_or_else(|| session.to_string())
-    };
-    let line = |effect: &Effect| match effect {
-        Effect::Append {
-            record: what, force, ..
-        } => Some(format!(
-            "append{} {}",
-            if *force { "!" } else { "" },
-            record(what)
-        )),
-        Effect::Send {
-            session,
-            message: what,
-        } => Some(format!("{} < {}", at(session), message(what))),
-        Effect::Reply { request, reply } => Some(match reply {
-            Reply::Transaction(what) => format!("r{request} = {}", view(what)),
-            Reply::Refused(why) => format!("r{request} ! {why:?}"),
-            Reply::Forgotten => format!("r{request} = Forgotten"),
-            Reply::Done => format!("r{request} = Done"),
-        }),
-        Effect::Welcome(session) => Some(format!("{} welcome", at(session))),
-        Effect::RefuseJoin(session, why) => Some(format!("{} refused {why:?}", at(session))),
-        Effect::Replaced(session) => Some(format!("{} replaced", at(session))),
-        Effect::Serving => Some("serving".to_string()),
-        Effect::Archive(outcome) => Some(archived(outcome)),
-        Effect::Expire(since) => Some(format!("expire {since}")),
-        Effect::Changed(_) => None,
-        Effect::Alarm(alarm) => {
-            let whose = alarm
-                .participant
-                .as_ref()
-                .map_or(String::new(), |name| format!(" {name}"));
-            let about = alarm.xid.map_or(String::new(), |xid| format!(" {}", short(xid)));
-            Some(format!("alarm {}{whose}{about}", alarm.code.as_str()))
+            let effects = self.shown().join(" | ");
+            if let Some((steps, expected)) = exact {
+                assert_eq!(effects, expected.replace("nothing", ""), "{steps}");
+            }
+            for part in among.iter().flat_map(|(_, parts)| parts.split(" | ")) {
+                assert!(effects.contains(part), "{line}: {effects}");
+            }
         }
-    };
-    effects.iter().filter_map(line).collect()
+    }
+
+    /// The bench after this script.
+    pub(super) fn after(mut self, script: &str) -> Self {
+        self.play(script);
+        self
+    }
+
+    fn does(&mut self, step: &str) -> Vec<String> {
+        if let Some((session, message)) = step.split_once(": ") {
+            return self.says(session, message);
+        }
+        match step.split(' ').collect::<Vec<_>>()[..] {
+            ["execute", id, ref at @ .., "until", "completed"] => {
+                self.executes(id, &at.join(" "), Wait::Completed)
+            }
+            ["execute", id, ref at @ ..] => self.execute(id, &at.join(" ")),
+            ["get", id] => self.gets(id),
+            ["get", id, "undated"] => self.gets_of(id, None),
+            ["abort", id] => self.aborts(id),
+            ["abort", id, "undated"] => self.aborts_of(id, None),
+            ["r1", "leaves", id] => self.step(Event::CallerLeft {
+                request: 1,
+                transaction_id: tid(id),
+            }),
+            ["join", who] => self.joins(who),
+            ["join", who, "as", hex] => self.joins_as(who, lineage(hex), 1),
+            ["join", who, "knowing", position] => self.hello(Hello {
+                name: name(who),
+                lineage: lineage_of(who),
+                incarnation: Incarnation { counter: 2, bits: 7 },
+                connection: self.log.len() as u64,
+                positions: knows(position.parse().unwrap()),
+            }),
+            ["leave", session] => self.leaves(session),
+            ["force"] => self.forces(),
+            ["wait", ms] => self.passes(ms.parse().unwrap()),
+            ["crash"] => {
+                self.crashes();
+                self.shown()
+            }
+            ["forget", attempt, who] => self.forgets(attempt, who),
+            ["order", "clear"] => self.orders(Order::ClearSuspect),
+            ["order", ref order @ ..] => self.orders(Order::Control(match order {
+                ["abort", attempt] => Control::Abort(parse_xid(attempt)),
+                ["retry", attempt] => Control::Retry(parse_xid(attempt)),
+                ["pause", attempt] => Control::Pause(parse_xid(attempt)),
+                ["resume", attempt] => Control::Resume(parse_xid(attempt)),
+                ["retire", who] => Control::Retire(name(who)),
+                ["dismiss"] => Control::Dismiss,
+                _ => panic!("no such order: {step}"),
+            })),
+            _ => panic!("no such step: {step}"),
+        }
+    }
 }
 
 #[test]
-fn a_text_and_its_attempt_are_each_others_inverse() {
-    assert_eq!(short(parse_xid("3/7")), "3/7");
-    assert_eq!(name("a").as_str(), "a");
+#[should_panic(expected = "execute T1 a")]
+fn a_script_that_expects_something_else_fails() {
+    Bench::new("a").play("force\n execute T1 a # why\n => nothing");
 }

@@ -1,16 +1,6 @@
 //! Section 8: who may join, who replaces whom, and what goes first.
 
-use alloc::format;
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
-
-use super::super::Order;
-use super::bench::{knows, lineage_of};
-use super::rows::{committing, preparing};
-use super::{Bench, name};
-use crate::{Control, Floor, Hello, Incarnation, Limits, Lineage, Seen};
-
-const NOTHING: [&str; 0] = [];
+use super::*;
 
 fn hello(counter: u64, bits: u64, connection: u64) -> Hello {
     Hello {
@@ -25,12 +15,8 @@ fn hello(counter: u64, bits: u64, connection: u64) -> Hello {
 #[test]
 fn a_new_name_is_recorded_and_welcomed() {
     let mut bench = Bench::new("");
-    assert_eq!(bench.joins("a"), ["append PARTICIPANT a a", "a welcome"]);
-    assert_eq!(
-        bench.joins("a"),
-        ["a replaced", "a2 welcome"],
-        "the record is for a new name or lineage"
-    );
+    bench.play("join a => append PARTICIPANT a a | a welcome");
+    bench.play("join a => a replaced | a2 welcome  # the record is for a new name or lineage");
 }
 
 #[test]
@@ -74,9 +60,7 @@ fn an_older_copy_of_a_data_directory_is_refused_also_when_nobody_is_joined() {
         ["a5 welcome"],
         "the same start joins again"
     );
-    bench.leaves("a5");
-    bench.joins_as("a", Lineage(0x99), 1);
-    bench.leaves("a6");
+    bench.play("leave a5; join a as 99; leave a6");
     let refused = "a7 refused IncarnationConflict";
     assert_eq!(
         bench.hello(hello(2, 7, 9))[1],
@@ -99,9 +83,7 @@ fn promised_below(counter: u64, seq: u64) -> Hello {
 
 #[test]
 fn who_does_not_know_what_it_acknowledged_is_refused_at_every_start() {
-    let mut bench = committing();
-    bench.says("a", "ACK 1/1");
-    bench.leaves("a");
+    let mut bench = committing().after("a: ACK 1/1; leave a");
     let refused = |bench: &mut Bench, start| {
         let told = bench.hello(promised_below(start, 1));
         assert_eq!(told[0], "alarm STATE_ROLLED_BACK a");
@@ -111,11 +93,9 @@ fn who_does_not_know_what_it_acknowledged_is_refused_at_every_start() {
     refused(&mut bench, 2);
     refused(&mut bench, 9);
     assert!(!bench.machine.is_joined(&name("a"), lineage_of("a")));
-    bench.says("b", "ACK 1/1");
-    bench.forces();
+    bench.play("b: ACK 1/1; force");
     for _ in 0..2 {
-        bench.crashes();
-        bench.forces();
+        bench.play("crash; force");
         refused(&mut bench, 2);
         let told = bench.joins_as("a", Lineage(0x99), 1);
         let other = told.last().and_then(|last| last.split(' ').next()).unwrap();
@@ -138,8 +118,7 @@ fn another_directory_under_the_name_of_one_that_acknowledged_is_an_alarm() {
         !told.iter().any(|line| line == "alarm LINEAGE_CHANGED b"),
         "{told:?}"
     );
-    bench.says("a", "ACK 1/1");
-    bench.leaves("a");
+    bench.play("a: ACK 1/1; leave a");
     let told = bench.joins_as("a", Lineage(0x99), 1);
     assert!(
         told.iter().any(|line| line == "alarm LINEAGE_CHANGED a"),
@@ -156,8 +135,7 @@ fn a_directory_in_the_place_of_another_is_shown_until_that_is_back_or_a_day_is_o
         let welcome = told.iter().find_map(|line| line.strip_suffix(" welcome"));
         bench.leaves(welcome.unwrap());
     };
-    bench.says("a", "ACK 1/1");
-    bench.leaves("a");
+    bench.play("a: ACK 1/1; leave a");
     assert!(!is_shown(&bench));
     exchanged(&mut bench, 0x98);
     assert!(is_shown(&bench));
@@ -187,37 +165,27 @@ fn what_was_not_acknowledged_keeps_nobody_out_and_is_sent_again() {
 #[test]
 fn an_operator_who_retires_the_name_lets_an_older_state_join() {
     let mut bench = committing();
-    bench.says("a", "ACK 1/1");
-    bench.says("b", "ACK 1/1");
-    bench.forces();
-    bench.leaves("a");
-    bench.orders(Order::Control(Control::Retire(name("a"))));
-    bench.forces();
+    bench.play("a: ACK 1/1; b: ACK 1/1; force; leave a; order retire a; force");
     let joined = ["append PARTICIPANT a a", "a2 welcome"];
     assert_eq!(bench.hello(promised_below(2, 1)), joined);
-    bench.forces();
-    bench.crashes();
-    bench.forces();
+    bench.play("force; crash; force");
     assert_eq!(bench.hello(promised_below(3, 1)), ["a welcome"]);
 }
 
 #[test]
 fn what_ends_after_its_name_was_retired_keeps_no_older_state_out() {
     let mut bench = committing();
-    bench.says("a", "ACK 1/1");
-    bench.leaves("a");
-    bench.orders(Order::Control(Control::Retire(name("a"))));
-    bench.forces();
-    // Its END is a record after that of the order.
-    bench.says("b", "ACK 1/1");
-    bench.forces();
+    bench.play(
+        "a: ACK 1/1; leave a; order retire a; force
+         # Its END is a record after that of the order.
+         b: ACK 1/1; force",
+    );
     assert!(
         bench.machine.participant(&name("a")).is_none(),
         "nothing refers to it"
     );
     assert!(!bench.machine.fold().participants.contains_key(&name("a")));
-    bench.crashes();
-    bench.forces();
+    bench.play("crash; force");
     let joined = ["append PARTICIPANT a a", "a welcome"];
     assert_eq!(bench.hello(promised_below(3, 1)), joined);
 }
@@ -251,7 +219,7 @@ fn frames_of_a_replaced_session_are_dropped() {
         assert_eq!(bench.says("a", text), NOTHING);
     }
     assert!(bench.machine == before);
-    assert_eq!(bench.leaves("a"), NOTHING);
+    bench.play("leave a => nothing");
     assert_eq!(
         bench.says("a2", "NO 1/1 X").len(),
         2,
@@ -262,28 +230,17 @@ fn frames_of_a_replaced_session_are_dropped() {
 #[test]
 fn another_lineage_is_refused_while_the_first_lives() {
     let mut bench = preparing();
-    assert_eq!(
-        bench.joins_as("a", Lineage(0x99), 1),
-        ["a2 refused OtherLineageJoined"]
-    );
-    assert_eq!(
-        bench.gets("T1"),
-        ["r2 = InProgress Preparing"],
-        "and takes nothing over"
-    );
+    bench.play("join a as 99 => a2 refused OtherLineageJoined");
+    bench.play("get T1 => r2 = InProgress Preparing  # and takes nothing over");
 }
 
 #[test]
 fn one_that_is_here_for_decisions_takes_the_name_if_its_holder_stays_away() {
     let mut bench = committing();
-    bench.leaves("a");
-    bench.joins_as("a", Lineage(0x99), 1);
-    bench.leaves("a2");
-    assert_eq!(bench.joins("a"), ["a3 welcome", "a3 < COMMIT 1/1"]);
-    assert_eq!(
-        bench.execute("T2", "a b"),
-        ["b < PREPARE 1/2 T2"],
-        "the holder may be back soon"
+    bench.play(
+        "leave a; join a as 99; leave a2
+         join a => a3 welcome | a3 < COMMIT 1/1
+         execute T2 a b => b < PREPARE 1/2 T2  # the holder may be back soon",
     );
     bench.joins_as("a", Lineage(0x99), 2);
     bench.leaves("a4");
@@ -304,11 +261,7 @@ fn one_that_is_here_for_decisions_takes_the_name_if_its_holder_stays_away() {
 #[test]
 fn each_time_that_a_holder_is_away_is_waited_for_by_itself() {
     let cap = Limits::DEFAULT.retry_cap_ms;
-    let mut bench = committing();
-    bench.leaves("a");
-    bench.joins_as("a", Lineage(0x99), 1);
-    bench.leaves("a2");
-    bench.joins("a");
+    let mut bench = committing().after("leave a; join a as 99; leave a2; join a");
     bench.passes(cap - 1);
     bench.joins_as("a", Lineage(0x99), 2);
     bench.leaves("a4");
@@ -322,91 +275,44 @@ fn each_time_that_a_holder_is_away_is_waited_for_by_itself() {
 
 #[test]
 fn an_old_lineage_with_unresolved_branches_joins_for_decisions_only() {
-    let mut bench = committing();
-    bench.leaves("a");
-    bench.joins_as("a", Lineage(0x99), 1);
-    assert_eq!(bench.joins("a"), ["a3 welcome", "a3 < COMMIT 1/1"]);
-    assert_eq!(
-        bench.execute("T2", "a b"),
-        ["a2 < PREPARE 1/2 T2", "b < PREPARE 1/2 T2"]
-    );
-    assert_eq!(
-        bench.says("a3", "YES 1/2"),
-        ["alarm FITS_NO_ROW a 1/2"],
-        "it has no vote"
-    );
-    assert_eq!(bench.says("a3", "INQUIRE 1/2"), ["a3 < PENDING 1/2"]);
-    assert_eq!(
-        bench.says("a3", "YES 1/1"),
-        ["a3 < COMMIT 1/1"],
-        "C14: late, of its own branch"
-    );
-    assert_eq!(
-        bench.says("a3", "ACK 1/1"),
-        ["append FORGET_DONE 1/1 a"],
-        "no hazard any more"
-    );
-    bench.forces();
-    bench.leaves("a3");
-    assert_eq!(
-        bench.joins("a"),
-        ["a4 refused OtherLineageJoined"],
-        "resolved: no reason to join"
+    committing().play(
+        "leave a; join a as 99
+         join a => a3 welcome | a3 < COMMIT 1/1
+         execute T2 a b => a2 < PREPARE 1/2 T2 | b < PREPARE 1/2 T2
+         a3: YES 1/2 => alarm FITS_NO_ROW a 1/2  # it has no vote
+         a3: INQUIRE 1/2 => a3 < PENDING 1/2
+         a3: YES 1/1 => a3 < COMMIT 1/1  # C14: late, of its own branch
+         a3: ACK 1/1 => append FORGET_DONE 1/1 a  # no hazard any more
+         force; leave a3
+         join a => a4 refused OtherLineageJoined  # resolved: no reason to join",
     );
 }
 
 #[test]
 fn on_joining_commits_and_forgets_come_before_prepares() {
-    let mut bench = Bench::new("a b");
-    bench.execute("T1", "a b");
-    bench.execute("T2", "a");
-    bench.says("a", "YES 1/1");
-    bench.says("b", "YES 1/1");
-    bench.forces();
-    bench.execute("T3", "a");
-    bench.says("a", "YES 1/3");
-    bench.forces();
-    bench.says("a", "REPORT 1/1 COMMIT");
-    bench.forces();
-    bench.leaves("a");
-    bench.forces();
-    let due = [
-        "a2 welcome",
-        "a2 < COMMIT 1/3",
-        "a2 < FORGET 1/1",
-        "a2 < PREPARE 1/2 T2",
-    ];
-    assert_eq!(bench.joins("a"), due);
+    Bench::new("a b").play(
+        "execute T1 a b; execute T2 a; a: YES 1/1; b: YES 1/1; force; execute T3 a
+         a: YES 1/3; force; a: REPORT 1/1 COMMIT; force; leave a; force
+         join a => a2 welcome | a2 < COMMIT 1/3 | a2 < FORGET 1/1 | a2 < PREPARE 1/2 T2",
+    );
 }
 
 #[test]
 fn a_message_about_a_foreign_lineage_is_dropped_with_an_alarm() {
     let mut bench = preparing();
     let before = bench.machine.clone();
-    for text in ["YES 1/1", "ACK 1/1", "LOST_STATE 1/1", "FORGET_ACK 1/1"] {
-        let mut message = super::script::parse_message(text);
-        use crate::ToCoordinator::{Ack, ForgetAck, Inquire, LostState, Report, Vote};
-        match &mut message {
-            Vote(xid, _) | Ack(xid) | LostState(xid) | Inquire(xid) | Report(xid, _) | ForgetAck(xid) => {
-                xid.lineage = Lineage(0xf0);
-            }
-        }
-        assert_eq!(bench.tells("a", message), ["alarm FOREIGN_LINEAGE a f0:1/1"]);
+    for kind in ["YES", "ACK", "LOST_STATE", "FORGET_ACK"] {
+        bench.play(&format!("a: {kind} f0:1/1 => alarm FOREIGN_LINEAGE a f0:1/1"));
     }
+    bench.play("a: REPORT f0:1/1 ABORT => alarm FOREIGN_LINEAGE a f0:1/1");
     assert!(bench.machine == before);
 }
 
 #[test]
 fn names_are_bounded() {
-    let mut bench = Bench::with_limits(
-        "a",
-        Limits {
-            max_participants: 1,
-            ..Limits::DEFAULT
-        },
-    );
-    assert_eq!(bench.joins("b"), ["b refused TooManyParticipants"]);
-    assert_eq!(bench.joins("a"), ["a replaced", "a2 welcome"]);
+    let mut bench = Bench::with_limits("a", limits(|limits| limits.max_participants = 1));
+    bench.play("join b => b refused TooManyParticipants");
+    bench.play("join a => a replaced | a2 welcome");
 }
 
 #[test]
@@ -426,7 +332,7 @@ fn a_position_within_the_log_is_no_suspicion() {
 #[test]
 fn in_doubt_counts_the_yes_voters_that_know_no_decision() {
     let counts = |bench: &Bench| {
-        let counts = |view: super::super::ParticipantView| (view.in_progress, view.in_doubt);
+        let counts = |view: ParticipantView| (view.in_progress, view.in_doubt);
         bench
             .machine
             .participants_after(None)

@@ -1,12 +1,6 @@
 //! A caller's trace goes along, and changes nothing.
 
-use alloc::sync::Arc;
-use alloc::vec::Vec;
-
-use super::super::Effect;
-use super::bench::execute;
-use super::{Bench, xid};
-use crate::{Noted, Record, ToParticipant, Trace, TraceContext, Wait};
+use super::*;
 
 fn trace(span_id: u64) -> Trace {
     Noted(Some(Arc::new(TraceContext {
@@ -17,9 +11,9 @@ fn trace(span_id: u64) -> Trace {
     })))
 }
 
-fn runs(bench: &mut Bench, id: &str, trace: Trace) -> Vec<alloc::string::String> {
+fn runs(bench: &mut Bench, id: &str, trace: Trace) -> Vec<String> {
     let created = bench.created(id);
-    bench.runs(super::super::Execute {
+    bench.runs(Execute {
         trace,
         ..execute(id, "a b", created, Wait::Decided)
     })
@@ -51,14 +45,13 @@ fn the_first_callers_trace_goes_with_prepare_and_into_commit_and_is_there_after_
     assert_eq!(spans(&bench), [Some(1), Some(1)]);
     let again = runs(&mut bench, "T1", trace(2));
     assert!(again.is_empty(), "the same request, which attaches: {again:?}");
-    bench.says("a", "YES 1/1");
-    bench.says("b", "YES 1/1");
+    bench.play("a: YES 1/1; b: YES 1/1");
     assert_eq!(spans(&bench), [Some(1)]);
-    bench.forces();
-    bench.crashes();
-    bench.forces();
-    let known = bench.machine.trace(xid(1, 1)).map(|context| context.span_id);
-    assert_eq!(known, Some(1));
+    bench.play("force; crash; force");
+    assert_eq!(
+        bench.machine.trace(xid(1, 1)).map(|context| context.span_id),
+        Some(1)
+    );
     runs(&mut bench, "T2", Trace::default());
     assert_eq!(bench.machine.trace(xid(2, 1)), None);
 }

@@ -1,14 +1,6 @@
 //! What callers and operators see beside the outcome: who did not vote, why nobody may say, what was done by hand.
 
-use alloc::sync::Arc;
-use alloc::vec;
-use alloc::vec::Vec;
-
-use super::super::{Effect, Reply, View};
-use super::bench::START;
-use super::rows::{aborting, committing, preparing};
-use super::{Archive, Bench, name, tid, xid};
-use crate::{BranchState, Heuristic, Limits, Quarantined, Record, UnknownCause};
+use super::*;
 
 /// The transaction as it stands, running, open or archived.
 fn view(bench: &Bench) -> View {
@@ -29,9 +21,7 @@ const COMMITTED: (BranchState, Option<Heuristic>, Option<bool>) = (BranchState::
 
 #[test]
 fn a_deadline_names_who_had_not_voted_also_after_a_restart() {
-    let mut bench = preparing();
-    bench.says("b", "YES 1/1");
-    bench.passes(5_000);
+    let mut bench = preparing().after("b: YES 1/1; wait 5000");
     assert_eq!(view(&bench).missing_votes, [], "ABORT is not durable");
     bench.forces();
     assert_eq!(view(&bench).missing_votes, [name("a")]);
@@ -56,7 +46,7 @@ fn a_branch_decided_by_hand_never_passes_for_an_ordinary_one() {
         ("ABORT", Heuristic::Abort, true),
     ] {
         let mut bench = committing();
-        bench.says("a", &alloc::format!("REPORT 1/1 {report}"));
+        bench.says("a", &format!("REPORT 1/1 {report}"));
         bench.forces();
         let by_hand = if damage {
             BranchState::HeuristicAbort
@@ -67,9 +57,7 @@ fn a_branch_decided_by_hand_never_passes_for_an_ordinary_one() {
         if damage {
             bench.forgets("1/1", "a");
         }
-        bench.forces();
-        bench.says("a", "FORGET_ACK 1/1");
-        bench.forces();
+        bench.play("force; a: FORGET_ACK 1/1; force");
         let forgotten = (BranchState::Forgotten, Some(what), Some(damage));
         let still_committing = (BranchState::Committing, None, None);
         assert_eq!(branches(&bench), [forgotten, still_committing]);
@@ -82,8 +70,7 @@ fn a_branch_decided_by_hand_never_passes_for_an_ordinary_one() {
         );
         bench.forces();
         assert_eq!(branches(&bench)[0], forgotten);
-        bench.joins("b");
-        bench.says("b", "ACK 1/1");
+        bench.play("join b; b: ACK 1/1");
         assert_eq!(branches(&bench), [forgotten, COMMITTED], "END is not durable");
         bench.forces();
         assert_eq!(bench.machine.fold().open.len(), 0);
@@ -94,13 +81,7 @@ fn a_branch_decided_by_hand_never_passes_for_an_ordinary_one() {
 #[test]
 fn an_aborted_branch_that_was_committed_by_hand_shows_it_after_it_is_forgotten() {
     let mut bench = aborting();
-    bench.says("a", "REPORT 1/1 COMMIT");
-    bench.forces();
-    bench.forces();
-    bench.forgets("1/1", "a");
-    bench.forces();
-    bench.says("a", "FORGET_ACK 1/1");
-    bench.forces();
+    bench.play("a: REPORT 1/1 COMMIT; force; force; forget 1/1 a; force; a: FORGET_ACK 1/1; force");
     let aborted = (BranchState::Aborted, None, None);
     let forgotten = (BranchState::Forgotten, Some(Heuristic::Commit), Some(true));
     assert_eq!(branches(&bench), [forgotten, aborted]);
@@ -109,61 +90,29 @@ fn an_aborted_branch_that_was_committed_by_hand_shows_it_after_it_is_forgotten()
 #[test]
 fn a_hazard_that_a_late_ack_cleared_leaves_an_ordinary_branch() {
     let mut bench = committing();
-    bench.says("b", "ACK 1/1");
-    bench.leaves("a");
-    bench.joins_as("a", crate::Lineage(0x99), 1);
-    bench.forces();
-    bench.joins("a");
-    bench.says("a3", "ACK 1/1");
-    bench.forces();
+    bench.play("b: ACK 1/1; leave a; join a as 99; force; join a; a3: ACK 1/1; force");
     assert_eq!(branches(&bench), [COMMITTED, COMMITTED]);
 }
 
 #[test]
 fn every_unknown_says_why() {
-    let told = |bench: &mut Bench, created: u64| {
-        bench.gets_of("T1", Some(created));
-        let view = bench.effects.iter().find_map(|effect| {
-            if let Effect::Reply {
-                reply: Reply::Transaction(view),
-                ..
-            } = effect
-            {
-                Some(view.unknown)
-            } else {
-                None
-            }
-        });
-        view.unwrap()
-    };
-    let over = |extra: Vec<Record>| {
-        let mut log = Bench::new("a b").log;
-        log.extend(extra);
-        let mut bench = Bench::recovering(log, Archive::default(), Limits::DEFAULT, START + 60_000);
-        bench.forces();
-        bench
-    };
-    assert_eq!(told(&mut over(vec![]), START), None, "NOT_FOUND");
-    assert_eq!(
-        told(&mut over(vec![]), START - 9_000),
-        Some(UnknownCause::BeforeBirth)
-    );
     let suspect = Record::Suspect {
         participant: Some(name("a")),
         position: 99,
     };
-    assert_eq!(told(&mut over(vec![suspect]), START), Some(UnknownCause::Suspect));
-    let damaged = Record::Quarantined(Quarantined {
-        xid: Some(xid(1, 1)),
-        transaction_id: Some(tid("T1")),
-        bytes: Arc::from([]),
-    });
-    assert_eq!(
-        told(&mut over(vec![damaged]), START),
-        Some(UnknownCause::Quarantined)
-    );
-    let mut bench = preparing();
-    bench.says("a", "NO 1/1 DUPLICATE_TRANSACTION");
-    bench.forces();
+    let record = damaged(Some(xid(1, 1)), Some("T1"));
+    for (records, created, cause) in [
+        (vec![], START, None),
+        (vec![], START - 9_000, Some(UnknownCause::BeforeBirth)),
+        (vec![suspect], START, Some(UnknownCause::Suspect)),
+        (vec![record], START, Some(UnknownCause::Quarantined)),
+    ] {
+        let mut bench = second_start(records);
+        bench.gets_of("T1", Some(created));
+        assert!(
+            matches!(&bench.effects[..], [Effect::Reply { reply: Reply::Transaction(view), .. }] if view.unknown == cause)
+        );
+    }
+    let bench = preparing().after("a: NO 1/1 DUPLICATE_TRANSACTION; force");
     assert_eq!(view(&bench).unknown, Some(UnknownCause::OtherAttempt));
 }

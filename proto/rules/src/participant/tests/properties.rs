@@ -8,10 +8,13 @@ use proptest::collection::vec as many;
 use proptest::prelude::*;
 
 use super::*;
-use crate::NoReason;
 
 /// Attempts 1, 2, 3 are of "T0", 4, 5, 6 of "T1".
 const ATTEMPTS: u64 = 6;
+
+const MESSAGES: [&str; 7] = [
+    "PREPARE", "PREPARE", "COMMIT", "ABORT", "FORGET", "PENDING", "RECORDED",
+];
 
 fn transaction_of(seq: u64) -> TransactionId {
     id(if seq <= ATTEMPTS / 2 { "T0" } else { "T1" })
@@ -19,7 +22,7 @@ fn transaction_of(seq: u64) -> TransactionId {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Message(u8, u64),
+    Message(&'static str, u64),
     /// The call at this place among those under way completes; a prepare so: 0 YES, 1 NO, 2 READ_ONLY.
     Complete(usize, u8),
     Operator(u64, bool),
@@ -35,7 +38,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let seq = || 1..=ATTEMPTS;
     many(
         prop_oneof![
-            12 => (0u8..7, seq()).prop_map(|(kind, seq)| Step::Message(kind, seq)),
+            12 => (prop::sample::select(&MESSAGES[..]), seq()).prop_map(|(kind, seq)| Step::Message(kind, seq)),
             8 => (0usize..4, prop_oneof![6 => Just(0u8), 1 => Just(1), 1 => Just(2)])
                 .prop_map(|(call, vote)| Step::Complete(call, vote)),
             1 => (seq(), any::<bool>()).prop_map(|(seq, commit)| Step::Operator(seq, commit)),
@@ -67,7 +70,7 @@ enum Call {
 }
 
 /// The machine, the durable state of its resource, the calls under way, and what was ever said.
-struct World {
+struct Harness {
     machine: Participant,
     now: Millis,
     session: bool,
@@ -75,14 +78,14 @@ struct World {
     floor: Floor,
     calls: Vec<(u64, Call)>,
     effects: BTreeMap<u64, u32>,
-    decided: BTreeSet<(u64, Decision)>,
+    decided: BTreeSet<(u64, &'static str)>,
     commits_asked: BTreeSet<u64>,
 }
 
-impl World {
+impl Harness {
     fn new() -> Self {
         Self {
-            machine: joined(),
+            machine: after(""),
             now: 0,
             session: true,
             stored: BTreeMap::new(),
@@ -103,15 +106,10 @@ impl World {
                 }
             }
             Step::Operator(seq, commit) => {
-                let what = if commit { Decision::Commit } else { Decision::Abort };
-                self.step(Event::Resolve {
-                    request: seq,
-                    xid: xid(seq),
-                    what,
-                    by: operator(),
-                });
+                let what = if commit { "commit" } else { "abort" };
+                self.step(event(&format!("order-resolve {seq} {what}")));
             }
-            Step::Floor(seq) => self.step(floor(seq)),
+            Step::Floor(seq) => self.step(event(&format!("FLOOR {seq}"))),
             Step::Cut => {
                 self.session = false;
                 self.step(Event::SessionEnded);
@@ -130,33 +128,11 @@ impl World {
         self.check_immobility();
     }
 
-    fn deliver(&mut self, kind: u8, seq: u64) {
-        let x = xid(seq);
-        let message = match kind {
-            0 | 1 => ToParticipant::Prepare {
-                xid: x,
-                transaction_id: transaction_of(seq),
-                operation: operation("debit 1"),
-                trace: crate::Trace::default(),
-            },
-            2 => ToParticipant::Commit(x),
-            3 => ToParticipant::Abort(x),
-            4 => ToParticipant::Forget(x),
-            5 => ToParticipant::Pending(x),
-            _ => ToParticipant::ReportRecorded(x),
-        };
+    fn deliver(&mut self, kind: &'static str, seq: u64) {
         if self.session {
-            match &message {
-                ToParticipant::Commit(_) => drop(self.decided.insert((seq, Decision::Commit))),
-                ToParticipant::Abort(_) => drop(self.decided.insert((seq, Decision::Abort))),
-                ToParticipant::Prepare { .. }
-                | ToParticipant::Pending(_)
-                | ToParticipant::Unknown(_)
-                | ToParticipant::ReportRecorded(_)
-                | ToParticipant::Forget(_) => {}
-            }
+            self.decided.insert((seq, kind));
         }
-        self.step(frame(message));
+        self.step(event(&format!("{kind} {seq} {}", transaction_of(seq))));
     }
 
     fn join(&mut self) {
@@ -165,10 +141,7 @@ impl World {
         }
         self.step(Event::Dialed);
         self.session = true;
-        self.step(Event::Welcomed {
-            lineage: HOME,
-            incarnation: COORDINATOR,
-        });
+        self.step(event("WELCOME"));
     }
 
     /// Makes a call durable, as a resource that keeps its contract does.
@@ -251,9 +224,7 @@ impl World {
         start.floors = vec![(HOME, floor)];
         for (seq, stored) in &self.stored {
             let state = match stored {
-                Stored::Prepared => RecoveredState::Prepared {
-                    operation: operation("debit 1"),
-                },
+                Stored::Prepared => in_doubt(),
                 Stored::Heuristic(what) => RecoveredState::Heuristic(*what),
                 Stored::Committed | Stored::Forgotten(_) if below(*seq) => continue,
                 Stored::Committed => RecoveredState::Committed,
@@ -261,12 +232,7 @@ impl World {
                     committed: *what == Decision::Commit,
                 },
             };
-            let branch = RecoveredBranch {
-                xid: xid(*seq),
-                transaction_id: transaction_of(*seq),
-                state,
-                trace: crate::Trace::default(),
-            };
+            let branch = super::stored(*seq, transaction_of(*seq).as_str(), state);
             start.branches.push(branch);
         }
         self.machine = participant(start);
@@ -285,18 +251,12 @@ impl World {
             Effect::Send(message) => self.check_sent(&message),
             Effect::Prepare(branch) => self.call(branch.xid.seq, Call::Prepare),
             Effect::Commit(x) => {
-                assert!(
-                    self.decided.contains(&(x.seq, Decision::Commit)),
-                    "nobody decided COMMIT for {x}"
-                );
+                assert!(self.decided.contains(&(x.seq, "COMMIT")), "S8: {x}");
                 assert!(self.commits_asked.insert(x.seq), "S9: COMMIT asked twice for {x}");
                 self.call(x.seq, Call::Commit);
             }
             Effect::Abort(x) => {
-                assert!(
-                    self.decided.contains(&(x.seq, Decision::Abort)),
-                    "nobody decided ABORT for {x}"
-                );
+                assert!(self.decided.contains(&(x.seq, "ABORT")), "S8: {x}");
                 self.call(x.seq, Call::Abort);
             }
             Effect::Resolve { xid: x, what, .. } => self.call(x.seq, Call::Resolve(what)),
@@ -375,9 +335,9 @@ proptest! {
 
     #[test]
     fn no_order_of_events_breaks_s5_s8_s9_s15(steps in steps()) {
-        let mut world = World::new();
+        let mut harness = Harness::new();
         for step in steps {
-            world.run(step);
+            harness.run(step);
         }
     }
 }

@@ -1,225 +1,197 @@
-//! One test per row of section 4, P1 to P11: PREPARE, its vote, and ABORT.
+//! Rows P1 to P21 of section 4, beyond the single steps that `table.rs` checks.
 
+use super::script::PREPARED;
 use super::*;
-use crate::NoReason;
+
+const COMMITTED_BY_HAND: &str = "PREPARE 1; prepared 1; order-resolve 1 commit; resolved 1";
 
 #[test]
-fn p1_prepare_below_the_floor_is_refused() {
-    let mut machine = joined();
-    machine.step(0, floor(10));
-    assert_eq!(
-        no_code(&machine.step(0, frame(prepare(9, "T1")))),
-        NoReason::BELOW_FLOOR
-    );
-    assert_eq!(
-        machine.step(0, frame(prepare(10, "T1"))),
-        prepare_effect(10, "T1")
-    );
+fn p1_the_floor_itself_is_not_below_the_floor() {
+    after("FLOOR 10; PREPARE 9 => NO 9 BELOW_FLOOR").play("PREPARE 10 => prepare 10 T1 debit");
 }
 
 #[test]
 fn p2_an_effect_of_another_attempt_is_a_duplicate_from_the_moment_commit_arrives() {
-    let mut machine = prepared(1);
-    machine.step(0, frame(ToParticipant::Commit(xid(1))));
-    assert_eq!(
-        no_code(&machine.step(0, frame(prepare(2, "T1")))),
-        NoReason::DUPLICATE_TRANSACTION
-    );
-    machine.step(0, Event::Committed(xid(1)));
-    assert_eq!(
-        no_code(&machine.step(0, frame(prepare(2, "T1")))),
-        NoReason::DUPLICATE_TRANSACTION
-    );
-    let mut machine = by_hand(1, Decision::Commit);
-    assert_eq!(
-        no_code(&machine.step(0, frame(prepare(2, "T1")))),
-        NoReason::DUPLICATE_TRANSACTION
-    );
-    let mut machine = by_hand(1, Decision::Abort);
-    assert_eq!(machine.step(0, frame(prepare(2, "T1"))), prepare_effect(2, "T1"));
+    after(PREPARED).play("COMMIT 1; PREPARE 2 => NO 2 DUPLICATE_TRANSACTION");
+    after(PREPARED).play("COMMIT 1; committed 1; PREPARE 2 => NO 2 DUPLICATE_TRANSACTION");
+    after(COMMITTED_BY_HAND).play("PREPARE 2 => NO 2 DUPLICATE_TRANSACTION");
+    after(PREPARED).play("order-resolve 1 abort; resolved 1; PREPARE 2 => prepare 2 T1 debit");
 }
 
 #[test]
-fn p3_a_retry_waits_for_the_attempt_that_is_held_and_runs_when_that_aborts() {
-    let mut machine = prepared(1);
-    assert_eq!(machine.step(0, frame(prepare(2, "T1"))), vec![]);
-    assert_eq!(machine.waiting(), 1);
-    assert_eq!(
-        machine.step(0, frame(ToParticipant::Abort(xid(1)))),
-        vec![Effect::Abort(xid(1))]
-    );
-    assert_eq!(machine.step(0, Event::Aborted(xid(1))), prepare_effect(2, "T1"));
-    assert_eq!(machine.waiting(), 0);
-}
-
-#[test]
-fn p3_a_retry_is_refused_as_duplicate_when_the_held_attempt_commits() {
-    let mut machine = prepared(1);
-    machine.step(0, frame(prepare(2, "T1")));
-    let effects = machine.step(0, frame(ToParticipant::Commit(xid(1))));
-    assert_eq!(effects[0], Effect::Commit(xid(1)));
-    assert_eq!(no_code(&effects[1..]), NoReason::DUPLICATE_TRANSACTION);
-}
-
-#[test]
-fn p3_waiting_is_dropped_by_abort_and_when_the_session_ends() {
-    let mut machine = prepared(1);
-    machine.step(0, frame(prepare(2, "T1")));
-    assert_eq!(machine.step(0, frame(ToParticipant::Abort(xid(2)))), vec![]);
-    assert_eq!((machine.waiting(), machine.branches()), (0, 1));
-    machine.step(0, frame(prepare(3, "T1")));
-    machine.step(0, Event::SessionEnded);
-    assert_eq!((machine.waiting(), machine.branches()), (0, 1));
-}
-
-#[test]
-fn p3_waiting_is_bounded_and_past_the_bound_the_vote_is_no() {
-    let mut machine = prepared(1);
-    for seq in 2..4 {
-        assert_eq!(machine.step(0, frame(prepare(seq, "T1"))), vec![]);
+fn p3_a_retry_waits_until_the_held_attempt_ends_or_it_is_dropped() {
+    for (end, branches) in [
+        ("ABORT 1; aborted 1 => prepare 2 T1 debit", 1),
+        ("COMMIT 1 => commit 1 | NO 2 DUPLICATE_TRANSACTION", 1),
+        (
+            "order-resolve 1 abort; resolved 1 => done | REPORT 1 Abort | prepare 2 T1 debit",
+            2,
+        ),
+        ("ABORT 2 => nothing", 1),
+        ("cut => nothing", 1),
+    ] {
+        let mut machine = after("PREPARE 1; prepared 1; PREPARE 2 => nothing");
+        assert_eq!(machine.waiting(), 1);
+        machine.play(end);
+        assert_eq!((machine.waiting(), machine.branches()), (0, branches), "{end}");
     }
-    let effects = machine.step(0, frame(prepare(4, "T1")));
-    assert_eq!(no_code(&effects), RESOURCE_EXHAUSTED);
-    assert_eq!(machine.state(xid(4)), BranchState::Unknown);
 }
 
 #[test]
-fn p3_of_several_that_wait_one_is_prepared_at_a_time() {
-    let mut machine = prepared(1);
-    machine.step(0, frame(prepare(2, "T1")));
-    machine.step(0, frame(prepare(3, "T1")));
-    machine.step(0, frame(ToParticipant::Abort(xid(1))));
-    assert_eq!(machine.step(0, Event::Aborted(xid(1))), prepare_effect(2, "T1"));
-    assert_eq!(machine.waiting(), 1);
-    let effects = machine.step(
-        0,
-        Event::Prepared(xid(2), Vote::No(NoReason::new("CLOSED", "closed"))),
+fn p3_waiting_is_bounded_and_one_is_prepared_at_a_time() {
+    after(PREPARED).play(
+        "PREPARE 2; PREPARE 3 => nothing
+         PREPARE 4 => NO 4 RESOURCE_EXHAUSTED
+         ABORT 1 => abort 1
+         aborted 1 => prepare 2 T1 debit
+         refused 2 => NO 2 CLOSED | prepare 3 T1 debit
+         refused 3 => NO 3 CLOSED",
     );
-    assert_eq!(effects[1..], prepare_effect(3, "T1"));
 }
 
 #[test]
 fn p4_p5_a_no_and_a_read_only_leave_no_trace() {
-    for vote in [Vote::No(NoReason::new("INSUFFICIENT_FUNDS", "")), Vote::ReadOnly] {
-        let mut machine = joined();
-        let before = machine.clone();
-        assert_eq!(machine.step(0, frame(prepare(1, "T1"))), prepare_effect(1, "T1"));
-        let effects = machine.step(0, Event::Prepared(xid(1), vote.clone()));
-        assert_eq!(effects, sent(ToCoordinator::Vote(xid(1), vote)));
-        assert_eq!(machine, before);
-    }
+    assert_eq!(after("PREPARE 1; refused 1 => NO 1 CLOSED"), after(""));
+    assert_eq!(after("PREPARE 1; read-only 1 => READ_ONLY 1"), after(""));
+    assert_eq!(after("PREPARE 1; ABORT 1; read-only 1").branches(), 0);
 }
 
 #[test]
 fn p6_prepare_carries_the_position_seen_before_its_frame() {
-    let mut machine = joined();
-    machine.step(
-        0,
-        Event::Frame {
-            messages: vec![],
-            floor: None,
-            position: 40,
-        },
-    );
-    machine.step(
-        0,
-        Event::Frame {
-            messages: vec![],
-            floor: None,
-            position: 30,
-        },
-    );
-    let event = Event::Frame {
-        messages: vec![prepare(1, "T1")],
-        floor: None,
-        position: 50,
-    };
-    let effects = machine.step(0, event);
-    assert!(
-        matches!(&effects[..], [Effect::Prepare(branch)] if branch.position == 40),
-        "{effects:?}"
-    );
+    let mut prepare = event("PREPARE 1");
+    if let Event::Frame { position, .. } = &mut prepare {
+        *position = 50;
+    }
+    let effects = after("POSITION 40; POSITION 30").step(0, prepare);
+    assert!(matches!(&effects[..], [Effect::Prepare(branch)] if branch.position == 40));
 }
 
 #[test]
 fn p6_past_the_bound_of_branches_the_vote_is_no() {
-    let mut machine = joined();
+    let mut machine = after("");
     for seq in 1..=8 {
-        assert!(
-            !machine
-                .step(0, frame(prepare(seq, &std::format!("T{seq}"))))
-                .is_empty()
-        );
+        machine.play(&format!("PREPARE {seq} T{seq} => prepare {seq} T{seq} debit"));
     }
-    assert_eq!(
-        no_code(&machine.step(0, frame(prepare(9, "T9")))),
-        RESOURCE_EXHAUSTED
-    );
+    machine.play("PREPARE 9 T9 => NO 9 RESOURCE_EXHAUSTED");
     assert_eq!(machine.branches(), 8);
 }
 
 #[test]
-fn p7_abort_and_forget_of_the_unknown() {
-    let mut machine = joined();
-    assert_eq!(machine.step(0, frame(ToParticipant::Abort(xid(1)))), vec![]);
-    let effects = machine.step(0, frame(ToParticipant::Forget(xid(1))));
-    assert_eq!(effects, sent(ToCoordinator::ForgetAck(xid(1))));
+fn p13_time_only_inquires_and_alarms_once() {
+    let (mut machine, mut effects) = (after(PREPARED), Vec::new());
+    while let Some(at) = machine.next_deadline().filter(|at| *at <= 60_000) {
+        effects.extend(machine.step(at, Event::Tick));
+        assert!(machine.next_deadline() > Some(at), "it asks without a pause");
+        machine.step(at, event("UNKNOWN 1"));
+    }
+    assert!((11..21).contains(&effects.len()), "in a minute: {effects:?}");
+    effects.retain(|effect| *effect != Effect::Send(ToCoordinator::Inquire(xid(1))));
+    assert_eq!(told(&effects), "alarm InDoubtTooLong");
+    assert!(machine.in_doubt().map(|doubt| doubt.xid).eq([xid(1)]));
 }
 
 #[test]
-fn p8_commit_of_the_unknown_is_lost_state_unless_below_the_floor() {
-    let mut machine = joined();
-    let effects = machine.step(0, frame(ToParticipant::Commit(xid(1))));
-    assert_eq!(alarm_code(&effects), AlarmCode::LostState);
-    assert_eq!(effects[1..], sent(ToCoordinator::LostState(xid(1))));
-    machine.step(0, floor(2));
-    let effects = machine.step(0, frame(ToParticipant::Commit(xid(1))));
-    assert_eq!(effects, sent(ToCoordinator::Ack(xid(1))));
+fn p13_every_branch_in_doubt_inquires_on_joining_and_none_while_away() {
+    let mut machine = participant(recovered([1, 2].map(|seq| stored(seq, "T1", in_doubt())).into()));
+    assert_eq!(machine.next_deadline(), Some(limits().in_doubt_alarm_ms));
+    machine.play("dial; WELCOME => INQUIRE 1 | INQUIRE 2");
+    machine.play("cut; dial");
+    assert_eq!(machine.step(9_000, Event::Tick), []);
+    let joined = machine.step(9_000, event("WELCOME"));
+    assert_eq!(told(&joined), "INQUIRE 1 | INQUIRE 2");
 }
 
 #[test]
-fn p9_yes_follows_the_durable_prepared() {
-    let mut machine = joined();
-    machine.step(0, frame(prepare(1, "T1")));
-    assert_eq!(machine.state(xid(1)), BranchState::Preparing);
-    let effects = machine.step(0, Event::Prepared(xid(1), Vote::Yes));
-    assert_eq!(effects, sent(ToCoordinator::Vote(xid(1), Vote::Yes)));
+fn p14_a_decision_that_arrives_while_the_record_is_forced_is_answered_by_the_report() {
+    after(PREPARED).play("order-resolve 1 abort; COMMIT 1; ABORT 1; resolved 1 => done | REPORT 1 Abort");
+}
+
+#[test]
+fn p14_to_commit_is_refused_beside_another_attempt_with_an_effect_or_a_hold() {
+    for other in [RecoveredState::Committed, in_doubt()] {
+        let mut machine = participant(recovered(vec![
+            stored(1, "T1", other),
+            stored(2, "T1", in_doubt()),
+        ]));
+        machine.play("order-resolve 2 commit => OtherAttempt(1)");
+        machine.play("order-resolve 2 abort => resolve 2 Abort by ann");
+    }
+}
+
+#[test]
+fn p14_the_coordinator_is_asked_first_and_only_unknown_or_silence_leave_it_to_the_operator() {
+    let silence = Limits::DEFAULT.answer_silence_ms;
+    for (script, is_silent) in [
+        (
+            "order-consult 1; COMMIT 1 => commit 1 | Answered(ToldCommit)",
+            false,
+        ),
+        ("order-consult 1; ABORT 1 => abort 1 | Answered(ToldAbort)", false),
+        ("order-consult 1; PENDING 1 => Answered(ToldPending)", false),
+        ("order-consult 1; UNKNOWN 1 => resolve 1 Abort by ann", false),
+        ("order-consult 1 => INQUIRE 1", true),
+        ("cut; order-consult 1 => nothing", true),
+    ] {
+        let mut machine = after(&format!("{PREPARED}; {script}"));
+        assert!(!told(&machine.step(silence - 1, Event::Tick)).contains("resolve"));
+        assert!(!is_silent || machine.next_deadline() == Some(silence));
+        let late = told(&machine.step(silence, Event::Tick));
+        assert_eq!(late.contains("resolve 1 Abort"), is_silent, "{script}");
+    }
+}
+
+#[test]
+fn p14_a_dry_run_changes_nothing_and_one_operator_asks_at_a_time() {
+    let mut machine = after(PREPARED);
+    machine.play("order-consult 1 abort dry; order-consult 1 abort => NotPrepared(Resolving)");
+    machine.play("UNKNOWN 1 => done");
     assert_eq!(machine.state(xid(1)), BranchState::Prepared);
 }
 
 #[test]
-fn p10_abort_releases_a_prepared_branch() {
-    let mut machine = prepared(1);
-    assert_eq!(
-        machine.step(0, frame(ToParticipant::Abort(xid(1)))),
-        vec![Effect::Abort(xid(1))]
-    );
-    assert_eq!(machine.step(0, Event::Aborted(xid(1))), vec![]);
-    assert_eq!(
-        (machine.state(xid(1)), machine.next_deadline()),
-        (BranchState::Unknown, None)
-    );
+fn what_waits_for_a_person_is_listed_and_the_finished_is_not() {
+    let mut machine = after(PREPARED);
+    machine.play("PREPARE 2 T2; prepared 2; COMMIT 2; committed 2; PREPARE 3 T3");
+    machine.step(5, event("prepared 3"));
+    let open = machine.open_branches(None);
+    let open = open.map(|(_, branch)| branch.map(|branch| (branch.xid.seq, branch.since)));
+    assert_eq!(Vec::from_iter(open), [Some((1, 0)), None, Some((3, 5))]);
+    assert_eq!(machine.open_branches(Some(xid(3))).count(), 1);
 }
 
 #[test]
-fn p10_abort_while_preparing_is_remembered_and_no_vote_leaves() {
-    let mut machine = joined();
-    machine.step(0, frame(prepare(1, "T1")));
-    assert_eq!(machine.step(0, frame(ToParticipant::Abort(xid(1)))), vec![]);
-    assert_eq!(
-        machine.step(0, Event::Prepared(xid(1), Vote::Yes)),
-        vec![Effect::Abort(xid(1))]
-    );
-    machine.step(0, Event::Aborted(xid(1)));
-    machine.step(0, frame(prepare(2, "T1")));
-    machine.step(0, frame(ToParticipant::Abort(xid(2))));
-    assert_eq!(machine.step(0, Event::Prepared(xid(2), Vote::ReadOnly)), vec![]);
-    assert_eq!(machine.branches(), 0);
+fn p18_a_report_is_repeated_on_joining_and_by_time_and_slowly_once_it_is_recorded() {
+    let tick = |machine: &mut Participant| told(&machine.step(machine.next_deadline().unwrap(), Event::Tick));
+    let mut machine = after(COMMITTED_BY_HAND);
+    assert_eq!(tick(&mut machine.clone()), "REPORT 1 Commit");
+    machine.play("cut");
+    assert_eq!(machine.next_deadline(), None);
+    machine.play("dial; WELCOME => REPORT 1 Commit");
+    machine.play("RECORDED 1");
+    assert!(machine.next_deadline().unwrap() >= limits().retry_cap_ms * 3 / 4);
+    assert_eq!(tick(&mut machine), "REPORT 1 Commit");
+    let open = machine.open_branches(None).find_map(|(_, open)| open);
+    assert_eq!(open.unwrap().attempts, 0, "these repeats are no retries");
 }
 
 #[test]
-fn p11_prepare_again_is_yes_again() {
-    let mut machine = prepared(1);
-    let effects = machine.step(0, frame(prepare(1, "T1")));
-    assert_eq!(effects, sent(ToCoordinator::Vote(xid(1), Vote::Yes)));
+fn p19_an_operator_forgets_only_where_another_coordinator_has_taken_the_place_of_a_lost_one() {
+    let mut machine = after(COMMITTED_BY_HAND);
+    machine.play(
+        "order-forget 1 => Kept(Home)
+         cut; order-forget 1 => Kept(Away)
+         dial; WELCOME_OF 240; order-forget 1 dry => done
+         order-forget 1 => forget 1 by ann
+         forgotten 1 => done
+         order-forget 1 dry => Kept(NotByHand)",
+    );
+    assert_eq!(machine.state(xid(1)), BranchState::Forgotten);
+    assert_eq!(machine.next_deadline(), None);
+}
+
+#[test]
+fn p21_what_fits_no_row_changes_nothing() {
+    let mut machine = after(PREPARED);
+    machine.play("FORGET 1; PREPARE 1 T1 other; PREPARE 1 T2 => alarm OperationDiffers");
+    assert_eq!(machine, after(PREPARED));
 }

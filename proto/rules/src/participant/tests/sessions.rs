@@ -4,46 +4,19 @@ use super::*;
 
 #[test]
 fn section_6_a_floor_only_rises_and_drops_tombstones_but_no_doubt_and_no_heuristic() {
-    let branch = |seq, state| RecoveredBranch {
-        xid: xid(seq),
-        transaction_id: id(&std::format!("T{seq}")),
-        state,
-        trace: crate::Trace::default(),
-    };
+    let branch = |seq, state| stored(seq, &format!("T{seq}"), state);
     let mut machine = participant(recovered(vec![
         branch(1, RecoveredState::Committed),
         branch(2, RecoveredState::Forgotten { committed: true }),
-        branch(
-            3,
-            RecoveredState::Prepared {
-                operation: operation(""),
-            },
-        ),
+        branch(3, in_doubt()),
         branch(4, RecoveredState::Heuristic(Decision::Abort)),
         branch(5, RecoveredState::Committed),
     ]));
-    join(&mut machine, 0);
-    let effect = |seq| Effect::Floor {
-        lineage: HOME,
-        floor: Floor {
-            counter: COORDINATOR.counter,
-            seq,
-        },
-    };
-    assert_eq!(machine.step(0, floor(5)), vec![effect(5)]);
-    assert_eq!(machine.step(0, floor(4)), vec![]);
-    assert_eq!(machine.step(0, floor(5)), vec![]);
-    let states = [1, 2, 3, 4, 5].map(|seq| machine.state(xid(seq)));
-    assert_eq!(
-        states,
-        [
-            BranchState::Unknown,
-            BranchState::Unknown,
-            BranchState::Prepared,
-            BranchState::HeuristicAbort,
-            BranchState::Committed
-        ]
-    );
+    machine.play("dial; WELCOME; FLOOR 5 => floor 5");
+    machine.play("FLOOR 4 => nothing");
+    machine.play("FLOOR 5 => nothing");
+    let states = format!("{:?}", [1, 2, 3, 4, 5].map(|seq| machine.state(xid(seq))));
+    assert_eq!(states, "[Unknown, Unknown, Prepared, HeuristicAbort, Committed]");
 }
 
 #[test]
@@ -54,16 +27,13 @@ fn section_6_a_floor_is_of_one_coordinator_lineage() {
     };
     let branch = RecoveredBranch {
         xid: foreign,
-        transaction_id: id("T1"),
-        state: RecoveredState::Committed,
-        trace: crate::Trace::default(),
+        ..stored(1, "T1", RecoveredState::Committed)
     };
     let mut machine = participant(recovered(vec![branch]));
-    join(&mut machine, 0);
-    machine.step(0, floor(100));
+    machine.play("dial; WELCOME; FLOOR 100");
     assert_eq!(machine.state(foreign), BranchState::Committed);
     let effects = machine.step(0, frame(ToParticipant::Commit(foreign)));
-    assert_eq!(effects, sent(ToCoordinator::Ack(foreign)));
+    assert_eq!(effects, [Effect::Send(ToCoordinator::Ack(foreign))]);
 }
 
 #[test]
@@ -85,44 +55,24 @@ fn section_8_hello_counts_connections_and_says_the_highest_position_of_each_line
 
 #[test]
 fn section_8_a_frame_without_a_session_is_dropped() {
-    let mut machine = prepared(1);
-    machine.step(0, Event::SessionEnded);
-    let before = machine.clone();
-    assert_eq!(machine.step(0, frame(ToParticipant::Abort(xid(1)))), vec![]);
-    assert_eq!(machine, before);
+    let late = after("PREPARE 1; prepared 1; cut; ABORT 1 => nothing");
+    assert_eq!(late, after("PREPARE 1; prepared 1; cut"));
 }
 
 #[test]
 fn section_8_a_vote_that_became_durable_while_away_is_asked_about_on_joining() {
-    let mut machine = joined();
-    machine.step(0, frame(prepare(1, "T1")));
-    machine.step(0, Event::SessionEnded);
-    assert_eq!(machine.step(0, Event::Prepared(xid(1), Vote::Yes)), vec![]);
-    assert_eq!(join(&mut machine, 0), sent(ToCoordinator::Inquire(xid(1))));
+    after("PREPARE 1; cut; prepared 1 => nothing").play("dial; WELCOME => INQUIRE 1");
 }
 
 #[test]
 fn the_kept_coordinator_lineages_are_bounded() {
-    let mut machine = joined();
+    let mut machine = after("");
     for other in 0..MAX_LINEAGES as u128 {
         machine.step(0, Event::SessionEnded);
-        let effects = machine.step(
-            0,
-            Event::Welcomed {
-                lineage: Lineage(other),
-                incarnation: COORDINATOR,
-            },
-        );
+        let effects = machine.step(0, event(&format!("WELCOME_OF {other}")));
         let expected = other + 1 >= MAX_LINEAGES as u128;
         assert_eq!(!effects.is_empty(), expected, "{other}: {effects:?}");
-        machine.step(
-            0,
-            Event::Frame {
-                messages: vec![],
-                floor: None,
-                position: 1,
-            },
-        );
+        machine.play("POSITION 1");
     }
     machine.step(0, Event::SessionEnded);
     let effects = machine.step(0, Event::Dialed);
@@ -149,7 +99,7 @@ fn a_callers_trace_is_kept_until_the_tombstone_also_while_a_prepare_waits() {
         [.., Effect::Prepare(branch)] => branch.trace.0.as_ref().map(|context| context.span_id),
         other => panic!("no PREPARE last: {other:?}"),
     };
-    let mut machine = joined();
+    let mut machine = after("");
     assert_eq!(asked(&machine.step(0, frame(traced(1)))), Some(1));
     machine.step(0, Event::Prepared(xid(1), Vote::Yes));
     // P3: another attempt waits for the end of the first.

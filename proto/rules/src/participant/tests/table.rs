@@ -1,212 +1,132 @@
-//! Every state against every event, without a wildcard: what is sent, asked and left behind.
+//! Meets every state of a branch with every event (P1 to P21). The branch is attempt 2 of `T1`.
 
-use alloc::string::String;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum At {
-    Unknown,
-    BelowFloor,
-    Waiting,
-    Preparing,
-    PreparingAborted,
-    Prepared,
-    Aborting,
-    Committing,
-    Committed,
-    Resolving,
-    HeuristicCommit,
-    HeuristicAbort,
-    Forgetting,
-    ForgottenCommit,
-    ForgottenAbort,
-}
-
-const STATES: [At; 15] = [
-    At::Unknown,
-    At::BelowFloor,
-    At::Waiting,
-    At::Preparing,
-    At::PreparingAborted,
-    At::Prepared,
-    At::Aborting,
-    At::Committing,
-    At::Committed,
-    At::Resolving,
-    At::HeuristicCommit,
-    At::HeuristicAbort,
-    At::Forgetting,
-    At::ForgottenCommit,
-    At::ForgottenAbort,
+/// Each state, the one before it, the steps between them, and how operators see it.
+const STATES: [(&str, &str, &str, &str); 15] = [
+    ("Unknown", "", "", "Unknown"),
+    ("BelowFloor", "", "FLOOR 3", "Unknown"),
+    ("Waiting", "", "PREPARE 1; prepared 1; PREPARE 2", "Preparing"),
+    ("Preparing", "", "PREPARE 2", "Preparing"),
+    ("Cancelled", "Preparing", "ABORT 2", "Preparing"),
+    ("Prepared", "Preparing", "prepared 2", "Prepared"),
+    ("Aborting", "Prepared", "ABORT 2", "Aborted"),
+    ("Committing", "Prepared", "COMMIT 2", "Committing"),
+    ("Committed", "Committing", "committed 2", "Committed"),
+    ("Resolving", "Prepared", "order-resolve 2 commit", "Resolving"),
+    ("HandCommit", "Resolving", "resolved 2", "HeuristicCommit"),
+    (
+        "HandAbort",
+        "Prepared",
+        "order-resolve 2 abort; resolved 2",
+        "HeuristicAbort",
+    ),
+    ("Forgetting", "HandCommit", "FORGET 2", "HeuristicCommit"),
+    ("ForgotCommit", "Forgetting", "forgotten 2", "Forgotten"),
+    ("ForgotAbort", "HandAbort", "FORGET 2; forgotten 2", "Forgotten"),
 ];
 
-/// The branch under test is attempt 2 of "T1"; `Waiting` has attempt 1 in front of it.
-fn machine(at: At) -> Participant {
-    let mut machine = joined();
-    let mut steps = |events: &[Event]| {
-        for event in events {
-            machine.step(0, event.clone());
-        }
-    };
-    let x = xid(2);
-    let resolve = |what| Event::Resolve {
-        request: 5,
-        xid: x,
-        what,
-        by: operator(),
-    };
-    let commit = frame(ToParticipant::Commit(x));
-    let abort = frame(ToParticipant::Abort(x));
-    let forget = frame(ToParticipant::Forget(x));
-    let yes = Event::Prepared(x, Vote::Yes);
-    let hold = [frame(prepare(1, "T1")), Event::Prepared(xid(1), Vote::Yes)];
-    let ask = frame(prepare(2, "T1"));
-    match at {
-        At::Unknown => {}
-        At::BelowFloor => steps(&[floor(3)]),
-        At::Waiting => {
-            steps(&hold);
-            steps(&[ask]);
-        }
-        At::Preparing => steps(&[ask]),
-        At::PreparingAborted => steps(&[ask, abort]),
-        At::Prepared => steps(&[ask, yes]),
-        At::Aborting => steps(&[ask, yes, abort]),
-        At::Committing => steps(&[ask, yes, commit]),
-        At::Committed => steps(&[ask, yes, commit, Event::Committed(x)]),
-        At::Resolving => steps(&[ask, yes, resolve(Decision::Commit)]),
-        At::HeuristicCommit => steps(&[ask, yes, resolve(Decision::Commit), Event::Resolved(x)]),
-        At::HeuristicAbort => steps(&[ask, yes, resolve(Decision::Abort), Event::Resolved(x)]),
-        At::Forgetting => steps(&[ask, yes, resolve(Decision::Commit), Event::Resolved(x), forget]),
-        At::ForgottenCommit | At::ForgottenAbort => {
-            let what = if at == At::ForgottenCommit {
-                Decision::Commit
-            } else {
-                Decision::Abort
-            };
-            steps(&[
-                ask,
-                yes,
-                resolve(what),
-                Event::Resolved(x),
-                forget,
-                Event::Forgotten(x),
-            ]);
-        }
-    }
-    machine
-}
-
-/// The events, in the order of the columns of [`expected`].
-fn events() -> [(&'static str, Event); 17] {
-    let x = xid(2);
-    let other = ToParticipant::Prepare {
-        xid: x,
-        transaction_id: id("T1"),
-        operation: operation("other"),
-        trace: crate::Trace::default(),
-    };
-    [
-        ("PREPARE", frame(prepare(2, "T1"))),
-        ("PREPARE, other operation", frame(other)),
-        ("COMMIT", frame(ToParticipant::Commit(x))),
-        ("ABORT", frame(ToParticipant::Abort(x))),
-        ("FORGET", frame(ToParticipant::Forget(x))),
-        ("PENDING", frame(ToParticipant::Pending(x))),
-        ("UNKNOWN", frame(ToParticipant::Unknown(x))),
-        ("report recorded", frame(ToParticipant::ReportRecorded(x))),
-        ("prepared YES", Event::Prepared(x, Vote::Yes)),
-        ("prepared READ_ONLY", Event::Prepared(x, Vote::ReadOnly)),
-        ("committed", Event::Committed(x)),
-        ("aborted", Event::Aborted(x)),
-        ("resolved", Event::Resolved(x)),
-        ("ended by hand", Event::EndedByHand(x, Decision::Commit)),
-        ("forgotten", Event::Forgotten(x)),
-        (
-            "operator commits",
-            Event::Resolve {
-                request: 6,
-                xid: x,
-                what: Decision::Commit,
-                by: operator(),
-            },
-        ),
-        ("session ends", Event::SessionEnded),
-    ]
-}
-
-/// `effects > state after`; `!` is an assertion: our own driver never does that.
-#[rustfmt::skip]
-fn expected(at: At) -> [&'static str; 17] {
-    match at {
-        At::Unknown => ["prepare > Preparing", "prepare > Preparing", "alarm LOST > Unknown", "> Unknown", "FORGOTTEN > Unknown", "> Unknown", "> Unknown", "> Unknown", "!", "!", "!", "!", "!", "!", "!", "NotFound > Unknown", "> Unknown"],
-        At::BelowFloor => ["NO > Unknown", "NO > Unknown", "ACK > Unknown", "> Unknown", "FORGOTTEN > Unknown", "> Unknown", "> Unknown", "> Unknown", "!", "!", "!", "!", "!", "!", "!", "NotFound > Unknown", "> Unknown"],
-        At::Waiting => ["> Preparing", "alarm > Preparing", "alarm LOST > Preparing", "> Unknown", "FORGOTTEN > Preparing", "> Preparing", "> Preparing", "> Preparing", "!", "!", "!", "!", "!", "!", "!", "NotPrepared > Preparing", "> Unknown"],
-        At::Preparing => ["> Preparing", "alarm > Preparing", "> Preparing", "> Preparing", "alarm > Preparing", "> Preparing", "> Preparing", "> Preparing", "YES > Prepared", "READ_ONLY > Unknown", "!", "!", "!", "!", "!", "NotPrepared > Preparing", "> Preparing"],
-        At::PreparingAborted => ["alarm > Preparing", "alarm > Preparing", "alarm LOST > Preparing", "> Preparing", "alarm > Preparing", "> Preparing", "> Preparing", "> Preparing", "abort > Aborted", "> Unknown", "!", "!", "!", "!", "!", "NotPrepared > Preparing", "> Preparing"],
-        At::Prepared => ["YES > Prepared", "alarm > Prepared", "commit > Committing", "abort > Aborted", "alarm > Prepared", "> Prepared", "> Prepared", "> Prepared", "!", "!", "!", "!", "!", "!", "!", "resolve > Resolving", "> Prepared"],
-        At::Aborting => ["alarm > Aborted", "alarm > Aborted", "alarm LOST > Aborted", "> Aborted", "FORGOTTEN > Aborted", "> Aborted", "> Aborted", "> Aborted", "!", "!", "!", "> Unknown", "!", "REPORT > HeuristicCommit", "!", "NotPrepared > Aborted", "> Aborted"],
-        At::Committing => ["> Committing", "> Committing", "> Committing", "alarm > Committing", "alarm > Committing", "> Committing", "> Committing", "> Committing", "!", "!", "ACK > Committed", "!", "!", "REPORT > HeuristicCommit", "!", "NotPrepared > Committing", "> Committing"],
-        At::Committed => ["ACK > Committed", "ACK > Committed", "ACK > Committed", "alarm > Committed", "alarm > Committed", "> Committed", "> Committed", "> Committed", "!", "!", "!", "!", "!", "!", "!", "NotPrepared > Committed", "> Committed"],
-        At::Resolving => ["> Resolving", "> Resolving", "> Resolving", "> Resolving", "alarm > Resolving", "> Resolving", "> Resolving", "> Resolving", "!", "!", "!", "!", "done REPORT > HeuristicCommit", "REPORT NotPrepared > HeuristicCommit", "!", "NotPrepared > Resolving", "> Resolving"],
-        At::HeuristicCommit => ["REPORT > HeuristicCommit", "REPORT > HeuristicCommit", "REPORT > HeuristicCommit", "REPORT > HeuristicCommit", "forget > HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "!", "!", "!", "!", "!", "!", "!", "NotPrepared > HeuristicCommit", "> HeuristicCommit"],
-        At::HeuristicAbort => ["REPORT > HeuristicAbort", "REPORT > HeuristicAbort", "REPORT > HeuristicAbort", "REPORT > HeuristicAbort", "forget > HeuristicAbort", "> HeuristicAbort", "> HeuristicAbort", "> HeuristicAbort", "!", "!", "!", "!", "!", "!", "!", "NotPrepared > HeuristicAbort", "> HeuristicAbort"],
-        At::Forgetting => ["> HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "> HeuristicCommit", "!", "!", "!", "!", "!", "!", "FORGOTTEN > Forgotten", "NotPrepared > HeuristicCommit", "> HeuristicCommit"],
-        At::ForgottenCommit => ["> Forgotten", "> Forgotten", "ACK > Forgotten", "> Forgotten", "FORGOTTEN > Forgotten", "> Forgotten", "> Forgotten", "> Forgotten", "!", "!", "!", "!", "!", "!", "!", "NotPrepared > Forgotten", "> Forgotten"],
-        At::ForgottenAbort => ["> Forgotten", "> Forgotten", "REPORT > Forgotten", "> Forgotten", "FORGOTTEN > Forgotten", "> Forgotten", "> Forgotten", "> Forgotten", "!", "!", "!", "!", "!", "!", "!", "NotPrepared > Forgotten", "> Forgotten"],
-    }
-}
-
-fn short(effect: &Effect) -> &'static str {
-    match effect {
-        Effect::Hello(_) => "HELLO",
-        Effect::Send(message) => match message {
-            ToCoordinator::Vote(_, Vote::Yes) => "YES",
-            ToCoordinator::Vote(_, Vote::No(_)) => "NO",
-            ToCoordinator::Vote(_, Vote::ReadOnly) => "READ_ONLY",
-            ToCoordinator::Ack(_) => "ACK",
-            ToCoordinator::LostState(_) => "LOST",
-            ToCoordinator::Inquire(_) => "INQUIRE",
-            ToCoordinator::Report(..) => "REPORT",
-            ToCoordinator::ForgetAck(_) => "FORGOTTEN",
-        },
-        Effect::Prepare(_) => "prepare",
-        Effect::Commit(_) => "commit",
-        Effect::Abort(_) => "abort",
-        Effect::Resolve { .. } => "resolve",
-        Effect::Forget(_) | Effect::ForgetByHand(..) => "forget",
-        Effect::Floor { .. } => "floor",
-        Effect::Answer { result, .. } => match result {
-            Ok(()) => "done",
-            Err(Refusal::NotFound) => "NotFound",
-            Err(Refusal::NotPrepared(_)) => "NotPrepared",
-            Err(Refusal::OtherAttempt(_)) => "OtherAttempt",
-            Err(Refusal::Answered(_)) => "Answered",
-            Err(Refusal::Kept(_)) => "Kept",
-            Err(Refusal::TooManyQuestions) => "TooManyQuestions",
-        },
-        Effect::Alarm(_) => "alarm",
-    }
-}
+/// A step, and below it its effects in each state, with `> state` if operators see another one afterwards. `else` is
+/// for the remaining states. `assertion`: our own driver never does that.
+const TABLE: &str = "
+PREPARE 2
+    Unknown: prepare 2 T1 debit > Preparing
+    BelowFloor: NO 2 BELOW_FLOOR
+    Cancelled Aborting: alarm UnexpectedMessage
+    Prepared: YES 2
+    Committed: ACK 2
+    HandCommit: REPORT 2 Commit
+    HandAbort: REPORT 2 Abort
+    else: nothing
+PREPARE 2 T1 other
+    Unknown: prepare 2 T1 other > Preparing
+    BelowFloor: NO 2 BELOW_FLOOR
+    Waiting Preparing Prepared: alarm OperationDiffers
+    Cancelled Aborting: alarm UnexpectedMessage
+    Committed: ACK 2
+    HandCommit: REPORT 2 Commit
+    HandAbort: REPORT 2 Abort
+    else: nothing
+COMMIT 2
+    Unknown Waiting: alarm LostState | LOST_STATE 2
+    Cancelled Aborting: alarm ContraryDecision | LOST_STATE 2
+    BelowFloor Committed ForgotCommit: ACK 2
+    Prepared: commit 2 > Committing
+    HandCommit: REPORT 2 Commit
+    HandAbort ForgotAbort: REPORT 2 Abort
+    else: nothing
+ABORT 2
+    Waiting: nothing > Unknown
+    Prepared: abort 2 > Aborted
+    Committing Committed: alarm ContraryDecision
+    HandCommit: REPORT 2 Commit
+    HandAbort: REPORT 2 Abort
+    else: nothing
+FORGET 2
+    Unknown BelowFloor Waiting Aborting ForgotCommit ForgotAbort: FORGET_ACK 2
+    HandCommit HandAbort: forget 2
+    Forgetting: nothing
+    else: alarm UnexpectedMessage
+PENDING 2
+    else: nothing
+UNKNOWN 2
+    else: nothing
+RECORDED 2
+    else: nothing
+prepared 2
+    Preparing: YES 2 > Prepared
+    Cancelled: abort 2 > Aborted
+    else: assertion
+read-only 2
+    Preparing: READ_ONLY 2 > Unknown
+    Cancelled: nothing > Unknown
+    else: assertion
+committed 2
+    Committing: ACK 2 > Committed
+    else: assertion
+aborted 2
+    Aborting: nothing > Unknown
+    else: assertion
+resolved 2
+    Resolving: done | REPORT 2 Commit > HeuristicCommit
+    else: assertion
+ended-by-hand 2 commit
+    Aborting Committing: REPORT 2 Commit > HeuristicCommit
+    Resolving: REPORT 2 Commit | NotPrepared(HeuristicCommit) > HeuristicCommit
+    else: assertion
+forgotten 2
+    Forgetting: FORGET_ACK 2 > Forgotten
+    else: assertion
+order-resolve 2 commit
+    Unknown BelowFloor: NotFound
+    Prepared: resolve 2 Commit by ann > Resolving
+    else: NotPrepared(its state)
+cut
+    Waiting: nothing > Unknown
+    else: nothing";
 
 #[test]
 fn every_state_meets_every_event_as_the_table_says() {
-    for at in STATES {
-        for ((name, event), expected) in events().into_iter().zip(expected(at)) {
-            let mut machine = machine(at);
-            let stepped = catch_unwind(AssertUnwindSafe(|| machine.step(0, event)));
-            let Ok(effects) = stepped else {
-                assert_eq!("!", expected, "{at:?}, {name}");
+    let mut machines = alloc::collections::BTreeMap::from([("", after(""))]);
+    for (state, before, steps, shown) in STATES {
+        let mut start = machines[before].clone();
+        start.play(steps);
+        for (step, expected) in crate::test_table::column(TABLE, state) {
+            let (expected, next) = expected.split_once(" > ").unwrap_or((expected, shown));
+            let mut machine = start.clone();
+            let Ok(effects) = catch_unwind(AssertUnwindSafe(|| machine.step(0, event(step)))) else {
+                assert_eq!("assertion", expected, "{state}, {step}");
                 continue;
             };
-            let mut text: String = effects
-                .iter()
-                .map(|effect| std::format!("{} ", short(effect)))
-                .collect();
-            text.push_str(&std::format!("> {:?}", machine.state(xid(2))));
-            assert_eq!(text, expected, "{at:?}, {name}");
+            let expected = expected.replace("its state", shown);
+            assert_eq!(told(&effects), expected, "{state}, {step}");
+            assert_eq!(format!("{:?}", machine.state(xid(2))), next, "{state}, {step}");
+            if matches!(next, "Unknown" | "Committed" | "Forgotten") && state != "Waiting" {
+                assert_eq!(machine.next_deadline(), None, "{state}, {step}");
+            }
         }
+        machines.insert(state, start);
     }
 }
