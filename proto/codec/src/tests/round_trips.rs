@@ -1,4 +1,4 @@
-//! What goes in comes out.
+//! Every value decodes to what was encoded, and stays within its size.
 
 use std::sync::Arc;
 

@@ -144,56 +144,31 @@ pub(super) fn abort_reason() -> impl Strategy<Value = AbortReason> {
     ]
 }
 
-fn branch() -> impl Strategy<Value = BranchRecord> {
-    let by_hand = prop_oneof![
-        Just(Heuristic::Commit),
-        Just(Heuristic::Abort),
-        Just(Heuristic::Hazard)
-    ];
-    let all = (
-        name(),
-        option::of(lineage()),
-        option::of(vote()),
-        option::of(by_hand),
-    );
-    all.prop_map(|(participant, lineage, vote, forgotten)| BranchRecord {
-        participant,
-        lineage,
-        vote,
-        forgotten,
-    })
+prop_compose! {
+    fn branch()(
+        participant in name(),
+        lineage in option::of(lineage()),
+        vote in option::of(vote()),
+        forgotten in option::of(prop_oneof![done_by_hand(), Just(Heuristic::Hazard)]),
+    ) -> BranchRecord {
+        BranchRecord { participant, lineage, vote, forgotten }
+    }
 }
 
-/// An outcome of either decision.
-pub(super) fn outcome() -> impl Strategy<Value = Outcome> {
-    (
-        (
-            xid(),
-            transaction_id(),
-            option::of(any::<[u8; 16]>().prop_map(Fingerprint)),
-        ),
-        (any::<u64>(), any::<u64>()),
-        (
-            option::of(abort_reason()),
-            vec(branch(), 0..6),
-            option::of(heuristic()),
-        ),
-    )
-        .prop_map(
-            |((xid, transaction_id, fingerprint), (created, decided), (aborted, branches, heuristic))| {
-                Outcome {
-                    xid,
-                    transaction_id,
-                    fingerprint,
-                    created,
-                    decided,
-                    aborted,
-                    branches,
-                    heuristic,
-                    trace: covenant_rules::Trace::default(),
-                }
-            },
-        )
+prop_compose! {
+    pub(super) fn outcome()(
+        xid in xid(),
+        transaction_id in transaction_id(),
+        fingerprint in option::of(any::<[u8,
+        16]>().prop_map(Fingerprint)),
+        (created, decided) in any::<(u64, u64)>(),
+        aborted in option::of(abort_reason()),
+        branches in vec(branch(), 0..6),
+        heuristic in option::of(heuristic()),
+    ) -> Outcome {
+        let trace = covenant_rules::Trace::default();
+        Outcome { xid, transaction_id, fingerprint, created, decided, aborted, branches, heuristic, trace }
+    }
 }
 
 fn operator() -> impl Strategy<Value = Operator> {
@@ -203,41 +178,26 @@ fn operator() -> impl Strategy<Value = Operator> {
     })
 }
 
-fn heuristic_record() -> impl Strategy<Value = Record> {
-    let what = prop_oneof![done_by_hand(), Just(Heuristic::Hazard)];
-    (
-        xid(),
-        name(),
-        lineage(),
-        what,
-        any::<Option<bool>>(),
-        option::of(outcome()),
-    )
-        .prop_map(
-            |(xid, participant, lineage, what, damage, outcome)| Record::Heuristic {
-                xid,
-                participant,
-                lineage,
-                what,
-                damage,
-                outcome: outcome.map(|outcome| Arc::new(Outcome { xid, ..outcome })),
-            },
-        )
+prop_compose! {
+    fn heuristic_record()(
+        (xid, participant, lineage) in (xid(), name(), lineage()),
+        what in prop_oneof![done_by_hand(), Just(Heuristic::Hazard)],
+        damage in any::<Option<bool>>(),
+        outcome in option::of(outcome()),
+    ) -> Record {
+        let outcome = outcome.map(|outcome| Arc::new(Outcome { xid, ..outcome }));
+        Record::Heuristic { xid, participant, lineage, what, damage, outcome }
+    }
 }
 
-fn quarantined() -> impl Strategy<Value = Record> {
-    (
-        option::of(xid()),
-        option::of(transaction_id()),
-        vec(any::<u8>(), 0..100),
-    )
-        .prop_map(|(xid, transaction_id, bytes)| {
-            Record::Quarantined(Quarantined {
-                xid,
-                transaction_id,
-                bytes: bytes.into(),
-            })
-        })
+prop_compose! {
+    fn quarantined()(
+        xid in option::of(xid()),
+        transaction_id in option::of(transaction_id()),
+        bytes in vec(any::<u8>(), 0..100),
+    ) -> Record {
+        Record::Quarantined(Quarantined { xid, transaction_id, bytes: bytes.into() })
+    }
 }
 
 fn control() -> impl Strategy<Value = Control> {
