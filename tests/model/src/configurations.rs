@@ -20,7 +20,7 @@ const TABLE: &[(&str, (usize, usize), &str)] = &[
     ),
     (
         "--content yy,yr --coordinator-crashes 1 --participant-crashes 1",
-        (1, 1),
+        (73_090, 220_268),
         "committed all-crashed found lost presumed mix quiet",
     ),
     (
@@ -30,12 +30,12 @@ const TABLE: &[(&str, (usize, usize), &str)] = &[
     ),
     (
         "--content y --coordinator-crashes 1 --retries 1 --heuristics 1 --positions",
-        (2, 2),
-        "committed aborted found lost presumed damage agrees held duplicate quiet",
+        (5_619, 9_960),
+        "committed found lost presumed damage agrees held duplicate quiet",
     ),
     (
         "--content yr --cuts 1 --coordinator-ticks 1 --participant-ticks 1 --aborts 1 --refusals 1",
-        (3, 3),
+        (57_521, 189_022),
         "committed aborted mix quiet",
     ),
     (
