@@ -159,8 +159,7 @@ prop_compose! {
     pub(super) fn outcome()(
         xid in xid(),
         transaction_id in transaction_id(),
-        fingerprint in option::of(any::<[u8,
-        16]>().prop_map(Fingerprint)),
+        fingerprint in option::of(any::<[u8; 16]>().prop_map(Fingerprint)),
         (created, decided) in any::<(u64, u64)>(),
         aborted in option::of(abort_reason()),
         branches in vec(branch(), 0..6),
