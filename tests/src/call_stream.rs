@@ -1,7 +1,5 @@
 //! A stream of calls that is played by a test: it sends whatever the test wants, and reads when the test wants.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use covenant_client::{Transaction, to_timestamp};
 use covenant_proto::v1::numbered_answer::Answer;
@@ -11,8 +9,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// How long the coordinator may take to say what is waited for.
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::cluster::PATIENCE;
 
 /// One stream.
 pub struct CallStream {
@@ -99,17 +96,6 @@ impl CallStream {
     /// # Errors
     /// If it goes on.
     pub async fn ended(&mut self) -> Result<Status> {
-        let ended = async {
-            loop {
-                match self.frames.message().await {
-                    Ok(Some(_)) => {}
-                    Ok(None) => return Status::ok("it ended"),
-                    Err(status) => return status,
-                }
-            }
-        };
-        tokio::time::timeout(PATIENCE, ended)
-            .await
-            .context("the stream goes on")
+        crate::rogue::final_status(&mut self.frames).await
     }
 }

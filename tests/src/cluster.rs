@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use crate::binary::scratch;
 use crate::checks::{self, Caller, Told};
 use crate::command::{Cmd, Ran};
-use crate::expect::Fields;
+use crate::expect::{Fields, IsOutcome};
 use crate::offline;
 use crate::server::{Launch, Server};
 use crate::snapshot::{LedgerReader, LedgerView, Snapshot, transactions};
@@ -47,6 +47,11 @@ pub enum Who {
     LedgerA,
     /// The ledger with bob.
     LedgerB,
+}
+
+impl Who {
+    /// All three, in the order in which they are stopped.
+    pub const ALL: [Self; 3] = [Self::LedgerA, Self::LedgerB, Self::Coordinator];
 }
 
 /// How a cluster is started.
@@ -202,12 +207,8 @@ impl Cluster {
     pub async fn wait_joined(&self) -> Result<()> {
         wait_until("both ledgers to join", PATIENCE, async || {
             let page = self.client.participants(0, "", PATIENCE).await?;
-            let joined: Vec<&str> = page
-                .participants
-                .iter()
-                .filter(|one| one.joined)
-                .map(|one| one.name.as_str())
-                .collect();
+            let joined = page.participants.iter().filter(|one| one.joined);
+            let joined: Vec<_> = joined.map(|one| &one.name).collect();
             anyhow::ensure!(joined == [LEDGER_A, LEDGER_B], "joined are {joined:?}");
             Ok(())
         })
@@ -227,14 +228,8 @@ impl Cluster {
     /// # Errors
     /// If it does not.
     pub async fn commits(&self, transfer: &Transfer) -> Result<Caller> {
-        let outcome = self.execute(transfer).await?;
-        let caller = Caller {
-            id: transfer.id.clone(),
-            created: transfer.created,
-            told: Told::from(&outcome),
-        };
-        anyhow::ensure!(caller.told == Told::Committed, "{} is {outcome:?}", transfer.id);
-        Ok(caller)
+        self.execute(transfer).await?.is("COMMITTED")?;
+        Ok(transfer.caller(Told::Committed))
     }
 
     /// Sends a transaction in the background.
@@ -266,6 +261,20 @@ impl Cluster {
         self.coordinator.json(code, line).await
     }
 
+    /// Runs commands in order; each must exit with its code.
+    pub async fn script(&self, steps: &[(i32, &str)]) -> Result<()> {
+        for (code, line) in steps {
+            self.exits(*code, line).await?;
+        }
+        Ok(())
+    }
+
+    /// The `--ledger` flags for both ledgers.
+    pub fn ledger_flags(&self) -> String {
+        let (a, b) = (self.ledger_a.url(), self.ledger_b.url());
+        format!("--ledger {LEDGER_A}={a} --ledger {LEDGER_B}={b}")
+    }
+
     /// Repeats a command until it exits with this code and its JSON [has](Fields::has) these values.
     pub async fn shows(&self, code: i32, line: &str, expected: &str) -> Result<Value> {
         eventually(async || {
@@ -294,9 +303,9 @@ impl Cluster {
     /// # Errors
     /// If it does not start or end.
     pub async fn reconcile(&self) -> Result<Ran> {
-        let (a, b) = (self.ledger_a.url(), self.ledger_b.url());
-        let ledgers = format!("--ledger {LEDGER_A}={a} --ledger {LEDGER_B}={b}");
-        self.covenant(&format!("reconcile {ledgers} -o json")).await
+        self.covenant("reconcile -o json")
+            .words(self.ledger_flags())
+            .await
     }
 
     /// What can be seen of it.
@@ -315,15 +324,8 @@ impl Cluster {
     /// # Errors
     /// If it does not answer.
     pub async fn ledger(&self, who: Who) -> Result<LedgerView> {
-        let reader = if who == Who::LedgerA {
-            &self.readers[0]
-        } else {
-            &self.readers[1]
-        };
-        reader
-            .view()
-            .await
-            .with_context(|| format!("{who:?} does not show itself"))
+        let view = self.readers[usize::from(who != Who::LedgerA)].view().await;
+        view.with_context(|| format!("{who:?} does not answer"))
     }
 
     /// Waits until everything has ended, with no caller's help.
@@ -358,17 +360,17 @@ impl Cluster {
         Ok(world)
     }
 
-    /// Stops the three by SIGTERM; each must exit with 0. Then the invariants that can be judged from the logs.
-    ///
-    /// # Errors
-    /// The first that does not hold.
-    pub async fn stop_and_check_logs(mut self) -> Result<()> {
-        for who in [Who::LedgerA, Who::LedgerB, Who::Coordinator] {
-            self.server(who)
-                .stop_cleanly()
-                .await
-                .with_context(|| format!("{who:?}"))?;
+    /// Stops the three by SIGTERM; each must exit with 0.
+    pub async fn stop(&mut self) -> Result<()> {
+        for who in Who::ALL {
+            self.server(who).stop_cleanly().await?;
         }
+        Ok(())
+    }
+
+    /// Stops the three and checks the invariants that can be judged from their logs.
+    pub async fn stop_and_check_logs(mut self) -> Result<()> {
+        self.stop().await?;
         let ledgers = [
             offline::attempts(self.ledger_a.launch()).await?,
             offline::attempts(self.ledger_b.launch()).await?,

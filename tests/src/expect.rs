@@ -11,6 +11,19 @@ pub fn contains(text: &str, parts: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// An assertion on what the coordinator answered.
+pub trait IsOutcome {
+    /// Fails unless the outcome has this name, such as `COMMITTED`.
+    fn is(&self, word: &str) -> Result<()>;
+}
+
+impl IsOutcome for covenant_client::Outcome {
+    fn is(&self, word: &str) -> Result<()> {
+        ensure!(self.word() == word, "expected {word}: {self:?}");
+        Ok(())
+    }
+}
+
 /// Access to JSON by dotted paths such as `needs.0.code`. A path that does not exist is an error.
 pub trait Fields {
     /// The value at a path.

@@ -6,7 +6,6 @@
 //! A killed process leaves the page cache behind, so only [`power`] shows the loss of unsynced data. Only the
 //! simulation shows a network that reorders.
 
-pub mod attack;
 pub mod binary;
 pub mod call_stream;
 pub mod chaos;
@@ -17,6 +16,7 @@ pub mod command;
 pub mod expect;
 pub mod growth;
 pub mod grpc_frames;
+pub mod load;
 pub mod metrics;
 pub mod offline;
 pub mod old_log;
@@ -52,7 +52,7 @@ pub mod prelude {
 
     pub use crate::binary::{binary, repository, scratch};
     pub use crate::cluster::{LEDGER_A, LEDGER_B, OPENING, PATIENCE, Plan, QUIET_TIMEOUT, TRANSFER};
-    pub use crate::expect::{Fields, contains};
+    pub use crate::expect::{Fields, IsOutcome, contains};
     pub use crate::{Cluster, Cmd, Launch, Process, Ran, Server, Transfer, Who};
     pub use crate::{covenant, eventually, program, shell, wait_until};
 }

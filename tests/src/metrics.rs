@@ -101,6 +101,15 @@ impl Samples {
         Ok(Self(samples))
     }
 
+    /// Fails unless each sample has its value.
+    pub fn are(&self, expected: &[(&str, f64)]) -> Result<()> {
+        for (name, value) in expected {
+            let found = self.value(name)?;
+            ensure!(found == *value, "{name} is {found}, not {value}");
+        }
+        Ok(())
+    }
+
     /// The value of one.
     ///
     /// # Errors

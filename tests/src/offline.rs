@@ -133,3 +133,16 @@ pub fn pages_to_replay(data_dir: &Path) -> Result<u64> {
         Err(error) => Err(error.into()),
     }
 }
+
+/// The bytes that the files below a directory take on the disk; holes take none.
+pub fn disk_bytes(directory: &Path) -> Result<u64> {
+    let mut bytes = 0;
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        bytes += match entry.metadata()? {
+            inner if inner.is_dir() => disk_bytes(&entry.path())?,
+            file => std::os::unix::fs::MetadataExt::blocks(&file) * 512,
+        };
+    }
+    Ok(bytes)
+}

@@ -1,9 +1,9 @@
 //! A participant that is played by a test and says whatever the test wants.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
+use covenant_client::{Branch, Transaction};
 use covenant_codec::PROTOCOL_VERSION;
 use covenant_proto::v1::participant_message::Content;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
@@ -16,8 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// How long the coordinator may take to say what is waited for.
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::cluster::PATIENCE;
+use crate::{Cluster, Transfer};
 
 /// The frames that wait between the test and the socket.
 const QUEUED_FRAMES: usize = 4;
@@ -89,7 +89,39 @@ pub fn foreign(xid: Xid) -> Xid {
     }
 }
 
+/// The transfer with a third branch, at the participant of [`Rogue::at`].
+pub fn with_rogue(transfer: Transfer) -> Transaction {
+    let mut transaction = transfer.transaction();
+    transaction.branches.push(Branch::new("rogue", vec![0; 8]));
+    transaction
+}
+
+/// A transaction whose only branch is at the participant of [`Rogue::at`].
+pub fn only_rogue(transfer: Transfer) -> Transaction {
+    transfer.with_branches(vec![Branch::new("rogue", vec![0; 8])])
+}
+
+/// Reads a stream until the server ends it, and returns its status.
+pub async fn final_status<T>(stream: &mut Streaming<T>) -> Result<tonic::Status> {
+    let ended = tokio::time::timeout(PATIENCE, async {
+        while stream.message().await?.is_some() {}
+        Ok(tonic::Status::ok("it ended"))
+    });
+    let (Ok(status) | Err(status)) = ended.await.context("the stream goes on")?;
+    Ok(status)
+}
+
 impl Rogue {
+    /// Joins a cluster under the name `rogue`.
+    pub async fn at(cluster: &Cluster) -> Result<Self> {
+        Self::join(&cluster.coordinator.url(), hello("rogue", 1)).await
+    }
+
+    /// Votes YES.
+    pub async fn yes(&self, xid: Xid) -> Result<()> {
+        self.say(vec![message(xid, vote(VoteKind::Yes))]).await
+    }
+
     /// Joins.
     ///
     /// # Errors
@@ -190,17 +222,6 @@ impl Rogue {
     /// # Errors
     /// If it goes on.
     pub async fn ended(&mut self) -> Result<tonic::Status> {
-        let ended = async {
-            loop {
-                match self.frames.message().await {
-                    Ok(Some(_)) => {}
-                    Ok(None) => return tonic::Status::ok("it ended"),
-                    Err(status) => return status,
-                }
-            }
-        };
-        tokio::time::timeout(PATIENCE, ended)
-            .await
-            .context("the session goes on")
+        final_status(&mut self.frames).await
     }
 }

@@ -138,6 +138,14 @@ impl Launch {
         self
     }
 
+    /// Writes a checkpoint after so many records.
+    pub fn checkpoint_after(self, records: u64) -> Self {
+        match self.role {
+            Role::Coordinator => self.variable("COVENANT_LOG__CHECKPOINT_RECORDS", records),
+            Role::Ledger { .. } => self.argument(format!("--checkpoint-records={records}")),
+        }
+    }
+
     /// One more argument.
     #[must_use]
     pub fn argument(mut self, argument: impl Into<OsString>) -> Self {

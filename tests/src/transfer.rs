@@ -7,6 +7,7 @@ use covenant_client::{Branch, Transaction, UnixMillis, Wait, unix_now};
 use covenant_proto::ledger::v1::{Assertion, Direction, Leg, Operation};
 use prost::Message;
 
+use crate::checks::{Caller, Told};
 use crate::cluster::{LEDGER_A, LEDGER_B};
 
 /// The currency of the case study.
@@ -70,35 +71,32 @@ impl Transfer {
         self
     }
 
+    /// Its caller, who was told this.
+    pub fn caller(&self, told: Told) -> Caller {
+        let (id, created) = (self.id.clone(), self.created);
+        Caller { id, created, told }
+    }
+
     /// What the client sends.
     #[must_use]
     pub fn transaction(&self) -> Transaction {
-        let mut legs: BTreeMap<&str, Vec<Leg>> = BTreeMap::new();
-        let leg = |place: &Place, direction: Direction| Leg {
-            account: place.account.clone(),
-            direction: direction.into(),
-            amount: self.amount,
-            currency: CURRENCY.to_owned(),
-        };
-        legs.entry(&self.from.ledger)
-            .or_default()
-            .push(leg(&self.from, Direction::Debit));
-        legs.entry(&self.to.ledger)
-            .or_default()
-            .push(leg(&self.to, Direction::Credit));
-        let branches = legs.into_iter().map(|(ledger, legs)| {
-            branch(
-                ledger,
-                Operation {
-                    legs,
-                    assertions: Vec::new(),
-                },
-            )
-        });
+        let mut operations: BTreeMap<&str, Operation> = BTreeMap::new();
+        for (place, direction) in [(&self.from, Direction::Debit), (&self.to, Direction::Credit)] {
+            let operation = operations.entry(&place.ledger).or_default();
+            operation.legs.push(leg(&place.account, direction, self.amount));
+        }
+        let branches = operations
+            .into_iter()
+            .map(|(name, operation)| branch(name, operation));
+        self.with_branches(branches.collect())
+    }
+
+    /// A transaction with its id, time and deadline, but other branches.
+    pub fn with_branches(&self, branches: Vec<Branch>) -> Transaction {
         Transaction {
             id: self.id.clone(),
             created: self.created,
-            branches: branches.collect(),
+            branches,
             timeout: Some(self.timeout),
             wait: self.wait,
             trace: None,
@@ -120,11 +118,16 @@ pub fn assert_branch(ledger: &str, account: &str, at_least: i64) -> Branch {
         at_least,
         currency: CURRENCY.to_owned(),
     };
-    branch(
-        ledger,
-        Operation {
-            legs: Vec::new(),
-            assertions: vec![assertion],
-        },
-    )
+    let (legs, assertions) = (Vec::new(), vec![assertion]);
+    branch(ledger, Operation { legs, assertions })
+}
+
+/// A debit or credit of one account.
+pub fn leg(account: &str, direction: Direction, amount: i64) -> Leg {
+    Leg {
+        account: account.to_owned(),
+        direction: direction.into(),
+        amount,
+        currency: CURRENCY.to_owned(),
+    }
 }

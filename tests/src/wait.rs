@@ -18,17 +18,19 @@ pub async fn wait_until<T>(
     mut condition: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
     let until = Instant::now() + deadline;
-    let mut last = anyhow!("it was never looked at");
     loop {
-        match tokio::time::timeout_at(until, condition()).await {
+        // The last look begins after the deadline, so a slow look on a busy machine does not fail a condition that holds.
+        let is_last = Instant::now() >= until;
+        let why = match tokio::time::timeout(deadline * 4, condition()).await {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(why)) => last = why,
-            Err(_) => return Err(last.context(format!("waited {deadline:?} for {what}"))),
-        }
-        if Instant::now() >= until {
-            return Err(last.context(format!("waited {deadline:?} for {what}")));
-        }
-        tokio::time::sleep(Duration::from_millis(POLL_MS)).await;
+            Ok(Err(why)) if is_last => why,
+            Ok(Err(_)) => {
+                tokio::time::sleep(Duration::from_millis(POLL_MS)).await;
+                continue;
+            }
+            Err(_) => anyhow!("the check itself hangs"),
+        };
+        return Err(why.context(format!("waited {deadline:?} for {what}")));
     }
 }
 

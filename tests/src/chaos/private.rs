@@ -33,6 +33,20 @@ pub fn enter(with_network: bool) -> Result<()> {
     )
 }
 
+/// Runs the calling test again in a child with private mounts, and perhaps a private network. Returns true in the parent,
+/// once the child has passed, and false in the child, which goes on to do the work.
+pub fn ran_in_child(with_network: bool) -> Result<bool> {
+    if has_entered()? {
+        return Ok(false);
+    }
+    let thread = std::thread::current();
+    let name = thread.name().context("a test's thread has its name")?;
+    let output = again(with_network)?.args(["--exact", name]).output()?;
+    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success() && said.contains(" 1 passed"), "{said}");
+    Ok(true)
+}
+
 /// Whether this process is one that [`again`] has started.
 pub(super) fn has_entered() -> Result<bool> {
     // Where it was set and nothing was entered, the mounts are still the same.

@@ -19,9 +19,6 @@ use imports::{COORDINATOR, DOORS, PARTICIPANT, ROOT_TYPES};
 /// The most lines of a source file.
 const MAX_FILE_LINES: usize = 500;
 
-/// Files that may be longer, each with its reason. One that is short enough again must leave.
-const LONGER: &[(&str, &str)] = &[];
-
 struct Source {
     /// From the root of the repository, with slashes.
     name: String,
@@ -113,17 +110,7 @@ fn files_are_short_enough_to_read() -> Result<()> {
             long.insert(source.name, lines);
         }
     }
-    for (name, _) in LONGER {
-        let was = long.remove(*name);
-        assert!(
-            was.is_some(),
-            "{name} has at most {MAX_FILE_LINES} lines: take it off the list of exceptions"
-        );
-    }
-    assert!(
-        long.is_empty(),
-        "more than {MAX_FILE_LINES} lines, and no exception: {long:?}"
-    );
+    assert!(long.is_empty(), "more than {MAX_FILE_LINES} lines: {long:?}");
     Ok(())
 }
 
@@ -349,4 +336,23 @@ fn the_rules_themselves_find_what_they_look_for() {
     let expected = ["config", "error", "input", "outbox"].map(str::to_owned);
     assert_eq!(found.into_iter().collect::<Vec<_>>(), expected);
     assert!(PathBuf::from(repository()).join("Cargo.toml").exists());
+}
+
+#[test]
+fn every_case_is_listed_once_and_every_test_that_is_named_exists() -> Result<()> {
+    let list = std::fs::read_to_string(repository().join("tests/CASES.md"))?;
+    let all: String = sources(&[".rs"])?.into_iter().map(|source| source.text).collect();
+    let mut cases = BTreeSet::new();
+    for line in list.lines() {
+        if let Ok(number) = line.split('|').nth(1).unwrap_or_default().trim().parse::<u32>() {
+            ensure!(cases.insert(number), "case {number} is listed twice");
+            ensure!(line.contains("waits for") || line.contains('`'), "{line}");
+        }
+        for test in line.split('`').skip(1).step_by(2) {
+            let exists = all.contains(&format!("fn {test}(")) || all.contains(&format!("    {test},\n"));
+            ensure!(exists, "tests/CASES.md names {test}, which is no test");
+        }
+    }
+    assert_eq!(cases.len(), 76);
+    Ok(())
 }

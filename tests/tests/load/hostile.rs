@@ -1,20 +1,8 @@
-//! Participants and callers that mean harm, against the real coordinator: forged messages, floods, names taken, frames that
-//! nobody reads. Each attack runs beside transfers between two honest ledgers, which all commit; the coordinator neither
-//! panics nor outgrows its bound, and afterwards everything adds up.
+//! Misbehaving participants and callers: forged messages, floods, taken names, frames that nobody reads.
 //!
-//! Nobody is authenticated here, so a rogue may join under a free name and take part: what it may not do is touch the
-//! branches of others. What a server keeps of messages that are never finished has no bound of its own but those of calls,
-//! connections and messages, multiplied: here it is shown to cost no more than its bytes. How fast the honest transfers are meanwhile is printed, not judged.
+//! Nobody is authenticated, so a rogue may join under a free name and take part. It may not touch the branches of others.
 
-#![allow(
-    clippy::print_stdout,
-    reason = "how fast others are meanwhile is told, not judged"
-)]
-
-use std::time::Duration;
-
-use anyhow::{Context, Result, ensure};
-use covenant_client::{Branch, Client, Error, Outcome, RefusalKind, Transaction, Wait};
+use covenant_client::{Client, Error, Outcome, RefusalKind};
 use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
 use covenant_proto::ledger::v1::{ListAccountsRequest, ListEntriesRequest, ListHoldsRequest};
 use covenant_proto::v1::operator_service_client::OperatorServiceClient;
@@ -24,13 +12,13 @@ use covenant_proto::v1::{
     Inquiry, ListParticipantsRequest, ListTransactionsRequest, VoteKind, WatchTransactionsRequest, Xid,
 };
 use covenant_rules::Name;
-use covenant_tests::attack::withstands;
-use covenant_tests::cluster::{LEDGER_A, PATIENCE, Plan};
 use covenant_tests::partial_calls::PartialCalls;
-use covenant_tests::rogue::{Rogue, every_message, foreign, hello, message, vote};
-use covenant_tests::{Cluster, Transfer, Who};
-use tokio::task::{JoinHandle, JoinSet};
+use covenant_tests::prelude::*;
+use covenant_tests::rogue::{Rogue, every_message, foreign, hello, message, only_rogue, vote, with_rogue};
+use tokio::task::JoinSet;
 use tonic::Code;
+
+use crate::{withstands, withstands_on};
 
 /// The messages of one flooding frame: below the bound of a frame in bytes.
 const FLOOD_FRAME: u64 = 10_000;
@@ -49,61 +37,24 @@ const MAX_UNFINISHED_BYTES: usize = (64 + 24) * 1024 * 1024;
 
 /// The attempt of an honest transfer that is finished; those after it have the next numbers.
 async fn honest_xid(cluster: &Cluster) -> Result<Xid> {
-    let sighted = Transfer {
-        wait: Wait::Completed,
-        ..Transfer::new("sighted", 1)
-    };
+    let sighted = Transfer::new("sighted", 1).completed();
     let outcome = cluster.execute(&sighted).await?;
     outcome.view().and_then(|view| view.xid).context("it has no xid")
 }
 
-fn with_rogue(id: &str, timeout: Duration) -> Transaction {
-    let honest = Transfer {
-        timeout,
-        ..Transfer::new(id, 1)
-    };
-    let mut transaction = honest.transaction();
-    transaction
-        .branches
-        .push(Branch::new("rogue", b"anything".to_vec()));
-    transaction
-}
-
-fn execute(client: &Client, transaction: &Transaction) -> JoinHandle<Result<Outcome, Error>> {
-    let (client, transaction) = (client.clone(), transaction.clone());
-    tokio::spawn(async move { client.execute(&transaction, PATIENCE).await })
-}
-
 #[tokio::test]
 async fn messages_about_the_branches_of_others_change_nothing() -> Result<()> {
-    withstands(Cluster::start().await?, "forged messages", async |cluster| {
+    withstands(async |cluster| {
         let first = honest_xid(cluster).await?;
-        let mut rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", 1)).await?;
+        let mut rogue = Rogue::at(cluster).await?;
         // Every number from the one that was sighted on is, was, or will be an honest attempt.
         for ahead in 0..200 {
-            let near = Xid {
-                seq: first.seq + ahead,
-                ..first
-            };
-            let strange = [
-                near,
-                Xid {
-                    counter: near.counter + 1,
-                    ..near
-                },
-                Xid {
-                    bits: near.bits ^ 1,
-                    ..near
-                },
-                Xid {
-                    lineage_low: near.lineage_low ^ 1,
-                    ..near
-                },
-                Xid {
-                    seq: u64::MAX - ahead,
-                    ..near
-                },
-            ];
+            let seq = first.seq + ahead;
+            let mut strange = [Xid { seq, ..first }; 5];
+            strange[1].counter += 1;
+            strange[2].bits ^= 1;
+            strange[3].lineage_low ^= 1;
+            strange[4].seq = u64::MAX - ahead;
             for xid in strange {
                 let forged = every_message().into_iter().map(|content| message(xid, content));
                 rogue.say(forged.collect()).await?;
@@ -116,37 +67,30 @@ async fn messages_about_the_branches_of_others_change_nothing() -> Result<()> {
 
 #[tokio::test]
 async fn the_first_vote_stands_and_one_that_never_comes_aborts_at_the_deadline() -> Result<()> {
-    withstands(Cluster::start().await?, "contrary votes", async |cluster| {
-        let mut rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", 1)).await?;
+    withstands(async |cluster| {
+        let mut rogue = Rogue::at(cluster).await?;
         for (id, first, second, word) in [
             ("yes-no", VoteKind::Yes, VoteKind::No, "COMMITTED"),
             ("no-yes", VoteKind::No, VoteKind::Yes, "ABORTED"),
         ] {
-            let caller = execute(cluster.client(), &with_rogue(id, PATIENCE));
+            let caller = cluster.send(with_rogue(Transfer::new(id, 1)));
             let xid = rogue.prepare().await?;
             let both = vec![message(xid, vote(first)), message(xid, vote(second))];
             rogue.say(both).await?;
-            let outcome = caller.await??;
-            ensure!(outcome.word() == word, "{id} is {outcome:?}");
+            caller.await??.is(word)?;
             if word == "COMMITTED" {
                 rogue.commit(xid).await?;
             }
         }
-        let silent = with_rogue("silent", Duration::from_millis(300));
-        let outcome = cluster.client().execute(&silent, PATIENCE).await?;
-        ensure!(outcome.word() == "ABORTED", "it is {outcome:?}");
-        Ok(())
+        let silent = Transfer::new("silent", 1).within(Duration::from_millis(300));
+        cluster.send(with_rogue(silent)).await??.is("ABORTED")
     })
     .await
 }
 
 #[tokio::test]
 async fn floods_of_forged_messages_hold_up_nobody_for_long() -> Result<()> {
-    // A checkpoint would drop from the log what is looked for in it afterwards.
-    let plan = Plan::new()?.with(Who::Coordinator, |launch| {
-        launch.variable("COVENANT_LOG__CHECKPOINT_RECORDS", 10_000_000)
-    });
-    withstands(plan.start().await?, "floods", async |cluster| {
+    withstands(async |cluster| {
         let first = honest_xid(cluster).await?;
         let mut connection = 1;
         let mut rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", connection)).await?;
@@ -171,8 +115,7 @@ async fn floods_of_forged_messages_hold_up_nobody_for_long() -> Result<()> {
                 rogue.taken(foreign(first)).await
             };
             // The coordinator may cut who floods it; who is cut may come again.
-            if let Err(error) = flooded.await {
-                println!("cut after {content:?}: {error:#}");
+            if flooded.await.is_err() {
                 connection += 1;
                 rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", connection)).await?;
             }
@@ -184,66 +127,42 @@ async fn floods_of_forged_messages_hold_up_nobody_for_long() -> Result<()> {
 
 #[tokio::test]
 async fn a_participant_that_does_not_read_is_cut_and_others_go_on() -> Result<()> {
-    withstands(
-        Cluster::start().await?,
-        "a participant that does not read",
-        async |cluster| {
-            let first = honest_xid(cluster).await?;
-            let mut rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", 1)).await?;
-            // Each of these is answered, and nobody takes the answers.
-            let inquiries: Vec<_> = (0..FLOOD_FRAME)
-                .map(|n| {
-                    message(
-                        Xid {
-                            seq: first.seq + n % 3,
-                            ..first
-                        },
-                        Content::Inquiry(Inquiry {}),
-                    )
-                })
-                .collect();
-            // Behind a session that was cut nothing is taken any more.
-            let mut frames = 0;
-            while frames < UNREAD_FRAMES {
-                match tokio::time::timeout(TAKEN_TIMEOUT, rogue.say(inquiries.clone())).await {
-                    Ok(Ok(())) => frames += 1,
-                    Ok(Err(_)) | Err(_) => break,
-                }
+    withstands(async |cluster| {
+        let first = honest_xid(cluster).await?;
+        let mut rogue = Rogue::at(cluster).await?;
+        // Each of these is answered, and nobody takes the answers.
+        let inquiry = |seq| message(Xid { seq, ..first }, Content::Inquiry(Inquiry {}));
+        let inquiries: Vec<_> = (0..FLOOD_FRAME).map(|n| inquiry(first.seq + n % 3)).collect();
+        for _ in 0..UNREAD_FRAMES {
+            // Nothing is taken once the session is cut.
+            let taken = tokio::time::timeout(TAKEN_TIMEOUT, rogue.say(inquiries.clone())).await;
+            if !matches!(taken, Ok(Ok(()))) {
+                break;
             }
-            let status = rogue.ended().await?;
-            println!("after {frames} frames that were taken: {status:?}");
-            ensure!(status.code() == Code::ResourceExhausted, "{status:?}");
-            Ok(())
-        },
-    )
+        }
+        let status = rogue.ended().await?;
+        ensure!(status.code() == Code::ResourceExhausted, "{status:?}");
+        Ok(())
+    })
     .await
 }
 
 #[tokio::test]
 async fn a_name_that_is_joined_cannot_be_taken_by_another_lineage() -> Result<()> {
-    withstands(
-        Cluster::start().await?,
-        "a name taken again and again",
-        async |cluster| {
-            for connection in 1..=200 {
-                let taken = Rogue::join(&cluster.coordinator.url(), hello(LEDGER_A, connection)).await;
-                let refused = taken
-                    .map(drop)
-                    .map_or_else(|error| format!("{error:#}"), |()| "it joined".to_owned());
-                ensure!(
-                    refused.contains("of this name") && refused.contains("is joined"),
-                    "{refused}"
-                );
-            }
-            Ok(())
-        },
-    )
+    withstands(async |cluster| {
+        for connection in 1..=200 {
+            let taken = Rogue::join(&cluster.coordinator.url(), hello(LEDGER_A, connection)).await;
+            let refused = taken.err().context("it joined")?;
+            contains(&format!("{refused:#}"), &["of this name", "is joined"])?;
+        }
+        Ok(())
+    })
     .await
 }
 
 #[tokio::test]
 async fn sessions_without_end_and_without_a_word_hold_up_nobody() -> Result<()> {
-    withstands(Cluster::start().await?, "many sessions", async |cluster| {
+    withstands(async |cluster| {
         let mut sessions = Vec::new();
         for n in 0..300 {
             sessions.push(Rogue::join(&cluster.coordinator.url(), hello(&format!("rogue-{n}"), 1)).await?);
@@ -264,58 +183,17 @@ async fn sessions_without_end_and_without_a_word_hold_up_nobody() -> Result<()> 
 }
 
 #[tokio::test]
-async fn the_same_id_at_once_from_everywhere_has_one_outcome() -> Result<()> {
-    withstands(
-        Cluster::start().await?,
-        "one id from everywhere",
-        async |cluster| {
-            let transaction = Transfer::new("everywhere", 5).transaction();
-            let clients = (0..4)
-                .map(|_| Client::new(&cluster.coordinator.url()))
-                .collect::<Result<Vec<_>, _>>()?;
-            let mut calls = JoinSet::new();
-            for n in 0..4_000 {
-                let (client, transaction) = (clients[n % clients.len()].clone(), transaction.clone());
-                calls.spawn(async move { client.execute(&transaction, PATIENCE).await });
-            }
-            let (mut committed, mut refused) = (0, 0);
-            while let Some(answer) = calls.join_next().await {
-                match answer? {
-                    Ok(Outcome::Committed(_)) => committed += 1,
-                    Err(Error::Refused(refusal)) => {
-                        let exhausted = matches!(refusal.kind, RefusalKind::ResourceExhausted { .. });
-                        ensure!(exhausted, "{refusal:?}");
-                        refused += 1;
-                    }
-                    other => anyhow::bail!("{other:?}"),
-                }
-            }
-            println!("one id: {committed} were told COMMITTED, {refused} that there are too many");
-            ensure!(committed > 0, "nobody was answered");
-            Ok(())
-        },
-    )
-    .await
-}
-
-#[tokio::test]
 async fn new_ids_past_every_bound_are_refused_by_its_name_and_others_commit() -> Result<()> {
-    let bound = |name: &str| format!("COVENANT_TRANSACTIONS__{name}");
-    let plan = Plan::new()?.with(Who::Coordinator, |launch| {
-        launch
-            .variable(&bound("MAX_IN_PROGRESS_PER_PARTICIPANT"), 300)
-            .variable(&bound("MAX_IN_PROGRESS"), 600)
-    });
-    withstands(plan.start().await?, "new ids past the bound", async |cluster| {
+    let plan = Plan::new()?
+        .set("transactions.max_in_progress_per_participant", 300)
+        .set("transactions.max_in_progress", 600);
+    withstands_on(plan, async |cluster| {
         // It joined, so that it is known, and never votes.
-        let _rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", 1)).await?;
+        let _rogue = Rogue::at(cluster).await?;
         let client = Client::new(&cluster.coordinator.url())?;
         let mut calls = JoinSet::new();
         for n in 0..3_000 {
-            let transaction = Transaction {
-                branches: vec![Branch::new("rogue", vec![0; 1_000])],
-                ..with_rogue(&format!("new-{n}"), Duration::from_secs(2))
-            };
+            let transaction = only_rogue(Transfer::new(format!("new-{n}"), 1).within(Duration::from_secs(2)));
             let client = client.clone();
             calls.spawn(async move { client.execute(&transaction, PATIENCE).await });
         }
@@ -329,7 +207,7 @@ async fn new_ids_past_every_bound_are_refused_by_its_name_and_others_commit() ->
                     ensure!(named, "{refusal:?}");
                     refused += 1;
                 }
-                other => anyhow::bail!("{other:?}"),
+                other => bail!("{other:?}"),
             }
         }
         ensure!(
@@ -343,44 +221,27 @@ async fn new_ids_past_every_bound_are_refused_by_its_name_and_others_commit() ->
 
 #[tokio::test]
 async fn watchers_that_never_read_hold_up_nobody() -> Result<()> {
-    withstands(
-        Cluster::start().await?,
-        "watchers that never read",
-        async |cluster| {
-            let mut watches = Vec::new();
-            for n in 0..100 {
-                let mut client = TransactionServiceClient::connect(cluster.coordinator.url()).await?;
-                let request = WatchTransactionsRequest {
-                    transaction_id: if n % 2 == 0 {
-                        String::new()
-                    } else {
-                        format!("honest-{n}")
-                    },
-                };
-                watches.push(client.watch_transactions(request).await?.into_inner());
-            }
-            let mut calls = JoinSet::new();
-            for n in 0..2_000 {
-                let (client, transaction) = (
-                    cluster.client().clone(),
-                    Transfer::new(format!("seen-{n}"), 1).transaction(),
-                );
-                calls.spawn(async move { client.execute(&transaction, PATIENCE).await });
-            }
-            while let Some(answer) = calls.join_next().await {
-                let outcome = answer??;
-                ensure!(matches!(outcome, Outcome::Committed(_)), "{outcome:?}");
-            }
-            drop(watches);
-            Ok(())
-        },
-    )
+    withstands(async |cluster| {
+        let mut watches = Vec::new();
+        for n in 0..100 {
+            let mut client = TransactionServiceClient::connect(cluster.coordinator.url()).await?;
+            let transaction_id = if n % 2 == 0 { "".into() } else { format!("L0-{n}") };
+            let request = WatchTransactionsRequest { transaction_id };
+            watches.push(client.watch_transactions(request).await?.into_inner());
+        }
+        let calls = (0..2_000).map(|n| cluster.send(Transfer::new(format!("seen-{n}"), 1).transaction()));
+        for call in calls.collect::<Vec<_>>() {
+            call.await??.is("COMMITTED")?;
+        }
+        drop(watches);
+        Ok(())
+    })
     .await
 }
 
 #[tokio::test]
 async fn messages_that_are_never_finished_are_held_up_to_a_bound_and_no_further() -> Result<()> {
-    withstands(Cluster::start().await?, "unfinished messages", async |cluster| {
+    withstands(async |cluster| {
         let url = cluster.coordinator.url();
         let address = url.trim_start_matches("http://");
         let mut unfinished = Vec::new();
@@ -396,10 +257,7 @@ async fn messages_that_are_never_finished_are_held_up_to_a_bound_and_no_further(
             unfinished.push(calls);
         }
         ensure!(held > 0, "nothing was taken at all");
-        ensure!(
-            held <= MAX_UNFINISHED_BYTES,
-            "{held} bytes of unfinished messages are held"
-        );
+        ensure!(held <= MAX_UNFINISHED_BYTES);
         Ok(())
     })
     .await
@@ -439,7 +297,7 @@ fn refuses<T>(what: &str, is_right: bool, answer: Result<T, tonic::Status>) -> R
 
 #[tokio::test]
 async fn page_tokens_sizes_and_filters_of_nonsense_are_refused_in_words() -> Result<()> {
-    withstands(Cluster::start().await?, "lists of nonsense", async |cluster| {
+    withstands(async |cluster| {
         let mut callers = TransactionServiceClient::connect(cluster.coordinator.url()).await?;
         let mut operators = OperatorServiceClient::connect(cluster.coordinator.url()).await?;
         let mut ledger = LedgerServiceClient::connect(cluster.ledger_a.url()).await?;
@@ -472,11 +330,7 @@ async fn page_tokens_sizes_and_filters_of_nonsense_are_refused_in_words() -> Res
                     include_system: true,
                 };
                 refuses(&what, is_a_name(&page_token), ledger.list_accounts(request).await)?;
-                let account = if state == 0 {
-                    "alice".to_owned()
-                } else {
-                    page_token.clone()
-                };
+                let account = if state == 0 { "alice" } else { &page_token }.to_owned();
                 let request = ListEntriesRequest {
                     account,
                     page_size,

@@ -1,9 +1,7 @@
 //! The alerts: each is right, has a unit test in which it fires, and has a heading in the runbook.
 
-use anyhow::{Context, Result, ensure};
-use covenant_tests::binary::repository;
+use covenant_tests::prelude::*;
 
-use crate::promtool;
 use crate::runbook::Runbook;
 
 /// The names after this word, one on a line.
@@ -15,16 +13,11 @@ fn named<'a>(text: &'a str, word: &str) -> Vec<&'a str> {
 #[test]
 fn every_alert_fires_when_it_should_and_has_a_heading_in_the_runbook() -> Result<()> {
     let directory = repository().join("deploy/alerts");
-    let path = |name: &str| {
-        directory
-            .join(name)
-            .to_str()
-            .context("a path is text")
-            .map(str::to_owned)
-    };
-    let (rules, tests) = (path("covenant.yml")?, path("covenant.test.yml")?);
-    promtool(&["check", "rules", "--lint-fatal", &rules], "")?;
-    promtool(&["test", "rules", &tests], "")?;
+    let [rules, tests] = ["covenant.yml", "covenant.test.yml"].map(|name| directory.join(name));
+    program("promtool check rules --lint-fatal")
+        .arg(&rules)
+        .output()?;
+    program("promtool test rules").arg(&tests).output()?;
     let alerts = std::fs::read_to_string(rules)?;
     let tests = std::fs::read_to_string(tests)?;
     let tested = named(&tests, "- alertname: ");

@@ -1,11 +1,7 @@
 //! The dashboard: every query shows something of a cluster that runs.
 
-use anyhow::{Context, Result, ensure};
-use covenant_tests::binary::repository;
-use covenant_tests::cluster::PATIENCE;
+use covenant_tests::prelude::*;
 use covenant_tests::prometheus::Prometheus;
-use covenant_tests::{Transfer, Who, wait_until};
-use serde_json::Value;
 
 use crate::watched_plan;
 

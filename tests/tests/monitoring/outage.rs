@@ -5,17 +5,11 @@
 //! attempts of a quarter of an hour.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use covenant_client::{Branch, Transaction, Wait, unix_now};
-use covenant_proto::v1::VoteKind;
-use covenant_tests::cluster::{LEDGER_A, LEDGER_B, PATIENCE, QUIET_TIMEOUT};
+use covenant_client::Branch;
 use covenant_tests::metrics::Samples;
-use covenant_tests::rogue::{Rogue, hello, message, vote};
-use covenant_tests::{Cluster, Transfer, wait_until};
-use serde_json::Value;
-use tokio::task::JoinSet;
+use covenant_tests::prelude::*;
+use covenant_tests::rogue::{Rogue, hello};
 use tokio::time::{Instant, interval, sleep, timeout_at};
 
 use crate::watched_plan;
@@ -47,17 +41,6 @@ const MAX_GROWTH_BYTES: f64 = 32.0 * 1024.0 * 1024.0;
 /// The lines that are about no transaction: starts, joinings, and sessions that broke.
 const MAX_OTHER_LINES: usize = 30;
 
-fn owed(number: usize) -> Transaction {
-    Transaction {
-        id: format!("owed-{number}"),
-        created: unix_now(),
-        branches: vec![Branch::new(SILENT, Vec::new())],
-        timeout: Some(PATIENCE),
-        wait: Wait::Decided,
-        trace: None,
-    }
-}
-
 /// Transfers between honest ledgers until then, all of which commit.
 async fn load(cluster: &Cluster, phase: &str, until: Instant) -> Result<()> {
     let mut pace = interval(LOAD_PERIOD);
@@ -72,22 +55,6 @@ async fn load(cluster: &Cluster, phase: &str, until: Instant) -> Result<()> {
     Ok(())
 }
 
-/// What the log shows of each transaction, its state and those of its branches; and the number of the other lines.
-fn logged(lines: &[String]) -> Result<(BTreeMap<String, Vec<String>>, usize)> {
-    let (mut transactions, mut others) = (BTreeMap::new(), 0);
-    for line in lines {
-        let line: Value = serde_json::from_str(line).with_context(|| format!("{line} is no JSON"))?;
-        match (line["state"].as_str(), line["transaction_id"].as_str()) {
-            (Some(state), Some(id)) => {
-                let states: &mut Vec<String> = transactions.entry(id.to_owned()).or_default();
-                states.push(format!("{state}: {}", line["branches"]));
-            }
-            _ => others += 1,
-        }
-    }
-    Ok((transactions, others))
-}
-
 #[tokio::test]
 async fn a_participant_that_is_down_for_hours_costs_bounded_calls_lines_and_memory() -> Result<()> {
     let mut plan = watched_plan()?;
@@ -99,59 +66,33 @@ async fn a_participant_that_is_down_for_hours_costs_bounded_calls_lines_and_memo
         .variable("COVENANT_LOG_FORMAT", "json");
     let mut cluster = plan.start().await?;
     let mut silent = Rogue::join(&cluster.coordinator.url(), hello(SILENT, 1)).await?;
-    let mut callers = JoinSet::new();
-    for number in 0..OWED {
-        let (client, transaction) = (cluster.client().clone(), owed(number));
-        callers.spawn(async move { client.execute(&transaction, PATIENCE).await });
-    }
+    let owed = |n| Transfer::new(format!("owed-{n}"), 0).with_branches(vec![Branch::new(SILENT, vec![])]);
+    let callers: Vec<_> = (0..OWED).map(|n| cluster.send(owed(n))).collect();
     let mut attempts = Vec::new();
     for _ in 0..OWED {
         let xid = silent.prepare().await?;
-        silent.say(vec![message(xid, vote(VoteKind::Yes))]).await?;
+        silent.yes(xid).await?;
         attempts.push(xid);
     }
-    for outcome in callers.join_all().await {
-        outcome?;
+    for caller in callers {
+        caller.await??;
     }
 
     // Joined and silent: it reads, and says nothing.
     let before = cluster.coordinator.samples().await?;
-    let began = Instant::now();
-    let until = began + PHASE;
-    let reads = async {
-        // What has come already is read without a look at the clock.
-        while Instant::now() < until
-            && let Ok(read) = timeout_at(until, silent.next()).await
-        {
-            read?;
-        }
-        anyhow::Ok(())
-    };
-    tokio::try_join!(reads, load(&cluster, "silent", until))?;
-    let retries = |samples: &Samples| samples.value("covenant_retries_total");
-    let stormed = cluster.coordinator.samples().await?;
-    let sent = retries(&stormed)? - retries(&before)?;
-    // A pause is at least three quarters of the longest one, once it has grown to that.
-    let pauses = began.elapsed().as_millis() as f64 / (RETRY_CAP_MS as f64 * 0.75);
-    let most = (OWED + HONEST) as f64 * (pauses + 5.0);
-    ensure!(
-        sent > OWED as f64 * 20.0 && sent <= most,
-        "{sent} of at most {most} were sent again"
-    );
+    retries_are_bounded(&cluster, &mut silent, &before).await?;
 
     // Away: nothing is sent to it at all, which shows once the honest transfers have ended.
     drop(silent);
     load(&cluster, "away", Instant::now() + PHASE).await?;
     let of = |name: &str, participant: &str| format!("{name}{{participant=\"{participant}\"}}");
-    let away = wait_until("it alone to owe anything, and to be away", PATIENCE, async || {
+    let away = eventually(async || {
         let samples = cluster.coordinator.samples().await?;
-        ensure!(samples.value(&of("covenant_participant_up", SILENT))? == 0.0);
-        for honest in [LEDGER_A, LEDGER_B] {
-            ensure!(
-                samples.value(&of("covenant_in_doubt", honest))? == 0.0,
-                "{honest}"
-            );
-        }
+        samples.are(&[
+            (&of("covenant_participant_up", SILENT), 0.0),
+            (&of("covenant_in_doubt", LEDGER_A), 0.0),
+            (&of("covenant_in_doubt", LEDGER_B), 0.0),
+        ])?;
         Ok(samples)
     })
     .await?;
@@ -168,32 +109,58 @@ async fn a_participant_that_is_down_for_hours_costs_bounded_calls_lines_and_memo
         silent.commit(xid).await?;
     }
     cluster.quiet(QUIET_TIMEOUT).await?;
-    let (transactions, others) = logged(&cluster.coordinator.process().stderr())?;
+    lines_are_bounded(&cluster.coordinator.process().stderr())
+}
+
+fn retries(samples: &Samples) -> Result<f64> {
+    samples.value("covenant_retries_total")
+}
+
+async fn retries_are_bounded(cluster: &Cluster, silent: &mut Rogue, before: &Samples) -> Result<()> {
+    let began = Instant::now();
+    let until = began + PHASE;
+    let reads = async {
+        // What has come already is read without a look at the clock.
+        while Instant::now() < until
+            && let Ok(read) = timeout_at(until, silent.next()).await
+        {
+            read?;
+        }
+        anyhow::Ok(())
+    };
+    tokio::try_join!(reads, load(cluster, "silent", until))?;
+
+    let stormed = cluster.coordinator.samples().await?;
+    let sent = retries(&stormed)? - retries(before)?;
+    // A pause is at least three quarters of the longest one, once it has grown to that.
+    let pauses = began.elapsed().as_millis() as f64 / (RETRY_CAP_MS as f64 * 0.75);
+    let most = (OWED + HONEST) as f64 * (pauses + 5.0);
     ensure!(
-        others <= MAX_OTHER_LINES,
-        "{others} lines; {}",
-        cluster.coordinator.process().tail()
+        sent > OWED as f64 * 20.0 && sent <= most,
+        "{sent} of at most {most} were sent again"
     );
-    ensure!(
-        transactions.len() > OWED + 100,
-        "only {} transactions",
-        transactions.len()
-    );
+    Ok(())
+}
+
+/// Each transaction has one line for each change of state, and there are few other lines.
+fn lines_are_bounded(lines: &[String]) -> Result<()> {
+    let (mut transactions, mut others) = (BTreeMap::<String, Vec<String>>::new(), Vec::new());
+    for line in lines {
+        let line: Value = serde_json::from_str(line).with_context(|| format!("{line} is no JSON"))?;
+        if let (Some(state), Some(id)) = (line["state"].as_str(), line["transaction_id"].as_str()) {
+            let states = transactions.entry(id.to_owned()).or_default();
+            states.push(format!("{state}: {}", line["branches"]));
+        } else {
+            others.push(line);
+        }
+    }
+    ensure!(others.len() <= MAX_OTHER_LINES, "{others:?}");
+    ensure!(transactions.len() > OWED + 100);
     for (id, states) in transactions {
-        let different: BTreeSet<&String> = states.iter().collect();
-        ensure!(
-            different.len() == states.len(),
-            "{id} changed to what it was: {states:#?}"
-        );
-        let (first, last) = (states.first(), states.last());
-        ensure!(
-            first.is_some_and(|state| state.starts_with("PREPARING: ")),
-            "{id}: {states:#?}"
-        );
-        ensure!(
-            last.is_some_and(|state| state.starts_with("COMMITTED: ")),
-            "{id}: {states:#?}"
-        );
+        let is_whole =
+            states[0].starts_with("PREPARING") && states[states.len() - 1].starts_with("COMMITTED");
+        let repeats = BTreeSet::from_iter(&states).len() < states.len();
+        ensure!(is_whole && !repeats, "{id}: {states:#?}");
     }
     Ok(())
 }

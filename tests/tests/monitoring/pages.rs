@@ -1,11 +1,9 @@
-//! What those see who watch the processes: metrics, liveness, and readiness with its reasons.
+//! The pages for monitoring: metrics, liveness, and readiness with its reasons.
 
-use anyhow::{Result, ensure};
-use covenant_tests::cluster::{LEDGER_B, PATIENCE};
 use covenant_tests::metrics::{Page, Samples, page, raw};
-use covenant_tests::{Transfer, Who, wait_until};
+use covenant_tests::prelude::*;
 
-use crate::{promtool, watched_cluster, watched_plan};
+use crate::{watched_cluster, watched_plan};
 
 async fn ready(address: &str) -> Result<Page> {
     page(address, "/readyz").await
@@ -19,16 +17,13 @@ async fn business_attempts_and_deliveries_are_counted_apart() -> Result<()> {
     // The same again is no other transaction.
     cluster.commits(&transfer).await?;
     cluster.execute(&Transfer::new("T2", 99_999_999)).await?;
-    let samples = wait_until("both branches of T1 to be acknowledged", PATIENCE, async || {
+    let samples = eventually(async || {
         let samples = cluster.coordinator.samples().await?;
-        ensure!(
-            samples.value("covenant_hold_duration_seconds_count")? == 2.0,
-            "{samples:?}"
-        );
+        samples.are(&[("covenant_hold_duration_seconds_count", 2.0)])?;
         Ok(samples)
     })
     .await?;
-    for (name, value) in [
+    samples.are(&[
         ("covenant_transactions_total{outcome=\"COMMITTED\"}", 1.0),
         ("covenant_transactions_total{outcome=\"ABORTED\"}", 1.0),
         ("covenant_aborts_total{reason=\"VOTE_NO\"}", 1.0),
@@ -40,13 +35,7 @@ async fn business_attempts_and_deliveries_are_counted_apart() -> Result<()> {
         ("covenant_in_doubt{participant=\"ledger-b\"}", 0.0),
         ("covenant_alarms_total{code=\"HEURISTIC_DAMAGE\"}", 0.0),
         ("covenant_needs{code=\"SUSPECT\"}", 0.0),
-    ] {
-        ensure!(
-            samples.value(name)? == value,
-            "{name} is {}",
-            samples.value(name)?
-        );
-    }
+    ])?;
     let forces = samples.value("covenant_log_force_duration_seconds_count")?;
     ensure!(
         forces >= 2.0 && samples.value("covenant_log_size_bytes")? > 0.0,
@@ -54,16 +43,14 @@ async fn business_attempts_and_deliveries_are_counted_apart() -> Result<()> {
     );
 
     let ledger = cluster.ledger_a.samples().await?;
-    for (name, value) in [
+    ledger.are(&[
         ("covenant_votes_total{vote=\"YES\"}", 1.0),
         ("covenant_votes_total{vote=\"NO\"}", 1.0),
         ("covenant_branches_total{decision=\"COMMIT\"}", 1.0),
         ("covenant_hold_duration_seconds_count", 1.0),
         ("covenant_branches_in_doubt", 0.0),
         ("covenant_joined", 1.0),
-    ] {
-        ensure!(ledger.value(name)? == value, "{name} is {}", ledger.value(name)?);
-    }
+    ])?;
     ensure!(
         ledger.value("covenant_log_batch_records_count")? >= 2.0,
         "{ledger:?}"
@@ -78,11 +65,7 @@ async fn a_callers_clock_that_is_ahead_is_seen() -> Result<()> {
     transfer.created += 120_000;
     ensure!(cluster.execute(&transfer).await.is_err());
     let samples = cluster.coordinator.samples().await?;
-    ensure!(
-        samples.value("covenant_refused_calls_total{reason=\"CREATED_AHEAD\"}")? == 1.0,
-        "{samples:?}"
-    );
-    Ok(())
+    samples.are(&[("covenant_refused_calls_total{reason=\"CREATED_AHEAD\"}", 1.0)])
 }
 
 #[tokio::test]
@@ -93,31 +76,26 @@ async fn who_is_in_doubt_and_since_when_is_seen_from_both_sides() -> Result<()> 
     cluster.commits(&Transfer::new("T", 1_000)).await?;
     cluster.ledger_b.died_at("p.vote.sent").await?;
     let since = format!("covenant_in_doubt_oldest_start_timestamp_seconds{{participant=\"{LEDGER_B}\"}}");
-    wait_until(
-        "ledger B to be away, in doubt and sent to in vain",
-        PATIENCE,
-        async || {
-            let samples = cluster.coordinator.samples().await?;
-            let of = |name: &str| samples.value(&format!("{name}{{participant=\"{LEDGER_B}\"}}"));
-            ensure!(
-                (of("covenant_in_doubt")?, of("covenant_participant_up")?) == (1.0, 0.0),
-                "{samples:?}"
-            );
-            let since = samples.value(&since)?;
-            ensure!(
-                since >= before - 1.0 && since <= now(),
-                "it is in doubt since {since}"
-            );
-            Ok(())
-        },
-    )
+    eventually(async || {
+        let samples = cluster.coordinator.samples().await?;
+        let of = |name: &str| samples.value(&format!("{name}{{participant=\"{LEDGER_B}\"}}"));
+        ensure!(
+            (of("covenant_in_doubt")?, of("covenant_participant_up")?) == (1.0, 0.0),
+            "{samples:?}"
+        );
+        let since = samples.value(&since)?;
+        ensure!(
+            since >= before - 1.0 && since <= now(),
+            "it is in doubt since {since}"
+        );
+        Ok(())
+    })
     .await?;
     // The ledger alone, without its coordinator: what it holds is seen there, and why it does no work.
     cluster.coordinator.kill()?;
-    cluster.ledger_b.respawn()?;
-    cluster.ledger_b.wait_ready().await?;
+    cluster.ledger_b.restart().await?;
     let samples = cluster.ledger_b.samples().await?;
-    ensure!(samples.value("covenant_branches_in_doubt")? == 1.0, "{samples:?}");
+    samples.are(&[("covenant_branches_in_doubt", 1.0)])?;
     samples.value("covenant_branches_in_doubt_oldest_start_timestamp_seconds")?;
     let unready = ready(&cluster.ledger_b.launch().metrics()?).await?;
     ensure!(
@@ -128,8 +106,7 @@ async fn who_is_in_doubt_and_since_when_is_seen_from_both_sides() -> Result<()> 
 }
 
 fn now() -> f64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.unwrap_or_default().as_secs_f64()
+    covenant_client::unix_now() as f64 / 1_000.0
 }
 
 #[tokio::test]
@@ -137,13 +114,7 @@ async fn readiness_says_why_not_and_liveness_stays() -> Result<()> {
     let cluster = watched_cluster().await?;
     let address = &cluster.coordinator.launch().metrics()?;
     ensure!(cluster.coordinator.ready()["metrics_listen"] == *address);
-    ensure!(
-        ready(address).await?
-            == Page {
-                status: 200,
-                text: "ready\n".to_owned()
-            }
-    );
+    assert_eq!(ready(address).await?.text, "ready\n");
     let verbose = page(address, "/readyz?verbose").await?;
     for check in ["replayed", "log_whole", "log_writable", "not_drained", "clock"] {
         ensure!(verbose.text.contains(&format!("[+] {check}\n")), "{verbose:?}");
@@ -152,25 +123,18 @@ async fn readiness_says_why_not_and_liveness_stays() -> Result<()> {
     for check in ["replayed", "joined", "log_writable"] {
         ensure!(ledger.text.contains(&format!("[+] {check}\n")), "{ledger:?}");
     }
-    cluster
-        .covenant("coordinator drain --reason test --yes")
-        .await?
-        .exits(0)?;
+    cluster.exits(0, "coordinator drain --reason test --yes").await?;
     let drained = ready(address).await?;
     ensure!(
         drained.status == 503 && drained.text.contains("coordinator undrain"),
         "{drained:?}"
     );
     let samples = cluster.coordinator.samples().await?;
-    ensure!(
-        samples.value("covenant_ready{check=\"not_drained\"}")? == 0.0,
-        "{samples:?}"
-    );
+    samples.are(&[("covenant_ready{check=\"not_drained\"}", 0.0)])?;
     ensure!(page(address, "/livez").await?.status == 200);
     cluster
-        .covenant("coordinator undrain --reason test --yes")
-        .await?
-        .exits(0)?;
+        .exits(0, "coordinator undrain --reason test --yes")
+        .await?;
     ensure!(ready(address).await?.status == 200);
     ensure!(page(address, "/").await?.status == 404);
     ensure!(
@@ -195,7 +159,9 @@ async fn the_names_of_all_metrics_are_as_prometheus_wants_them() -> Result<()> {
     for server in [&cluster.coordinator, &cluster.ledger_a] {
         let text = page(&server.launch().metrics()?, "/metrics").await?.text;
         ensure!(Samples::read(&text)?.0.len() > 50, "{text}");
-        promtool(&["check", "metrics"], &text)?;
+        shell("printf %s \"$PAGE\" | promtool check metrics")
+            .env("PAGE", text)
+            .output()?;
     }
     Ok(())
 }

@@ -1,32 +1,27 @@
-//! Operators decide by hand, with the command alone, against real processes: whatever dies on the way, damage is found when
-//! the two sides hear of each other, stands beside the outcome, and stays until it is forgotten.
+//! An operator resolves a branch by hand. Whatever crashes on the way, a wrong decision is found when both sides
+//! meet again, is shown beside the outcome, and stays until it is forgotten.
 
-use std::process::Command;
-use std::time::Duration;
-
-use anyhow::{Context, Result, ensure};
-use covenant_client::{Error, Outcome};
+use covenant_client::Transaction;
 use covenant_fault::CrashPoint;
-use covenant_tests::binary::binary;
 use covenant_tests::checks;
-use covenant_tests::cluster::{LEDGER_B, OPENING, PATIENCE, Plan, QUIET_TIMEOUT};
-use covenant_tests::process::{Process, covenant_at, proposed};
-use covenant_tests::{Cluster, Ran, Transfer, Who, wait_until};
-use serde_json::Value;
+use covenant_tests::prelude::*;
 
 const AMOUNT: i64 = 1_000;
 
-/// Runs the command against ledger B's own door.
-async fn at_b(cluster: &Cluster, line: &str) -> Result<Ran> {
-    covenant_at(&cluster.ledger_b.url(), line).await
+const ABORT_T: &str = "branch resolve T --abort --reason lost --actor anne --yes";
+const COMMIT_T: &str = "branch resolve T --commit --reason lost --yes";
+const FORGET_T: &str = "heuristic forget T --participant ledger-b --reason corrected --yes";
+
+/// Ledger B's list of branches in doubt has these values.
+async fn at_b(cluster: &Cluster, expected: &str) -> Result<()> {
+    cluster.ledger_b.json(0, "in-doubt").await?.has(expected)
 }
 
 /// `T`, of which ledger B voted YES and died, and then its coordinator died too, before it decided.
 async fn undecided() -> Result<Cluster> {
-    let plan = Plan::new()?.with(Who::LedgerB, |launch| launch.crash_at("p.vote.sent:T"));
-    let mut cluster = plan.start().await?;
+    let mut cluster = Cluster::crashing(Who::LedgerB, "p.vote.sent:T").await?;
     cluster.ledger_a.process().pause()?;
-    let caller = tokio::spawn(sent(&cluster));
+    let caller = cluster.send(slow());
     cluster.ledger_b.died_at("p.vote.sent").await?;
     caller.abort();
     cluster.coordinator.kill()?;
@@ -34,138 +29,80 @@ async fn undecided() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// `T` as its caller sends it, with the longest deadline.
-fn sent(cluster: &Cluster) -> impl Future<Output = Result<Outcome, Error>> + use<> {
-    let slow = Transfer {
-        timeout: Duration::from_secs(60),
-        ..Transfer::new("T", AMOUNT)
-    };
-    let client = cluster.client().clone();
-    async move { client.execute(&slow.transaction(), slow.timeout).await }
-}
-
-async fn heuristics(cluster: &Cluster) -> Result<Vec<Value>> {
-    let listed = cluster
-        .covenant("heuristic list -o json")
-        .await?
-        .exits(0)?
-        .json()?;
-    Ok(listed["heuristics"].as_array().context("a list")?.clone())
+/// `T` with the longest deadline.
+fn slow() -> Transaction {
+    let transfer = Transfer::new("T", AMOUNT);
+    transfer.within(Duration::from_secs(60)).transaction()
 }
 
 /// Waits until the coordinator knows what was done at B, and that it is damage.
 async fn damage(cluster: &Cluster, what: &str) -> Result<Value> {
-    let mut found = Value::Null;
-    wait_until("the damage to be found", PATIENCE, async || {
-        let known = heuristics(cluster).await?;
-        let one = known.first().context("none is known")?;
-        ensure!(
-            one["participant"] == LEDGER_B && one["what"] == what && one["damage"] == true,
-            "{one}"
-        );
-        found.clone_from(one);
-        Ok(())
-    })
-    .await?;
-    let status = cluster.covenant("status -o json").await?.exits(1)?.json()?;
-    ensure!(status["needs"][0]["code"] == "HEURISTIC_DAMAGE", "{status}");
+    let known = cluster.shows(0, "heuristic list", "heuristics.0.damage=true");
+    let found = known.await?["heuristics"][0].take();
+    found.has(&format!("participant=ledger-b what={what}"))?;
+    let status = cluster.json(1, "status").await?;
+    status.has("needs.0.code=HEURISTIC_DAMAGE")?;
     Ok(found)
 }
 
 async fn forgotten(cluster: &Cluster) -> Result<()> {
-    wait_until(
-        "the heuristic to be forgotten on both sides",
-        PATIENCE,
-        async || {
-            let known = heuristics(cluster).await?;
-            ensure!(known.is_empty(), "{known:?}");
-            let waits = at_b(cluster, "in-doubt -o json").await?.exits(0)?.json()?;
-            ensure!(waits["branches"] == serde_json::json!([]), "{waits}");
-            Ok(())
-        },
-    )
-    .await
-}
-
-async fn bob(cluster: &Cluster) -> Result<i64> {
-    let ledger = cluster.ledger(Who::LedgerB).await?;
-    let bob = ledger.accounts.iter().find(|account| account.account == "bob");
-    Ok(bob.context("bob has an account")?.posted)
+    cluster.shows(0, "heuristic list", "heuristics=[]").await?;
+    eventually(async || at_b(cluster, "branches=[]").await).await
 }
 
 /// COMMIT was decided and B aborted by hand; at `point` a process dies.
 async fn aborted_by_hand(point: Option<CrashPoint>) -> Result<()> {
-    let armed = |who: Who| point.filter(|point| point.name().starts_with("c.") == (who == Who::Coordinator));
+    let point = point.map_or("", |point| point.name());
+    let respawn = |server: &mut Server, side: &str| {
+        let mut launch = server.launch().plain();
+        if point.starts_with(side) {
+            launch = launch.crash_at(format!("{point}:T"));
+        }
+        server.respawn_as(&launch)
+    };
+    let revive = async |server: &mut Server, at: &str| {
+        if point == at {
+            server.died_at(at).await?;
+            server.restart().await?;
+        }
+        anyhow::Ok(())
+    };
     let mut cluster = Cluster::with_ledger_b_in_doubt(AMOUNT).await?;
     cluster.coordinator.kill()?;
-    let mut launch = cluster.ledger_b.launch().plain();
-    if let Some(point) = armed(Who::LedgerB) {
-        launch = launch.crash_at(format!("{point}:T"));
-    }
-    cluster.ledger_b.respawn_as(&launch)?;
+    respawn(&mut cluster.ledger_b, "p.")?;
     cluster.ledger_b.wait_ready().await?;
-    let waits = at_b(&cluster, "in-doubt -o json").await?.exits(0)?.json()?;
-    ensure!(waits["branches"][0]["state"] == "PREPARED", "{waits}");
-    let held = &waits["branches"][0]["holds"][0];
-    ensure!(held["account"] == "bob" && held["amount"] == AMOUNT, "{waits}");
-    // Nobody is there to ask, so it must be said.
-    at_b(&cluster, "branch resolve T --abort --reason lost")
-        .await?
-        .exits(2)?;
-    let resolve = "branch resolve T --abort --reason lost --yes -o json";
-    if point == Some(CrashPoint::PHeuristicForced) {
-        at_b(&cluster, resolve).await?.exits(7)?;
-        cluster.ledger_b.died_at("p.heuristic.forced").await?;
-        cluster.ledger_b.restart().await?;
+    let held = "branches.0.state=PREPARED branches.0.holds.0.account=bob branches.0.holds.0.amount=1000";
+    at_b(&cluster, held).await?;
+    // Without a terminal it cannot ask for confirmation.
+    cluster.ledger_b.exits(2, &ABORT_T.replace("--yes", "")).await?;
+    if point == "p.heuristic.forced" {
+        cluster.ledger_b.exits(7, ABORT_T).await?;
+        revive(&mut cluster.ledger_b, point).await?;
     } else {
-        let resolved = at_b(&cluster, resolve).await?.exits(0)?.json()?;
-        ensure!(
-            resolved["decision"] == "ABORT" && resolved["done"] == true,
-            "{resolved}"
-        );
+        let resolved = cluster.ledger_b.json(0, ABORT_T).await?;
+        resolved.has("decision=ABORT done=true")?;
+        let audit = cluster.ledger_b.json(0, "audit list").await?;
+        audit["entries"][0]
+            .has("order=Resolve transaction_id=T after=HEURISTIC_ABORT actor=anne reason=lost")?;
+        cluster.ledger_b.exits(0, "audit verify").await?;
     }
-    let waits = at_b(&cluster, "in-doubt -o json").await?.exits(0)?.json()?;
-    ensure!(waits["branches"][0]["state"] == "HEURISTIC_ABORT", "{waits}");
-    ensure!(bob(&cluster).await? == 0, "it was aborted");
+    at_b(&cluster, "branches.0.state=HEURISTIC_ABORT").await?;
+    assert_eq!(cluster.bob().await?, 0);
 
-    let mut launch = cluster.coordinator.launch().plain();
-    if let Some(point) = armed(Who::Coordinator) {
-        launch = launch.crash_at(format!("{point}:T"));
-    }
-    cluster.coordinator.respawn_as(&launch)?;
-    if point == Some(CrashPoint::CHeuristicForced) {
-        cluster.coordinator.died_at("c.heuristic.forced").await?;
-        cluster.coordinator.restart().await?;
-    }
+    respawn(&mut cluster.coordinator, "c.")?;
+    revive(&mut cluster.coordinator, "c.heuristic.forced").await?;
     damage(&cluster, "ABORT").await?;
-    let outcome = cluster.covenant("tx get T -o json").await?.exits(0)?.json()?;
-    ensure!(
-        outcome["outcome"] == "COMMITTED" && outcome["heuristic"] == "ABORT",
-        "{outcome}"
-    );
+    let damaged = "outcome=COMMITTED heuristic=ABORT";
+    cluster.json(0, "tx get T").await?.has(damaged)?;
 
-    let forget = "heuristic forget T --participant ledger-b --reason corrected --yes";
-    let ran = cluster.covenant(forget).await?;
-    if point == Some(CrashPoint::CForgetForced) {
-        ran.exits(7)?;
-        cluster.coordinator.died_at("c.forget.forced").await?;
-        cluster.coordinator.restart().await?;
-    } else {
-        ran.exits(0)?;
-    }
-    if point == Some(CrashPoint::PForgottenForced) {
-        cluster.ledger_b.died_at("p.forgotten.forced").await?;
-        cluster.ledger_b.restart().await?;
-    }
+    let code = if point == "c.forget.forced" { 7 } else { 0 };
+    cluster.exits(code, FORGET_T).await?;
+    revive(&mut cluster.coordinator, "c.forget.forced").await?;
+    revive(&mut cluster.ledger_b, "p.forgotten.forced").await?;
     forgotten(&cluster).await?;
     cluster.quiet(QUIET_TIMEOUT).await?;
-    cluster.covenant("status").await?.exits(0)?;
-    let outcome = cluster.covenant("tx get T -o json").await?.exits(0)?.json()?;
-    ensure!(
-        outcome["outcome"] == "COMMITTED" && outcome["heuristic"] == "ABORT",
-        "{outcome}"
-    );
-    Ok(())
+    cluster.exits(0, "status").await?;
+    cluster.json(0, "tx get T").await?.has(damaged)
 }
 
 #[tokio::test]
@@ -193,50 +130,40 @@ async fn every_crash_point_of_a_decision_by_hand_is_survived() -> Result<()> {
 async fn a_commit_by_hand_against_abort_is_damage_although_no_record_of_the_abort_is_left() -> Result<()> {
     let mut cluster = undecided().await?;
     cluster.ledger_b.restart().await?;
-    let resolve = "branch resolve T --commit --reason lost --yes";
-    at_b(&cluster, resolve).await?.exits(0)?;
-    ensure!(bob(&cluster).await? == AMOUNT, "it was committed");
-    at_b(&cluster, resolve).await?.exits(6)?;
+    cluster.ledger_b.exits(0, COMMIT_T).await?;
+    ensure!(cluster.bob().await? == AMOUNT, "it was committed");
+    cluster.ledger_b.exits(6, COMMIT_T).await?;
     cluster.coordinator.restart().await?;
     let found = damage(&cluster, "COMMIT").await?;
     // The coordinator knows the attempt only by its number.
-    ensure!(found["transaction_id"].is_null(), "{found}");
+    found.has("transaction_id=null")?;
     let xid = found["xid"].as_str().context("it has an xid")?;
-    let by_name = "heuristic forget T --participant ledger-b --reason corrected --yes -o json";
-    let refused = cluster.covenant(by_name).await?.exits(3)?.json()?;
-    let next = refused["error"]["next"].as_str().context("a command")?;
-    ensure!(proposed(next).await?.exits(0)?.stdout.contains(xid), "{next}");
+    let refused = cluster.json(3, FORGET_T).await?;
+    shell(refused.text("error.next")?)
+        .exits(0)
+        .await?
+        .prints(&[xid])?;
     let forget = format!("heuristic forget {xid} --participant ledger-b --reason corrected --yes");
-    cluster.covenant(&forget).await?.exits(0)?;
+    cluster.exits(0, &forget).await?;
     forgotten(&cluster).await?;
-    cluster.covenant("status").await?.exits(0)?;
+    cluster.exits(0, "status").await?;
     Ok(())
 }
 
 /// Names the one difference and runs what is proposed for it; then there is none.
 async fn settle(cluster: &Cluster, kind: &str) -> Result<()> {
     let found = cluster.reconcile().await?.exits(1)?.json()?;
-    let differences = found["differences"].as_array().context("a list")?;
-    ensure!(differences.len() == 1, "{found}");
-    let one = &differences[0];
-    ensure!(
-        one["kind"] == kind && one["transaction_id"] == "T" && one["participant"] == LEDGER_B,
-        "{one}"
-    );
-    let next: Vec<&str> = one["next"]
-        .as_array()
-        .context("commands")?
-        .iter()
-        .filter_map(Value::as_str)
-        .collect();
-    let [correct, forget] = next[..] else {
-        anyhow::bail!("{one}")
+    assert_eq!(found.column("differences", "kind")?, [kind]);
+    let one = &found["differences"][0];
+    one.has("transaction_id=T participant=ledger-b")?;
+    let [correct, forget] = one.column("next", "")?[..] else {
+        bail!("{one}")
     };
-    proposed(correct).await?.exits(0)?;
+    shell(correct).await?.exits(0)?;
     // The same again is the same correction.
-    proposed(correct).await?.exits(0)?;
+    shell(correct).await?.exits(0)?;
     cluster.reconcile().await?.exits(0)?;
-    proposed(&format!("{forget} --yes")).await?.exits(0)?;
+    shell(format!("{forget} --yes")).await?.exits(0)?;
     forgotten(cluster).await?;
     cluster.reconcile().await?.exits(0)?;
     Ok(())
@@ -246,17 +173,13 @@ async fn settle(cluster: &Cluster, kind: &str) -> Result<()> {
 async fn reconcile_names_what_was_aborted_by_hand_and_the_commands_that_settle_it() -> Result<()> {
     let mut cluster = Cluster::with_ledger_b_in_doubt(AMOUNT).await?;
     cluster.coordinator.kill()?;
-    let launch = cluster.ledger_b.launch().plain();
-    cluster.ledger_b.respawn_as(&launch)?;
-    cluster.ledger_b.wait_ready().await?;
-    at_b(&cluster, "branch resolve T --abort --reason lost --yes")
-        .await?
-        .exits(0)?;
+    cluster.ledger_b.restart().await?;
+    cluster.ledger_b.exits(0, ABORT_T).await?;
     cluster.coordinator.restart().await?;
     cluster.commits(&Transfer::new("U", 1)).await?;
     damage(&cluster, "ABORT").await?;
     settle(&cluster, "EFFECT_MISSING").await?;
-    ensure!(bob(&cluster).await? == AMOUNT + 1, "bob has what was missing");
+    ensure!(cluster.bob().await? == AMOUNT + 1, "bob has what was missing");
     cluster.check(&[]).await?;
     Ok(())
 }
@@ -265,35 +188,37 @@ async fn reconcile_names_what_was_aborted_by_hand_and_the_commands_that_settle_i
 async fn reconcile_names_what_was_committed_by_hand_and_nobody_decided() -> Result<()> {
     let mut cluster = undecided().await?;
     cluster.ledger_b.restart().await?;
-    at_b(&cluster, "branch resolve T --commit --reason lost --yes")
-        .await?
-        .exits(0)?;
+    cluster.ledger_b.exits(0, COMMIT_T).await?;
     cluster.coordinator.restart().await?;
     cluster.commits(&Transfer::new("U", 1)).await?;
     damage(&cluster, "COMMIT").await?;
     // While he has spent it, it cannot be taken back, and that try has used its id up.
     let move_it = format!("transfer --amount {AMOUNT} --currency THB");
     let spend = format!("{move_it} --from ledger-b/bob --to ledger-a/alice --id SPENT");
-    cluster.covenant(&spend).await?.exits(0)?;
+    cluster.exits(0, &spend).await?;
     let found = cluster.reconcile().await?.exits(1)?.json()?;
     let first = found["differences"][0]["next"][0].as_str().context("a command")?;
-    proposed(first).await?.exits(1)?;
+    shell(first).await?.exits(1)?;
     let back = format!("{move_it} --from ledger-a/alice --to ledger-b/bob --id BACK");
-    cluster.covenant(&back).await?.exits(0)?;
+    cluster.exits(0, &back).await?;
     settle(&cluster, "EFFECT_NOT_DECIDED").await?;
-    ensure!(bob(&cluster).await? == 1, "bob has no more than he should");
+    ensure!(cluster.bob().await? == 1, "bob has no more than he should");
     // The log knows nothing of that attempt; the money is there nevertheless.
     let world = cluster.quiet(QUIET_TIMEOUT).await?;
     checks::s14_conservation(&world, OPENING.into())?;
     Ok(())
 }
 
-/// What needs a person at ledger B.
-async fn needs_at_b(cluster: &Cluster) -> Result<Vec<Value>> {
-    let status = cluster.covenant("status -o json").await?.json()?;
-    let needs = status["needs"].as_array().context("a list")?;
-    let at_b = needs.iter().filter(|need| need["participant"] == LEDGER_B);
-    Ok(at_b.map(|need| need["code"].clone()).collect())
+/// Waits until `status` lists exactly these codes for ledger B.
+async fn needs_at_b(cluster: &Cluster, codes: &[&str]) -> Result<()> {
+    wait_until("the needs", 2 * PATIENCE, async || {
+        let status = cluster.covenant("status -o json").await?.json()?;
+        let needs = status.list("needs")?.iter();
+        let at_b = needs.filter(|need| need["participant"] == LEDGER_B);
+        ensure!(at_b.map(|need| &need["code"]).eq(codes), "{status}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test]
@@ -303,49 +228,26 @@ async fn what_a_lost_log_left_in_doubt_is_shown_by_its_successor_and_ends_by_com
     std::fs::remove_dir_all(cluster.coordinator.launch().data_dir())?;
     let forget = "branch forget T --reason lost --yes -o json";
     let refused = async |cluster: &Cluster, code: &str| {
-        let told = at_b(cluster, forget).await?.exits(6)?.json()?;
+        let told = cluster.ledger_b.exits(6, forget).await?.json()?;
         ensure!(told["error"]["code"] == code, "{told}");
         Ok(())
     };
     refused(&cluster, "NOT_BY_HAND").await?;
     cluster.coordinator.restart().await?;
-    let is_shown = async || {
-        let needs = needs_at_b(&cluster).await?;
-        ensure!(needs == ["UNDECIDABLE"], "{needs:?}");
-        Ok(())
-    };
-    wait_until("it to be shown", PATIENCE, is_shown).await?;
-    at_b(&cluster, "branch resolve T --abort --reason lost --yes")
-        .await?
-        .exits(0)?;
+    needs_at_b(&cluster, &["UNDECIDABLE"]).await?;
+    cluster.ledger_b.exits(0, ABORT_T).await?;
     cluster.coordinator.kill()?;
-    wait_until("ledger B to be away", PATIENCE, async || {
-        refused(&cluster, "COORDINATOR_AWAY").await
-    })
-    .await?;
+    eventually(async || refused(&cluster, "COORDINATOR_AWAY").await).await?;
     cluster.coordinator.restart().await?;
     cluster.wait_joined().await?;
-    let is_shown = async || {
-        let needs = needs_at_b(&cluster).await?;
-        ensure!(needs == ["UNDECIDABLE"], "{needs:?}");
-        Ok(())
-    };
-    wait_until("its report to be shown", PATIENCE, is_shown).await?;
-    at_b(&cluster, forget).await?.exits(0)?;
-    let orders = at_b(&cluster, "audit list -o json").await?.exits(0)?;
-    ensure!(orders.stdout.contains("ForgetBranch"), "{}", orders.stdout);
-    let waits = at_b(&cluster, "in-doubt -o json").await?.exits(0)?.json()?;
-    ensure!(waits["branches"] == serde_json::json!([]), "{waits}");
-    wait_until("nobody to be needed", 2 * PATIENCE, async || {
-        let needs = needs_at_b(&cluster).await?;
-        ensure!(needs.is_empty(), "{needs:?}");
-        Ok(())
-    })
-    .await?;
-    cluster.ledger_b.kill()?;
-    cluster.ledger_b.restart().await?;
-    let waits = at_b(&cluster, "in-doubt -o json").await?.exits(0)?.json()?;
-    ensure!(waits["branches"] == serde_json::json!([]), "{waits}");
+    needs_at_b(&cluster, &["UNDECIDABLE"]).await?;
+    cluster.ledger_b.exits(0, forget).await?;
+    let orders = cluster.ledger_b.exits(0, "audit list -o json").await?;
+    orders.prints(&["ForgetBranch"])?;
+    at_b(&cluster, "branches=[]").await?;
+    needs_at_b(&cluster, &[]).await?;
+    cluster.ledger_b.kill_and_restart().await?;
+    at_b(&cluster, "branches=[]").await?;
     Ok(())
 }
 
@@ -353,46 +255,19 @@ async fn what_a_lost_log_left_in_doubt_is_shown_by_its_successor_and_ends_by_com
 async fn nothing_is_decided_by_hand_while_the_coordinator_answers() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     cluster.ledger_a.process().pause()?;
-    let caller = tokio::spawn(sent(&cluster));
-    wait_until("ledger B to be prepared", PATIENCE, async || {
-        let waits = at_b(&cluster, "in-doubt -o json").await?.exits(0)?.json()?;
-        ensure!(waits["branches"][0]["state"] == "PREPARED", "{waits}");
-        Ok(())
-    })
-    .await?;
-    let refused = at_b(&cluster, "branch resolve T --commit --reason hasty --yes -o json")
-        .await?
-        .exits(6)?;
-    ensure!(
-        refused.json()?["error"]["code"] == "COORDINATOR_SAYS_PENDING",
-        "{}",
-        refused.stdout
-    );
-    // What may be done instead, and first what it would bring.
-    let would = cluster
-        .covenant("tx abort T --reason hasty --dry-run -o json")
-        .await?
-        .exits(0)?
-        .json()?;
-    ensure!(
-        would["consequences"].as_array().map(Vec::len) == Some(2),
-        "{would}"
-    );
-    cluster
-        .covenant("tx abort T --reason hasty --yes --etag 0000000000000000")
-        .await?
-        .exits(6)?;
-    cluster
-        .covenant("tx abort T --reason hasty --yes")
-        .await?
-        .exits(0)?;
-    let told = caller.await??;
-    ensure!(told.word() == "ABORTED", "{told:?}");
+    let caller = cluster.send(slow());
+    eventually(async || at_b(&cluster, "branches.0.state=PREPARED").await).await?;
+    let refused = cluster.ledger_b.json(6, COMMIT_T).await?;
+    refused.has("error.code=COORDINATOR_SAYS_PENDING")?;
+    // The operator may abort it at the coordinator instead.
+    let abort = |flags| cluster.covenant("tx abort T --reason hasty").words(flags);
+    assert_eq!(abort("--dry-run").json(0).await?.list("consequences")?.len(), 2);
+    abort("--yes --etag 0000000000000000").exits(6).await?;
+    abort("--yes").exits(0).await?;
+    caller.await??.is("ABORTED")?;
     cluster.ledger_a.process().go_on()?;
-    let waits = at_b(&cluster, "in-doubt -o json").await?.exits(0)?.json()?;
-    ensure!(waits["branches"] == serde_json::json!([]), "{waits}");
-    cluster.check(&[]).await?;
-    cluster.stop_and_check_logs().await
+    eventually(async || at_b(&cluster, "branches=[]").await).await?;
+    cluster.ends_with(0).await
 }
 
 #[tokio::test]
@@ -400,23 +275,11 @@ async fn who_interrupts_a_decision_by_hand_hears_that_it_may_have_been_done() ->
     let mut cluster = Cluster::with_ledger_b_in_doubt(AMOUNT).await?;
     // It is up and says nothing, so the participant waits for it.
     cluster.coordinator.process().pause()?;
-    cluster.ledger_b.respawn()?;
-    cluster.ledger_b.wait_ready().await?;
-    let line = "branch resolve T --abort --reason lost --yes --participant-endpoint";
-    let mut command = Command::new(binary()?);
-    command.args(line.split(' ')).arg(cluster.ledger_b.url());
-    let mut resolve = Process::spawn("a decision by hand", &mut command)?;
-    wait_until("it to say what it waits for", PATIENCE, async || {
-        let said = resolve.stderr().join("\n");
-        ensure!(said.contains("asks the coordinator first"), "{said}");
-        Ok(())
-    })
-    .await?;
+    cluster.ledger_b.restart().await?;
+    let mut resolve = cluster.ledger_b.covenant(ABORT_T).spawn()?;
+    resolve.says(&["asks the coordinator first"]).await?;
     resolve.interrupt()?;
-    let status = resolve.exited(PATIENCE).await?;
-    let said = resolve.stderr().join("\n");
-    ensure!(status.code() == Some(7), "{status}: {said}");
-    let next = said.lines().find_map(|line| line.strip_prefix("next: "));
-    proposed(next.with_context(|| said.clone())?).await?.exits(0)?;
+    let ran = resolve.finished(PATIENCE).await?.exits(7)?;
+    shell(ran.next()?).exits(0).await?;
     cluster.coordinator.process().go_on()
 }

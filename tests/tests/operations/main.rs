@@ -5,6 +5,7 @@ mod backup;
 mod by_hand;
 mod damaged_logs;
 mod demo;
+mod full_disk;
 mod log;
 mod operators;
 mod readme;

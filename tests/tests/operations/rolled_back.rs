@@ -1,42 +1,24 @@
-//! A participant whose data is older than what it acknowledged does not join, at whichever start; the one whose data was used
-//! last still does, and an operator may take the older one knowingly.
+//! A participant whose data is older than what it acknowledged cannot join, at any start. The newest data still can,
+//! and an operator may knowingly accept the older.
 
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
-use covenant_tests::binary::repository;
-use covenant_tests::cluster::{LEDGER_B, PATIENCE, Plan, QUIET_TIMEOUT};
 use covenant_tests::postgres::{Postgres, connect};
-use covenant_tests::process::proposed;
-use covenant_tests::{Cluster, Launch, Server, Transfer, Who, python, wait_until};
+use covenant_tests::prelude::*;
+use covenant_tests::python;
 
 /// How often the older state is started; the coordinator restarts before the last time.
 const STARTS: usize = 3;
 
 /// Waits until this ledger was told that it is too old, and sees that it has not joined.
 async fn is_refused(cluster: &Cluster, older: &mut Server) -> Result<()> {
-    wait_until("the refusal", PATIENCE, async || {
-        let log = older.process().tail();
-        ensure!(log.contains("that it does not know any more"), "{log}");
-        Ok(())
-    })
-    .await?;
-    let shown = format!("participant show {LEDGER_B} -o json");
-    let shown = cluster.covenant(&shown).await?.exits(0)?.json()?;
-    ensure!(shown["joined"] == false, "{shown}");
-    let status = cluster.covenant("status -o json").await?.exits(1)?.json()?;
-    let need = &status["needs"][0];
-    ensure!(need["code"] == "STATE_ROLLED_BACK", "{status}");
-    // What it says to look at says why.
-    let next = need["next"].as_str().context("a command")?;
-    let shown = proposed(next).await?.exits(0)?;
-    ensure!(
-        shown.stdout.contains("that it does not know any more"),
-        "{}",
-        shown.stdout
-    );
-    Ok(())
+    let why = ["that it does not know any more"];
+    older.says(&why).await?;
+    let shown = cluster.json(0, "participant show ledger-b").await?;
+    shown.has("joined=false")?;
+    let status = cluster.json(1, "status").await?;
+    status.has("needs.0.code=STATE_ROLLED_BACK")?;
+    shell(status.text("needs.0.next")?).exits(0).await?.prints(&why)
 }
 
 /// Three transfers of 100, the second and third of them after `older` was made of ledger B's data. The older state is refused,
@@ -55,8 +37,7 @@ async fn only_the_last_state_joins(
     cluster.ledger_b.stop_cleanly().await?;
     for start in 1..=STARTS {
         if start == STARTS {
-            cluster.coordinator.kill()?;
-            cluster.coordinator.restart().await?;
+            cluster.coordinator.kill_and_restart().await?;
         }
         let mut started = older.start().await?;
         is_refused(&cluster, &mut started).await?;
@@ -66,18 +47,13 @@ async fn only_the_last_state_joins(
     cluster.wait_joined().await?;
     told.push(cluster.commits(&Transfer::new("T3", 100)).await?);
     let world = cluster.check(&told).await?;
-    ensure!(world.account("bob")?.posted == 300, "{:?}", world.account("bob")?);
+    assert_eq!(world.account("bob")?.posted, 300);
     Ok((cluster, older))
 }
 
 /// A ledger on a copy of this one's directory.
 async fn copied(ledger: &Launch, coordinator: &str, to: &Path) -> Result<Launch> {
-    let copied = Command::new("cp")
-        .arg("-a")
-        .arg(ledger.data_dir())
-        .arg(to)
-        .status()?;
-    ensure!(copied.success(), "cp: {copied}");
+    program("cp -a").arg(ledger.data_dir()).arg(to).output()?;
     Launch::ledger(LEDGER_B, to, coordinator)
 }
 
@@ -99,16 +75,13 @@ async fn an_empty_ledger_in_the_place_of_another_needs_a_person_until_that_is_ba
     let (url, empty) = (cluster.coordinator.url(), cluster.directory().join("empty"));
     let mut wrong = Launch::ledger(LEDGER_B, &empty, &url)?.start().await?;
     cluster.wait_joined().await?;
-    let status = cluster.covenant("status -o json").await?.exits(1)?.json()?;
+    let status = cluster.json(1, "status").await?;
     let need = &status["needs"][0];
-    ensure!(
-        need["code"] == "LINEAGE_CHANGED" && need["participant"] == LEDGER_B,
-        "{status}"
-    );
+    need.has("code=LINEAGE_CHANGED participant=ledger-b")?;
     wrong.stop_cleanly().await?;
     cluster.ledger_b.restart().await?;
     cluster.wait_joined().await?;
-    cluster.covenant("status").await?.exits(0)?;
+    cluster.exits(0, "status").await?;
     Ok(())
 }
 
@@ -116,10 +89,8 @@ async fn an_empty_ledger_in_the_place_of_another_needs_a_person_until_that_is_ba
 async fn a_copy_of_a_python_ledger_is_refused_at_every_start_and_the_original_joins() -> Result<()> {
     let words = python::ledger().await?;
     let program = words.clone();
-    let cluster = Plan::new()?
-        .with(Who::LedgerB, |launch| launch.program(program))
-        .start()
-        .await?;
+    let plan = Plan::new()?.with(Who::LedgerB, |launch| launch.program(program));
+    let cluster = plan.start().await?;
     let (url, copy) = (cluster.coordinator.url(), cluster.directory().join("copy"));
     let make = async |last: &Launch| Ok(copied(last, &url, &copy).await?.program(words));
     only_the_last_state_joins(cluster, make).await?;
@@ -131,10 +102,8 @@ async fn a_restored_database_is_refused_until_an_operator_takes_it_and_its_books
 -> Result<()> {
     let server = Postgres::shared()?;
     let database = server.database("last").await?;
-    let cluster = Plan::new()?
-        .with(Who::LedgerB, |launch| launch.in_database(&database))
-        .start()
-        .await?;
+    let plan = Plan::new()?.with(Who::LedgerB, |launch| launch.in_database(&database));
+    let cluster = plan.start().await?;
     let (url, nowhere) = (cluster.coordinator.url(), cluster.directory().join("none"));
     let make = async |_: &Launch| {
         let admin = connect(&server.server.url("postgres")).await?;
@@ -150,7 +119,7 @@ async fn a_restored_database_is_refused_until_an_operator_takes_it_and_its_books
     let mut restored = older.start().await?;
     is_refused(&cluster, &mut restored).await?;
     let retire = format!("participant retire {LEDGER_B} --reason lost --yes");
-    cluster.covenant(&retire).await?.exits(0)?;
+    cluster.exits(0, &retire).await?;
     cluster.wait_joined().await?;
     let runbook = std::fs::read_to_string(repository().join("deploy/RUNBOOK.md"))?;
     let (_, section) = runbook
@@ -163,17 +132,16 @@ async fn a_restored_database_is_refused_until_an_operator_takes_it_and_its_books
         .context("it says how the books are compared")?
         .replace("http://127.0.0.1:7410", &cluster.ledger_a.url())
         .replace("http://127.0.0.1:7411", &restored.url());
-    let found = proposed(&format!("{reconcile} --endpoint {}", cluster.coordinator.url()))
+    let found = shell(format!("{reconcile} --endpoint {}", cluster.coordinator.url()))
         .await?
         .exits(1)?;
     for lost in ["T2", "T3"] {
         let transfer = format!("--amount 100 --currency THB --id correction:{LEDGER_B}:{lost}");
-        ensure!(found.stderr.contains(&transfer), "{}", found.stderr);
+        found.says(&[&transfer])?;
     }
     restored.stop_cleanly().await?;
     // It was taken as it is, also after a restart.
-    cluster.coordinator.kill()?;
-    cluster.coordinator.restart().await?;
+    cluster.coordinator.kill_and_restart().await?;
     let restored = older.start().await?;
     cluster.wait_joined().await?;
     drop(restored);

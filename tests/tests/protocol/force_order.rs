@@ -5,28 +5,18 @@
 //! promised, and it looks at single transfers, not at load.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
-use covenant_client::Wait;
 use covenant_proto::v1::{
     ExecuteManyResponse, ExecuteResponse, JoinRequest, JoinResponse, Outcome, Transaction, VoteKind,
     coordinator_message, numbered_answer, participant_message,
 };
-use covenant_tests::cluster::{LEDGER_A, LEDGER_B, Plan};
-use covenant_tests::os_package::require;
+use covenant_tests::prelude::*;
 use covenant_tests::strace::{Call, FORCES, Sent, Trace, WRITES, has_ended, strace};
-use covenant_tests::{Cluster, Launch, Transfer, Who, wait_until};
 use prost::Message;
 
 /// The transaction that is looked at.
 const ID: &str = "the-one-transfer";
-
-/// How long strace may take to write the rest of its trace after the process ended.
-const TRACE_TIMEOUT: Duration = Duration::from_secs(10);
-
-const ALL: [Who; 3] = [Who::Coordinator, Who::LedgerA, Who::LedgerB];
 
 /// What a process said to another about the transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,33 +64,29 @@ fn coordinator_words(bytes: &[u8]) -> Vec<Said> {
             _ => Vec::new(),
         };
     }
-    let Ok(frame) = JoinResponse::decode(bytes) else {
-        return Vec::new();
-    };
-    let messages = frame
+    let messages = JoinResponse::decode(bytes)
+        .unwrap_or_default()
         .messages
-        .into_iter()
-        .filter_map(|message| match message.content? {
-            coordinator_message::Content::Prepare(_) => Some(Said::Prepare),
-            coordinator_message::Content::Commit(_) => Some(Said::Commit),
-            coordinator_message::Content::Abort(_) => Some(Said::Abort),
-            _ => None,
-        });
+        .into_iter();
+    let messages = messages.filter_map(|message| match message.content? {
+        coordinator_message::Content::Prepare(_) => Some(Said::Prepare),
+        coordinator_message::Content::Commit(_) => Some(Said::Commit),
+        coordinator_message::Content::Abort(_) => Some(Said::Abort),
+        _ => None,
+    });
     messages.collect()
 }
 
 fn participant_words(bytes: &[u8]) -> Vec<Said> {
-    let Ok(frame) = JoinRequest::decode(bytes) else {
-        return Vec::new();
-    };
-    let messages = frame
+    let messages = JoinRequest::decode(bytes)
+        .unwrap_or_default()
         .messages
-        .into_iter()
-        .filter_map(|message| match message.content? {
-            participant_message::Content::Vote(vote) if vote.kind() == VoteKind::Yes => Some(Said::Yes),
-            participant_message::Content::Ack(_) => Some(Said::Ack),
-            _ => None,
-        });
+        .into_iter();
+    let messages = messages.filter_map(|message| match message.content? {
+        participant_message::Content::Vote(vote) if vote.kind() == VoteKind::Yes => Some(Said::Yes),
+        participant_message::Content::Ack(_) => Some(Said::Ack),
+        _ => None,
+    });
     messages.collect()
 }
 
@@ -122,10 +108,7 @@ fn check_commit(trace: &Trace, who: Who) -> Result<()> {
                 .with_context(|| format!("{word:?}"))?;
         }
         let commits = said.iter().filter(|(word, _)| *word == Said::Commit).count();
-        ensure!(
-            commits >= 2,
-            "COMMIT left {commits} times, and there are two YES voters"
-        );
+        ensure!(commits >= 2, "COMMIT left {commits} times");
         return Ok(());
     }
     let yes = first(&said, Said::Yes)?;
@@ -161,45 +144,29 @@ fn check_teeth(trace: &Trace, check: impl Fn(&Trace) -> Result<()>) -> Result<()
     Ok(())
 }
 
-struct Traced {
-    cluster: Cluster,
-    directory: PathBuf,
+fn trace_file(launch: &Launch) -> PathBuf {
+    launch.data_dir().with_extension("trace")
 }
 
-fn file(directory: &Path, who: Who) -> PathBuf {
-    directory.join(format!("{who:?}.trace"))
+fn under_strace(launch: Launch) -> Launch {
+    let words = strace(&trace_file(&launch));
+    launch.under(&words.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-fn under_strace(launch: &Launch, into: &Path) -> Launch {
-    let words = strace(into);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    launch.clone().under(&words)
+async fn traced_cluster() -> Result<Cluster> {
+    let traced = |plan: Plan, who| plan.with(who, under_strace);
+    Who::ALL.into_iter().fold(Plan::new()?, traced).start().await
 }
 
-async fn traced_cluster() -> Result<Traced> {
-    require("strace")?;
-    let mut plan = Plan::new()?;
-    let directory = plan.directory().to_path_buf();
-    for who in ALL {
-        plan = plan.with(who, |launch| under_strace(&launch, &file(&directory, who)));
-    }
-    Ok(Traced {
-        cluster: plan.start().await?,
-        directory,
-    })
-}
-
-/// Stops all three and reads what was seen of each.
-async fn traces(mut traced: Traced) -> Result<Vec<(Who, Trace)>> {
+/// Stops all three and reads their traces.
+async fn traces(mut cluster: Cluster) -> Result<Vec<(Who, Trace)>> {
+    cluster.stop().await?;
     let mut traces = Vec::new();
-    for who in [Who::LedgerA, Who::LedgerB, Who::Coordinator] {
-        let process = traced.cluster.server(who);
-        let id = process.process().id();
-        process.stop_cleanly().await.with_context(|| format!("{who:?}"))?;
-        let path = file(&traced.directory, who);
-        let text = wait_until("the end of a trace", TRACE_TIMEOUT, async || {
-            let text = fs::read_to_string(&path)?;
-            ensure!(has_ended(&text, id), "it goes on");
+    for who in Who::ALL {
+        let server = cluster.server(who);
+        let text = eventually(async || {
+            let text = fs::read_to_string(trace_file(server.launch()))?;
+            ensure!(has_ended(&text, server.process().id()), "it goes on");
             Ok(text)
         });
         traces.push((who, Trace::parse(&text.await?)?));
@@ -210,18 +177,12 @@ async fn traces(mut traced: Traced) -> Result<Vec<(Who, Trace)>> {
 #[tokio::test]
 async fn s5_a_commit_leaves_nobody_before_its_record_is_forced() -> Result<()> {
     let traced = traced_cluster().await?;
-    let transfer = Transfer {
-        wait: Wait::Completed,
-        ..Transfer::new(ID, 100_000)
-    };
-    traced.cluster.commits(&transfer).await?;
+    let transfer = Transfer::new(ID, 100_000).completed();
+    traced.commits(&transfer).await?;
     for (who, trace) in traces(traced).await? {
         check_commit(&trace, who).with_context(|| format!("{who:?}"))?;
         check_teeth(&trace, |trace| check_commit(trace, who)).with_context(|| format!("{who:?}"))?;
-        let blobs = trace
-            .calls
-            .iter()
-            .find(|call| call.on.contains("/blobs/") && WRITES.contains(&call.name.as_str()));
+        let blobs = trace.on(WRITES, "").find(|call| call.on.contains("/blobs/"));
         ensure!(blobs.is_none(), "{who:?} wrote to {blobs:?}, which nothing syncs");
     }
     Ok(())
@@ -230,9 +191,11 @@ async fn s5_a_commit_leaves_nobody_before_its_record_is_forced() -> Result<()> {
 #[tokio::test]
 async fn s5_an_abort_is_told_to_its_caller_after_it_is_forced() -> Result<()> {
     let traced = traced_cluster().await?;
-    let outcome = traced.cluster.execute(&Transfer::new(ID, 10_000_000)).await?;
-    ensure!(outcome.word() == "ABORTED", "it is {outcome:?}");
-    traced.cluster.quiet(TRACE_TIMEOUT).await?;
+    traced
+        .execute(&Transfer::new(ID, 10_000_000))
+        .await?
+        .is("ABORTED")?;
+    traced.quiet(PATIENCE).await?;
     for (who, trace) in traces(traced).await? {
         if who == Who::Coordinator {
             check_abort(&trace)?;
@@ -266,64 +229,28 @@ fn check_gone(trace: &Trace, after: usize, before: usize) -> Result<()> {
 
 /// The steps of a start on a log that is there (section 2), each with where it was seen.
 fn check_start(trace: &Trace, who: Who) -> Result<()> {
-    let place = |what: &str, found: Option<usize>| found.with_context(|| format!("the start has no {what}"));
-    let locks = trace
-        .on(&["flock", "fcntl"], "/lock")
-        .map(|call| call.ended)
-        .next();
-    let removed = trace
-        .on(&["unlink", "unlinkat"], "snap.0000000000000001")
-        .map(|call| call.ended)
-        .next();
-    // The start's own snapshot has its name for sure before the others go and sled opens the log where it can clear it.
-    let named = trace
-        .on(&["rename", "renameat2"], "")
-        .find(|call| call.on.contains("/start/snap."))
-        .map(|call| call.ended);
-    let named = place("name of its own snapshot", named)?;
-    let durable = trace
-        .on(FORCES, "")
-        .find(|call| call.began > named && call.on.ends_with(directory(who)));
-    let durable = durable.map(|call| call.began);
-    let synced = trace.on(FORCES, "/db").map(|call| call.began).next();
-    let dropped = (trace.on(&["fadvise64"], "/db"))
-        .find(|call| call.arguments.contains("POSIX_FADV_DONTNEED"))
-        .map(|call| call.began);
+    let find = |names: &'static [&str], file: &'static str, fits: &dyn Fn(&Call) -> bool| {
+        let found = trace.on(names, file).find(|call| fits(call));
+        found.with_context(|| format!("the start has no {names:?} of {file}"))
+    };
+    let first = |names, file| find(names, file, &|_| true);
+    let dropped = find(&["fadvise64"], "/db", &|call| call.arguments.contains("DONTNEED"))?.began;
+    // The start's own snapshot has a durable name before the others go and sled may clear parts of the log.
+    let is_snapshot = |call: &Call| call.on.contains("/start/snap.");
+    let named = find(&["rename", "renameat2"], "", &is_snapshot)?.ended;
+    let read = first(&["unlink", "unlinkat"], "snap.0000000000000001")?.ended;
     let steps = [
-        ("lock", place("lock", locks)?),
-        ("sync of what is there", place("sync", synced)?),
-        (
-            "drop from the page cache",
-            place("drop from the page cache", dropped)?,
-        ),
-        (
-            "first read",
-            place(
-                "read",
-                trace
-                    .on(&["read", "pread64", "mmap"], "/db")
-                    .map(|call| call.began)
-                    .next(),
-            )?,
-        ),
-        ("name of its own snapshot", named),
-        ("sync of that name", place("sync of that name", durable)?),
-        // Only what is read then tells whether the log needs one (PROTOCOL.md section 2).
-        ("removal of snapshots", place("removal of snapshots", removed)?),
+        first(&["flock", "fcntl"], "/lock")?.ended,
+        first(FORCES, "/db")?.began,
+        dropped,
+        first(&["read", "pread64", "mmap"], "/db")?.began,
+        named,
+        find(FORCES, directory(who), &|call| call.began > named)?.began,
+        read,
     ];
-    for pair in steps.windows(2) {
-        ensure!(
-            pair[0].1 < pair[1].1,
-            "{} at {} is not before {} at {}",
-            pair[0].0,
-            pair[0].1,
-            pair[1].0,
-            pair[1].1
-        );
-    }
-    check_gone(trace, steps[2].1, named)?;
+    ensure!(steps.is_sorted(), "the steps are out of order: {steps:?}");
+    check_gone(trace, dropped, named)?;
     let (introduced, incarnation) = introduction(trace, who)?;
-    let read = steps[steps.len() - 1].1;
     for (what, at) in [
         ("its first word to the other side", introduced),
         ("its line of readiness", ready(trace)?),
@@ -361,56 +288,40 @@ fn introduction(trace: &Trace, who: Who) -> Result<(usize, [u8; 8])> {
 }
 
 fn ready(trace: &Trace) -> Result<usize> {
-    let line = |data: &[u8]| data.windows(7).any(|window| window == b"\"ready\"");
-    let written = trace
-        .calls
-        .iter()
-        .find(|call| call.name == "write" && call.on.starts_with("pipe") && line(&call.data));
-    written
-        .map(|call| call.began)
-        .context("no line of readiness was written")
+    let is_ready = |call: &&Call| {
+        call.on.starts_with("pipe") && String::from_utf8_lossy(&call.data).contains("\"ready\"")
+    };
+    let written = trace.on(&["write"], "").find(is_ready);
+    Ok(written.context("no line of readiness was written")?.began)
 }
 
 #[tokio::test]
 async fn a_start_syncs_drops_and_replays_before_it_forces_its_incarnation_and_says_anything() -> Result<()> {
-    require("strace")?;
     let mut cluster = Cluster::start().await?;
-    let directory = cluster.directory().to_path_buf();
-    cluster
-        .commits(&Transfer {
-            wait: Wait::Completed,
-            ..Transfer::new("before", 100)
-        })
-        .await?;
-    for who in ALL {
+    cluster.commits(&Transfer::new("before", 100).completed()).await?;
+    for who in Who::ALL {
         let server = cluster.server(who);
         server.kill()?;
         // Such a file, newer than the log, makes sled hang.
         fs::write(server.launch().data_dir().join("snap.0000000000000001"), b"half")?;
-        let traced = under_strace(&server.launch().clone(), &file(&directory, who));
+        let traced = under_strace(server.launch().clone());
         server.respawn_as(&traced)?;
     }
-    for who in ALL {
+    for who in Who::ALL {
         cluster.server(who).wait_ready().await?;
     }
     cluster.wait_joined().await?;
     cluster.commits(&Transfer::new(ID, 100)).await?;
-    for (who, trace) in traces(Traced { cluster, directory }).await? {
+    for (who, trace) in traces(cluster).await? {
         check_start(&trace, who).with_context(|| format!("{who:?}"))?;
-        ensure!(
-            check_start(&without_the_last_force(&trace), who).is_err(),
-            "{who:?}: no force was missed"
-        );
+        ensure!(check_start(&without_the_last_force(&trace), who).is_err());
         for step in [
             &["fadvise64"][..],
             &["unlink", "unlinkat"],
             &["flock", "fcntl"],
             &["fsync"],
         ] {
-            ensure!(
-                check_start(&trace.without(step), who).is_err(),
-                "{who:?}: {step:?} was not missed"
-            );
+            ensure!(check_start(&trace.without(step), who).is_err());
         }
     }
     Ok(())

@@ -1,13 +1,12 @@
 //! Cases about what piles up: finished transactions go as fast as new ones come.
 
-use anyhow::{Result, ensure};
 use covenant_client::unix_now;
 use covenant_journal::{Journal, Options};
 use covenant_proto::v1::StateFilter;
 use covenant_tests::checks::Told;
-use covenant_tests::cluster::{PATIENCE, Plan};
+use covenant_tests::old_log;
+use covenant_tests::prelude::*;
 use covenant_tests::snapshot::transactions;
-use covenant_tests::{Transfer, Who, old_log, wait_until};
 
 use super::load;
 
@@ -24,11 +23,9 @@ const CHECKPOINT_RECORDS: usize = 1_000;
 #[tokio::test]
 async fn after_a_quiet_time_finished_transactions_go_as_fast_as_a_sudden_load_brings_new_ones() -> Result<()>
 {
-    let plan = Plan::new()?.with(Who::Coordinator, |launch| {
-        launch
-            .variable("COVENANT_RETENTION__MAX_RETAINED_OUTCOMES", KEPT)
-            .variable("COVENANT_LOG__CHECKPOINT_RECORDS", CHECKPOINT_RECORDS)
-    });
+    let plan = Plan::new()?
+        .set("retention.max_retained_outcomes", KEPT)
+        .set("log.checkpoint_records", CHECKPOINT_RECORDS);
     let an_hour_ago = unix_now() - 3_600_000;
     let old: Vec<(String, u64)> = (0..KEPT)
         .map(|n| (format!("OLD{n}"), an_hour_ago + 1_000 * n as u64))
@@ -48,10 +45,13 @@ async fn after_a_quiet_time_finished_transactions_go_as_fast_as_a_sudden_load_br
     let gone = LOADS * TOGETHER;
     for (at, word) in [(0, "EXPIRED"), (gone - 1, "EXPIRED"), (KEPT - 1, "ABORTED")] {
         let (id, created) = &old[at];
-        let outcome = cluster.client().get(id, Some(*created), PATIENCE).await?;
-        ensure!(outcome.word() == word, "{id} is {outcome:?}");
+        cluster
+            .client()
+            .get(id, Some(*created), PATIENCE)
+            .await?
+            .is(word)?;
     }
-    wait_until("what has expired to go", PATIENCE, async || {
+    eventually(async || {
         let listed = transactions(cluster.client(), StateFilter::Unspecified)
             .await?
             .len();
@@ -62,10 +62,7 @@ async fn after_a_quiet_time_finished_transactions_go_as_fast_as_a_sudden_load_br
     cluster.check(&callers).await?;
 
     cluster.coordinator.stop_cleanly().await?;
-    let opened = Journal::open(
-        cluster.coordinator.launch().data_dir(),
-        Options::new("coordinator"),
-    )?;
+    let opened = Journal::open(&cluster.coordinator.data_dir(), Options::new("coordinator"))?;
     let stored = opened.archive.end() - opened.archive.start();
     // The last checkpoint may have come before the last load.
     let most = (KEPT + CHECKPOINT_RECORDS) as u64;

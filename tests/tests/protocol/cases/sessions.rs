@@ -1,19 +1,15 @@
 //! Cases about sessions: what they repeat, and lines that fall silent.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
-use covenant_client::Branch;
 use covenant_participant::config::{DIAL_CAP_MS, KEEP_ALIVE_INTERVAL_MS, KEEP_ALIVE_TIMEOUT_MS};
+use covenant_proto::v1::ParticipantMessage;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
-use covenant_proto::v1::{BranchState, ParticipantMessage, VoteKind};
 use covenant_rules::RepeatedLines;
 use covenant_tests::chaos::plan::Cut;
 use covenant_tests::chaos::proxy::Proxy;
-use covenant_tests::cluster::{LEDGER_A, LEDGER_B, PATIENCE, Plan, QUIET_TIMEOUT};
-use covenant_tests::rogue::{Rogue, hello, message, vote};
-use covenant_tests::snapshot::LedgerReader;
-use covenant_tests::{Cluster, Launch, Transfer, Who, wait_until};
+use covenant_tests::prelude::*;
+use covenant_tests::rogue::{Rogue, hello, with_rogue};
 use tokio::task::JoinSet;
 
 /// The participants that repeat themselves, and how often each does each thing.
@@ -88,37 +84,20 @@ async fn a_commit_passes_a_line_that_fell_silent_within_keep_alive_and_back_off(
     let directory = plan.directory().join(LEDGER_B);
     let behind = Launch::ledger(LEDGER_B, &directory, &line.url())?.open("bob=0:THB");
     let cluster = plan.with(Who::LedgerB, |_| behind).start().await?;
-    let mut rogue = Rogue::join(&cluster.coordinator.url(), hello("rogue", 1)).await?;
-    let mut asked = Transfer::new("T", 10).transaction();
-    asked.branches.push(Branch::new("rogue", b"x".to_vec()));
-    let client = cluster.client().clone();
-    let caller = tokio::spawn(async move { client.execute(&asked, PATIENCE).await });
+    let mut rogue = Rogue::at(&cluster).await?;
+    let caller = cluster.send(with_rogue(Transfer::new("T", 10)));
     let xid = rogue.prepare().await?;
-    wait_until("the vote of ledger B", PATIENCE, async || {
-        let outcome = cluster.client().get("T", None, PATIENCE).await?;
-        let view = outcome.view().context("an outcome has a view")?;
-        let branch = view.branches.iter().find(|branch| branch.participant == LEDGER_B);
-        let state = branch.context("ledger B has a branch")?.state();
-        ensure!(state == BranchState::Prepared, "it is {state:?}");
-        Ok(())
-    })
-    .await?;
+    let voted = "branches.1.participant=ledger-b branches.1.state=PREPARED";
+    cluster.shows(0, "tx show T", voted).await?;
 
     line.cut(Cut::HoldBoth);
-    rogue.say(vec![message(xid, vote(VoteKind::Yes))]).await?;
+    rogue.yes(xid).await?;
     rogue.commit(xid).await?;
-    let outcome = caller.await??;
-    ensure!(outcome.word() == "COMMITTED", "it is {outcome:?}");
-    wait_until(
-        "the silent line to be noticed",
-        KEEP_ALIVE + BACK_OFF,
-        async || {
-            let page = cluster.client().participants(0, "", PATIENCE).await?;
-            let ledger = page.participants.iter().find(|one| one.name == LEDGER_B);
-            ensure!(!ledger.context("it is known")?.joined, "it is taken for joined");
-            Ok(())
-        },
-    )
+    caller.await??.is("COMMITTED")?;
+    wait_until("the silence to be noticed", KEEP_ALIVE + BACK_OFF, async || {
+        let shown = cluster.json(0, "participant show ledger-b").await?;
+        shown.has("joined=false")
+    })
     .await?;
     let holds = cluster.ledger(Who::LedgerB).await?.holds;
     ensure!(!holds.is_empty(), "COMMIT came through a silent line");
@@ -131,33 +110,18 @@ async fn a_commit_passes_a_line_that_fell_silent_within_keep_alive_and_back_off(
     })
     .await?;
     let world = cluster.quiet(QUIET_TIMEOUT).await?;
-    ensure!(world.account("bob")?.posted == 10, "{:?}", world.account("bob")?);
+    assert_eq!(world.account("bob")?.posted, 10);
     cluster.stop_and_check_logs().await
 }
 
 #[tokio::test]
 async fn a_ledger_that_died_in_doubt_is_back_on_another_port_and_finishes() -> Result<()> {
-    let plan = Plan::new()?.with(Who::LedgerB, |launch| launch.crash_at("p.vote.sent:T"));
-    let mut cluster = plan.start().await?;
-    cluster.commits(&Transfer::new("T", 100)).await?;
-    cluster.ledger_b.died_at("p.vote.sent").await?;
-    let directory = cluster.ledger_b.launch().data_dir().to_path_buf();
-    let mut moved = Launch::ledger(LEDGER_B, &directory, &cluster.coordinator.url())?
-        .start()
-        .await?;
-    ensure!(moved.ready()["in_doubt"] == 1, "{}", moved.ready());
-    let reader = LedgerReader::new(LEDGER_B, &moved.url())?;
-    wait_until("COMMIT at the new address", PATIENCE, async || {
-        let ledger = reader.view().await?;
-        let bob = ledger.accounts.iter().find(|account| account.account == "bob");
-        let posted = bob.context("bob has an account")?.posted;
-        ensure!(
-            posted == 100 && ledger.holds.is_empty(),
-            "bob has {posted}, and {:?} is held",
-            ledger.holds
-        );
-        Ok(())
-    })
-    .await?;
+    let cluster = Cluster::with_ledger_b_in_doubt(100).await?;
+    let launch = Launch::ledger(LEDGER_B, &cluster.ledger_b.data_dir(), &cluster.coordinator.url())?;
+    let mut moved = launch.start().await?;
+    moved.ready().has("in_doubt=1")?;
+    cluster.shows(0, "tx get T", "state=COMMITTED").await?;
+    let listed = covenant("accounts --ledger").arg(moved.url()).json(0).await?;
+    listed.row("accounts", "account=bob posted=100 pending_credit=0")?;
     moved.stop_cleanly().await
 }
