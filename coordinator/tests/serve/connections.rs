@@ -3,13 +3,11 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::played::{Coordinator, PATIENCE, Played, commit_one};
+use crate::played::*;
 
 /// Connects, says this, and reads until the server ends the connection.
-async fn silent_after(address: String, said: Vec<u8>) {
-    let mut connection = TcpStream::connect(address.trim_start_matches("http://"))
-        .await
-        .unwrap();
+async fn silent_after(address: std::net::SocketAddr, said: Vec<u8>) {
+    let mut connection = TcpStream::connect(address).await.unwrap();
     connection.write_all(&said).await.unwrap();
     let mut heard = Vec::new();
     // A reset is an end, too.
@@ -20,19 +18,16 @@ async fn silent_after(address: String, said: Vec<u8>) {
 async fn a_connection_that_stays_silent_is_closed_and_one_that_answers_is_not() {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     const EMPTY_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
-    let dir = tempfile::tempdir().unwrap();
-    let coordinator = Coordinator::start(dir.path()).await;
-    let mut a = Played::join(&coordinator, "a", 1).await;
+    let (coordinator, mut a) = start().await;
     let said = [
         Vec::new(),
         PREFACE[..23].to_vec(),
         [PREFACE, EMPTY_SETTINGS].concat(),
     ];
-    let silent = said.map(|said| tokio::spawn(silent_after(coordinator.address.clone(), said)));
+    let silent = said.map(|said| tokio::spawn(silent_after(coordinator.ready.listen, said)));
     for connection in silent {
-        let ended = tokio::time::timeout(PATIENCE, connection).await;
-        ended.expect("it is never closed").unwrap();
+        in_time(connection).await.unwrap();
     }
-    commit_one(&coordinator, &mut a, "a", "T1").await;
+    coordinator.commit("T1", &mut a).await;
     coordinator.stop().await;
 }

@@ -5,10 +5,9 @@ use std::path::Path;
 
 use covenant_codec::outcome::encode_outcome;
 use covenant_journal::{Checkpoint, Force, HeadRef, Journal, Options, Records};
-use covenant_proto::v1::{ListTransactionsRequest, Outcome};
-use covenant_rules::{Incarnation, Lineage, TransactionId, Xid};
+use covenant_rules::TransactionId;
 
-use crate::played::{Coordinator, Played, commit_one, get, request, run};
+use crate::played::*;
 
 /// Puts these items behind those of the archive, by a checkpoint that changes nothing else.
 async fn archive(dir: &Path, archive: Vec<Vec<u8>>) {
@@ -42,11 +41,7 @@ async fn archive(dir: &Path, archive: Vec<Vec<u8>>) {
 fn damaged(id: &str) -> Vec<u8> {
     const BRANCHES: u8 = 8 << 3 | 2;
     let mut bytes = encode_outcome(&covenant_rules::Outcome {
-        xid: Xid {
-            lineage: Lineage(9),
-            incarnation: Incarnation { counter: 1, bits: 1 },
-            seq: 1,
-        },
+        xid: Xid::from_bytes(&[9; 40]),
         transaction_id: TransactionId::new(id).unwrap(),
         fingerprint: None,
         created: u64::MAX / 4,
@@ -62,96 +57,62 @@ fn damaged(id: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn an_archived_outcome_that_does_not_decode_is_unknown_and_the_server_goes_on() {
-    let dir = tempfile::tempdir().unwrap();
-    let coordinator = Coordinator::start(dir.path()).await;
-    let mut a = Played::join(&coordinator, "a", 1).await;
-    commit_one(&coordinator, &mut a, "a", "T1").await;
-    coordinator.stop().await;
+    let (coordinator, mut a) = start().await;
+    coordinator.commit("T1", &mut a).await;
+    let dir = coordinator.stop().await;
     archive(dir.path(), vec![damaged("T2")]).await;
 
-    let coordinator = Coordinator::start(dir.path()).await;
-    let mut caller = coordinator.caller().await;
+    let coordinator = Coordinator::start(dir).await;
     for _ in 0..2 {
-        assert_eq!(get(&mut caller, "T2").await.outcome(), Outcome::Unknown);
+        assert_eq!(coordinator.get("T2").await.outcome(), Outcome::Unknown);
     }
-    assert_eq!(get(&mut caller, "T1").await.outcome(), Outcome::Committed);
-    assert_eq!(get(&mut caller, "T3").await.outcome(), Outcome::NotFound);
-    let listed = caller.list_transactions(ListTransactionsRequest::default()).await;
-    let listed: Vec<_> = listed
-        .unwrap()
-        .into_inner()
-        .transactions
-        .into_iter()
-        .map(|transaction| (transaction.transaction_id.clone(), transaction.outcome()))
-        .collect();
-    assert_eq!(
-        listed,
-        [
-            (String::from("T1"), Outcome::Committed),
-            (String::from("T2"), Outcome::Unknown)
-        ],
-        "it is shown"
-    );
-    let mut a = Played::join(&coordinator, "a", 2).await;
-    commit_one(&coordinator, &mut a, "a", "T4").await;
-    coordinator.stop().await;
+    assert_eq!(coordinator.get("T1").await.outcome(), Outcome::Committed);
+    assert_eq!(coordinator.get("T3").await.outcome(), Outcome::NotFound);
+    let listed = coordinator.list(StateFilter::Unspecified, 0, "").await;
+    let listed = Vec::from_iter(listed.iter().map(|one| (&*one.transaction_id, one.outcome())));
+    assert_eq!(listed, [("T1", Outcome::Committed), ("T2", Outcome::Unknown)]);
+    let mut a = coordinator.join("a", 2).await;
+    coordinator.commit("T4", &mut a).await;
+    let dir = coordinator.stop().await;
 
     // One that shows nothing stands in the way of every id that is not known and may be older than the start: with R5, of
     // every `created` up to a minute after it.
     archive(dir.path(), vec![vec![0xff; 9]]).await;
-    let coordinator = Coordinator::start(dir.path()).await;
-    let mut caller = coordinator.caller().await;
-    assert_eq!(get(&mut caller, "T3").await.outcome(), Outcome::Unknown);
-    assert_eq!(get(&mut caller, "T4").await.outcome(), Outcome::Committed);
+    let coordinator = Coordinator::start(dir).await;
+    assert_eq!(coordinator.get("T3").await.outcome(), Outcome::Unknown);
+    assert_eq!(coordinator.get("T4").await.outcome(), Outcome::Committed);
     coordinator.stop().await;
-}
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let (from, to) = (
-            entry.as_ref().unwrap().path(),
-            to.join(entry.unwrap().file_name()),
-        );
-        if from.is_dir() {
-            copy(&from, &to);
-        } else {
-            std::fs::copy(from, to).unwrap();
-        }
-    }
 }
 
 #[tokio::test]
 async fn a_log_that_ends_below_what_was_forced_is_suspect_until_an_operator_clears_it() {
-    let root = tempfile::tempdir().unwrap();
-    let (whole, cut) = (root.path().join("whole"), root.path().join("cut"));
-    let coordinator = Coordinator::start(&whole).await;
-    let mut a = Played::join(&coordinator, "a", 1).await;
-    commit_one(&coordinator, &mut a, "a", "T1").await;
-    coordinator.stop().await;
-    copy(&whole, &cut);
-    let coordinator = Coordinator::start(&whole).await;
-    let mut a = Played::join(&coordinator, "a", 2).await;
-    commit_one(&coordinator, &mut a, "a", "T2").await;
+    let (coordinator, mut a) = start().await;
+    coordinator.commit("T1", &mut a).await;
+    let (whole, mut cut) = (coordinator.stop().await, tempfile::tempdir().unwrap());
+    let mut copy = std::process::Command::new("cp");
+    copy.arg("-rT").args([whole.path(), cut.path()]);
+    assert!(copy.status().unwrap().success());
+    let coordinator = Coordinator::start(whole).await;
+    let mut a = coordinator.join("a", 2).await;
+    coordinator.commit("T2", &mut a).await;
     let lost = coordinator.ready.incarnation;
-    coordinator.stop().await;
+    let whole = coordinator.stop().await;
     // The log of the first stop beside the mark of the second.
-    std::fs::copy(whole.join("end"), cut.join("end")).unwrap();
+    std::fs::copy(whole.path().join("end"), cut.path().join("end")).unwrap();
     let mut last = lost;
     for _ in 0..2 {
-        let coordinator = Coordinator::start(&cut).await;
+        let coordinator = Coordinator::start(cut).await;
         assert!(
             coordinator.ready.incarnation > last,
             "S12: also above the lost start"
         );
         last = coordinator.ready.incarnation;
-        let mut caller = coordinator.caller().await;
-        assert_eq!(get(&mut caller, "T1").await.outcome(), Outcome::Committed);
-        let gone = get(&mut caller, "T2").await;
+        assert_eq!(coordinator.get("T1").await.outcome(), Outcome::Committed);
+        let gone = coordinator.get("T2").await;
         assert_eq!(gone.outcome(), Outcome::Unknown, "not NOT_FOUND");
         assert!(gone.detail.contains("SUSPECT"), "{}", gone.detail);
-        let again = run(caller, request("T3", &["a"], "x")).await;
+        let again = coordinator.send(request("T3", &["a"])).await.unwrap();
         assert_eq!(again.outcome(), Outcome::Unknown, "nothing is run");
-        coordinator.stop().await;
+        cut = coordinator.stop().await;
     }
 }

@@ -1,254 +1,270 @@
-//! A coordinator in this process, participants played by hand, and the calls of a caller.
+//! A coordinator in this process, and participants that the test plays by hand.
 
-use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::collections::VecDeque;
+use std::time::SystemTime;
+pub(crate) use std::time::{Duration, Instant};
 
-use covenant_coordinator::{Config, Ready, serve};
-use covenant_fault::CrashPlan;
+use covenant_codec::{frame, ids};
+pub(crate) use covenant_coordinator::Config;
+use covenant_coordinator::{Error, Ready, serve};
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
 use covenant_proto::v1::transaction_service_client::TransactionServiceClient;
-use covenant_proto::v1::{
-    Ack, Branch, CoordinatorMessage, ExecuteRequest, Floor, GetTransactionRequest, Hello, Incarnation,
-    JoinRequest, JoinResponse, Lineage, NoReason, Outcome, ParticipantMessage, SeenPosition, Transaction,
-    Vote, VoteKind, Wait, Xid, coordinator_message, participant_message,
-};
+pub(crate) use covenant_proto::v1::*;
+pub(crate) use covenant_rules::{ToCoordinator, ToParticipant, Vote, Xid};
+use futures_util::FutureExt;
+use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tonic::transport::Channel;
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) use tonic::{Code, Status, Streaming};
+use tonic_types::StatusExt;
 
 /// A checkpoint is taken after so many records.
 pub(crate) const CHECKPOINT_RECORDS: u64 = 40;
 
+pub(crate) async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    let result = tokio::time::timeout(Duration::from_secs(20), future).await;
+    result.expect("it took too long")
+}
+
+/// A new coordinator, and its participant `a`.
+pub(crate) async fn start() -> (Coordinator, Played) {
+    let coordinator = Coordinator::start(TempDir::new().unwrap()).await;
+    let a = coordinator.join("a", 1).await;
+    (coordinator, a)
+}
+
 pub(crate) struct Coordinator {
-    pub(crate) address: String,
-    stop: oneshot::Sender<()>,
-    ended: tokio::task::JoinHandle<Result<(), covenant_coordinator::Error>>,
+    pub(crate) channel: Channel,
     pub(crate) ready: Ready,
+    stop: oneshot::Sender<()>,
+    ended: JoinHandle<Result<(), Error>>,
+    dir: TempDir,
 }
 
 impl Coordinator {
-    pub(crate) async fn start(dir: &Path) -> Self {
+    pub(crate) async fn start(dir: TempDir) -> Self {
         let mut config = Config {
-            data_dir: dir.to_owned(),
+            data_dir: dir.path().to_owned(),
             ..Config::default()
         };
         config.log.checkpoint_records = CHECKPOINT_RECORDS;
         config.sessions.drain_ms = 100;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (ready, is_ready) = oneshot::channel();
-        let (stop, stopped) = oneshot::channel::<()>();
-        let server = serve(
-            config,
-            listener,
-            CrashPlan::default(),
-            |r| ready.send(r).unwrap(),
-            async {
-                let _ = stopped.await;
-            },
-        );
+        let (sender, is_ready) = oneshot::channel();
+        let (stop, stopped) = oneshot::channel();
+        let on_ready = |ready| sender.send(ready).unwrap();
+        let server = serve(config, listener, Default::default(), on_ready, stopped.map(drop));
         let ended = tokio::spawn(server);
-        let Ok(ready) = tokio::time::timeout(PATIENCE, is_ready).await.unwrap() else {
+        let Ok(ready) = in_time(is_ready).await else {
             panic!("the server ended in its start: {:?}", ended.await);
         };
+        let endpoint = Channel::from_shared(format!("http://{}", ready.listen));
         Self {
-            address: format!("http://{}", ready.listen),
+            channel: endpoint.unwrap().connect_lazy(),
+            ready,
             stop,
             ended,
-            ready,
+            dir,
         }
     }
 
-    pub(crate) async fn stop(self) {
+    pub(crate) async fn stop(self) -> TempDir {
         self.stop.send(()).unwrap();
-        tokio::time::timeout(PATIENCE, self.ended)
-            .await
-            .unwrap()
-            .unwrap()
-            .unwrap();
+        in_time(self.ended).await.unwrap().unwrap();
+        self.dir
     }
 
-    pub(crate) async fn caller(&self) -> TransactionServiceClient<Channel> {
-        TransactionServiceClient::connect(self.address.clone())
-            .await
-            .unwrap()
+    pub(crate) async fn restart(self) -> Self {
+        Self::start(self.stop().await).await
     }
-}
 
-/// A participant played by hand.
-pub(crate) struct Played {
-    pub(crate) out: mpsc::Sender<JoinRequest>,
-    pub(crate) frames: Streaming<JoinResponse>,
-    waiting: Vec<CoordinatorMessage>,
-}
+    pub(crate) fn caller(&self) -> TransactionServiceClient<Channel> {
+        TransactionServiceClient::new(self.channel.clone())
+    }
 
-impl Played {
-    /// It never lacks what it promised.
-    pub(crate) async fn join(coordinator: &Coordinator, name: &str, connection: u64) -> Self {
-        let mut client = ParticipantServiceClient::connect(coordinator.address.clone())
-            .await
-            .unwrap();
-        let (out, requests) = mpsc::channel(64);
-        let log = u128::from_str_radix(&coordinator.ready.lineage.replace('-', ""), 16).unwrap();
+    /// Sends Execute at once; the answer can be awaited later.
+    pub(crate) fn send<R>(&self, request: R) -> impl Future<Output = Result<Transaction, Status>> + use<R>
+    where
+        R: tonic::IntoRequest<ExecuteRequest> + Send + 'static,
+    {
+        let mut caller = self.caller();
+        let call = tokio::spawn(async move { caller.execute(request).await });
+        call.map(|answer| Ok(answer.unwrap()?.into_inner().transaction.unwrap()))
+    }
+
+    /// Runs a transaction of one branch up to its decision.
+    pub(crate) async fn decide(&self, id: &str, played: &mut Played, vote: Vote) -> (Xid, Transaction) {
+        let answer = self.send(request(id, &[&played.name]));
+        (played.vote(vote).await, answer.await.unwrap())
+    }
+
+    /// Runs a transaction of one branch to its end.
+    pub(crate) async fn commit(&self, id: &str, played: &mut Played) {
+        let (xid, told) = self.decide(id, played, Vote::Yes).await;
+        assert_eq!(told.outcome(), Outcome::Committed);
+        played.commit(xid).await;
+    }
+
+    pub(crate) async fn get(&self, id: &str) -> Transaction {
+        let request = GetTransactionRequest {
+            transaction_id: id.to_owned(),
+            created: None,
+        };
+        let answer = self.caller().get_transaction(request).await;
+        answer.unwrap().into_inner().transaction.unwrap()
+    }
+
+    /// Aborts as soon as there is a place for one more caller.
+    pub(crate) async fn abort(&self, id: &str) -> Transaction {
+        let request = AbortTransactionRequest {
+            transaction_id: id.to_owned(),
+            created: None,
+        };
+        loop {
+            match self.caller().abort_transaction(request.clone()).await {
+                Ok(answer) => return answer.into_inner().transaction.unwrap(),
+                Err(refused) => assert_eq!(refused.code(), Code::ResourceExhausted),
+            }
+        }
+    }
+
+    /// Every page.
+    pub(crate) async fn list(&self, state: StateFilter, page_size: u32, prefix: &str) -> Vec<Transaction> {
+        let mut request = ListTransactionsRequest {
+            state: state.into(),
+            page_size,
+            id_prefix: prefix.to_owned(),
+            ..Default::default()
+        };
+        let mut all = Vec::new();
+        loop {
+            let page = self.caller().list_transactions(request.clone()).await;
+            let page = page.unwrap().into_inner();
+            all.extend(page.transactions);
+            request.page_token = page.next_page_token;
+            if request.page_token.is_empty() {
+                return all;
+            }
+        }
+    }
+
+    /// The first frame of a participant that has lost nothing, and does not confirm aborts.
+    pub(crate) fn hello(&self, name: &str, connection: u64) -> JoinRequest {
+        let log = u128::from_str_radix(&self.ready.lineage.replace('-', ""), 16).unwrap();
         let seen = SeenPosition {
-            lineage: Some(Lineage {
-                high: (log >> 64) as u64,
-                low: log as u64,
-            }),
+            lineage: Some(ids::lineage(covenant_rules::Lineage(log))),
             position: 0,
             promised: Some(Floor {
                 counter: u64::MAX,
                 seq: 0,
             }),
         };
-        let hello = Hello {
+        let hello = Some(Hello {
             protocol_versions: vec![1],
             name: name.to_owned(),
-            lineage: Some(Lineage {
-                high: 1,
-                low: name.len() as u64,
-            }),
+            lineage: Some(ids::lineage(covenant_rules::Lineage(name.len() as u128))),
             incarnation: Some(Incarnation { counter: 1, bits: 1 }),
             connection,
             positions: vec![seen],
-        };
-        out.send(JoinRequest {
-            hello: Some(hello),
+        });
+        JoinRequest {
+            hello,
             ..Default::default()
-        })
-        .await
-        .unwrap();
-        let mut frames = client
-            .join(ReceiverStream::new(requests))
-            .await
-            .unwrap()
-            .into_inner();
-        let first = frames.message().await.unwrap().unwrap();
+        }
+    }
+
+    pub(crate) async fn join(&self, name: &str, connection: u64) -> Played {
+        self.join_with(self.hello(name, connection)).await.unwrap()
+    }
+
+    pub(crate) async fn join_with(&self, first: JoinRequest) -> Result<Played, Status> {
+        let name = first.hello.clone().unwrap_or_default().name;
+        let client = ParticipantServiceClient::connect(format!("http://{}", self.ready.listen)).await;
+        let (out, requests) = mpsc::channel(64);
+        out.send(first).await.unwrap();
+        let joined = client.unwrap().join(ReceiverStream::new(requests)).await?;
+        let mut frames = joined.into_inner();
+        let first = frames.message().await?.unwrap();
         assert!(first.welcome.is_some());
-        Self {
+        Ok(Played {
+            name,
             out,
             frames,
-            waiting: first.messages,
-        }
-    }
-
-    pub(crate) async fn next(&mut self) -> (Xid, coordinator_message::Content) {
-        while self.waiting.is_empty() {
-            let frame = tokio::time::timeout(PATIENCE, self.frames.message())
-                .await
-                .unwrap();
-            self.waiting = frame.unwrap().unwrap().messages;
-        }
-        let message = self.waiting.remove(0);
-        (message.xid.unwrap(), message.content.unwrap())
-    }
-
-    pub(crate) async fn expect_prepare(&mut self) -> Xid {
-        let (xid, content) = self.next().await;
-        assert!(
-            matches!(content, coordinator_message::Content::Prepare(_)),
-            "{content:?}"
-        );
-        xid
-    }
-
-    pub(crate) async fn expect_commit(&mut self) -> Xid {
-        let (xid, content) = self.next().await;
-        assert!(
-            matches!(content, coordinator_message::Content::Commit(_)),
-            "{content:?}"
-        );
-        xid
-    }
-
-    pub(crate) async fn say(&self, xid: Xid, content: participant_message::Content) {
-        let message = ParticipantMessage {
-            xid: Some(xid),
-            content: Some(content),
-        };
-        self.out
-            .send(JoinRequest {
-                messages: vec![message],
-                ..Default::default()
-            })
-            .await
-            .unwrap();
-    }
-
-    pub(crate) async fn vote(&self, xid: Xid, kind: VoteKind) {
-        let no = NoReason {
-            code: "NOT_TODAY".to_owned(),
-            detail: "closed".to_owned(),
-        };
-        let reason = (kind == VoteKind::No).then_some(no);
-        self.say(
-            xid,
-            participant_message::Content::Vote(Vote {
-                kind: kind.into(),
-                reason,
-            }),
-        )
-        .await;
-    }
-
-    pub(crate) async fn ack(&self, xid: Xid) {
-        self.say(xid, participant_message::Content::Ack(Ack {})).await;
+            waiting: first.messages.into(),
+        })
     }
 }
 
-pub(crate) fn request(id: &str, participants: &[&str], operation: &str) -> ExecuteRequest {
+#[derive(Debug)]
+pub(crate) struct Played {
+    name: String,
+    pub(crate) out: mpsc::Sender<JoinRequest>,
+    pub(crate) frames: Streaming<JoinResponse>,
+    waiting: VecDeque<CoordinatorMessage>,
+}
+
+impl Played {
+    pub(crate) async fn next(&mut self) -> ToParticipant {
+        while self.waiting.is_empty() {
+            let frame = in_time(self.frames.message()).await;
+            self.waiting = frame.unwrap().unwrap().messages.into();
+        }
+        frame::from_coordinator(self.waiting.pop_front().unwrap()).unwrap()
+    }
+
+    /// The next PREPARE. A COMMIT may be repeated at any time before it.
+    pub(crate) async fn prepare(&mut self) -> Xid {
+        loop {
+            match self.next().await {
+                ToParticipant::Prepare { xid, .. } => return xid,
+                other => assert!(matches!(other, ToParticipant::Commit(_)), "{other:?}"),
+            }
+        }
+    }
+
+    /// Votes on the next PREPARE.
+    pub(crate) async fn vote(&mut self, vote: Vote) -> Xid {
+        let xid = self.prepare().await;
+        self.say(ToCoordinator::Vote(xid, vote)).await;
+        xid
+    }
+
+    /// Expects COMMIT, and acknowledges it.
+    pub(crate) async fn commit(&mut self, xid: Xid) {
+        assert_eq!(self.next().await, ToParticipant::Commit(xid));
+        self.say(ToCoordinator::Ack(xid)).await;
+    }
+
+    pub(crate) async fn say(&self, message: ToCoordinator) {
+        let mut request = JoinRequest::default();
+        request.messages.push(frame::to_coordinator(&message));
+        self.out.send(request).await.unwrap();
+    }
+}
+
+pub(crate) fn no() -> Vote {
+    Vote::No(covenant_rules::NoReason::new("NOT_TODAY", "closed"))
+}
+
+pub(crate) fn request(id: &str, participants: &[&str]) -> ExecuteRequest {
+    let branch = |name: &&str| Branch {
+        participant: name.to_string(),
+        operation: "x".into(),
+    };
     ExecuteRequest {
         transaction_id: id.to_owned(),
         created: Some(SystemTime::now().into()),
-        branches: participants
-            .iter()
-            .map(|name| Branch {
-                participant: (*name).to_owned(),
-                operation: operation.as_bytes().to_vec().into(),
-            })
-            .collect(),
-        timeout: None,
-        wait: Wait::Decided.into(),
-        trace: None,
+        branches: participants.iter().map(branch).collect(),
+        timeout: Duration::from_secs(60).try_into().ok(),
+        ..Default::default()
     }
 }
 
-pub(crate) async fn run(
-    mut caller: TransactionServiceClient<Channel>,
-    request: ExecuteRequest,
-) -> Transaction {
-    caller
-        .execute(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .transaction
-        .unwrap()
-}
-
-pub(crate) async fn get(caller: &mut TransactionServiceClient<Channel>, id: &str) -> Transaction {
-    let request = GetTransactionRequest {
-        transaction_id: id.to_owned(),
-        created: None,
-    };
-    caller
-        .get_transaction(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .transaction
-        .unwrap()
-}
-
-/// Runs one transaction of one branch to its end.
-pub(crate) async fn commit_one(coordinator: &Coordinator, played: &mut Played, name: &str, id: &str) {
-    let answer = tokio::spawn(run(coordinator.caller().await, request(id, &[name], "x")));
-    let xid = played.expect_prepare().await;
-    played.vote(xid, VoteKind::Yes).await;
-    assert_eq!(answer.await.unwrap().outcome(), Outcome::Committed);
-    assert_eq!(played.expect_commit().await, xid);
-    played.ack(xid).await;
+/// Without a `reason` there must be no ErrorInfo, which would say that the call ran nothing (section 7).
+pub(crate) fn assert_status(status: &Status, code: Code, reason: Option<&str>) {
+    let said = status.get_details_error_info().map(|info| info.reason);
+    assert_eq!((status.code(), said.as_deref()), (code, reason), "{status:?}");
 }
