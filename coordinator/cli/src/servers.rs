@@ -194,6 +194,31 @@ pub(crate) fn damaged_log(mut failure: Failure, directory: &Path) -> Failure {
     failure
 }
 
+/// Lists the transactions that a coordinator's stop left unfinished, and fails if there are any.
+pub(crate) fn check_finished(
+    left: &[covenant_coordinator::Unfinished],
+    drain: Duration,
+) -> Result<(), Failure> {
+    if left.is_empty() {
+        return Ok(());
+    }
+    for one in left {
+        let (id, participants) = (&one.transaction_id, one.participants.join(", "));
+        let state = if one.committed {
+            "is committed"
+        } else {
+            "will abort"
+        };
+        tracing::error!("unfinished: {id} {state}, and waits for {participants}");
+    }
+    let why = format!(
+        "{} transactions did not finish within {drain:?} (sessions.drain_ms). Nothing is lost, but their participants hold \
+         what they reserved until a coordinator starts on this data directory again",
+        left.len()
+    );
+    Err(Failure::new(Exit::Unfinished, "STOPPED_UNFINISHED", why))
+}
+
 /// An error with all its causes on one line.
 pub(crate) fn one_line(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |cause| cause.source());

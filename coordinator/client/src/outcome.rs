@@ -58,6 +58,15 @@ impl Outcome {
         }
     }
 
+    /// The participants that have not confirmed the abort. It is final all the same, but they may still hold what their
+    /// branch reserved.
+    #[must_use]
+    pub fn unconfirmed_aborts(&self) -> Vec<&str> {
+        let branches = self.view().into_iter().flat_map(|view| &view.branches);
+        let unconfirmed = branches.filter(|branch| branch.abort_unconfirmed);
+        unconfirmed.map(|branch| branch.participant.as_str()).collect()
+    }
+
     /// Reads an answer. An answer that says no outcome, or one that this client does not know, is UNKNOWN.
     pub(crate) fn from_answer(view: Option<View>) -> Self {
         let Some(view) = view else {

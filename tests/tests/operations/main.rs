@@ -11,3 +11,4 @@ mod operators;
 mod readme;
 mod reconcile;
 mod rolled_back;
+mod stuck;

@@ -104,7 +104,7 @@ async fn orders_last_over_restarts_and_are_refused_where_they_have_no_place() ->
         (0, "coordinator drain --reason repair --yes"),
     ];
     cluster.script(&orders).await?;
-    cluster.coordinator.stop_cleanly().await?;
+    ensure!(cluster.coordinator.stop().await?.code() == Some(8));
     cluster.coordinator.restart().await?;
     let status = cluster.json(1, "status").await?;
     status.has("state=DRAINED")?;

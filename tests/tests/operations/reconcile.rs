@@ -53,7 +53,7 @@ async fn half_a_transfer_is_found_although_the_coordinator_lost_its_record() -> 
     cluster.commits(&Transfer::new("T", 1_000)).await?;
     cluster.ledger_b.died_at("p.vote.sent").await?;
     cluster.shows(0, "tx show T", "transaction.in_doubt=1").await?;
-    cluster.coordinator.stop_cleanly().await?;
+    ensure!(cluster.coordinator.stop().await?.code() == Some(8));
     lose_the_end(&data, &older)?;
     cluster.coordinator.restart().await?;
     cluster

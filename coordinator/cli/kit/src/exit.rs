@@ -34,6 +34,8 @@ pub enum Exit {
     WrongState = 6,
     /// A request may have left and nothing definite came back.
     Unknown = 7,
+    /// A coordinator stopped with unfinished transactions; its next start finishes them.
+    Unfinished = 8,
     /// A fault of this program, of the server, or of what it stores.
     Internal = 70,
 }
@@ -53,6 +55,7 @@ Exit codes:
       given now
   7   the outcome is UNKNOWN: a request may have been sent and no definite answer came; the safe next step is printed
       (transfer: also EXPIRED)
+  8   serve: stopped with unfinished transactions, which are listed; the next start finishes them
   70  internal: a fault of this program, of the server or of stored data, such as a damaged log
 
 With -o json, jsonl or yaml a failure is also printed on stdout, unless the command line itself was wrong: an object `error`

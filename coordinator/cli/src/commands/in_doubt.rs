@@ -30,6 +30,8 @@ a ledger holds for it, in minor units: what commits adds, what is below 0 takes.
 AGE is the time since the decision or, without one, since the transaction was first asked for; ATTEMPTS how often COMMIT was
 sent since the coordinator's start. A page counts transactions.
 
+`abort decided, not confirmed` is a branch that will never commit, but whose participant has not said that it released it.
+
 Examples:
   covenant in-doubt
   covenant in-doubt --participant ledger-b --older-than 5m -o json

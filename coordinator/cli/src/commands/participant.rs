@@ -18,6 +18,7 @@ const COLUMNS: &[Column] = &[
     column("SINCE", "joined_since"),
     column("IN-PROGRESS", "in_progress").right(),
     column("IN-DOUBT", "in_doubt").right(),
+    column("UNCONFIRMED-ABORTS", "unconfirmed_aborts").right(),
     column("INCARNATION", "incarnation").wide(),
     column("VERSION", "protocol_version").wide(),
     column("FLOOR", "floor").wide(),
@@ -125,6 +126,7 @@ fn view(one: &Participant) -> Object {
         .with("joined_since", time(one.joined_since))
         .with("in_progress", one.in_progress)
         .with("in_doubt", one.in_doubt)
+        .with("unconfirmed_aborts", one.unconfirmed_aborts)
         .with("lineage", lineage(one.lineage))
         .with("incarnation", one.incarnation.map(|start| start.counter))
         .with("protocol_version", version)

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
-use covenant_coordinator::{Config, Error, Listeners};
+use covenant_coordinator::{Config, Error, Listeners, serve_reporting};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -18,13 +18,14 @@ use crate::settings::{ConfigArgs, Settings, refused};
 #[derive(clap::Args)]
 #[command(after_help = "\
 When it serves it prints one line on stdout: {\"ready\":true,\"listen\":\"127.0.0.1:7400\",...}. Logs go to stderr.
-SIGTERM and SIGINT stop it: it refuses new work, finishes what is decided within sessions.drain_ms, and exits with 0. SIGHUP reads
-the configuration again, of which retention.* counts at once.
+SIGTERM and SIGINT stop it: it refuses new work, and waits for running transactions up to sessions.drain_ms (10 s; also
+COVENANT_SESSIONS__DRAIN_MS). Participants can join meanwhile. SIGHUP reads the configuration again, of which retention.* counts at once.
 
 Every value can also come from a file or from the environment: see `covenant config show --help`.
 
 Exit codes: 0 stopped; 2 a wrong configuration or a directory of something else or in memory; 5 not allowed; 6 the port or the directory
-is in use, or the directory has a newer format; 70 the log is damaged or cannot be made durable.
+is in use, or the directory has a newer format; 8 stopped with unfinished transactions, which are listed;
+70 the log is damaged or cannot be made durable.
 
 Examples:
   covenant serve --data-dir data/c1
@@ -67,9 +68,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let retention = reread_on_hangup(args.config, config.clone())?;
     let data_dir = config.data_dir.clone();
     let server = async {
-        covenant_coordinator::serve_retaining(config, listeners, crash, ready, stopped, retention)
-            .await
-            .map_err(|error| failure(&error, &data_dir))
+        let left = serve_reporting(config, listeners, crash, ready, stopped, retention).await;
+        servers::check_finished(&left.map_err(|error| failure(&error, &data_dir))?, drain)
     };
     stop.bounded(drain, server).await
 }

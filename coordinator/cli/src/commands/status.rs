@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use crate::output::{Output, say};
 use crate::parse;
 use crate::view;
 
@@ -31,5 +31,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let answer = operators.status(args.in_doubt_after, READ_PATIENCE).await?;
     let (shown, tables) = view::status::of(&answer, &args.endpoint.to_option());
     args.output.one(&shown, |_| tables)?;
+    let (listed, total) = (answer.needs.len() as u64, answer.total_needs);
+    if total > listed {
+        say(&format!("only the first {listed} of {total} needs are listed"));
+    }
     Ok(Exit::done_if(answer.total_needs == 0))
 }

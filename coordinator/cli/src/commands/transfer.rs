@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use covenant_client::{Branch, Outcome, TraceContext, Transaction, UnixMillis, unix_now};
+use covenant_client::{Branch, Client, Outcome, TraceContext, Transaction, UnixMillis, unix_now};
 use covenant_ledger::Currency;
 use covenant_proto::ledger::v1::{Direction, Leg, Operation};
 use prost::Message;
@@ -13,9 +13,13 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::parse::{self, AccountPath, CLEARING, duration_text, option, quoted, time_text};
 use crate::servers::Stop;
+use crate::view::NOT_CONFIRMED;
 
 /// How much longer than the transaction's deadline the command waits for an answer, in milliseconds.
 const GRACE_MS: u64 = 1_000;
+
+/// How long the command waits for the ledgers to confirm an abort.
+const CONFIRMATION_WAIT: Duration = Duration::from_millis(500);
 
 /// The deadline of a transfer that names none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -127,7 +131,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let patience = args.timeout.saturating_add(Duration::from_millis(GRACE_MS));
     let executed = client.execute(&transaction, patience);
     let outcome = match tx::unless_interrupted(stop, executed).await {
-        Ok(outcome) => outcome,
+        Ok(outcome) => confirmed(&client, &id, outcome).await,
         Err(error) => {
             let mut failure = Failure::from(error);
             failure.next = match failure.exit {
@@ -144,7 +148,34 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if args.wait == Wait::Completed {
         say_incomplete(&outcome);
     }
+    say_held(&args, &outcome);
     Ok(exit(&outcome))
+}
+
+/// A healthy ledger confirms an abort a moment after the caller hears of it, which is not worth a warning.
+async fn confirmed(client: &Client, id: &str, mut outcome: Outcome) -> Outcome {
+    let until = tokio::time::Instant::now() + CONFIRMATION_WAIT;
+    while !outcome.unconfirmed_aborts().is_empty() && tokio::time::Instant::now() < until {
+        tokio::time::sleep(CONFIRMATION_WAIT / 50).await;
+        if let Ok(later @ Outcome::Aborted(_)) = client.get(id, None, CONFIRMATION_WAIT).await {
+            outcome = later;
+        }
+    }
+    outcome
+}
+
+fn say_held(args: &Args, outcome: &Outcome) {
+    for (account, amount) in [(&args.from, -args.amount), (&args.to, args.amount)] {
+        if outcome
+            .unconfirmed_aborts()
+            .contains(&account.participant.as_str())
+        {
+            let held = format!("{account} {amount:+} {}", args.currency.as_str());
+            say(&format!(
+                "{NOT_CONFIRMED}: {held} may be held until its ledger answers"
+            ));
+        }
+    }
 }
 
 /// COMMITTED is the answer although not every ledger has done it: the wait was longer than the caller's.

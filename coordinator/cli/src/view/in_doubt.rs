@@ -6,12 +6,12 @@ use covenant_proto::ledger::v1::{Direction, Hold};
 use covenant_proto::v1;
 use serde_json::Value;
 
-use super::{age, age_ms, branch_state, time, xid};
+use super::{age, age_ms, branch_state, branch_state_text, time, xid};
 
 pub(crate) const AT_COORDINATOR: &[Column] = &[
     column("PARTICIPANT", "participant"),
     column("TRANSACTION", "transaction_id"),
-    column("STATE", "state"),
+    column("STATE", "state_text"),
     column("AGE", "age_ms").right().format(age),
     column("ATTEMPTS", "attempts").right(),
     column("SINCE", "since").wide(),
@@ -34,13 +34,16 @@ pub(crate) fn at_coordinator(transaction: &v1::Transaction, participant: Option<
     let since = transaction.decided.or(transaction.created);
     let is_wanted = |branch: &&v1::BranchStatus| {
         let in_doubt = [v1::BranchState::Prepared, v1::BranchState::Committing];
-        in_doubt.contains(&branch.state()) && participant.is_none_or(|name| name == branch.participant)
+        (branch.abort_unconfirmed || in_doubt.contains(&branch.state()))
+            && participant.is_none_or(|name| name == branch.participant)
     };
     let view = |one: &v1::BranchStatus| {
         Object::default()
             .with("participant", &one.participant)
             .with("transaction_id", &transaction.transaction_id)
             .with("state", branch_state(one.state))
+            .with("state_text", branch_state_text(one))
+            .with("abort_unconfirmed", one.abort_unconfirmed)
             .with("since", time(since))
             .with("age_ms", age_ms(since))
             .with("attempts", one.deliveries)

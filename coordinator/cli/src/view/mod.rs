@@ -27,6 +27,17 @@ pub(crate) fn branch_state(state: i32) -> String {
         .to_owned()
 }
 
+/// What tables show in place of the state ABORTED while a participant may still hold its branch.
+pub(crate) const NOT_CONFIRMED: &str = "abort decided, not confirmed";
+
+/// The state of a branch for people.
+fn branch_state_text(branch: &v1::BranchStatus) -> String {
+    if branch.abort_unconfirmed {
+        return NOT_CONFIRMED.to_owned();
+    }
+    branch_state(branch.state)
+}
+
 pub(crate) fn heuristic(heuristic: i32) -> String {
     match v1::Heuristic::try_from(heuristic) {
         Ok(v1::Heuristic::Unspecified) | Err(_) => "NONE".to_owned(),

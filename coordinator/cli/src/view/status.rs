@@ -15,6 +15,7 @@ const SUMMARY: &[Column] = &[
     column("SINCE", "started"),
     column("UNFINISHED", "transactions").right(),
     column("IN-DOUBT", "in_doubt").right(),
+    column("UNCONFIRMED-ABORTS", "unconfirmed_aborts").right(),
     column("HEURISTICS", "heuristics").right(),
     column("QUARANTINED", "quarantined").right(),
     column("JOINED", "joined"),
@@ -51,6 +52,7 @@ pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Ta
         .with("incarnation", one.incarnation.map(|start| start.counter))
         .with("transactions", &counts)
         .with("in_doubt", one.in_doubt)
+        .with("unconfirmed_aborts", one.unconfirmed_aborts)
         .with("oldest_in_doubt", time(one.oldest_in_doubt))
         .with("heuristics", one.heuristics)
         .with("quarantined", one.quarantined)
@@ -80,7 +82,7 @@ fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ),
         // The coordinator does not know these branches, nor where their participant listens.
         ("UNDECIDABLE", ..) => "covenant in-doubt --participant-endpoint URL".to_owned(),
-        ("IN_DOUBT_TOO_LONG", _, name) => {
+        ("IN_DOUBT_TOO_LONG" | "ABORT_UNCONFIRMED", _, name) => {
             format!("covenant in-doubt {}{endpoint}", option("--participant", name))
         }
         // Who drains the coordinator itself, and why, is an order like any other.

@@ -35,12 +35,12 @@ fn a_transaction_has_the_documented_json_shape() {
     let branch = |participant: &str, state: &str| {
         json!({
             "participant": participant, "state": state, "reason": null, "reason_detail": null, "heuristic": "NONE",
-            "damage": null, "deliveries": 1,
+            "damage": null, "deliveries": 1, "state_text": state, "abort_unconfirmed": false,
         })
     };
     let expected = json!({
         "transaction_id": "T100", "outcome": "COMMITTED", "reason": null, "reason_detail": null,
-        "reason_participant": null, "heuristic": "NONE", "state": "COMMITTING",
+        "reason_participant": null, "heuristic": "NONE", "state": "COMMITTING", "state_text": "COMMITTING", "unconfirmed_aborts": 0,
         "branches": [branch("ledger-a", "COMMITTED"), branch("ledger-b", "PREPARED")], "in_doubt": 1, "xid": null,
         "created": "2026-11-30T22:00:00.123Z", "decided": "2026-11-30T22:00:00.456Z",
         "retained_since": "2026-11-30T00:53:20.000Z",

@@ -5,7 +5,9 @@ use covenant_kit::object::Object;
 use covenant_kit::table::{Column, Table, cell, column, joined};
 use serde_json::{Value, json};
 
-use super::{age, age_ms, branch_state, heuristic, state, strip, text, time, xid};
+use super::{
+    NOT_CONFIRMED, age, age_ms, branch_state, branch_state_text, heuristic, state, strip, text, time, xid,
+};
 
 /// Tables other than `wide` cut a reason's detail after this many characters.
 const MAX_DETAIL_CHARS: usize = 120;
@@ -13,7 +15,7 @@ const MAX_DETAIL_CHARS: usize = 120;
 pub(crate) const COLUMNS: &[Column] = &[
     column("TRANSACTION", "transaction_id"),
     column("OUTCOME", "outcome"),
-    column("STATE", "state"),
+    column("STATE", "state_text"),
     column("REASON", "reason"),
     column("HEURISTIC", "heuristic"),
     column("IN-DOUBT", "in_doubt").right(),
@@ -28,7 +30,7 @@ pub(crate) const WIDTHS: [u16; 9] = [36, 11, 10, 18, 9, 8, 24, 24, 41];
 
 const BRANCH: &[Column] = &[
     column("PARTICIPANT", "participant"),
-    column("STATE", "state"),
+    column("STATE", "state_text"),
     column("REASON", "reason"),
     column("HEURISTIC", "heuristic").wide(),
     column("DELIVERIES", "deliveries").wide().right(),
@@ -36,7 +38,7 @@ const BRANCH: &[Column] = &[
 
 const WAIT: &[Column] = &[
     column("PARTICIPANT", "participant"),
-    column("STATE", "state"),
+    column("STATE", "state_text"),
     column("HEURISTIC", "heuristic"),
     column("JOINED", "joined"),
     column("HELD-FOR", "held_for_ms").right().format(age),
@@ -55,6 +57,8 @@ const TIMELINE: &[Column] = &[
 
 pub(crate) fn object(one: &View) -> Object {
     let reason = one.reason.as_ref();
+    let unconfirmed = one.branches.iter().filter(|one| one.abort_unconfirmed).count();
+    let state_text = (unconfirmed > 0).then(|| NOT_CONFIRMED.to_owned());
     let outcome = v1::Outcome::try_from(one.outcome).map_or("UNKNOWN", |word| word.as_str_name());
     Object::default()
         .with("transaction_id", &one.transaction_id)
@@ -67,6 +71,8 @@ pub(crate) fn object(one: &View) -> Object {
         )
         .with("heuristic", heuristic(one.heuristic))
         .with("state", state(one.state))
+        .with("state_text", state_text.or(state(one.state)))
+        .with("unconfirmed_aborts", unconfirmed)
         .with_list("branches", one.branches.iter().map(branch))
         .with("in_doubt", one.in_doubt)
         .with("xid", xid(one.xid))
@@ -87,6 +93,8 @@ fn branch(one: &v1::BranchStatus) -> Object {
     Object::default()
         .with("participant", &one.participant)
         .with("state", branch_state(one.state))
+        .with("state_text", branch_state_text(one))
+        .with("abort_unconfirmed", one.abort_unconfirmed)
         .with("reason", reason.map(|why| &why.code))
         .with("reason_detail", reason.and_then(|why| text(&why.detail)))
         .with("heuristic", heuristic(one.heuristic))
@@ -161,6 +169,8 @@ fn wait((one, wait): (&v1::BranchStatus, &v1::BranchWait)) -> Object {
     Object::default()
         .with("participant", &one.participant)
         .with("state", branch_state(one.state))
+        .with("state_text", branch_state_text(one))
+        .with("abort_unconfirmed", one.abort_unconfirmed)
         .with("heuristic", heuristic(one.heuristic))
         .with("damage", one.damage)
         .with("joined", wait.joined)
@@ -179,7 +189,7 @@ fn moment(one: &v1::Moment) -> Object {
 }
 
 fn branch_states(branches: &Value) -> String {
-    let state = |one: &Value| format!("{}={}", cell(&one["participant"]), cell(&one["state"]));
+    let state = |one: &Value| format!("{}={}", cell(&one["participant"]), cell(&one["state_text"]));
     joined(branches, ",", state)
 }
 

@@ -52,7 +52,7 @@ async fn a_stop_with_a_heuristic_and_a_branch_in_doubt_ends_in_time_and_both_are
     );
 
     let began = Instant::now();
-    cluster.coordinator.stop_cleanly().await?;
+    ensure!(cluster.coordinator.stop().await?.code() == Some(8));
     let took = began.elapsed();
     ensure!(took < DRAIN + MARGIN, "the stop took {took:?}");
     cluster.coordinator.restart().await?;

@@ -1,0 +1,201 @@
+//! Gives one order for many branches: plans, asks once, sends them side by side, and shows a result for each.
+
+use std::collections::{BTreeMap, HashSet};
+
+use covenant_client::{Error, Link};
+use covenant_kit::table::{Column, cell, column};
+use covenant_proto::v1::{BranchState, LocalBranch};
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use super::peers::{self, AtPeer};
+use super::request::{self, Action, Target};
+use super::select::{Index, Selection};
+use crate::args::talking;
+use crate::exit::{Exit, Failure};
+use crate::order::unless_stopped;
+use crate::output::say;
+use crate::participant_client;
+use crate::servers::Stop;
+
+const COLUMNS: &[Column] = &[
+    column("TRANSACTION", "transaction_id"),
+    column("PEERS", "peers").format(peers_text),
+    column("DECISION", "decision"),
+    column("RESULT", "result"),
+    column("WHY", "what"),
+    column("XID", "xid").wide(),
+];
+
+#[derive(Default)]
+struct Row {
+    branch: LocalBranch,
+    peers: BTreeMap<String, AtPeer>,
+    action: Option<Action>,
+    /// `None` while it is still to be sent.
+    result: Option<Result<&'static str, Failure>>,
+}
+
+impl Row {
+    fn code(&self) -> &str {
+        match &self.result {
+            None => "NOT_SENT",
+            Some(Ok(word)) => word,
+            Some(Err(failure)) if failure.exit == Exit::Unknown => "UNKNOWN",
+            Some(Err(failure)) => &failure.code,
+        }
+    }
+}
+
+/// Without `wanted`, each branch ends as it did at the peers.
+pub(super) async fn run(
+    target: &Target,
+    selection: &Selection,
+    wanted: Option<Action>,
+    peers: &[String],
+) -> Result<Exit, Failure> {
+    if target.order.confirm.etag.is_some() && selection.single().is_none() {
+        let why = "--etag names the state of one branch: give one id, or leave it out";
+        return Err(Failure::usage("ETAG", why));
+    }
+    let link = target.participant.link()?;
+    let mut rows = select(&link, selection, wanted).await?;
+    ask_peers(&link, peers, &mut rows).await?;
+    for row in to_send(&mut rows) {
+        let decided = peers::decide(&Vec::from_iter(row.peers.values().copied()), wanted);
+        row.action = decided.ok();
+        row.result = match (decided, row.branch.state()) {
+            (Ok(Action::Commit), BranchState::HeuristicCommit)
+            | (Ok(Action::Abort), BranchState::HeuristicAbort) => Some(Ok("ALREADY_DONE")),
+            (Ok(_), _) => None,
+            (Err((code, why)), _) => Some(Err(Failure::new(Exit::WrongState, code, why))),
+        };
+    }
+    if to_send(&mut rows).next().is_some() {
+        let plan = counted(to_send(&mut rows).filter_map(|row| row.action.map(Action::word)));
+        if !target.confirm(&format!("of {} branches, by hand: {plan}", rows.len()), wanted)? {
+            say("nothing was done");
+            return Ok(Exit::Negative);
+        }
+        unless_stopped(Stop::on_signal()?, send(target, &link, &mut rows)).await;
+    }
+    show(target, &rows)
+}
+
+fn to_send(rows: &mut [Row]) -> impl Iterator<Item = &mut Row> {
+    rows.iter_mut().filter(|row| row.result.is_none())
+}
+
+async fn select(link: &Link, selection: &Selection, wanted: Option<Action>) -> Result<Vec<Row>, Failure> {
+    let open = participant_client::find(link, |one| selection.matches(one)).await?;
+    let row = |branch| Row {
+        branch,
+        ..Row::default()
+    };
+    let Some(names) = selection.names()? else {
+        let waits =
+            |one: &LocalBranch| (one.state() == BranchState::Prepared) != (wanted == Some(Action::Forget));
+        return Ok(open.into_iter().filter(waits).map(row).collect());
+    };
+    let (index, mut seen) = (Index::of(&open), HashSet::new());
+    let rows = names.into_iter().filter_map(|name| match index.find(&name) {
+        Ok(branch) => seen.insert(branch.xid).then(|| row(branch)),
+        Err(failure) => {
+            let mut row = Row::default();
+            (row.branch.transaction_id, row.result) = (name, Some(Err(failure)));
+            Some(row)
+        }
+    });
+    Ok(rows.collect())
+}
+
+/// Fails unless every peer answers: one that is silent may have committed.
+async fn ask_peers(link: &Link, urls: &[String], rows: &mut [Row]) -> Result<(), Failure> {
+    let mut names = HashSet::from([participant_client::branches(link, 1, "").await?.participant]);
+    for url in urls {
+        let unasked = |error: Error| {
+            let why = format!("--peer {url} does not answer as a ledger, so nothing was done: {error}");
+            Failure::new(Exit::NeverSent, "PEERS", why)
+        };
+        let peer = talking(url)?;
+        let page = participant_client::branches(&peer, 1, "").await;
+        let name = page.map_err(unasked)?.participant;
+        if !names.insert(name.clone()) {
+            let why = format!("--peer {url} is {name} again; name each of the other ledgers once");
+            return Err(Failure::usage("PEERS", why));
+        }
+        let branches: Vec<_> = to_send(rows).map(|row| &row.branch).collect();
+        let found = peers::ask(&peer, &branches).await.map_err(unasked)?;
+        for (row, found) in to_send(rows).zip(found) {
+            row.peers.insert(name.clone(), found);
+        }
+    }
+    Ok(())
+}
+
+/// Sends in rounds. All branches of a round wait for the coordinator at the same time.
+async fn send(target: &Target, link: &Link, rows: &mut [Row]) {
+    let done = if target.order.confirm.dry_run {
+        "DRY_RUN"
+    } else {
+        "DONE"
+    };
+    let send = async |row: &mut Row| {
+        let Some(action) = row.action else { return };
+        let why = "the command was interrupted: it may have been done, or be done yet";
+        row.result = Some(Err(Failure::new(Exit::Unknown, "INTERRUPTED", why)));
+        let answer = target.send(link, &row.branch, action).await;
+        row.result = Some(answer.map(|_| done).map_err(Failure::from));
+    };
+    loop {
+        let mut round: Vec<_> = to_send(rows).take(target.parallel.into()).collect();
+        join_all(round.iter_mut().map(|row| send(row))).await;
+        let is_broken =
+            |row: &&mut Row| matches!(&row.result, Some(Err(why)) if why.exit != Exit::WrongState);
+        if round.iter().any(is_broken) || round.iter().all(|row| row.code() == "BOUND_REACHED") {
+            return;
+        }
+        // The participant takes fewer at once: those go into the next round.
+        for row in round.into_iter().filter(|row| row.code() == "BOUND_REACHED") {
+            row.result = None;
+        }
+        if let left @ 1.. = to_send(rows).count() {
+            say(&format!("{left} of {} branches to go", rows.len()));
+        }
+    }
+}
+
+fn show(target: &Target, rows: &[Row]) -> Result<Exit, Failure> {
+    let shown = rows.iter().map(|row| {
+        let failure = row.result.as_ref().and_then(|result| result.as_ref().err());
+        let why = failure.map_or("", |failure| &failure.message);
+        let done = matches!(row.code(), "DONE" | "ALREADY_DONE");
+        request::view(&row.branch, row.action, done, why)
+            .with("done", (row.code() != "UNKNOWN").then_some(done))
+            .with("result", row.code())
+            .with("peers", &row.peers)
+    });
+    target.output.rows("branches", COLUMNS, shown, "")?;
+    say(&match counted(rows.iter().map(Row::code)) {
+        _ if rows.is_empty() => "no branch is selected, and nothing was done".to_owned(),
+        results => format!("{} branches: {results}", rows.len()),
+    });
+    if rows.iter().any(|row| row.code() == "UNKNOWN") {
+        say(&format!("next: {}", target.look()));
+        return Ok(Exit::Unknown);
+    }
+    let all_done = rows.iter().all(|row| matches!(row.result, Some(Ok(_))));
+    Ok(if all_done { Exit::Done } else { Exit::WrongState })
+}
+
+/// "3 ABORT, 97 COMMIT".
+fn counted(words: impl Iterator<Item: Ord + std::fmt::Display>) -> String {
+    let mut counts = BTreeMap::<_, usize>::new();
+    words.for_each(|word| *counts.entry(word).or_default() += 1);
+    Vec::from_iter(counts.iter().map(|(word, count)| format!("{count} {word}"))).join(", ")
+}
+
+fn peers_text(peers: &Value) -> String {
+    let peers = peers.as_object().into_iter().flatten();
+    Vec::from_iter(peers.map(|(name, found)| format!("{name}={}", cell(found)))).join(",")
+}

@@ -1,0 +1,95 @@
+//! Confirms and sends the order for one branch.
+
+use covenant_client::{Error, Link};
+use covenant_kit::object::Object;
+use covenant_proto::v1::{Decision, ForgetBranchRequest, LocalBranch, ResolveBranchRequest};
+
+use crate::args::ParticipantArgs;
+use crate::exit::Failure;
+use crate::order::OrderArgs;
+use crate::output::{Output, say};
+use crate::parse::option;
+use crate::participant_client;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Action {
+    Commit,
+    Abort,
+    Forget,
+}
+
+impl Action {
+    pub(super) fn word(self) -> String {
+        format!("{self:?}").to_uppercase()
+    }
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Target {
+    /// How many branches are sent at once. Lower it for a participant with few server threads.
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub(super) parallel: u16,
+    #[command(flatten)]
+    pub(super) order: OrderArgs,
+    #[command(flatten)]
+    pub(super) participant: ParticipantArgs,
+    #[command(flatten)]
+    pub(super) output: Output,
+}
+
+impl Target {
+    /// Whether to go on.
+    pub(super) fn confirm(&self, question: &str, action: Option<Action>) -> Result<bool, Failure> {
+        let agrees = self.order.confirm.dry_run || self.order.confirm.agrees(question)?;
+        if agrees && action != Some(Action::Forget) {
+            say("the participant asks the coordinator first, and waits up to 5 s for its answer");
+        }
+        Ok(agrees)
+    }
+
+    /// Returns the participant's words for what it did, or would do.
+    pub(super) async fn send(
+        &self,
+        link: &Link,
+        branch: &LocalBranch,
+        action: Action,
+    ) -> Result<String, Error> {
+        let confirm = &self.order.confirm;
+        let common = ForgetBranchRequest {
+            actor: confirm.actor(),
+            reason: self.order.reason.clone(),
+            etag: confirm.etag.as_ref().unwrap_or(&branch.etag).clone(),
+            validate_only: confirm.dry_run,
+            xid: branch.xid,
+        };
+        let decision = match action {
+            Action::Forget => return Ok(participant_client::forget(link, &common).await?.what),
+            Action::Commit => Decision::Commit,
+            Action::Abort => Decision::Abort,
+        };
+        let request = ResolveBranchRequest {
+            actor: common.actor,
+            reason: common.reason,
+            etag: common.etag,
+            validate_only: common.validate_only,
+            xid: common.xid,
+            decision: decision.into(),
+        };
+        Ok(participant_client::resolve(link, &request).await?.what)
+    }
+
+    /// The command that shows whether an unanswered order was carried out.
+    pub(super) fn look(&self) -> String {
+        let endpoint = option("--participant-endpoint", &self.participant.participant_endpoint);
+        format!("covenant in-doubt {endpoint}")
+    }
+}
+
+pub(super) fn view(branch: &LocalBranch, action: Option<Action>, done: bool, what: &str) -> Object {
+    Object::default()
+        .with("transaction_id", &branch.transaction_id)
+        .with("xid", crate::view::xid(branch.xid))
+        .with("decision", action.map(Action::word))
+        .with("done", done)
+        .with("what", what)
+}

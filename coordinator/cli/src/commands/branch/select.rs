@@ -1,0 +1,116 @@
+//! Selects a participant's branches by a list of names or by a filter.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use covenant_client::{from_timestamp, unix_now};
+use covenant_proto::v1::LocalBranch;
+
+use crate::exit::{Exit, Failure};
+use crate::{parse, view};
+
+/// Enough for the longest id of every branch that a participant can keep.
+const MAX_LIST_BYTES: u64 = 16 * 1024 * 1024;
+
+const FILTERS: [&str; 3] = ["all", "id_prefix", "older_than"];
+
+#[derive(clap::Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct Selection {
+    /// Transaction ids; the attempt (XID) where an id has more than one.
+    #[arg(value_name = "ID|XID", conflicts_with_all = FILTERS)]
+    names: Vec<String>,
+    /// Read ids or XIDs from this file, one per line; `-` is stdin.
+    #[arg(long, value_name = "FILE", conflicts_with_all = FILTERS)]
+    from_file: Option<PathBuf>,
+    /// Every branch that waits for this order.
+    #[arg(long)]
+    all: bool,
+    /// Those whose transaction id begins with this.
+    #[arg(long, value_name = "TEXT", value_parser = parse::transaction_id)]
+    id_prefix: Option<String>,
+    /// Those that have waited at least this long since the participant's start.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    older_than: Option<Duration>,
+}
+
+impl Selection {
+    /// The name, if one is all that was given.
+    pub(super) fn single(&self) -> Option<&str> {
+        (self.names.len() == 1 && self.from_file.is_none()).then(|| &*self.names[0])
+    }
+
+    /// The listed names, or `None` for a filter. An empty list selects nothing.
+    pub(super) fn names(&self) -> Result<Option<Vec<String>>, Failure> {
+        let Some(path) = &self.from_file else {
+            return Ok(Some(self.names.clone()).filter(|names| !names.is_empty()));
+        };
+        let listed = read(path)
+            .map_err(|error| error.to_string())
+            .and_then(|bytes| lines(&bytes));
+        let refused = |why| Failure::usage("LIST", format!("--from-file {}: {why}", path.display()));
+        Ok(Some([self.names.clone(), listed.map_err(refused)?].concat()))
+    }
+
+    pub(super) fn matches(&self, branch: &LocalBranch) -> bool {
+        let since = branch.since.as_ref().and_then(from_timestamp);
+        let age = Duration::from_millis(since.map_or(0, |since| unix_now().saturating_sub(since)));
+        let prefix = self.id_prefix.as_deref().unwrap_or_default();
+        branch.transaction_id.starts_with(prefix) && age >= self.older_than.unwrap_or_default()
+    }
+}
+
+fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+    let input: Box<dyn Read> = match path.to_str() {
+        Some("-") => Box::new(std::io::stdin()),
+        _ => Box::new(File::open(path)?),
+    };
+    let mut bytes = Vec::new();
+    input.take(MAX_LIST_BYTES + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn lines(bytes: &[u8]) -> Result<Vec<String>, String> {
+    if bytes.len() as u64 > MAX_LIST_BYTES {
+        return Err(format!("it has more than {MAX_LIST_BYTES} bytes; split it"));
+    }
+    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or("it is not UTF-8 (perhaps UTF-16); save it as UTF-8, one id per line")?;
+    let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
+    Ok(lines.filter(|line| !line.is_empty()).map(String::from).collect())
+}
+
+/// Branches by transaction id and by XID.
+pub(super) struct Index<'a>(HashMap<String, Vec<&'a LocalBranch>>);
+
+impl<'a> Index<'a> {
+    pub(super) fn of(branches: &'a [LocalBranch]) -> Self {
+        let mut index = HashMap::<_, Vec<_>>::new();
+        for branch in branches {
+            for name in view::xid(branch.xid)
+                .into_iter()
+                .chain([branch.transaction_id.clone()])
+            {
+                index.entry(name).or_default().push(branch);
+            }
+        }
+        Self(index)
+    }
+
+    pub(super) fn find(&self, name: &str) -> Result<LocalBranch, Failure> {
+        match self.0.get(name).map(Vec::as_slice) {
+            Some([branch]) => Ok((*branch).clone()),
+            Some(all) => {
+                let why = format!("{} attempts of {name} wait here; name one by its XID", all.len());
+                Err(Failure::usage("ATTEMPT", why))
+            }
+            None => {
+                let why = format!("no branch of {name} waits at this participant");
+                Err(Failure::new(Exit::NotFound, "BRANCH_UNKNOWN", why))
+            }
+        }
+    }
+}
