@@ -11,7 +11,7 @@ use crate::checks::{Violation, invariants};
 use crate::sometimes::{ALL, Sometimes};
 use crate::{Report, run};
 
-/// A worker takes so many seeds at a time.
+/// Progress is reported after so many seeds.
 const STRIDE: u64 = 64;
 /// The most violations that a batch keeps: the rest are of the same few kinds.
 const MAX_VIOLATIONS: usize = 32;
@@ -41,49 +41,34 @@ pub struct Batch {
 
 impl Batch {
     /// Runs seeds on so many threads; `progress` hears now and then how many are done.
-    #[must_use]
     pub fn run(from: u64, seeds: u64, jobs: u64, progress: &(dyn Fn(u64) + Sync)) -> Self {
         let next = AtomicU64::new(0);
-        let done = AtomicU64::new(0);
         let sum = Mutex::new(Self {
             from,
             fewest: (u64::MAX, u64::MAX),
             ..Self::default()
         });
-        std::thread::scope(|scope| {
-            for _ in 0..jobs.max(1) {
-                scope.spawn(|| {
-                    let begun = Instant::now();
-                    let mut own = Vec::new();
-                    loop {
-                        let first = next.fetch_add(STRIDE, Ordering::Relaxed);
-                        if first >= seeds {
-                            break;
-                        }
-                        for seed in first..seeds.min(first + STRIDE) {
-                            own.push((from + seed, run(from + seed)));
-                        }
-                        let count = own.len() as u64;
-                        let mut sum = sum.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                        for (seed, report) in own.drain(..) {
-                            sum.add(seed, report);
-                        }
-                        drop(sum);
-                        progress(done.fetch_add(count, Ordering::Relaxed) + count);
-                    }
-                    let mut sum = sum.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                    sum.busy += begun.elapsed();
-                });
+        let begun = Instant::now();
+        let work = || {
+            while let number = next.fetch_add(1, Ordering::Relaxed)
+                && number < seeds
+            {
+                let report = run(from + number);
+                let mut sum = sum.lock().expect("adding does not panic");
+                sum.add(report);
+                if sum.seeds.is_multiple_of(STRIDE) {
+                    progress(sum.seeds);
+                }
             }
-        });
-        let mut batch = sum
-            .into_inner()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        };
+        std::thread::scope(|scope| (0..jobs.max(1)).for_each(|_| drop(scope.spawn(work))));
+        let mut batch = sum.into_inner().expect("adding does not panic");
+        batch.busy = begun.elapsed().mul_f64(jobs.min(seeds).max(1) as f64);
         batch.violations.sort_by_key(|violation| violation.seed);
         batch
     }
 
-    fn add(&mut self, _: u64, report: Report) {
+    fn add(&mut self, report: Report) {
         self.seeds += 1;
         self.transactions += report.transactions;
         self.faults += report.faults;
@@ -100,20 +85,17 @@ impl Batch {
     }
 
     /// Seeds per minute of one worker.
-    #[must_use]
     pub fn per_minute(&self) -> f64 {
         self.seeds as f64 * 60.0 / self.busy.as_secs_f64().max(f64::EPSILON)
     }
 
     /// The `sometimes` that were never seen.
-    #[must_use]
     pub fn never(&self) -> Vec<&'static str> {
         let seen = |what: &&&str| self.sometimes.counts.get(**what).copied().unwrap_or(0) > 0;
         ALL.iter().filter(|what| !seen(what)).copied().collect()
     }
 
     /// A report for people; the last line is the verdict.
-    #[must_use]
     pub fn table(&self) -> String {
         let mut text = String::new();
         let mut line = |name: &str, value: String| {
@@ -168,13 +150,11 @@ impl Batch {
 }
 
 /// The command that replays a seed with its trace.
-#[must_use]
 pub fn replay(seed: u64) -> String {
     format!("cargo run --release -p covenant-sim -- --seed {seed} --trace")
 }
 
 /// A violation and how to see it again.
-#[must_use]
 pub fn sentence(violation: &Violation) -> String {
     let Violation {
         invariant,

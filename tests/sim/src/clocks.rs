@@ -1,40 +1,48 @@
-//! The coordinator's clocks: the next deadline of its machine, and the wall clock that it is told once a second.
+//! Runs the timers of both machines, and tells the coordinator its wall clock once a second.
 
 use covenant_rules::coordinator::Event;
 
+use crate::cluster::{Cluster, Task};
 use crate::history::Moment;
-use crate::node::Node;
-use crate::world::{Happening, World};
+use crate::node::{Micros, Node};
 
-impl World {
-    pub(crate) fn coordinator_tick(&mut self) {
-        let (now, clock) = (self.now, self.coordinator.clock);
-        let Some(process) = &mut self.coordinator.process else {
+impl Cluster {
+    /// When the next deadline of a node's machine is due, and when its timer is set for; both in true time.
+    fn deadline(&mut self, node: Node) -> Option<(Option<Micros>, &mut Option<Micros>)> {
+        let (clock, started, due, armed) = match node {
+            Node::Coordinator => {
+                let process = self.coordinator.process.as_mut()?;
+                let due = process.machine.next_deadline();
+                (self.coordinator.clock, process.started, due, &mut process.tick_at)
+            }
+            Node::Participant(who) => {
+                let own = &mut self.participants[who];
+                let process = own.process.as_mut()?;
+                let due = process.machine.as_ref()?.next_deadline();
+                (own.clock, process.started, due, &mut process.tick_at)
+            }
+        };
+        Some((due.map(|due| clock.at(started, due)), armed))
+    }
+
+    pub(crate) fn tick(&mut self, node: Node) {
+        let Some((due, armed)) = self.deadline(node) else {
             return;
         };
-        process.tick_at = None;
-        let due = process.machine.next_deadline();
-        if due.is_some_and(|due| due <= clock.elapsed_ms(process.started, now)) {
-            self.coordinator_step(Event::Tick);
-        } else {
-            self.arm_coordinator_tick();
+        *armed = None;
+        match node {
+            _ if due.is_none_or(|due| due > self.now) => self.arm_tick(node),
+            Node::Coordinator => drop(self.coordinator_step(Event::Tick)),
+            Node::Participant(who) => self.participant_step(who, covenant_rules::participant::Event::Tick),
         }
     }
 
-    pub(crate) fn arm_coordinator_tick(&mut self) {
-        let clock = self.coordinator.clock;
-        let Some(process) = &mut self.coordinator.process else {
-            return;
-        };
-        let Some(due) = process.machine.next_deadline() else {
-            return;
-        };
-        let at = clock.at(process.started, due);
-        if process.tick_at.is_none_or(|armed| at < armed) {
-            process.tick_at = Some(at);
-            let process = process.id;
-            let node = Node::Coordinator;
-            self.at(at, Happening::Tick { node, process });
+    pub(crate) fn arm_tick(&mut self, node: Node) {
+        if let Some((Some(due), armed)) = self.deadline(node)
+            && armed.is_none_or(|armed| due < armed)
+        {
+            *armed = Some(due);
+            self.timer(node, due.saturating_sub(self.now), Task::Tick);
         }
     }
 
@@ -44,8 +52,7 @@ impl World {
         if let Some(process) = &mut self.coordinator.process {
             let local = clock.elapsed_ms(process.started, now);
             process.wall_offset = wall.cast_signed() - local.cast_signed();
-            let process = process.id;
-            self.after(1_000_000, Happening::Clock { process });
+            self.timer(Node::Coordinator, 1_000_000, Task::Clock);
         }
         self.coordinator_step(Event::Clock(wall));
     }

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use covenant_fault::CrashPoint;
 use covenant_rules::coordinator::{Archived, Effect, Event, Identity, Reply, RequestId, SessionId};
 use covenant_rules::{
-    Coordinator, Lineage, Lsn, Name, Outcome, Record, ToParticipant, TransactionId, UnixMillis, Xid,
+    Coordinator, Lineage, Lsn, Outcome, Record, ToParticipant, TransactionId, UnixMillis, Xid,
 };
 
+use crate::cluster::{Cluster, Happening, Response, Task};
 use crate::disk::Disk;
 use crate::matrix::Message;
 use crate::node::{Clock, Micros, Node, name_of};
 use crate::seen::Seen;
-use crate::world::{Answer, Happening, World};
 
 /// Finished outcomes, as the archive of the server keeps them.
 #[derive(Clone, Default, Debug)]
-pub struct Outcomes {
+pub(crate) struct Outcomes {
     pub(crate) by_xid: BTreeMap<Xid, Arc<Outcome>>,
     by_id: BTreeMap<TransactionId, Vec<Xid>>,
     /// Outcomes below it go, also those that come later.
@@ -65,7 +65,7 @@ impl Outcomes {
 
 /// A checkpoint on the disk, or on its way to it.
 #[derive(Clone, Default, Debug)]
-pub struct Checkpoint {
+pub(crate) struct Checkpoint {
     pub(crate) lsn: Lsn,
     pub(crate) records: Vec<Record>,
     pub(crate) archive: Outcomes,
@@ -87,6 +87,7 @@ pub(crate) struct Process {
 }
 
 /// The coordinator: its disk, and its process if one runs.
+#[derive(Default)]
 pub(crate) struct CoordinatorNode {
     pub(crate) process: Option<Process>,
     pub(crate) disk: Disk<Record>,
@@ -98,21 +99,7 @@ pub(crate) struct CoordinatorNode {
     pub(crate) lost_tail: Option<Lsn>,
 }
 
-impl CoordinatorNode {
-    pub(crate) fn new(clock: Clock) -> Self {
-        Self {
-            process: None,
-            disk: Disk::default(),
-            checkpoint: Checkpoint::default(),
-            clock,
-            fail_force: false,
-            slow_force_us: 0,
-            lost_tail: None,
-        }
-    }
-}
-
-impl World {
+impl Cluster {
     pub(crate) fn identity(&mut self) -> u64 {
         self.next_identity += 1;
         self.next_identity
@@ -121,18 +108,13 @@ impl World {
     /// Starts a coordinator process on what its disk holds.
     pub(crate) fn start_coordinator(&mut self) {
         self.open_log(Node::Coordinator);
-        if self.reach(Node::Coordinator, CrashPoint::CStartSynced, None) {
+        if self.reach(Node::Coordinator, CrashPoint::CStartSynced) {
             return;
         }
         let (new_lineage, bits) = (Lineage(0xC000 + u128::from(self.identity())), self.rng.u64(..));
         let node = &mut self.coordinator;
         let (checkpoint, started) = (node.checkpoint.clone(), node.clock.wall_ms(self.now));
-        let records: Vec<Record> = checkpoint
-            .records
-            .iter()
-            .chain(&node.disk.records)
-            .cloned()
-            .collect();
+        let records = [&checkpoint.records[..], &node.disk.records].concat();
         let identity = Identity {
             new_lineage,
             bits,
@@ -141,9 +123,8 @@ impl World {
             tail_lost: node.lost_tail.filter(|forced| *forced > node.disk.appended()),
             quarantined: Vec::new(),
         };
-        self.trace
-            .line(Node::Coordinator, &|| "replays its log".to_owned());
-        if self.reach(Node::Coordinator, CrashPoint::CReplayMid, None) {
+        trace!(self, Node::Coordinator, "replays its log");
+        if self.reach(Node::Coordinator, CrashPoint::CReplayMid) {
             return;
         }
         let last = self.coordinator.disk.appended();
@@ -164,16 +145,12 @@ impl World {
             tick_at: None,
             checkpoint: None,
         });
-        self.trace.line(Node::Coordinator, &|| {
-            format!("starts as {}", incarnation.counter)
-        });
-        let checkpointed = self.coordinator.checkpoint.lsn > 0;
-        self.see(&Seen::CoordinatorStarted {
-            lineage,
-            incarnation,
-            checkpointed,
-        });
-        self.after(1_000_000, Happening::Clock { process: id });
+        trace!(self, Node::Coordinator, "starts as {}", incarnation.counter);
+        if self.coordinator.checkpoint.lsn > 0 {
+            self.sometimes.happened("a checkpoint that a later start read");
+        }
+        self.see(&Seen::CoordinatorStarted(lineage, incarnation));
+        self.timer(Node::Coordinator, 1_000_000, Task::Clock);
         self.coordinator_perform(effects);
     }
 
@@ -203,7 +180,7 @@ impl World {
         self.coordinator_flush();
         if self.lives(Node::Coordinator, id) {
             self.force_if_wanted(Node::Coordinator);
-            self.arm_coordinator_tick();
+            self.arm_tick(Node::Coordinator);
         }
     }
 
@@ -214,24 +191,23 @@ impl World {
             Effect::Reply { request, reply } => self.coordinator_reply(request, reply),
             Effect::Welcome(session) => self.welcome(session),
             Effect::RefuseJoin(session, refusal) => {
-                self.trace.line(Node::Coordinator, &|| {
-                    format!(
-                        "refuses session {session}: {}",
-                        crate::show::join_refusal(refusal)
-                    )
-                });
+                trace!(
+                    self,
+                    Node::Coordinator,
+                    "refuses session {session}: {}",
+                    crate::show::join_refusal(refusal)
+                );
                 self.end_session(session, 0);
             }
             Effect::Replaced(session) => {
-                self.trace
-                    .line(Node::Coordinator, &|| format!("session {session} is replaced"));
+                trace!(self, Node::Coordinator, "session {session} is replaced");
                 if let Some(process) = &mut self.coordinator.process {
                     process.replaced.insert(session);
                 }
                 self.end_session(session, 0);
             }
             Effect::Serving => {
-                self.trace.line(Node::Coordinator, &|| "serves".to_owned());
+                trace!(self, Node::Coordinator, "serves");
                 self.see(&Seen::Serving);
             }
             Effect::Archive(outcome) => {
@@ -249,32 +225,30 @@ impl World {
             Effect::Changed(_) => {}
             Effect::Alarm(alarm) => {
                 self.sometimes.alarm(alarm.code.as_str());
-                self.trace
-                    .line(Node::Coordinator, &|| format!("ALARM {}", alarm.code.as_str()));
+                trace!(self, Node::Coordinator, "ALARM {}", alarm.code.as_str());
             }
         }
     }
 
     fn coordinator_append(&mut self, lsn: Lsn, record: Record, force: bool) {
-        let id = self.id_of(&record);
         let before = match &record {
             Record::Commit(_) => Some(CrashPoint::CVotesAll),
             Record::End(_) => Some(CrashPoint::CAcksAll),
             _ => None,
         };
-        if before.is_some_and(|point| self.reach(Node::Coordinator, point, id.as_ref())) {
+        if before.is_some_and(|point| self.reach(Node::Coordinator, point)) {
             return;
         }
         let at = self.coordinator.disk.append(record.clone());
         assert!(at == lsn, "the machine appends {lsn} and the disk has {at}");
         self.trace.line(Node::Coordinator, &|| {
             let how = if force { "appends" } else { "appends lazily" };
-            format!("{how} {}", crate::show::record(&record, id.as_ref()))
+            format!("{how} {}", self.history.record(&record))
         });
         if matches!(record, Record::Retained(_)) {
             self.note_moment();
         }
-        self.see(&Seen::Appended(lsn, &record));
+        self.see(&Seen::Appended(&record));
         if force {
             self.coordinator.disk.wanted = lsn;
         } else {
@@ -287,14 +261,8 @@ impl World {
             _ => None,
         };
         if let Some(point) = after {
-            self.reach(Node::Coordinator, point, id.as_ref());
+            self.reach(Node::Coordinator, point);
         }
-    }
-
-    /// The caller's id that a record is about.
-    pub(crate) fn id_of(&self, record: &Record) -> Option<TransactionId> {
-        let of_attempt = || record.xid().and_then(|xid| self.history.minted.get(&xid));
-        record.transaction_id().or_else(of_attempt).cloned()
     }
 
     fn coordinator_send(&mut self, session: SessionId, message: ToParticipant) {
@@ -310,38 +278,17 @@ impl World {
         };
         self.trace.line(Node::Coordinator, &|| {
             let to = Node::Participant(who);
-            format!(
-                "-> {to}  {}",
-                crate::show::to_participant(&message, &self.history)
-            )
+            format!("-> {to}  {}", self.history.down(&message))
         });
-        self.see(&Seen::Sent {
-            who,
-            lineage,
-            message: &message,
-        });
+        self.see(&Seen::Sent(who, lineage, &message));
         self.stop(session, Message::to_participant(&message));
-        let xid = crate::show::xid_of(&message);
         if let Some(process) = &mut self.coordinator.process {
             process.sends.entry(session).or_default().push(message);
         }
-        let Some(point) = point.filter(|_| !self.armed.is_empty()) else {
-            return;
-        };
-        let id = self.history.minted.get(&xid).cloned();
-        let waits = self.armed.iter().any(|armed| armed.point == point);
-        if waits && self.armed_for(Node::Coordinator, point, id.as_ref()) {
+        if let Some(point) = point.filter(|point| self.armed_at(Node::Coordinator, *point).is_some()) {
             self.coordinator_flush();
-            self.reach(Node::Coordinator, point, id.as_ref());
+            self.reach(Node::Coordinator, point);
         }
-    }
-
-    pub(crate) fn armed_for(&self, node: Node, point: CrashPoint, id: Option<&TransactionId>) -> bool {
-        self.armed.iter().any(|armed| {
-            armed.point == point
-                && armed.node == node
-                && armed.transaction_id.as_ref().is_none_or(|of| Some(of) == id)
-        })
     }
 
     /// Releases all sends of this round, one frame per session, with the floor and the position behind them.
@@ -356,7 +303,7 @@ impl World {
             };
             let (who, lineage) = (link.who, link.lineage);
             let (floor, position) = (process.machine.floor(&name_of(who)), process.machine.position());
-            self.see(&Seen::FloorSent { who, lineage, floor });
+            self.see(&Seen::FloorSent(who, lineage, floor));
             self.send_down(session, crate::network::Down::Frame(messages, floor, position));
         }
     }
@@ -371,11 +318,14 @@ impl World {
             Reply::Forgotten | Reply::Done => {}
         }
         let whom = self.whom(request);
-        self.trace.line(Node::Coordinator, &|| {
-            format!("tells {whom} {}", crate::show::reply(&reply))
-        });
+        trace!(
+            self,
+            Node::Coordinator,
+            "tells {whom} {}",
+            crate::show::reply(&reply)
+        );
         let delay = self.between(self.setup.timing.network_us) + self.answer_delay(request);
-        self.after(delay, Happening::Answers(request, Answer::Said(reply)));
+        self.after(delay, Happening::Answers(request, Response::Said(reply)));
     }
 
     /// A force is done: its records are durable, then the machine hears of it.
@@ -401,10 +351,7 @@ impl World {
             let Some(record) = self.coordinator.disk.get(lsn).cloned() else {
                 continue;
             };
-            let id = self.id_of(&record);
-            self.trace.line(Node::Coordinator, &|| {
-                format!("forced {}", crate::show::record(&record, id.as_ref()))
-            });
+            trace!(self, Node::Coordinator, "forced {}", self.history.record(&record));
             self.see(&Seen::Forced(&record));
             let point = match &record {
                 Record::Commit(_) => CrashPoint::CCommitForced,
@@ -414,7 +361,7 @@ impl World {
                 Record::Retained(_) => CrashPoint::CRetainedForced,
                 _ => continue,
             };
-            killed = killed || self.reach(Node::Coordinator, point, id.as_ref());
+            killed = killed || self.reach(Node::Coordinator, point);
         }
         !killed
     }
@@ -432,41 +379,25 @@ impl World {
             records: process.machine.fold().records(),
             archive: process.archive.clone(),
         });
-        let process = process.id;
-        self.trace
-            .line(Node::Coordinator, &|| "begins a checkpoint".to_owned());
-        if self.reach(Node::Coordinator, CrashPoint::CCheckpointMid, None) {
+        trace!(self, Node::Coordinator, "begins a checkpoint");
+        if self.reach(Node::Coordinator, CrashPoint::CCheckpointMid) {
             return;
         }
-        let node = Node::Coordinator;
-        self.after(3_000, Happening::CheckpointDone { node, process });
+        self.timer(Node::Coordinator, 3_000, Task::CheckpointDone);
     }
 
     pub(crate) fn coordinator_checkpointed(&mut self) {
-        let Some(checkpoint) = self
-            .coordinator
-            .process
-            .as_mut()
-            .and_then(|p| p.checkpoint.take())
-        else {
+        let process = self.coordinator.process.as_mut();
+        let Some(checkpoint) = process.and_then(|p| p.checkpoint.take()) else {
             return;
         };
-        self.trace
-            .line(Node::Coordinator, &|| format!("checkpoint at {}", checkpoint.lsn));
+        trace!(self, Node::Coordinator, "checkpoint at {}", checkpoint.lsn);
         self.coordinator.disk.checkpointed(checkpoint.lsn);
         self.coordinator.checkpoint = checkpoint;
     }
 
     /// The coordinator's machine, if its process runs.
-    #[must_use]
     pub fn coordinator(&self) -> Option<&Coordinator> {
         self.coordinator.process.as_ref().map(|process| &process.machine)
-    }
-
-    /// Whether a heuristic of this branch waits to be forgotten at the coordinator.
-    #[must_use]
-    pub fn has_heuristic(&self, xid: Xid, participant: &Name) -> bool {
-        let machine = self.coordinator();
-        machine.is_some_and(|machine| machine.fold().heuristic_entry(xid, participant).is_some())
     }
 }

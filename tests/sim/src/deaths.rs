@@ -4,12 +4,12 @@ use covenant_fault::CrashPoint;
 use covenant_ledger::simulated::Shown;
 use covenant_rules::{Lineage, Lsn};
 
+use crate::cluster::{Armed, Cluster, Happening};
 use crate::node::Node;
 use crate::seen::Seen;
 use crate::setup::Death;
-use crate::world::{Armed, Happening, World};
 
-impl World {
+impl Cluster {
     /// Ends a node's process in this way; nothing brings it back by itself.
     pub fn kill(&mut self, node: Node, death: Death) {
         if self.running(node).is_some() {
@@ -20,7 +20,7 @@ impl World {
     /// The same for a process that may only just be starting.
     pub(crate) fn die(&mut self, node: Node, death: Death) {
         let process = self.running(node);
-        self.trace.line(node, &|| format!("dies: {death:?}"));
+        trace!(self, node, "dies: {death:?}");
         match node {
             Node::Coordinator => self.coordinator.process = None,
             Node::Participant(who) => self.participants[who].process = None,
@@ -48,16 +48,9 @@ impl World {
             Node::Coordinator => {
                 let disk = &mut self.coordinator.disk;
                 let before = disk.forced;
-                let lost = if power {
-                    disk.power_lost(keep)
-                } else {
-                    disk.process_died(keep)
-                };
-                for (_, record) in lost.iter().rev() {
-                    let id = self.id_of(record);
-                    self.trace.line(node, &|| {
-                        format!("loses {}", crate::show::record(record, id.as_ref()))
-                    });
+                let lost = disk.crash(keep, power);
+                for record in lost.iter().rev() {
+                    trace!(self, node, "loses {}", self.history.record(record));
                     // What was forced and is gone all the same was never half-written.
                     if !self.history.was_durable(record) {
                         self.sometimes.lost(record);
@@ -71,17 +64,11 @@ impl World {
                 let lineage = self.disk_lineage(who);
                 let disk = &mut self.participants[who].disk;
                 let before = disk.forced;
-                let lost = if power {
-                    disk.power_lost(keep)
-                } else {
-                    disk.process_died(keep)
-                };
-                for (_, record) in lost.iter().rev() {
-                    self.trace.line(node, &|| {
-                        format!("loses {}", crate::show::stored(record, &self.history))
-                    });
+                let lost = disk.crash(keep, power);
+                for record in lost.iter().rev() {
+                    trace!(self, node, "loses {}", self.history.stored(record));
                     if let Some(lineage) = lineage {
-                        self.see(&Seen::Unwrote { lineage, record });
+                        self.see(&Seen::Unwrote(lineage, record.shown()));
                     }
                 }
                 self.show_durable(node, before);
@@ -105,8 +92,7 @@ impl World {
                 };
                 for lsn in before + 1..=self.participants[who].disk.forced {
                     if let Some(record) = self.participants[who].disk.get(lsn).cloned() {
-                        let record = &record;
-                        self.see(&Seen::WroteDurably { who, lineage, record });
+                        self.see(&Seen::WroteDurably(lineage, record.shown()));
                     }
                 }
             }
@@ -130,7 +116,7 @@ impl World {
         if self.running(node).is_some() {
             return self.kill(node, Death::PowerTorn(keep));
         }
-        self.trace.line(node, &|| "loses what was not forced".to_owned());
+        trace!(self, node, "loses what was not forced");
         self.take_back(node, keep, true);
     }
 
@@ -139,8 +125,7 @@ impl World {
         let node = Node::Participant(who);
         self.kill(node, Death::Process);
         self.see(&Seen::Fault);
-        self.trace
-            .line(node, &|| "its disk is replaced by an older copy".to_owned());
+        trace!(self, node, "its disk is replaced by an older copy");
         let disk = &mut self.participants[who].disk;
         disk.forced = disk.forced.saturating_sub(records).max(disk.base);
         self.take_back(node, 0, true);
@@ -148,27 +133,21 @@ impl World {
 
     /// A start opens the log: what a death left in the page cache becomes durable before it is read.
     pub(crate) fn open_log(&mut self, node: Node) {
-        self.trace.line(node, &|| "opens its log".to_owned());
+        trace!(self, node, "opens its log");
         if !self.setup.sync_at_start {
             return;
         }
-        let found: Vec<String> = match node {
+        match node {
             Node::Coordinator => {
-                let disk = &self.coordinator.disk;
-                let found = (disk.forced + 1..=disk.appended()).filter_map(|lsn| disk.get(lsn));
-                let shown = |record| crate::show::record(record, self.id_of(record).as_ref());
-                found.map(shown).collect()
+                for record in self.coordinator.disk.unforced() {
+                    trace!(self, node, "syncs {}", self.history.record(record));
+                }
             }
             Node::Participant(who) => {
-                let disk = &self.participants[who].disk;
-                let found = (disk.forced + 1..=disk.appended()).filter_map(|lsn| disk.get(lsn));
-                found
-                    .map(|record| crate::show::stored(record, &self.history))
-                    .collect()
+                for record in self.participants[who].disk.unforced() {
+                    trace!(self, node, "syncs {}", self.history.stored(record));
+                }
             }
-        };
-        for record in found {
-            self.trace.line(node, &|| format!("syncs {record}"));
         }
         self.sync(node);
     }
@@ -176,15 +155,8 @@ impl World {
     /// Makes durable what a node's disk holds.
     pub(crate) fn sync(&mut self, node: Node) {
         let before = match node {
-            Node::Coordinator => {
-                let all = self.coordinator.disk.appended();
-                std::mem::replace(&mut self.coordinator.disk.forced, all)
-            }
-            Node::Participant(who) => {
-                let disk = &mut self.participants[who].disk;
-                let all = disk.appended();
-                std::mem::replace(&mut disk.forced, all)
-            }
+            Node::Coordinator => self.coordinator.disk.sync(),
+            Node::Participant(who) => self.participants[who].disk.sync(),
         };
         self.show_durable(node, before);
     }
@@ -202,7 +174,7 @@ impl World {
 
     /// A force failed: its result is unknown, the process ends at once, and the next start decides.
     pub(crate) fn force_failed(&mut self, node: Node) {
-        self.trace.line(node, &|| "a force fails".to_owned());
+        trace!(self, node, "a force fails");
         self.see(&Seen::ForceFailed(node));
         let keep = self.rng.usize(0..4);
         self.kill(node, Death::PowerTorn(keep));
@@ -215,14 +187,12 @@ impl World {
         self.armed.push(Armed {
             point,
             node,
-            transaction_id: None,
             death,
             down_us: None,
         });
     }
 
     /// The crash point that was reached last, and where.
-    #[must_use]
     pub fn crashed_at(&self) -> Option<(CrashPoint, Node)> {
         self.crashed_at
     }

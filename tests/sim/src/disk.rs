@@ -9,17 +9,17 @@ use covenant_rules::Lsn;
 
 /// The log of one node.
 #[derive(Clone, Debug)]
-pub struct Disk<T> {
+pub(crate) struct Disk<T> {
     /// The LSN that the checkpoint folds up to: the records follow it.
-    pub base: Lsn,
+    pub(crate) base: Lsn,
     /// The records above `base`.
-    pub records: Vec<T>,
+    pub(crate) records: Vec<T>,
     /// The last record that is forced.
-    pub forced: Lsn,
+    pub(crate) forced: Lsn,
     /// The last record that the force under way covers.
-    pub forcing: Option<Lsn>,
+    pub(crate) forcing: Option<Lsn>,
     /// The last record that somebody waits for.
-    pub wanted: Lsn,
+    pub(crate) wanted: Lsn,
 }
 
 impl<T> Default for Disk<T> {
@@ -36,35 +36,30 @@ impl<T> Default for Disk<T> {
 
 impl<T> Disk<T> {
     /// The last record appended.
-    #[must_use]
-    pub fn appended(&self) -> Lsn {
+    pub(crate) fn appended(&self) -> Lsn {
         self.base + self.records.len() as Lsn
     }
 
     /// Appends; the LSN.
-    pub fn append(&mut self, record: T) -> Lsn {
+    pub(crate) fn append(&mut self, record: T) -> Lsn {
         self.records.push(record);
         self.appended()
     }
 
     /// The record with that LSN, if it is above the checkpoint.
-    #[must_use]
-    pub fn get(&self, lsn: Lsn) -> Option<&T> {
+    pub(crate) fn get(&self, lsn: Lsn) -> Option<&T> {
         let at = lsn.checked_sub(self.base + 1)?;
-        self.records.get(usize::try_from(at).unwrap_or(usize::MAX))
+        self.records.get(at as usize)
     }
 
     /// The records that are forced.
-    #[must_use]
-    pub fn durable(&self) -> &[T] {
+    pub(crate) fn durable(&self) -> &[T] {
         let count = self.forced.saturating_sub(self.base);
-        &self.records[..usize::try_from(count)
-            .unwrap_or(usize::MAX)
-            .min(self.records.len())]
+        &self.records[..(count as usize).min(self.records.len())]
     }
 
     /// Begins a force, if one is wanted and none is under way; the last record that it covers.
-    pub fn begin_force(&mut self) -> Option<Lsn> {
+    pub(crate) fn begin_force(&mut self) -> Option<Lsn> {
         if self.forcing.is_some() || self.wanted <= self.forced {
             return None;
         }
@@ -72,34 +67,45 @@ impl<T> Disk<T> {
         self.forcing
     }
 
+    /// Asks for a force of everything appended.
+    pub(crate) fn want_all(&mut self) {
+        self.wanted = self.wanted.max(self.appended());
+    }
+
+    /// Makes everything durable at once; the last record that was durable before.
+    pub(crate) fn sync(&mut self) -> Lsn {
+        let all = self.appended();
+        std::mem::replace(&mut self.forced, all)
+    }
+
+    /// The records that are appended and not forced.
+    pub(crate) fn unforced(&self) -> &[T] {
+        &self.records[self.durable().len()..]
+    }
+
     /// Ends the force; the LSNs that it made durable.
-    pub fn end_force(&mut self) -> std::ops::RangeInclusive<Lsn> {
+    pub(crate) fn end_force(&mut self) -> std::ops::RangeInclusive<Lsn> {
         let upto = self.forcing.take().unwrap_or(self.forced).max(self.forced);
         let from = self.forced + 1;
         self.forced = upto;
         from..=upto
     }
 
-    /// The process is gone: at most `keep` records behind the forced ones stay in the cache. What does not.
-    pub fn process_died(&mut self, keep: usize) -> Vec<(Lsn, T)> {
-        self.forcing = None;
-        self.wanted = 0;
-        let kept = usize::try_from(self.forced.saturating_sub(self.base)).unwrap_or(usize::MAX);
-        let kept = kept.saturating_add(keep).min(self.records.len());
-        let from = self.base + kept as Lsn + 1;
-        (from..).zip(self.records.drain(kept..)).collect()
-    }
-
-    /// The power is gone too: what stays is on the platter.
-    pub fn power_lost(&mut self, keep: usize) -> Vec<(Lsn, T)> {
-        let lost = self.process_died(keep);
-        self.forced = self.appended();
+    /// The process is gone, and at most `keep` unforced records stay: in the cache or, if the power went too, on the
+    /// platter. Gives the lost ones.
+    pub(crate) fn crash(&mut self, keep: usize, power: bool) -> Vec<T> {
+        (self.forcing, self.wanted) = (None, 0);
+        let kept = self.durable().len() + keep.min(self.unforced().len());
+        let lost = self.records.split_off(kept);
+        if power {
+            self.sync();
+        }
         lost
     }
 
     /// A checkpoint up to there is installed.
-    pub fn checkpointed(&mut self, lsn: Lsn) {
-        let count = usize::try_from(lsn.saturating_sub(self.base)).unwrap_or(usize::MAX);
+    pub(crate) fn checkpointed(&mut self, lsn: Lsn) {
+        let count = lsn.saturating_sub(self.base) as usize;
         self.records.drain(..count.min(self.records.len()));
         self.base = lsn.max(self.base);
     }

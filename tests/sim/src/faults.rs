@@ -1,46 +1,23 @@
-//! What goes wrong, and how it is put right again.
+//! Lists the faults that can be injected, and carries them out.
 
 use covenant_fault::CrashPoint;
 use covenant_ledger::simulated::Shown;
 use covenant_rules::{Decision, Lineage, Lsn, Record, ToCoordinator, ToParticipant, Xid};
 
+use crate::cluster::{Armed, Cluster, Happening};
 use crate::node::{Micros, Node};
 use crate::seen::Seen;
 use crate::setup::Death;
-use crate::world::{Armed, Happening, World};
 
 /// Something that goes wrong at its time; small numbers choose among what there is then.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// A node dies and comes back.
-    Crash {
-        /// Which.
-        node: Node,
-        /// How.
-        death: Death,
-        /// For how long it is gone.
-        down_us: Micros,
-    },
-    /// The next crash point of this name at this node is where it dies.
-    CrashAt {
-        /// Where.
-        point: CrashPoint,
-        /// Which.
-        node: Node,
-        /// How.
-        death: Death,
-        /// For how long it is gone.
-        down_us: Micros,
-    },
-    /// The power of a node goes, whether its process runs or not.
-    PowerLoss {
-        /// Which.
-        node: Node,
-        /// How many records behind the forced ones reached the platter.
-        keep: usize,
-        /// For how long it is gone.
-        down_us: Micros,
-    },
+    /// A node dies, and comes back after this time.
+    Crash(Node, Death, Micros),
+    /// The same when it next reaches this point.
+    CrashAt(CrashPoint, Node, Death, Micros),
+    /// A node, running or not, is without power for this time; so many unforced records reached the disk.
+    PowerLoss(Node, usize, Micros),
     /// A connection breaks.
     Cut {
         /// Whose.
@@ -101,30 +78,24 @@ pub enum Fault {
     DamageBranch(usize, usize),
 }
 
-impl World {
+impl Cluster {
     /// Lets something go wrong now.
     pub fn fault(&mut self, fault: Fault) {
         if self.healed {
             return;
         }
         match fault {
-            Fault::Crash { node, death, down_us } => {
+            Fault::Crash(node, death, down_us) => {
                 self.kill(node, death);
                 self.after(down_us, Happening::Restart(node));
             }
-            Fault::CrashAt {
+            Fault::CrashAt(point, node, death, down_us) => self.armed.push(Armed {
                 point,
                 node,
-                death,
-                down_us,
-            } => self.armed.push(Armed {
-                point,
-                node,
-                transaction_id: None,
                 death,
                 down_us: Some(down_us),
             }),
-            Fault::PowerLoss { node, keep, down_us } => {
+            Fault::PowerLoss(node, keep, down_us) => {
                 self.lose_power(node, keep);
                 self.after(down_us, Happening::Restart(node));
             }
@@ -173,8 +144,7 @@ impl World {
 
     fn jump(&mut self, node: Node, ms: i64) {
         self.see(&Seen::Fault);
-        self.trace
-            .line(node, &|| format!("its wall clock jumps by {ms} ms"));
+        trace!(self, node, "its wall clock jumps by {ms} ms");
         match node {
             Node::Coordinator => self.coordinator.clock.wall_error_ms += ms,
             Node::Participant(who) => self.participants[who].clock.wall_error_ms += ms,
@@ -196,17 +166,13 @@ impl World {
             return;
         };
         self.see(&Seen::Fault);
-        self.trace.line(Node::Participant(who), &|| {
-            format!(
-                "gets besides: {}",
-                crate::show::to_participant(&message, &self.history)
-            )
-        });
-        self.see(&Seen::Received {
-            who,
-            lineage,
-            message: &message,
-        });
+        trace!(
+            self,
+            Node::Participant(who),
+            "gets besides: {}",
+            self.history.down(&message)
+        );
+        self.see(&Seen::Received(lineage, &message));
         self.participant_step(
             who,
             covenant_rules::participant::Event::Frame {
@@ -240,26 +206,22 @@ impl World {
             3 => xid.incarnation.counter += 100,
             _ => {}
         }
-        let Some(session) = self.participants[who]
-            .process
-            .as_ref()
-            .and_then(|process| process.session)
-        else {
+        let Some(session) = self.session_of(who) else {
             return;
         };
         let inquiry = ToCoordinator::Inquire(xid);
         self.see(&Seen::Fault);
-        self.trace.line(Node::Participant(who), &|| {
-            format!("asks: {}", crate::show::to_coordinator(&inquiry, &self.history))
-        });
+        trace!(
+            self,
+            Node::Participant(who),
+            "asks: {}",
+            self.history.up(&inquiry)
+        );
         self.send_up(session, crate::network::Up::Frame(vec![inquiry]));
     }
 
     fn by_hand(&mut self, who: usize, which: usize, what: Decision) {
-        let Some(machine) = self.participant(who) else {
-            return;
-        };
-        let in_doubt: Vec<Xid> = machine.in_doubt().map(|doubt| doubt.xid).collect();
+        let in_doubt = self.in_doubt(who);
         if let Some(xid) = in_doubt.get(which % in_doubt.len().max(1)) {
             self.resolve(who, *xid, what);
         }
@@ -273,19 +235,11 @@ impl World {
         }
     }
 
-    pub(crate) fn checkpointed(&mut self, node: Node) {
-        match node {
-            Node::Coordinator => self.coordinator_checkpointed(),
-            Node::Participant(who) => self.participant_checkpointed(who),
-        }
-    }
-
     /// A participant comes back with an empty disk.
     pub fn new_disk(&mut self, who: usize) {
         let node = Node::Participant(who);
         self.kill(node, Death::Process);
-        self.trace
-            .line(node, &|| "its disk is lost; it gets an empty one".to_owned());
+        trace!(self, node, "its disk is lost; it gets an empty one");
         self.see(&Seen::DiskLost(node));
         self.participants[who].disk = crate::disk::Disk::default();
         self.participants[who].checkpoint = covenant_ledger::simulated::Checkpoint::default();
@@ -297,8 +251,7 @@ impl World {
     pub fn wipe_coordinator(&mut self) {
         let node = Node::Coordinator;
         self.kill(node, Death::Process);
-        self.trace
-            .line(node, &|| "its disk is lost; it gets an empty one".to_owned());
+        trace!(self, node, "its disk is lost; it gets an empty one");
         self.see(&Seen::DiskLost(node));
         self.coordinator.disk = crate::disk::Disk::default();
         self.coordinator.checkpoint = crate::coordinator::Checkpoint::default();
@@ -318,12 +271,12 @@ impl World {
         let Some(xid) = record.xid() else {
             return;
         };
-        self.trace.line(Node::Coordinator, &|| {
-            format!(
-                "what was {} does not decode",
-                crate::show::record(&record, record.transaction_id())
-            )
-        });
+        trace!(
+            self,
+            Node::Coordinator,
+            "what was {} does not decode",
+            self.history.record(&record)
+        );
         self.see(&Seen::Damaged { xid, shows: !hidden });
         self.coordinator.disk.records[at] = Record::Quarantined(covenant_rules::Quarantined {
             xid: Some(xid).filter(|_| !hidden),
@@ -349,9 +302,10 @@ impl World {
         let node = Node::Participant(who);
         self.kill(node, Death::Process);
         self.see(&Seen::Fault);
-        self.trace.line(node, &|| {
-            "one of its records does not decode, but for its envelope".to_owned()
-        });
+        trace!(
+            self,
+            node, "one of its records does not decode, but for its envelope"
+        );
         let damaged = self.participants[who].disk.records[at].damaged();
         self.participants[who].disk.records[at] = damaged;
         self.after(5_000, Happening::Restart(node));

@@ -9,17 +9,17 @@
 use covenant_ledger::simulated::SimulatedLedger;
 use covenant_rules::{Lineage, Lsn, Record};
 
+use crate::cluster::{Cluster, Happening};
 use crate::node::Node;
 use crate::seen::Seen;
 use crate::setup::Death;
-use crate::world::{Happening, World};
 
 /// The records that make a log one: LINEAGE and its first INCARNATION. Without them a start is refused.
 const FIRST_RECORDS: Lsn = 2;
 /// Starts, and what else is appended before a participant joins, do not reach the positions that are known.
 const BEFORE_A_JOIN: Lsn = 8;
 
-impl World {
+impl Cluster {
     /// So many forced records, fewer if that is all there are, are gone from the end of the coordinator's log, which
     /// starts again without them. Not `noted`: the data directory does not know, and at least so many go that every
     /// participant knows of some. Nothing happens where that cannot be.
@@ -43,9 +43,7 @@ impl World {
         }
         let node = Node::Coordinator;
         self.kill(node, Death::Process);
-        self.trace.line(node, &|| {
-            format!("its log ends at {end}, and {forced} was forced")
-        });
+        trace!(self, node, "its log ends at {end}, and {forced} was forced");
         self.see(&Seen::TailLost { noted });
         self.coordinator.disk.forced = end;
         self.take_back(node, 0, true);

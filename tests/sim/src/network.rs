@@ -5,10 +5,10 @@ use covenant_rules::coordinator::{Event as CoordinatorEvent, SessionId};
 use covenant_rules::participant::Event as ParticipantEvent;
 use covenant_rules::{Floor, Hello, Incarnation, Lineage, Lsn, ToCoordinator, ToParticipant};
 
+use crate::cluster::{Cluster, Happening, Task};
 use crate::matrix::Message;
 use crate::node::{Micros, Node};
 use crate::seen::Seen;
-use crate::world::{Happening, World};
 
 /// How long a participant waits for a Welcome.
 const DIAL_TIMEOUT_US: Micros = 2_000_000;
@@ -77,12 +77,17 @@ impl Link {
     }
 }
 
-impl World {
+impl Cluster {
     pub(crate) fn open_link(&mut self, link: Link) -> SessionId {
         let session = self.next_session;
         self.next_session += 1;
         self.links.insert(session, link);
         session
+    }
+
+    pub(crate) fn sessions(&self, with: impl Fn(&Link) -> bool) -> Vec<SessionId> {
+        let found = self.links.iter().filter(|(_, link)| with(link));
+        found.map(|(session, _)| *session).collect()
     }
 
     pub(crate) fn dial(&mut self, who: usize) {
@@ -109,9 +114,12 @@ impl World {
         if let Some(process) = &mut own.process {
             process.session = Some(session);
         }
-        self.trace.line(Node::Participant(who), &|| {
-            format!("-> c   HELLO, connection {}", hello.connection)
-        });
+        trace!(
+            self,
+            Node::Participant(who),
+            "-> c   HELLO, connection {}",
+            hello.connection
+        );
         self.stop(session, Message::Hello);
         self.send_up(session, Up::Hello(hello));
         self.after(DIAL_TIMEOUT_US, Happening::DialTimeout(session));
@@ -172,8 +180,7 @@ impl World {
             link.coordinator_open = running.is_some();
             if running.is_some() {
                 let who = link.who;
-                self.trace
-                    .line(Node::Coordinator, &|| format!("<- p{}  HELLO", who + 1));
+                trace!(self, Node::Coordinator, "<- p{}  HELLO", who + 1);
                 self.coordinator_step(CoordinatorEvent::Joined { session, hello });
             } else {
                 self.send_down(session, Down::End);
@@ -202,7 +209,7 @@ impl World {
         let Some(link) = self.links.get(&session) else {
             return;
         };
-        let (who, lineage) = (link.who, link.lineage);
+        let who = link.who;
         let Some(process) = &self.coordinator.process else {
             return;
         };
@@ -214,17 +221,13 @@ impl World {
                 "<-"
             };
             let from = Node::Participant(who);
-            let what = crate::show::to_coordinator(&message, &self.history);
+            let what = self.history.up(&message);
             format!("{how} {from}  {what}")
         });
         let wanted = process.machine.wants_archive(&message);
         let known = wanted.and_then(|xid| process.archive.by_xid.get(&xid).cloned());
         if !replaced {
-            self.see(&Seen::Heard {
-                who,
-                lineage,
-                message: &message,
-            });
+            self.see(&Seen::Heard(who, &message));
         }
         let effects = self.coordinator_step(CoordinatorEvent::Message {
             session,
@@ -233,7 +236,7 @@ impl World {
         });
         if replaced {
             self.sometimes.happened("a frame of a replaced session arrived");
-            self.see(&Seen::HeardReplaced { session, effects });
+            self.see(&Seen::HeardReplaced(effects));
         }
     }
 
@@ -243,8 +246,7 @@ impl World {
         };
         let welcome = Down::Welcome(process.machine.lineage(), process.machine.incarnation());
         if let Some(who) = self.links.get(&session).map(|link| link.who) {
-            self.trace
-                .line(Node::Coordinator, &|| format!("-> p{}  WELCOME", who + 1));
+            trace!(self, Node::Coordinator, "-> p{}  WELCOME", who + 1);
         }
         self.stop(session, Message::Welcome);
         self.send_down(session, welcome);
@@ -274,8 +276,7 @@ impl World {
         match down {
             Down::Welcome(lineage, incarnation) => {
                 link.welcomed = true;
-                self.trace
-                    .line(Node::Participant(who), &|| "<- c   WELCOME".to_owned());
+                trace!(self, Node::Participant(who), "<- c   WELCOME");
                 if let Some(process) = &mut self.participants[who].process {
                     process.dials = 0;
                 }
@@ -301,23 +302,20 @@ impl World {
             return;
         };
         for message in &messages {
-            self.trace.line(Node::Participant(who), &|| {
-                format!("<- c   {}", crate::show::to_participant(message, &self.history))
-            });
-            self.see(&Seen::Received {
-                who,
-                lineage,
-                message,
-            });
+            trace!(
+                self,
+                Node::Participant(who),
+                "<- c   {}",
+                self.history.down(message)
+            );
+            self.see(&Seen::Received(lineage, message));
             self.participants[who].received.push(message.clone());
-            let xid = crate::show::xid_of(message);
             let point = match message {
                 ToParticipant::Prepare { .. } => CrashPoint::PPrepareReceived,
                 ToParticipant::Commit(_) | ToParticipant::Abort(_) => CrashPoint::PDecisionReceived,
                 _ => continue,
             };
-            let id = self.history.minted.get(&xid).cloned();
-            if self.reach(Node::Participant(who), point, id.as_ref()) {
+            if self.reach(Node::Participant(who), point) {
                 return;
             }
         }
@@ -329,7 +327,7 @@ impl World {
                 position,
             },
         );
-        self.see(&Seen::FloorHeard { lineage, of, floor });
+        self.see(&Seen::FloorHeard(lineage, of, floor));
     }
 
     /// A participant's end of a session is over. Half open: the coordinator notices late.
@@ -349,19 +347,18 @@ impl World {
             return;
         }
         process.session = None;
-        let (id, dials) = (process.id, process.dials);
+        let dials = process.dials;
         self.participant_step(who, ParticipantEvent::SessionEnded);
         let pause = self.between(self.setup.timing.dial_us) << dials.min(4);
-        self.after(pause, Happening::Dial { who, process: id });
+        self.timer(Node::Participant(who), pause, Task::Dial(who));
     }
 
     /// The connection of a participant breaks: what was on its way may be lost with it.
     pub fn cut(&mut self, who: usize, loses_up: bool, loses_down: bool, half_open: bool) {
-        let Some(session) = self.participants[who].process.as_ref().and_then(|p| p.session) else {
+        let Some(session) = self.session_of(who) else {
             return;
         };
-        self.trace
-            .line(Node::Participant(who), &|| "its connection breaks".to_owned());
+        trace!(self, Node::Participant(who), "its connection breaks");
         if let Some(link) = self.links.get_mut(&session) {
             link.down_lost |= loses_down;
         }
@@ -388,15 +385,8 @@ impl World {
         if !self.partitioned.remove(&(who, towards_coordinator)) {
             return;
         }
-        self.trace
-            .line(Node::Participant(who), &|| "the way is open again".to_owned());
-        let sessions: Vec<SessionId> = self
-            .links
-            .iter()
-            .filter(|(_, l)| l.who == who)
-            .map(|(s, _)| *s)
-            .collect();
-        for session in sessions {
+        trace!(self, Node::Participant(who), "the way is open again");
+        for session in self.sessions(|link| link.who == who) {
             let Some(link) = self.links.get_mut(&session) else {
                 continue;
             };
@@ -428,12 +418,7 @@ impl World {
             Node::Coordinator => link.coordinator.is_some_and(|(id, _)| id == process),
             Node::Participant(_) => link.process == process && link.participant_open,
         };
-        let sessions: Vec<SessionId> = self
-            .links
-            .iter()
-            .filter(|(_, l)| of_it(l))
-            .map(|(s, _)| *s)
-            .collect();
+        let sessions = self.sessions(of_it);
         let (soon, late) = ((0, 50_000), (0, self.setup.timing.keep_alive_us));
         for session in sessions {
             let noticed_late =

@@ -1,14 +1,14 @@
-//! Who is who, and what time it is where.
+//! Names the nodes, and gives each a clock that may drift or jump.
 
 use std::fmt;
 
 use covenant_rules::{Millis, Name, UnixMillis};
 
-/// True time since the beginning of the world, which no node can read, in microseconds.
-pub type Micros = u64;
+/// True time since the beginning of the cluster, which no node can read, in microseconds.
+pub(crate) type Micros = u64;
 
 /// The wall clock of a node without an error at true time 0.
-pub const EPOCH_MS: UnixMillis = 1_700_000_000_000;
+pub(crate) const EPOCH_MS: UnixMillis = 1_700_000_000_000;
 
 /// A node of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -29,20 +29,13 @@ impl fmt::Display for Node {
 }
 
 /// The name under which a participant joins.
-///
-/// # Panics
-/// Never: the text is a name.
-#[must_use]
-pub fn name_of(who: usize) -> Name {
-    match Name::new(&format!("p{}", who + 1)) {
-        Ok(name) => name,
-        Err(error) => unreachable!("p and a number is a name: {error}"),
-    }
+pub(crate) fn name_of(who: usize) -> Name {
+    Name::new(&Node::Participant(who).to_string()).expect("a valid name")
 }
 
 /// A node's two clocks. The monotonic one runs at its own rate and never jumps; the wall clock is that plus an
 /// offset that faults may change.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     /// Parts per million by which it runs fast; negative: slow.
     pub drift_ppm: i64,
@@ -58,7 +51,6 @@ impl Clock {
     };
 
     /// How long this clock says that a stretch of true time was.
-    #[must_use]
     pub fn elapsed_ms(&self, from: Micros, to: Micros) -> Millis {
         let true_us = i128::from(to.saturating_sub(from));
         let own_us = true_us + true_us * i128::from(self.drift_ppm) / 1_000_000;
@@ -66,7 +58,6 @@ impl Clock {
     }
 
     /// The true time at which this clock will have counted that long.
-    #[must_use]
     pub fn at(&self, from: Micros, elapsed_ms: Millis) -> Micros {
         let own_us = i128::from(elapsed_ms) * 1_000;
         let true_us = own_us * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm));
@@ -79,7 +70,6 @@ impl Clock {
     }
 
     /// What the wall clock shows.
-    #[must_use]
     pub fn wall_ms(&self, now: Micros) -> UnixMillis {
         let own = EPOCH_MS + self.elapsed_ms(0, now);
         own.saturating_add_signed(self.wall_error_ms)

@@ -1,19 +1,17 @@
-//! What operators do: they let damage be forgotten, and decide by the truth what damaged and lost records hide.
+//! Plays the operators: they forget damage, and use the ground truth to decide what damaged or lost records hide.
 //!
-//! No command does the latter yet. It is done here as it will have to be: to the log of a stopped coordinator, each
-//! attempt that may be hidden first (RESOLVED), and then SUSPECT is cleared.
+//! RESOLVED and SUSPECT_CLEARED are written straight into the log of a stopped coordinator.
 
 use std::collections::BTreeSet;
 
 use covenant_rules::{Decision, Name, Operator, Outcome, Record, Xid};
 
-use crate::calls::Ask;
+use crate::cluster::Cluster;
 use crate::node::Node;
+use crate::requests::Ask;
 use crate::setup::Death;
-use crate::world::World;
 
 /// Who decides by hand here.
-#[must_use]
 pub(crate) fn operator() -> Operator {
     Operator {
         who: "ops".into(),
@@ -21,7 +19,7 @@ pub(crate) fn operator() -> Operator {
     }
 }
 
-impl World {
+impl Cluster {
     /// Operators let every heuristic with damage be forgotten.
     pub(crate) fn operators_forget(&mut self) {
         for (xid, participant) in self.unforgotten_damage() {
@@ -44,11 +42,11 @@ impl World {
     pub(crate) fn operators_end_orphans(&mut self) {
         let present = self.history.lineage();
         for who in 0..self.participants.len() {
-            let Some((lineage, machine)) = self.lineage_of(who).zip(self.participant(who)) else {
+            let Some(lineage) = self.lineage_of(who) else {
                 continue;
             };
-            let orphaned = machine.in_doubt().map(|doubt| doubt.xid);
-            let orphaned: Vec<Xid> = orphaned.filter(|xid| Some(xid.lineage) != present).collect();
+            let mut orphaned = self.in_doubt(who);
+            orphaned.retain(|xid| Some(xid.lineage) != present);
             for xid in orphaned {
                 let what = if self.history.commits(xid, lineage) {
                     Decision::Commit
@@ -106,8 +104,7 @@ impl World {
         } else {
             history.cleared_start.unwrap_or(0)
         };
-        let running = (0..self.participants.len()).filter_map(|who| self.participant(who));
-        let in_doubt = running.flat_map(|machine| machine.in_doubt().map(|doubt| doubt.xid));
+        let in_doubt = (0..self.participants.len()).flat_map(|who| self.in_doubt(who));
         let lost = in_doubt
             .filter(|xid| Some(xid.lineage) == history.lineage() && xid.incarnation.counter <= last_start);
         let undecided = |xid: &Xid| !history.resolved.contains_key(xid);
@@ -121,10 +118,12 @@ impl World {
     }
 
     fn operator_writes(&mut self, record: Record) {
-        self.trace.line(Node::Coordinator, &|| {
-            let id = record.xid().and_then(|xid| self.history.minted.get(&xid));
-            format!("an operator writes {}", crate::show::record(&record, id))
-        });
+        trace!(
+            self,
+            Node::Coordinator,
+            "an operator writes {}",
+            self.history.record(&record)
+        );
         self.coordinator.disk.append(record);
     }
 }

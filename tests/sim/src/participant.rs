@@ -9,12 +9,12 @@ use covenant_rules::{
     Decision, Hello, Lineage, Lsn, Operator, Participant, ToCoordinator, ToParticipant, Xid,
 };
 
+use crate::cluster::{Cluster, Task};
 use crate::disk::Disk;
 use crate::matrix::Message;
 use crate::network::Up;
 use crate::node::{Clock, Micros, Node, name_of};
 use crate::seen::Seen;
-use crate::world::{Happening, World};
 
 /// A call of the resource.
 #[derive(Clone, Debug)]
@@ -34,18 +34,19 @@ pub(crate) struct Process {
     pub(crate) ledger: SimulatedLedger,
     pub(crate) lineage: Lineage,
     pub(crate) recovered: Option<(Recovered, Lsn)>,
-    started: Micros,
+    pub(crate) started: Micros,
     pub(crate) session: Option<SessionId>,
     pub(crate) dials: u32,
     outgoing: Vec<ToCoordinator>,
     /// Completions and the record that each waits for.
     pub(crate) waiting: Vec<(Lsn, Event)>,
-    tick_at: Option<Micros>,
+    pub(crate) tick_at: Option<Micros>,
     pub(crate) checkpoint: Option<Checkpoint>,
     pub(crate) called: bool,
 }
 
 /// A participant: its disk, and its process if one runs.
+#[derive(Default)]
 pub(crate) struct ParticipantNode {
     pub(crate) process: Option<Process>,
     pub(crate) disk: Disk<StoredRecord>,
@@ -59,52 +60,29 @@ pub(crate) struct ParticipantNode {
     pub(crate) hello: Option<Hello>,
 }
 
-impl ParticipantNode {
-    pub(crate) fn new(clock: Clock) -> Self {
-        Self {
-            process: None,
-            disk: Disk::default(),
-            checkpoint: Checkpoint::default(),
-            clock,
-            fail_force: false,
-            slow_force_us: 0,
-            received: Vec::new(),
-            hello: None,
-        }
-    }
-}
-
-impl World {
+impl Cluster {
     /// Starts a participant process on what its disk holds.
     pub(crate) fn start_participant(&mut self, who: usize) {
         let node = Node::Participant(who);
         self.open_log(node);
-        if self.reach(node, CrashPoint::PStartSynced, None) {
+        if self.reach(node, CrashPoint::PStartSynced) {
             return;
         }
-        self.trace.line(node, &|| "replays its log".to_owned());
-        if self.reach(node, CrashPoint::PReplayMid, None) {
+        trace!(self, node, "replays its log");
+        if self.reach(node, CrashPoint::PReplayMid) {
             return;
         }
         let (new_lineage, bits) = (Lineage(0xA000 + u128::from(self.identity())), self.rng.u64(..));
         let own = &self.participants[who];
         let replayed =
             SimulatedLedger::replay(&own.checkpoint, &own.disk.records, self.setup.floor_tombstones);
-        let mut ledger = match replayed {
-            Ok(ledger) => ledger,
-            Err(error) => panic!("{node} does not start: {error}"),
-        };
-        let checkpointed = self.participants[who].checkpoint.lsn > 0;
-        self.see(&Seen::Replayed {
-            who,
-            ledger: &ledger,
-            checkpointed,
-        });
+        let mut ledger = replayed.expect("a participant's log replays");
+        if self.participants[who].checkpoint.lsn > 0 {
+            self.sometimes.happened("a checkpoint that a later start read");
+        }
+        self.see(&Seen::Replayed(who, &ledger));
         let at = self.participants[who].clock.wall_ms(self.now);
-        let (recovered, mut start) = match ledger.start(new_lineage, bits, at) {
-            Ok(started) => started,
-            Err(error) => panic!("{node} does not start: {error}"),
-        };
+        let (recovered, mut start) = ledger.start(new_lineage, bits, at).expect("it starts");
         // A crash during the first start may have taken some of them.
         start = self.open_accounts(&mut ledger, at).unwrap_or(start);
         let id = self.process();
@@ -125,7 +103,7 @@ impl World {
             checkpoint: None,
             called: false,
         });
-        self.trace.line(node, &|| format!("starts as {counter}"));
+        trace!(self, node, "starts as {counter}");
         self.write_appended(who);
         self.force_if_wanted(node);
     }
@@ -157,12 +135,12 @@ impl World {
             && let Some(process) = self.participants[who].process.take()
         {
             let (lineage, ledger) = (process.lineage, &process.ledger);
-            self.see(&Seen::Stepped { who, lineage, ledger });
+            self.see(&Seen::Stepped(lineage, ledger));
             self.participants[who].process = Some(process);
         }
         self.flush_up(who);
         self.force_if_wanted(Node::Participant(who));
-        self.arm_participant_tick(who);
+        self.arm_tick(Node::Participant(who));
     }
 
     fn flush_up(&mut self, who: usize) {
@@ -194,59 +172,43 @@ impl World {
                 self.write_appended(who);
             }
             Effect::Answer { result, .. } => {
-                self.trace
-                    .line(node, &|| format!("tells the operator {result:?}"));
+                trace!(self, node, "tells the operator {result:?}");
             }
             Effect::Alarm(alarm) => {
                 self.sometimes.alarm(alarm.code.as_str());
-                self.trace
-                    .line(node, &|| format!("ALARM {}", alarm.code.as_str()));
+                trace!(self, node, "ALARM {}", alarm.code.as_str());
             }
         }
     }
 
     fn participant_says(&mut self, who: usize, message: ToCoordinator) {
         let node = Node::Participant(who);
-        self.trace.line(node, &|| {
-            format!("-> c   {}", crate::show::to_coordinator(&message, &self.history))
-        });
+        trace!(self, node, "-> c   {}", self.history.up(&message));
         let Some(lineage) = self.lineage_of(who) else {
             return;
         };
-        self.see(&Seen::Said {
-            who,
-            lineage,
-            message: &message,
-        });
-        if let Some(session) = self.participants[who].process.as_ref().and_then(|p| p.session) {
+        self.see(&Seen::Said(who, lineage, &message));
+        if let Some(session) = self.session_of(who) {
             self.stop(session, Message::to_coordinator(&message));
         }
         let point = match &message {
-            ToCoordinator::Vote(xid, _) => Some((CrashPoint::PVoteSent, *xid)),
-            ToCoordinator::Ack(xid) => Some((CrashPoint::PAckSent, *xid)),
+            ToCoordinator::Vote(..) => Some(CrashPoint::PVoteSent),
+            ToCoordinator::Ack(_) => Some(CrashPoint::PAckSent),
             _ => None,
         };
         if let Some(process) = &mut self.participants[who].process {
             process.outgoing.push(message);
         }
-        let Some((point, xid)) = point.filter(|_| !self.armed.is_empty()) else {
-            return;
-        };
-        let id = self.history.minted.get(&xid).cloned();
-        if self.armed_for(node, point, id.as_ref()) {
+        if let Some(point) = point.filter(|point| self.armed_at(node, *point).is_some()) {
             self.flush_up(who);
-            self.reach(node, point, id.as_ref());
+            self.reach(node, point);
         }
     }
 
     /// This start is durable, and so is all that replay read: it takes work.
     pub(crate) fn participant_started(&mut self, who: usize, recovered: Recovered) {
-        let (lineage, incarnation) = (recovered.identity.lineage, recovered.identity.incarnation);
-        self.see(&Seen::Joined {
-            who,
-            lineage,
-            incarnation,
-        });
+        let lineage = recovered.identity.lineage;
+        self.see(&Seen::Joined(who, lineage));
         let machine = Participant::recover(self.setup.limits.clone(), name_of(who), recovered);
         if let Some(process) = &mut self.participants[who].process {
             process.machine = Some(machine);
@@ -254,50 +216,19 @@ impl World {
         self.dial(who);
     }
 
-    pub(crate) fn participant_tick(&mut self, who: usize) {
-        let (now, clock) = (self.now, self.participants[who].clock);
-        let Some(process) = &mut self.participants[who].process else {
-            return;
-        };
-        process.tick_at = None;
-        let due = process.machine.as_ref().and_then(Participant::next_deadline);
-        if due.is_some_and(|due| due <= clock.elapsed_ms(process.started, now)) {
-            self.participant_step(who, Event::Tick);
-        } else {
-            self.arm_participant_tick(who);
-        }
-    }
-
-    fn arm_participant_tick(&mut self, who: usize) {
-        let clock = self.participants[who].clock;
-        let Some(process) = &mut self.participants[who].process else {
-            return;
-        };
-        let Some(due) = process.machine.as_ref().and_then(Participant::next_deadline) else {
-            return;
-        };
-        let at = clock.at(process.started, due);
-        if process.tick_at.is_none_or(|armed| at < armed) {
-            process.tick_at = Some(at);
-            let process = process.id;
-            let node = Node::Participant(who);
-            self.at(at, Happening::Tick { node, process });
-        }
-    }
-
     /// An operator decides a prepared branch by hand (P14).
     pub fn resolve(&mut self, who: usize, xid: Xid, what: Decision) {
         let Some(lineage) = self.lineage_of(who) else {
             return;
         };
-        self.trace.line(Node::Participant(who), &|| {
-            format!(
-                "an operator decides {} of {}",
-                crate::show::decision(what),
-                self.history.shown(xid)
-            )
-        });
-        self.see(&Seen::ByHand { lineage, xid });
+        trace!(
+            self,
+            Node::Participant(who),
+            "an operator decides {} of {}",
+            crate::show::decision(what),
+            self.history.shown(xid)
+        );
+        self.see(&Seen::ByHand(lineage, xid));
         let by = crate::operators::operator();
         let request = self.identity();
         self.participant_step(
@@ -317,10 +248,7 @@ impl World {
         let own = &self.participants[who];
         let durable =
             SimulatedLedger::replay(&own.checkpoint, own.disk.durable(), self.setup.floor_tombstones);
-        let folded = match durable {
-            Ok(durable) => durable.checkpoint(&own.checkpoint),
-            Err(error) => panic!("what is durable at {node} does not fold: {error}"),
-        };
+        let folded = durable.expect("the log replays").checkpoint(&own.checkpoint);
         let Some(process) = &mut self.participants[who].process else {
             return;
         };
@@ -328,12 +256,11 @@ impl World {
             return;
         }
         process.checkpoint = Some(folded);
-        let process = process.id;
-        self.trace.line(node, &|| "begins a checkpoint".to_owned());
-        if self.reach(node, CrashPoint::PCheckpointMid, None) {
+        trace!(self, node, "begins a checkpoint");
+        if self.reach(node, CrashPoint::PCheckpointMid) {
             return;
         }
-        self.after(3_000, Happening::CheckpointDone { node, process });
+        self.timer(node, 3_000, Task::CheckpointDone);
     }
 
     pub(crate) fn participant_checkpointed(&mut self, who: usize) {
@@ -341,24 +268,21 @@ impl World {
         let Some(checkpoint) = own.process.as_mut().and_then(|process| process.checkpoint.take()) else {
             return;
         };
-        self.trace.line(Node::Participant(who), &|| {
-            format!("checkpoint at {}", checkpoint.lsn)
-        });
+        trace!(self, Node::Participant(who), "checkpoint at {}", checkpoint.lsn);
         own.disk.checkpointed(checkpoint.lsn);
         own.checkpoint = checkpoint;
     }
 
+    pub(crate) fn session_of(&self, who: usize) -> Option<SessionId> {
+        self.participants[who].process.as_ref()?.session
+    }
+
     /// The log of the process that runs.
-    #[must_use]
     pub fn lineage_of(&self, who: usize) -> Option<Lineage> {
-        self.participants[who]
-            .process
-            .as_ref()
-            .map(|process| process.lineage)
+        Some(self.participants[who].process.as_ref()?.lineage)
     }
 
     /// A participant's machine, if its process runs and its start is durable.
-    #[must_use]
     pub fn participant(&self, who: usize) -> Option<&Participant> {
         self.participants[who].process.as_ref()?.machine.as_ref()
     }
@@ -370,16 +294,11 @@ impl World {
     }
 
     /// A participant's ledger, if its process runs.
-    #[must_use]
     pub fn ledger(&self, who: usize) -> Option<&SimulatedLedger> {
-        self.participants[who]
-            .process
-            .as_ref()
-            .map(|process| &process.ledger)
+        Some(&self.participants[who].process.as_ref()?.ledger)
     }
 
     /// Whether no call of the resource is under way at a participant.
-    #[must_use]
     pub fn is_idle(&self, who: usize) -> bool {
         let process = self.participants[who].process.as_ref();
         process.is_some_and(|process| process.waiting.is_empty() && process.machine.is_some())

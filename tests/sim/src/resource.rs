@@ -3,16 +3,16 @@
 
 use covenant_fault::CrashPoint;
 use covenant_ledger::OpenSpec;
-use covenant_ledger::simulated::{Prepare, Shown, SimulatedLedger, StoredRecord};
+use covenant_ledger::simulated::{Prepare, Shown, SimulatedLedger};
 use covenant_rules::participant::Event;
-use covenant_rules::{Lsn, NoReason, TransactionId, Vote};
+use covenant_rules::{Lsn, NoReason, Vote};
 
+use crate::cluster::{Cluster, Task};
 use crate::node::Node;
 use crate::participant::Call;
 use crate::seen::Seen;
-use crate::world::{Happening, World};
 
-impl World {
+impl Cluster {
     /// Calls the resource; what it decides in memory and appends happens at once (RC8).
     pub(crate) fn resource_call(&mut self, who: usize, call: Call) {
         let at = self.participants[who].clock.wall_ms(self.now);
@@ -43,30 +43,13 @@ impl World {
                 .map(|lsn| (Some(lsn), Event::Resolved(xid))),
             Call::Forget(xid) => ledger.forget(xid).map(|lsn| (Some(lsn), Event::Forgotten(xid))),
         };
-        let id = process.id;
+        let node = Node::Participant(who);
         match done {
-            Ok((Some(lsn), event)) if lsn > forced => {
-                process.waiting.push((lsn, event));
-            }
-            Ok((_, event)) => self.after(
-                0,
-                Happening::Complete {
-                    who,
-                    process: id,
-                    event,
-                },
-            ),
+            Ok((Some(lsn), event)) if lsn > forced => process.waiting.push((lsn, event)),
+            Ok((_, event)) => self.timer(node, 0, Task::Complete(who, event)),
             Err(error) => {
-                self.trace
-                    .line(Node::Participant(who), &|| format!("its resource says: {error}"));
-                self.after(
-                    200_000,
-                    Happening::CallAgain {
-                        who,
-                        process: id,
-                        call,
-                    },
-                );
+                trace!(self, node, "its resource says: {error}");
+                self.timer(node, 200_000, Task::CallAgain(who, call));
             }
         }
         self.write_appended(who);
@@ -80,7 +63,6 @@ impl World {
         };
         let (lineage, records) = (process.lineage, process.ledger.take_appended());
         for record in records {
-            let (id, point) = self.appended_point(&record);
             let disk = &mut self.participants[who].disk;
             let lsn = disk.append(record.clone());
             if record.is_forced() {
@@ -88,31 +70,17 @@ impl World {
             } else {
                 self.lazy_append(node);
             }
-            self.trace.line(node, &|| {
-                format!("appends {}", crate::show::stored(&record, &self.history))
-            });
-            self.see(&Seen::Wrote {
-                who,
-                lineage,
-                record: &record,
-            });
-            if let Some(point) = point
-                && self.reach(node, point, id.as_ref())
-            {
+            trace!(self, node, "appends {}", self.history.stored(&record));
+            self.see(&Seen::Wrote(who, lineage, record.shown()));
+            let point = match record.shown() {
+                Shown::Prepared(..) => CrashPoint::PPreparedAppended,
+                Shown::Committed(..) => CrashPoint::PCommittedAppended,
+                Shown::Aborted(_) => CrashPoint::PAbortedAppended,
+                _ => continue,
+            };
+            if self.reach(node, point) {
                 return;
             }
-        }
-    }
-
-    fn appended_point(&self, record: &StoredRecord) -> (Option<TransactionId>, Option<CrashPoint>) {
-        match record.shown() {
-            Shown::Prepared(_, id, _) => (Some(id.clone()), Some(CrashPoint::PPreparedAppended)),
-            Shown::Committed(_, id) => (Some(id.clone()), Some(CrashPoint::PCommittedAppended)),
-            Shown::Aborted(xid) => (
-                self.history.minted.get(&xid).cloned(),
-                Some(CrashPoint::PAbortedAppended),
-            ),
-            _ => (None, None),
         }
     }
 
@@ -127,10 +95,22 @@ impl World {
         let id = self.running(node);
         let mut points = Vec::new();
         for lsn in forced {
-            points.extend(self.participant_record_durable(who, lsn));
+            let record = self.participants[who].disk.get(lsn).cloned();
+            let Some((record, lineage)) = record.zip(self.lineage_of(who)) else {
+                continue;
+            };
+            trace!(self, node, "forced {}", self.history.stored(&record));
+            self.see(&Seen::WroteDurably(lineage, record.shown()));
+            points.push(match record.shown() {
+                Shown::Prepared(..) => CrashPoint::PPreparedForced,
+                Shown::Committed(..) => CrashPoint::PCommittedForced,
+                Shown::ByHand(..) => CrashPoint::PHeuristicForced,
+                Shown::Forgotten(_) => CrashPoint::PForgottenForced,
+                _ => continue,
+            });
         }
-        for (point, transaction_id) in points {
-            self.reach(node, point, transaction_id.as_ref());
+        for point in points {
+            self.reach(node, point);
         }
         if self.running(node) != id {
             return;
@@ -139,46 +119,11 @@ impl World {
         self.force_if_wanted(node);
     }
 
-    /// The crash point that this is.
-    fn participant_record_durable(
-        &mut self,
-        who: usize,
-        lsn: Lsn,
-    ) -> Option<(CrashPoint, Option<TransactionId>)> {
-        let node = Node::Participant(who);
-        let (Some(record), Some(lineage)) = (
-            self.participants[who].disk.get(lsn).cloned(),
-            self.lineage_of(who),
-        ) else {
-            return None;
-        };
-        self.trace.line(node, &|| {
-            format!("forced {}", crate::show::stored(&record, &self.history))
-        });
-        self.see(&Seen::WroteDurably {
-            who,
-            lineage,
-            record: &record,
-        });
-        let (id, point) = match record.shown() {
-            Shown::Prepared(_, id, _) => (Some(id.clone()), CrashPoint::PPreparedForced),
-            Shown::Committed(_, id) => (Some(id.clone()), CrashPoint::PCommittedForced),
-            Shown::ByHand(_, id, _) => (Some(id.clone()), CrashPoint::PHeuristicForced),
-            Shown::Forgotten(xid) => (
-                self.history.minted.get(&xid).cloned(),
-                CrashPoint::PForgottenForced,
-            ),
-            _ => return None,
-        };
-        Some((point, id))
-    }
-
     /// Completes the calls whose records are durable, in any order.
     fn complete(&mut self, who: usize, upto: Lsn) {
         let Some(process) = &mut self.participants[who].process else {
             return;
         };
-        let id = process.id;
         let recovered = process.recovered.take_if(|(_, start)| *start <= upto);
         let mut done: Vec<Event> = process
             .waiting
@@ -187,14 +132,7 @@ impl World {
             .collect();
         self.rng.shuffle(&mut done);
         for event in done {
-            self.after(
-                0,
-                Happening::Complete {
-                    who,
-                    process: id,
-                    event,
-                },
-            );
+            self.timer(Node::Participant(who), 0, Task::Complete(who, event));
         }
         if let Some((recovered, _)) = recovered {
             self.participant_started(who, recovered);
@@ -204,14 +142,8 @@ impl World {
     pub(crate) fn open_accounts(&self, ledger: &mut SimulatedLedger, at: u64) -> Option<Lsn> {
         let mut last = None;
         for (number, opening) in self.setup.accounts.iter().enumerate() {
-            let spec: OpenSpec = match format!("a{number}={opening}:THB").parse() {
-                Ok(spec) => spec,
-                Err(error) => panic!("an account is not opened: {error}"),
-            };
-            match ledger.open_account(&spec, at) {
-                Ok(lsn) => last = lsn.or(last),
-                Err(error) => panic!("an account is not opened: {error}"),
-            }
+            let spec: OpenSpec = format!("a{number}={opening}:THB").parse().expect("an account");
+            last = ledger.open_account(&spec, at).expect("it opens").or(last);
         }
         last
     }

@@ -1,18 +1,18 @@
-//! A seed's story: a cluster, its callers and what goes wrong, all drawn from the seed.
+//! Draws a cluster, its callers and its faults from a seed, and runs it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use covenant_fault::CrashPoint;
 use covenant_rules::{Decision, Limits, TransactionId, Wait};
 
-use crate::calls::{Does, Transaction};
 use crate::checks::Violation;
+use crate::cluster::{Cluster, Happening};
 use crate::faults::Fault;
 use crate::node::{Clock, Micros, Node};
+use crate::requests::{Does, Transaction};
 use crate::setup::{Death, Setup, Timing};
 use crate::sometimes::Sometimes;
 use crate::workload::Caller;
-use crate::world::{Happening, World};
 
 /// How long callers come and things go wrong.
 const ACTIVE_US: Micros = 8_000_000;
@@ -28,7 +28,7 @@ const FAULTS: (usize, usize) = (6, 12);
 /// The fewest faults that come about in a seed, whatever became of those that were drawn.
 const COME_ABOUT: u64 = 5;
 /// Not an invariant that a checker holds, but an assertion of the shipped code.
-pub const ASSERTION: &str = "ASSERTION";
+const ASSERTION: &str = "ASSERTION";
 
 /// What came of a seed.
 #[derive(Clone, Default, Debug)]
@@ -48,60 +48,54 @@ pub struct Report {
 }
 
 /// Runs a seed.
-#[must_use]
 pub fn run(seed: u64) -> Report {
     play(seed, false)
 }
 
 /// Runs a seed and keeps a line for everything that happens.
-#[must_use]
 pub fn run_traced(seed: u64) -> Report {
     play(seed, true)
 }
 
 fn play(seed: u64, trace: bool) -> Report {
-    let mut world = None;
+    let mut cluster = None;
     let played = catch_unwind(AssertUnwindSafe(|| {
         let (begun, active) = begin(seed, trace);
-        let world = world.insert(begun);
-        world.run_for(active / 1_000);
-        fill_up(world);
-        world.settle();
+        let cluster = cluster.insert(begun);
+        cluster.run_for(active / 1_000);
+        fill_up(cluster);
+        cluster.settle();
     }));
-    let Some(world) = world else {
+    let Some(cluster) = cluster else {
         let violation = played.err().map(|panic| assertion(seed, 0, &*panic));
         return Report {
             violation,
             ..Report::default()
         };
     };
-    let asserted = played.err().map(|panic| assertion(seed, world.steps(), &*panic));
+    let asserted = played.err().map(|panic| assertion(seed, cluster.steps, &*panic));
     Report {
-        violation: asserted.or(world.violation().cloned()),
-        transactions: world.callers.len() as u64,
-        faults: world.history.faults,
-        steps: world.steps(),
-        sometimes: world.sometimes.clone(),
-        trace: world.trace().lines().to_vec(),
+        violation: asserted.or(cluster.violation().cloned()),
+        transactions: cluster.callers.len() as u64,
+        faults: cluster.history.faults,
+        steps: cluster.steps,
+        sometimes: cluster.sometimes.clone(),
+        trace: cluster.trace().lines().to_vec(),
     }
 }
 
 /// Crashes until enough went wrong.
-fn fill_up(world: &mut World) {
+fn fill_up(cluster: &mut Cluster) {
     let mut who = 0;
-    while world.history.faults < COME_ABOUT && world.violation().is_none() {
-        let nodes = world.participants() + 1;
+    while cluster.history.faults < COME_ABOUT && cluster.violation().is_none() {
+        let nodes = cluster.participants() + 1;
         let node = match who % nodes {
             0 => Node::Coordinator,
             at => Node::Participant(at - 1),
         };
         who += 1;
-        world.fault(Fault::Crash {
-            node,
-            death: Death::Power,
-            down_us: 20_000,
-        });
-        world.run_for(200);
+        cluster.fault(Fault::Crash(node, Death::Power, 20_000));
+        cluster.run_for(200);
     }
 }
 
@@ -119,8 +113,8 @@ fn assertion(seed: u64, step: u64, panic: &(dyn std::any::Any + Send)) -> Violat
 }
 
 /// Draws the cluster, its callers and its faults; with how long they come.
-fn begin(seed: u64, trace: bool) -> (World, Micros) {
-    // The world draws delays from the same seed; the story must not repeat its numbers.
+fn begin(seed: u64, trace: bool) -> (Cluster, Micros) {
+    // The cluster draws delays from the same seed; the story must not repeat its numbers.
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x5EED_57A7_0000_0001);
     let participants = rng.usize(2..=5);
     let accounts: Vec<i64> = (0..rng.usize(1..=3)).map(|_| rng.i64(60..=300)).collect();
@@ -146,39 +140,39 @@ fn begin(seed: u64, trace: bool) -> (World, Micros) {
     } else {
         0
     };
-    let mut world = World::new(setup);
-    let start = world.now();
+    let mut cluster = Cluster::new(setup);
+    let start = cluster.now;
     let time = |after: Micros| start + after + if after < ACTIVE_US * 3 / 8 { 0 } else { pause };
     for number in 0..TRANSACTIONS.0 + rng.usize(0..=TRANSACTIONS.1) {
         let at = time(rng.u64(0..ACTIVE_US * 3 / 4));
-        let mut caller = caller(&mut rng, &world, number, at);
+        let mut caller = caller(&mut rng, &cluster, number, at);
         if let Some(after) = &mut caller.aborts_after {
             // Some ask for it again when it may have expired.
             *after += apart.u64(0..=pause);
         }
-        world.add_caller(caller, at);
+        cluster.add_caller(caller, at);
     }
     let rare = rng.u8(..);
     for _ in 0..FAULTS.0 + rng.usize(0..=FAULTS.1) {
         let at = time(rng.u64(0..ACTIVE_US));
         let fault = fault(&mut rng, participants);
-        world.at(at, Happening::Fault(fault));
+        cluster.at(at, Happening::Fault(fault));
     }
     if let Some(fault) = rare_fault(rare, &mut rng, participants) {
         let at = time(rng.u64(ACTIVE_US / 4..ACTIVE_US));
         if matches!(fault, Fault::Damage { .. } | Fault::LoseTail { .. }) && rng.bool() {
             let later = rng.u64(ACTIVE_US / 8..ACTIVE_US / 2);
-            world.at(at + later, Happening::Fault(Fault::Resolve));
+            cluster.at(at + later, Happening::Fault(Fault::Resolve));
             for who in 0..participants {
                 // Whoever it is about, everybody asks.
                 let asks = Fault::Asks(who, rng.usize(..));
                 let soon = later + rng.u64(ACTIVE_US / 8..ACTIVE_US / 4);
-                world.at(at + soon, Happening::Fault(asks));
+                cluster.at(at + soon, Happening::Fault(asks));
             }
         }
-        world.at(at, Happening::Fault(fault));
+        cluster.at(at, Happening::Fault(fault));
     }
-    (world, ACTIVE_US + pause)
+    (cluster, ACTIVE_US + pause)
 }
 
 /// Bounds under which half of the callers fill what may be retained.
@@ -227,15 +221,12 @@ fn clock(rng: &mut fastrand::Rng) -> Clock {
     }
 }
 
-fn caller(rng: &mut fastrand::Rng, world: &World, number: usize, at: Micros) -> Caller {
+fn caller(rng: &mut fastrand::Rng, cluster: &Cluster, number: usize, at: Micros) -> Caller {
     let id = format!("T{number}");
     let mut transaction = Transaction {
-        transaction_id: match TransactionId::new(&id) {
-            Ok(id) => id,
-            Err(error) => unreachable!("T and a number is an id: {error}"),
-        },
+        transaction_id: TransactionId::new(&id).expect("a valid id"),
         created: Clock::EXACT.wall_ms(at),
-        branches: branches(rng, world),
+        branches: branches(rng, cluster),
         timeout_ms: *rng.choice([300, 1_000, 5_000].iter()).unwrap_or(&1_000),
         wait: if rng.u8(..) < 64 {
             Wait::Completed
@@ -251,7 +242,7 @@ fn caller(rng: &mut fastrand::Rng, world: &World, number: usize, at: Micros) -> 
         0..24 => caller.aborts_after = Some(rng.u64(0..1_000_000)),
         24..48 => {
             let other = Transaction {
-                branches: branches(rng, world),
+                branches: branches(rng, cluster),
                 ..caller.transaction.clone()
             };
             caller.other = Some(other.execute());
@@ -263,9 +254,9 @@ fn caller(rng: &mut fastrand::Rng, world: &World, number: usize, at: Micros) -> 
 }
 
 /// A transfer between two or more participants' accounts, some of them only looked at.
-fn branches(rng: &mut fastrand::Rng, world: &World) -> Vec<(usize, Does)> {
-    let accounts = world.setup.accounts.len();
-    let mut order: Vec<usize> = (0..world.participants()).collect();
+fn branches(rng: &mut fastrand::Rng, cluster: &Cluster) -> Vec<(usize, Does)> {
+    let accounts = cluster.setup.accounts.len();
+    let mut order: Vec<usize> = (0..cluster.participants()).collect();
     rng.shuffle(&mut order);
     order.truncate(rng.usize(2..=order.len().min(4)));
     let amount = rng.i64(1..=60);
@@ -315,26 +306,13 @@ fn down(rng: &mut fastrand::Rng) -> Micros {
 fn fault(rng: &mut fastrand::Rng, participants: usize) -> Fault {
     let (node, who) = (node(rng, participants), rng.usize(0..participants));
     match rng.u8(0..32) {
-        0..6 => Fault::Crash {
-            node,
-            death: death(rng),
-            down_us: down(rng),
-        },
+        0..6 => Fault::Crash(node, death(rng), down(rng)),
         6..14 => {
             let of_node = |point: &&CrashPoint| point.name().starts_with('c') == (node == Node::Coordinator);
             let points: Vec<CrashPoint> = CrashPoint::ALL.iter().filter(of_node).copied().collect();
-            Fault::CrashAt {
-                point: points[rng.usize(0..points.len())],
-                node,
-                death: death(rng),
-                down_us: down(rng),
-            }
+            Fault::CrashAt(points[rng.usize(0..points.len())], node, death(rng), down(rng))
         }
-        14..16 => Fault::PowerLoss {
-            node,
-            keep: rng.usize(0..3),
-            down_us: down(rng),
-        },
+        14..16 => Fault::PowerLoss(node, rng.usize(0..3), down(rng)),
         16..19 => Fault::Cut {
             who,
             loses: (rng.bool(), rng.bool()),

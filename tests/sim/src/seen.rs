@@ -1,184 +1,70 @@
-//! What can be seen of a cluster from outside: what each node appended, forced and lost, what left it and what
-//! reached it, and what callers were told. Checkers see nothing else.
+//! The observations that checkers get: what each node wrote, lost, sent and received, and what callers were told.
 
-use covenant_ledger::simulated::{SimulatedLedger, StoredRecord};
-use covenant_rules::coordinator::{Refusal, SessionId, View};
+use covenant_ledger::simulated::{Shown, SimulatedLedger};
+use covenant_rules::coordinator::{Refusal, View};
 use covenant_rules::{
-    Floor, Incarnation, Lineage, Lsn, Outcome, Record, ToCoordinator, ToParticipant, TransactionId,
-    UnixMillis, Xid,
+    Floor, Incarnation, Lineage, Outcome, Record, ToCoordinator, ToParticipant, TransactionId, UnixMillis,
+    Xid,
 };
 
 use crate::node::{Micros, Node};
 
-/// One observation, in the order in which things happened.
-pub enum Seen<'a> {
-    /// A coordinator process replayed this and began.
-    CoordinatorStarted {
-        /// Its log.
-        lineage: Lineage,
-        /// Its start.
-        incarnation: Incarnation,
-        /// It read a checkpoint.
-        checkpointed: bool,
-    },
-    /// The coordinator's new start is durable: it serves.
+/// A participant's number.
+type Who = usize;
+
+/// One observation. A participant is named by its number, by the lineage of its log, or by both.
+pub(crate) enum Seen<'a> {
+    CoordinatorStarted(Lineage, Incarnation),
+    /// The coordinator's new start is durable.
     Serving,
-    /// The coordinator appended.
-    Appended(Lsn, &'a Record),
-    /// A record of the coordinator became durable.
+    /// The coordinator appended a record; it became durable; a crash took it.
+    Appended(&'a Record),
     Forced(&'a Record),
-    /// A record of the coordinator that was not durable is gone.
     Lost(&'a Record),
-    /// The coordinator sent to the participant with this lineage.
-    Sent {
-        /// To whom.
-        who: usize,
-        /// The lineage that joined with this session.
-        lineage: Lineage,
-        /// What.
-        message: &'a ToParticipant,
-    },
-    /// A floor rode on a frame to this lineage.
-    FloorSent {
-        /// To whom.
-        who: usize,
-        /// The lineage that joined with this session.
-        lineage: Lineage,
-        /// Which.
-        floor: Floor,
-    },
-    /// A frame's message reached the coordinator.
-    Heard {
-        /// From whom.
-        who: usize,
-        /// The lineage that joined with this session.
-        lineage: Lineage,
-        /// What.
-        message: &'a ToCoordinator,
-    },
-    /// A message of a session that the coordinator had replaced reached it, and had so many effects.
-    HeardReplaced {
-        /// The replaced session.
-        session: SessionId,
-        /// How many effects it had.
-        effects: usize,
-    },
-    /// A caller asked to run an id, with this deadline.
+    /// The coordinator sent a message; sent a floor; received a message.
+    Sent(Who, Lineage, &'a ToParticipant),
+    FloorSent(Who, Lineage, Floor),
+    Heard(Who, &'a ToCoordinator),
+    /// A message of a replaced session reached the coordinator and had so many effects.
+    HeardReplaced(usize),
+    /// A caller asked to run an id, with this deadline; asked to abort it; was answered; was refused.
     Asked(&'a TransactionId, Micros),
-    /// A caller or operator asked to abort an id.
     AbortAsked(&'a TransactionId),
-    /// The coordinator told a caller.
     Told(&'a View),
-    /// The coordinator refused a call.
     Refused(&'a Refusal),
-    /// A finished outcome went to the archive.
     Archived(&'a Outcome),
-    /// Outcomes below this time went.
+    /// Outcomes older than this were removed.
     Expired(UnixMillis),
     /// A participant replayed its disk; nothing of this start is appended yet.
-    Replayed {
-        /// Who.
-        who: usize,
-        /// What it came to.
-        ledger: &'a SimulatedLedger,
-        /// It read a checkpoint.
-        checkpointed: bool,
-    },
+    Replayed(Who, &'a SimulatedLedger),
     /// A participant's new start is durable.
-    Joined {
-        /// Who.
-        who: usize,
-        /// Its log.
-        lineage: Lineage,
-        /// Its start.
-        incarnation: Incarnation,
-    },
-    /// A participant appended.
-    Wrote {
-        /// Who.
-        who: usize,
-        /// Its log.
-        lineage: Lineage,
-        /// What.
-        record: &'a StoredRecord,
-    },
-    /// A record of a participant became durable.
-    WroteDurably {
-        /// Who.
-        who: usize,
-        /// Its log.
-        lineage: Lineage,
-        /// What.
-        record: &'a StoredRecord,
-    },
-    /// A record of a participant that was not durable is gone.
-    Unwrote {
-        /// Its log.
-        lineage: Lineage,
-        /// What.
-        record: &'a StoredRecord,
-    },
+    Joined(Who, Lineage),
+    /// A participant appended a record; it became durable; a crash took it.
+    Wrote(Who, Lineage, Shown<'a>),
+    WroteDurably(Lineage, Shown<'a>),
+    Unwrote(Lineage, Shown<'a>),
     /// A participant finished a step that called its resource.
-    Stepped {
-        /// Who.
-        who: usize,
-        /// Its log.
-        lineage: Lineage,
-        /// Its books and branches.
-        ledger: &'a SimulatedLedger,
-    },
-    /// A participant sent.
-    Said {
-        /// Who.
-        who: usize,
-        /// Its log.
-        lineage: Lineage,
-        /// What.
-        message: &'a ToCoordinator,
-    },
-    /// A message reached a participant, in the session that it believes in.
-    Received {
-        /// Who.
-        who: usize,
-        /// Its log.
-        lineage: Lineage,
-        /// What.
-        message: &'a ToParticipant,
-    },
-    /// A floor reached a participant.
-    FloorHeard {
-        /// Its log.
-        lineage: Lineage,
-        /// Of which coordinator log.
-        of: Lineage,
-        /// Which.
-        floor: Floor,
-    },
-    /// An operator decided a branch by hand.
-    ByHand {
-        /// Its log.
-        lineage: Lineage,
-        /// Which.
-        xid: Xid,
-    },
-    /// A process is gone.
+    Stepped(Lineage, &'a SimulatedLedger),
+    /// A participant sent a message; received one.
+    Said(Who, Lineage, &'a ToCoordinator),
+    Received(Lineage, &'a ToParticipant),
+    /// A participant received a floor of the coordinator log with the second lineage.
+    FloorHeard(Lineage, Lineage, Floor),
+    /// An operator decided a branch.
+    ByHand(Lineage, Xid),
     Died(Node),
-    /// A force failed: that process may say nothing more.
     ForceFailed(Node),
-    /// The node's disk was lost for good, and it will have another lineage.
+    /// The node's disk is gone for good, and it will have another lineage.
     DiskLost(Node),
-    /// The decision record of this attempt stopped to decode.
+    /// A decision record no longer decodes; its envelope may still show the attempt.
     Damaged {
-        /// Whose.
         xid: Xid,
-        /// The coordinator's log shows the attempt still.
         shows: bool,
     },
-    /// The coordinator's log lost records that were forced.
+    /// The coordinator's log lost forced records; `noted` if its data directory knows.
     TailLost {
-        /// The data directory knows; otherwise the first participant that joins.
         noted: bool,
     },
-    /// Something else went wrong in the world: S3 speaks of none of the transactions under way.
+    /// Any other fault.
     Fault,
 }

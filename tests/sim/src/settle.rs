@@ -1,51 +1,39 @@
-//! The end of a story: faults end, everything comes back, and within a bound the world is quiet; then it is checked.
+//! Ends a run: stops the faults, restarts every node, waits until nothing is under way, and checks.
 
 use covenant_rules::coordinator::State;
-use covenant_rules::{Limits, TransactionId, UnixMillis, Wait, Xid};
+use covenant_rules::{TransactionId, Wait};
 
-use crate::calls::{Does, Transaction};
+use crate::cluster::{Cluster, Happening};
 use crate::node::Node;
-use crate::world::{Happening, World};
+use crate::requests::{Does, Transaction};
 
-/// How long a healed world may take until it is quiet: some rounds of the slowest retry and the longest deadline.
+/// How long a healed cluster may take until it is quiet: some rounds of the slowest retry and the longest deadline.
 const QUIET_MS: u64 = 240_000;
 /// How often it is looked at.
 const LOOK_MS: u64 = 500;
 
-impl World {
+impl Cluster {
     /// A transaction as a script asks for it, created now by an exact clock.
     ///
     /// # Panics
     /// If the id is none.
-    #[must_use]
     pub fn transaction(&self, id: &str, branches: &[(usize, Does)]) -> Transaction {
-        let transaction_id = match TransactionId::new(id) {
-            Ok(id) => id,
-            Err(error) => panic!("the id {id:?} is none: {error}"),
-        };
         Transaction {
-            transaction_id,
-            created: self.wall(),
+            transaction_id: TransactionId::new(id).expect("a valid id"),
+            created: crate::node::Clock::EXACT.wall_ms(self.now),
             branches: branches.to_vec(),
             timeout_ms: self.setup.limits.default_deadline_ms,
             wait: Wait::Decided,
         }
     }
 
-    /// What an exact wall clock shows.
-    #[must_use]
-    pub fn wall(&self) -> UnixMillis {
-        crate::node::Clock::EXACT.wall_ms(self.now)
-    }
-
     /// Runs until an armed crash point was reached, at most so long; whether one was.
     pub fn run_until_crashed(&mut self, limit_ms: u64) -> bool {
         self.crashed_at = None;
-        self.run_until(limit_ms, |world| world.crashed_at.is_some())
+        self.run_until(limit_ms, |cluster| cluster.crashed_at.is_some())
     }
 
     /// Whether every participant has joined a serving coordinator.
-    #[must_use]
     pub fn all_joined(&self) -> bool {
         let Some(machine) = self.coordinator() else {
             return false;
@@ -58,57 +46,11 @@ impl World {
     }
 
     /// How many participants there are.
-    #[must_use]
     pub fn participants(&self) -> usize {
         self.participants.len()
     }
 
-    /// The bounds and times of all machines.
-    #[must_use]
-    pub fn limits(&self) -> &Limits {
-        &self.setup.limits
-    }
-
-    /// How many outcomes the archive holds.
-    #[must_use]
-    pub fn outcomes(&self) -> usize {
-        self.coordinator
-            .process
-            .as_ref()
-            .map_or(0, |process| process.archive.by_xid.len())
-    }
-
-    /// Tombstones that a ledger keeps until a floor is worth a record.
-    #[must_use]
-    pub fn floor_slack(&self) -> usize {
-        self.setup.floor_tombstones + 1
-    }
-
-    /// Branches of a participant's log that nobody will come back for: of logs of coordinators that are gone.
-    #[must_use]
-    pub fn foreign_branches(&self, who: usize) -> usize {
-        let (Some(own), present) = (self.lineage_of(who), self.history.lineage()) else {
-            return 0;
-        };
-        let foreign = |(xid, lineage): &&(Xid, _)| *lineage == own && Some(xid.lineage) != present;
-        self.history.branches.keys().filter(foreign).count()
-    }
-
-    /// Branches of a participant's log at or above the floor that it was told last.
-    #[must_use]
-    pub fn branches_above_floor(&self, who: usize) -> usize {
-        let (Some(own), Some(machine)) = (self.lineage_of(who), self.participant(who)) else {
-            return 0;
-        };
-        let above = |(xid, lineage): &&(Xid, _)| {
-            *lineage == own
-                && !xid.is_below(machine.floor(xid.lineage))
-                && Some(xid.lineage) == self.history.lineage()
-        };
-        self.history.branches.keys().filter(above).count()
-    }
-
-    /// Ends all faults, brings everything back, and runs until the world is quiet, or should be; then it is checked.
+    /// Ends all faults, brings everything back, and runs until the cluster is quiet, or should be; then it is checked.
     /// Whether it became quiet and every invariant holds.
     pub fn settle(&mut self) -> bool {
         self.heal();
@@ -125,9 +67,7 @@ impl World {
                 self.resolve_damage();
             }
         }
-        if self.violation.is_none() {
-            self.see_quiet();
-        }
+        self.check(|check, cluster| check.quiet(cluster));
         self.violation.is_none()
     }
 
@@ -144,9 +84,9 @@ impl World {
             self.restart_all();
             // An operator looks at all participants before he clears it.
             let all_back =
-                |world: &Self| (0..world.participants()).all(|who| world.participant(who).is_some());
-            self.run_until(QUIET_MS, |world| {
-                world.history.unnoted_loss.is_none() && all_back(world)
+                |cluster: &Self| (0..cluster.participants()).all(|who| cluster.participant(who).is_some());
+            self.run_until(QUIET_MS, |cluster| {
+                cluster.history.unnoted_loss.is_none() && all_back(cluster)
             });
         }
         self.resolve_damage();
@@ -164,9 +104,8 @@ impl World {
         }
     }
 
-    /// What is still under way in a healed world, if anything is: what the checks of liveness ask for, and beyond them
+    /// What is still under way in a healed cluster, if anything is: what the checks of liveness ask for, and beyond them
     /// that everybody has joined, waits for nobody and has forced what it wrote.
-    #[must_use]
     pub fn unrest(&self) -> Option<String> {
         let Some(machine) = self.coordinator() else {
             return Some("the coordinator does not run".to_owned());

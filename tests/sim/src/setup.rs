@@ -1,10 +1,10 @@
-//! What a world is made of, how long things take in it, and how its nodes die.
+//! The settings of a cluster: its size, its delays, and the ways in which a node can die.
 
 use covenant_rules::Limits;
 
 use crate::node::{Clock, Micros};
 
-/// Times of the world, each from the first to the second number of microseconds.
+/// Times of the cluster, each from the first to the second number of microseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// A frame or call on its way.
@@ -30,7 +30,7 @@ impl Timing {
     };
 }
 
-/// What a world is made of.
+/// What a cluster is made of.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// How many participants, at least 1.

@@ -101,21 +101,14 @@ impl Sometimes {
                     crashed.insert(*node);
                 }
             }
-            Seen::Replayed {
-                checkpointed: true, ..
-            }
-            | Seen::CoordinatorStarted {
-                checkpointed: true, ..
-            } => {
-                self.happened("a checkpoint that a later start read");
-            }
+
             Seen::ForceFailed(_) => self.happened("a failed force"),
             Seen::Serving => self.restarted(),
             Seen::Forced(Record::Suspect { participant, .. }) => self.happened(match participant {
                 None => "a log that lost its tail, by its own mark",
                 Some(_) => "a log that lost its tail, by a participant's position",
             }),
-            Seen::Appended(_, Record::Retained(_)) if history.has_little_room() => {
+            Seen::Appended(Record::Retained(_)) if history.has_little_room() => {
                 self.happened("retention jumped to make room");
             }
             Seen::Refused(Refusal::Exhausted { bound, .. }) if *bound == "max_retained_outcomes" => {
@@ -124,28 +117,11 @@ impl Sometimes {
             Seen::Told(view) if view.outcome == OutcomeKind::Expired => {
                 self.happened("a caller was told EXPIRED");
             }
-            Seen::Appended(_, Record::Commit(outcome)) => {
-                self.crashed.insert(outcome.xid, BTreeSet::new());
-                let voted = |vote: &Vote| {
-                    outcome
-                        .branches
-                        .iter()
-                        .any(|branch| branch.vote.as_ref() == Some(vote))
-                };
-                if voted(&Vote::ReadOnly) && voted(&Vote::Yes) {
-                    self.happened("a read-only mix");
-                }
-                if self.held_first.contains(&outcome.transaction_id) {
-                    self.happened("a retry whose first attempt is still held somewhere");
-                }
-            }
-            Seen::Appended(_, Record::End(xid)) => self.ended(history, *xid),
-            Seen::Sent { lineage, message, .. } => self.sent(history, *lineage, message),
-            Seen::Received { lineage, message, .. } => self.received(history, *lineage, message),
-            Seen::Said {
-                message: ToCoordinator::Vote(xid, Vote::Yes),
-                ..
-            } => {
+            Seen::Appended(Record::Commit(outcome)) => self.commit_appended(outcome),
+            Seen::Appended(Record::End(xid)) => self.ended(history, *xid),
+            Seen::Sent(_, lineage, message) => self.sent(history, *lineage, message),
+            Seen::Received(lineage, message) => self.received(history, *lineage, message),
+            Seen::Said(_, _, ToCoordinator::Vote(xid, Vote::Yes)) => {
                 let id = history.minted.get(xid);
                 let held = |(other, branch): (&(Xid, _), &crate::history::BranchTruth)| {
                     branch.holds && other.0 != *xid && history.minted.get(&other.0) == id
@@ -154,12 +130,10 @@ impl Sometimes {
                     self.held_first.insert(id.clone());
                 }
             }
-            Seen::Unwrote { lineage, record } => {
-                if let Shown::Committed(xid, _) = record.shown() {
-                    self.lost_effects.insert((xid, *lineage));
-                }
+            Seen::Unwrote(lineage, Shown::Committed(xid, _)) => {
+                self.lost_effects.insert((*xid, *lineage));
             }
-            Seen::Wrote { lineage, record, .. } => match record.shown() {
+            Seen::Wrote(_, lineage, record) => match *record {
                 Shown::Committed(xid, _) if self.lost_effects.remove(&(xid, *lineage)) => {
                     self.happened("an effect was lost and applied again");
                 }
@@ -169,6 +143,17 @@ impl Sometimes {
                 _ => {}
             },
             _ => {}
+        }
+    }
+
+    fn commit_appended(&mut self, outcome: &covenant_rules::Outcome) {
+        self.crashed.insert(outcome.xid, BTreeSet::new());
+        let voted = |vote| outcome.branches.iter().any(|branch| branch.vote == vote);
+        if voted(Some(Vote::ReadOnly)) && voted(Some(Vote::Yes)) {
+            self.happened("a read-only mix");
+        }
+        if self.held_first.contains(&outcome.transaction_id) {
+            self.happened("a retry whose first attempt is still held somewhere");
         }
     }
 

@@ -1,15 +1,15 @@
-//! What scripts do to single messages: hold one back with all that follows it in its session, let go, say one again.
+//! Lets a script hold back, release or repeat a single message.
 //!
 //! Random stories delay and cut whole sessions (`network`, `faults`); here a script names the message.
 
 use covenant_rules::coordinator::SessionId;
 use covenant_rules::{Hello, Lineage, ToCoordinator};
 
+use crate::cluster::{Cluster, Happening};
 use crate::matrix::Message;
 use crate::network::{Down, Link, Up};
 use crate::node::Node;
 use crate::seen::Seen;
-use crate::world::{Happening, World};
 
 /// A message that a script waits for.
 #[derive(Clone, Debug)]
@@ -18,15 +18,14 @@ pub(crate) struct Stop {
     message: Message,
 }
 
-impl World {
+impl Cluster {
     /// The next such message, to or from a participant, is held back with all that follows it in its session, until
-    /// [`World::let_go`].
+    /// [`Cluster::let_go`].
     pub(crate) fn stop_at(&mut self, who: usize, message: Message) {
         self.stops.push(Stop { who, message });
     }
 
     /// Whether every message that was to be held back is.
-    #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.stops.is_empty()
     }
@@ -51,10 +50,7 @@ impl World {
     /// What was held back arrives at once, in its session and in order, if anybody is left there.
     pub fn let_go(&mut self) {
         self.stops.clear();
-        let stopped = |(session, link): (&SessionId, &crate::network::Link)| {
-            (link.up_stopped || link.down_stopped).then_some(*session)
-        };
-        let sessions: Vec<SessionId> = self.links.iter().filter_map(stopped).collect();
+        let sessions = self.sessions(|link| link.up_stopped || link.down_stopped);
         let at = self.now + self.setup.timing.network_us.0;
         for session in sessions {
             let Some(link) = self.links.get_mut(&session) else {
@@ -76,15 +72,13 @@ impl World {
 
     /// Something reaches the coordinator in the present session of a participant that did not just say it.
     pub fn say(&mut self, who: usize, message: ToCoordinator) {
-        let Some(session) = self.participants[who].process.as_ref().and_then(|p| p.session) else {
+        let Some(session) = self.session_of(who) else {
             return;
         };
         self.see(&Seen::Fault);
         self.trace.line(Node::Coordinator, &|| {
-            let (from, what) = (
-                Node::Participant(who),
-                crate::show::to_coordinator(&message, &self.history),
-            );
+            let from = Node::Participant(who);
+            let what = self.history.up(&message);
             format!("gets besides, as from {from}: {what}")
         });
         self.up_arrives(session, Up::Frame(vec![message]));
@@ -122,7 +116,7 @@ impl World {
         if let (Up::Frame(messages), Some(_)) = (up, self.running(Node::Coordinator)) {
             for message in messages {
                 self.trace.line(Node::Coordinator, &|| {
-                    let what = crate::show::to_coordinator(message, &self.history);
+                    let what = self.history.up(message);
                     format!("never gets {what}: its session with p{} is over", who + 1)
                 });
             }
@@ -142,13 +136,12 @@ impl World {
             Down::Welcome(..) => vec!["WELCOME".to_owned()],
             Down::Frame(messages, ..) => messages
                 .iter()
-                .map(|message| crate::show::to_participant(message, &self.history))
+                .map(|message| self.history.down(message))
                 .collect(),
             Down::End => Vec::new(),
         };
         for what in messages {
-            self.trace
-                .line(node, &|| format!("never gets {what}: that session is over"));
+            trace!(self, node, "never gets {what}: that session is over");
         }
     }
 }

@@ -4,8 +4,15 @@ use std::fmt;
 
 use crate::node::Micros;
 
+/// Adds a line to a cluster's trace; the text is only built if the trace is kept.
+macro_rules! trace {
+    ($cluster:expr, $who:expr, $($text:tt)*) => {
+        $cluster.trace.line($who, &|| format!($($text)*))
+    };
+}
+
 /// Lines, or nothing at all, so that a run without them costs nothing.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Trace {
     lines: Option<Vec<String>>,
     pub(crate) now: Micros,
@@ -27,7 +34,6 @@ impl Trace {
     }
 
     /// The lines so far; none if they are not kept.
-    #[must_use]
     pub fn lines(&self) -> &[String] {
         self.lines.as_deref().unwrap_or_default()
     }

@@ -3,9 +3,9 @@
 use covenant_rules::OutcomeKind;
 use covenant_rules::coordinator::{Execute, Refusal, Reply};
 
-use crate::calls::{Ask, Transaction};
+use crate::cluster::{Cluster, Happening, Response};
 use crate::node::Micros;
-use crate::world::{Answer, Happening, World};
+use crate::requests::{Ask, Transaction};
 
 /// How often a caller asks before it waits for the faults to end.
 const MAX_TRIES: u32 = 8;
@@ -16,29 +16,28 @@ const PATIENCE_US: Micros = 7_000_000;
 
 /// One caller and its one transaction.
 #[derive(Clone, Debug)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// What it wants.
-    pub transaction: Transaction,
+    pub(crate) transaction: Transaction,
     /// It asks once to abort it, so long after it asked for it.
-    pub aborts_after: Option<Micros>,
+    pub(crate) aborts_after: Option<Micros>,
     /// It asks once with other content under the same id.
-    pub other: Option<Execute>,
+    pub(crate) other: Option<Execute>,
     /// Its first call gets lost, or it gives up waiting so soon and asks again.
-    pub impatient_us: Option<Micros>,
+    pub(crate) impatient_us: Option<Micros>,
     /// The final answer.
-    pub told: Option<OutcomeKind>,
+    pub(crate) told: Option<OutcomeKind>,
     /// An answer came after the faults had ended.
-    pub heard_healed: bool,
+    pub(crate) heard_healed: bool,
     /// Calls made.
-    pub tries: u32,
+    pub(crate) tries: u32,
     /// A call is under way.
     pub(crate) waits: bool,
 }
 
 impl Caller {
     /// A caller that has not asked yet.
-    #[must_use]
-    pub fn new(transaction: Transaction) -> Self {
+    pub(crate) fn new(transaction: Transaction) -> Self {
         Self {
             transaction,
             aborts_after: None,
@@ -50,23 +49,11 @@ impl Caller {
             waits: false,
         }
     }
-
-    /// Whether it knows the outcome for good.
-    #[must_use]
-    pub fn knows(&self) -> bool {
-        self.told.is_some()
-    }
 }
 
-impl World {
-    /// The callers of the workload.
-    #[must_use]
-    pub fn callers(&self) -> &[Caller] {
-        &self.callers
-    }
-
+impl Cluster {
     /// Adds a caller that asks first at this time.
-    pub fn add_caller(&mut self, caller: Caller, at: Micros) {
+    pub(crate) fn add_caller(&mut self, caller: Caller, at: Micros) {
         self.callers.push(caller);
         let number = self.callers.len() - 1;
         self.at(at, Happening::CallerActs(number));
@@ -80,7 +67,7 @@ impl World {
         let done = if healed {
             caller.heard_healed
         } else {
-            caller.knows() || caller.tries >= MAX_TRIES
+            caller.told.is_some() || caller.tries >= MAX_TRIES
         };
         if done {
             return;
@@ -90,12 +77,11 @@ impl World {
         let (transaction, tries) = (caller.transaction.clone(), caller.tries);
         let patience = caller.impatient_us.take().unwrap_or(PATIENCE_US);
         let (aborts, other) = (caller.aborts_after.take(), caller.other.take());
-        let (id, created) = (transaction.transaction_id.clone(), transaction.created);
         if let Some(other) = other {
             self.ask_as(None, Ask::Execute(other));
         }
         let ask = if tries > 1 && tries % 3 == 0 {
-            Ask::Get(id.clone(), Some(created))
+            transaction.get()
         } else {
             Ask::Execute(transaction.execute())
         };
@@ -117,12 +103,11 @@ impl World {
     }
 
     pub(crate) fn caller_aborts(&mut self, number: usize) {
-        let transaction = &self.callers[number].transaction;
-        let ask = Ask::Abort(transaction.transaction_id.clone(), Some(transaction.created));
+        let ask = self.callers[number].transaction.abort();
         self.ask_as(Some(number), ask);
     }
 
-    pub(crate) fn caller_hears(&mut self, number: usize, answer: Answer) {
+    pub(crate) fn caller_hears(&mut self, number: usize, answer: Response) {
         let healed = self.healed;
         let pause = self.between((5_000, 400_000));
         let Some(caller) = self.callers.get_mut(number) else {
@@ -130,7 +115,7 @@ impl World {
         };
         caller.waits = false;
         let again = match answer {
-            Answer::Said(Reply::Transaction(view)) => match view.outcome {
+            Response::Said(Reply::Transaction(view)) => match view.outcome {
                 OutcomeKind::Committed | OutcomeKind::Aborted | OutcomeKind::Expired => {
                     caller.told.get_or_insert(view.outcome);
                     caller.heard_healed |= healed;
@@ -143,12 +128,12 @@ impl World {
                 OutcomeKind::InProgress | OutcomeKind::NotFound => true,
             },
             // It takes a while until there is room again.
-            Answer::Said(Reply::Refused(Refusal::Exhausted { .. })) => {
+            Response::Said(Reply::Refused(Refusal::Exhausted { .. })) => {
                 self.after(FULL_PAUSES * pause, Happening::CallerActs(number));
                 return;
             }
-            Answer::Said(Reply::Refused(_)) | Answer::Broken => true,
-            Answer::Said(Reply::Forgotten | Reply::Done) => false,
+            Response::Said(Reply::Refused(_)) | Response::Broken => true,
+            Response::Said(Reply::Forgotten | Reply::Done) => false,
         };
         if again {
             self.after(pause, Happening::CallerActs(number));

@@ -1,34 +1,31 @@
-//! The invariants of section 10, a checker for each in a file of its own, and convergence.
+//! A checker for each invariant of section 10.
 //!
-//! A checker sees observations and the ground truth that they add up to, and never a machine's own view of itself;
-//! at quiet points it also sees the books and what is left in the nodes. *Heuristics apart* means that an operator
-//! or a lost disk had a hand in the attempt. What is not here: whether anything happened at all (`sometimes`).
+//! A checker sees observations and the ground truth that they add up to, never a machine's view of itself. At the end
+//! it also sees the books and what is left in the nodes. *Heuristics apart* excuses an attempt with which an operator
+//! or a lost disk interfered. Whether anything happened at all is counted in `sometimes`.
 
-mod convergence;
-mod l1;
-mod l2;
-mod l3;
-mod l4;
+mod books;
+mod callers;
+mod decisions;
+mod durability;
+mod forgetting;
+mod liveness;
 mod retention;
-mod s1;
-mod s10;
-mod s11;
-mod s12;
-mod s13;
-mod s14;
-mod s15;
-mod s2;
-mod s3;
-mod s4;
-mod s5;
-mod s6;
-mod s7;
-mod s8;
-mod s9;
 
-use crate::history::History;
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, bail, ensure};
+use covenant_ledger::simulated::{Shown, SimulatedLedger};
+use covenant_rules::coordinator::{Refusal, State, View};
+use covenant_rules::{
+    AbortReason, Decision, Floor, Heuristic, Lineage, Millis, Name, Outcome, OutcomeKind, Record,
+    ToCoordinator, ToParticipant, TransactionId, UnixMillis, Vote, Xid,
+};
+
+use crate::cluster::Cluster;
+use crate::history::{Branch, BranchTruth, History, names};
+use crate::node::{Micros, Node, name_of};
 use crate::seen::Seen;
-use crate::world::World;
 
 /// An invariant that did not hold.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,63 +42,51 @@ pub struct Violation {
     pub also: Vec<&'static str>,
 }
 
-/// What one checker says of what it sees.
-pub type Verdict = Result<(), String>;
+/// One invariant. An error says how it is broken.
+pub(crate) trait Check {
+    /// Looks at one observation, which the history has already.
+    fn see(&mut self, _: &History, _: &Seen<'_>) -> Result<()> {
+        Ok(())
+    }
 
-/// One invariant.
-pub trait Check {
-    /// Its name, that of section 10 if it is one of those.
-    fn invariant(&self) -> &'static str;
-
-    /// Looks at one observation; `history` has it already.
-    ///
-    /// # Errors
-    /// What was seen that may not be.
-    fn see(&mut self, history: &History, seen: &Seen<'_>) -> Verdict;
-
-    /// Looks at a world in which every fault has ended and nothing should be under way any more.
-    ///
-    /// # Errors
-    /// What is left that may not be.
-    fn quiet(&mut self, world: &World) -> Verdict {
-        let _ = world;
+    /// Looks at the cluster when every fault has ended and nothing should be under way.
+    fn quiet(&self, _: &Cluster) -> Result<()> {
         Ok(())
     }
 }
 
-/// Every checker, in the order of section 10; convergence, which asks for the most at a quiet point, is the last.
-#[must_use]
-pub fn all_checks() -> Vec<Box<dyn Check>> {
+impl<F: Fn(&Cluster) -> Result<()>> Check for F {
+    fn quiet(&self, cluster: &Cluster) -> Result<()> {
+        self(cluster)
+    }
+}
+
+pub(crate) fn all_checks() -> Vec<(&'static str, Box<dyn Check>)> {
     vec![
-        Box::new(s1::Agreement::default()),
-        Box::new(s2::CommitValidity),
-        Box::new(s3::NonTriviality::default()),
-        Box::new(s4::Stability::default()),
-        Box::new(s5::SendAfterForce),
-        Box::new(s6::ForgetRule::default()),
-        Box::new(s7::Presumption),
-        Box::new(s8::Immobility::default()),
-        Box::new(s9::NoResurrection),
-        Box::new(s10::HeuristicAccounting::default()),
-        Box::new(s11::CallerTruth::default()),
-        Box::new(s12::Identity::default()),
-        Box::new(s13::ForceFailure::default()),
-        Box::new(s14::Conservation),
-        Box::new(s15::OneCommit::default()),
-        Box::new(l1::LeavesPreparing),
-        Box::new(l2::DoubtEnds),
-        Box::new(l3::ReachesEnd),
-        Box::new(l4::Bounded::default()),
-        Box::new(convergence::Convergence),
+        ("S1", Box::new(decisions::Agreement::default())),
+        ("S2", Box::new(decisions::CommitValidity)),
+        ("S3", Box::new(decisions::NonTriviality::default())),
+        ("S4", Box::new(decisions::Stability::default())),
+        ("S5", Box::new(durability::SendAfterForce)),
+        ("S6", Box::new(forgetting::ForgetRule::default())),
+        ("S7", Box::new(decisions::Presumption)),
+        ("S8", Box::new(books::Immobility::default())),
+        ("S9", Box::new(books::NoResurrection)),
+        ("S10", Box::new(forgetting::HeuristicAccounting::default())),
+        ("S11", Box::new(callers::CallerTruth::default())),
+        ("S12", Box::new(durability::Identity::default())),
+        ("S13", Box::new(durability::ForceFailure::default())),
+        ("S14", Box::new(books::Conservation)),
+        ("S15", Box::new(books::OneCommit::default())),
+        ("L1", Box::new(liveness::leaves_preparing)),
+        ("L2", Box::new(liveness::doubt_ends)),
+        ("L3", Box::new(liveness::reaches_end)),
+        ("L4", Box::new(liveness::Bounded::default())),
+        ("CONVERGENCE", Box::new(liveness::convergence)),
     ]
 }
 
 /// The names of all invariants that have a checker.
-#[must_use]
 pub fn invariants() -> Vec<&'static str> {
-    all_checks().iter().map(|check| check.invariant()).collect()
-}
-
-fn fail(detail: String) -> Verdict {
-    Err(detail)
+    all_checks().iter().map(|(name, _)| *name).collect()
 }

@@ -2,15 +2,7 @@
 //! and stays away from now; no outcome is EXPIRED before it; and no call is refused for want of room that the mark
 //! could make.
 
-use std::collections::BTreeSet;
-
-use covenant_rules::coordinator::{Refusal, View};
-use covenant_rules::{Millis, Outcome, OutcomeKind, Record, UnixMillis, Xid};
-
-use super::{Verdict, fail};
-use crate::history::History;
-use crate::node::Node;
-use crate::seen::Seen;
+use super::*;
 
 /// How far a jump stays away from now, beyond the longest deadline.
 const MARGIN_MS: Millis = 60_000;
@@ -24,43 +16,30 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    pub(super) fn see(&mut self, history: &History, seen: &Seen<'_>) -> Verdict {
-        match seen {
-            Seen::Appended(_, Record::Retained(since)) => self.appended(history, *since),
-            Seen::Forced(Record::Retained(since)) => {
-                self.durable = self.durable.max(*since);
-                Ok(())
-            }
-            Seen::Forced(Record::End(xid)) => {
-                self.ended.insert(*xid);
-                Ok(())
-            }
-            Seen::TailLost { .. } | Seen::DiskLost(Node::Coordinator) => {
-                self.durable = 0;
-                Ok(())
-            }
-            Seen::Expired(since) if *since > self.durable => {
-                fail(format!("outcomes below {since} go, and that mark is not durable"))
-            }
-            Seen::Told(view) if view.outcome == OutcomeKind::Expired => self.told_expired(history, view),
+    pub(super) fn see(&mut self, history: &History, seen: &Seen<'_>) -> Result<()> {
+        match *seen {
+            Seen::Appended(&Record::Retained(since)) => self.appended(history, since)?,
+            Seen::Forced(&Record::Retained(since)) => self.durable = self.durable.max(since),
+            Seen::Forced(&Record::End(xid)) => drop(self.ended.insert(xid)),
+            Seen::TailLost { .. } | Seen::DiskLost(Node::Coordinator) => self.durable = 0,
+            Seen::Expired(since) => ensure!(since <= self.durable, "the mark {since} is not durable"),
+            Seen::Told(view) if view.outcome == OutcomeKind::Expired => self.told_expired(history, view)?,
             Seen::Refused(Refusal::Exhausted { bound, .. }) if *bound == "max_retained_outcomes" => {
-                self.refused(history)
+                self.refused(history)?
             }
-            _ => Ok(()),
+            _ => {}
         }
+        Ok(())
     }
 
-    fn appended(&self, history: &History, since: UnixMillis) -> Verdict {
+    fn appended(&self, history: &History, since: UnixMillis) -> Result<()> {
         if since < self.durable {
-            return fail(format!("the mark falls from {} to {since}", self.durable));
+            bail!("the mark falls from {} to {since}", self.durable);
         }
         let (limits, moment) = (&history.limits, history.moment);
         let away = limits.retention_ms.min(limits.max_deadline_ms + MARGIN_MS);
         if since + away > moment.monotonic {
-            return fail(format!(
-                "the mark moves to {since}, and it is {} now",
-                moment.monotonic
-            ));
+            bail!("the mark moves to {since}, and it is {} now", moment.monotonic);
         }
         Ok(())
     }
@@ -79,21 +58,18 @@ impl Retention {
         all.filter(move |(xid, ..)| known(xid))
     }
 
-    fn told_expired(&self, history: &History, view: &View) -> Verdict {
+    fn told_expired(&self, history: &History, view: &View) -> Result<()> {
         let of_it = |outcome: &Outcome| outcome.transaction_id == view.transaction_id;
         let kept = |outcome: &Outcome, ended: bool| !ended || outcome.retained_by() >= self.durable;
         let mut outcomes = Self::outcomes(history);
         match outcomes.find(|(_, outcome, ended)| of_it(outcome) && kept(outcome, *ended)) {
-            Some((xid, ..)) => fail(format!(
-                "{} is told EXPIRED, and it is retained",
-                history.shown(*xid)
-            )),
+            Some((xid, ..)) => bail!("{} is told EXPIRED, and it is retained", history.shown(*xid)),
             None => Ok(()),
         }
     }
 
     /// What a jump could not take: what is not finished, and what was decided too near to now.
-    fn refused(&self, history: &History) -> Verdict {
+    fn refused(&self, history: &History) -> Result<()> {
         let (limits, moment) = (&history.limits, history.moment);
         let now = moment.monotonic.min(moment.wall);
         let latest = now.saturating_sub(limits.max_deadline_ms + MARGIN_MS);
@@ -107,10 +83,10 @@ impl Retention {
         let twice = Self::outcomes(history).filter(|(xid, ..)| history.by_hand(**xid));
         let kept = (kept.count() + twice.count() + moment.under_way) as u64;
         if kept < limits.max_retained_outcomes {
-            return fail(format!(
+            bail!(
                 "a call is refused for want of room, and only {kept} of {} outcomes must be kept",
                 limits.max_retained_outcomes
-            ));
+            );
         }
         Ok(())
     }

@@ -6,8 +6,8 @@ use covenant_rules::Lineage;
 use super::Message;
 use super::message::Value;
 use super::script::{JOINED_MS, OVER_MS, PATIENCE_MS, Script};
+use crate::cluster::Cluster;
 use crate::node::Node;
-use crate::world::World;
 
 /// A coordinator log that nobody has.
 const FOREIGN: Lineage = Lineage(0xF0);
@@ -68,7 +68,7 @@ pub(crate) fn play(anomaly: Anomaly, message: Message) -> Result<String> {
             // HELLO and WELCOME name no attempt: it is the coordinator that comes back with another log.
             script.execute_until_yes("p2")?;
             script.replace_coordinator();
-            script.world.run_for(JOINED_MS);
+            script.cluster.run_for(JOINED_MS);
         }
         Anomaly::Duplicate | Anomaly::ForeignLineage | Anomaly::OtherParticipant => {
             repeated(&mut script, anomaly, message)?
@@ -88,10 +88,10 @@ fn repeated(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<(
     if anomaly == Anomaly::OtherParticipant {
         if message == Message::Hello {
             // While the one that holds the name lives.
-            script.world.hello_again(message.who(), Some(FOREIGN));
+            script.cluster.hello_again(message.who(), Some(FOREIGN));
         }
         let from = script.mark();
-        script.world.new_disk(message.who());
+        script.cluster.new_disk(message.who());
         let welcome = format!("-> p{}  WELCOME", message.who() + 1);
         script.until(from, Node::Coordinator, &welcome)?;
     }
@@ -99,11 +99,11 @@ fn repeated(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<(
         again(script, anomaly, message)?;
     }
     if anomaly == Anomaly::Duplicate {
-        script.world.run_for(OVER_MS);
+        script.cluster.run_for(OVER_MS);
         again(script, anomaly, message)?;
     }
-    // What the repetition causes happens while the world is whole.
-    script.world.run_for(OVER_MS);
+    // What the repetition causes happens while the cluster is whole.
+    script.cluster.run_for(OVER_MS);
     Ok(())
 }
 
@@ -113,9 +113,9 @@ fn again(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<()> 
         xid.lineage = FOREIGN;
     }
     match message.value(xid, &script.transaction) {
-        Value::Up(value) => script.world.say(message.who(), value),
-        Value::Down(value) => script.world.repeat(message.who(), value),
-        Value::Hello => script.world.hello_again(message.who(), None),
+        Value::Up(value) => script.cluster.say(message.who(), value),
+        Value::Down(value) => script.cluster.repeat(message.who(), value),
+        Value::Hello => script.cluster.hello_again(message.who(), None),
         Value::Welcome => bail!("WELCOME cannot be repeated"),
     }
     Ok(())
@@ -123,18 +123,18 @@ fn again(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<()> 
 
 fn held_back(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<()> {
     let (who, up) = (message.who(), message.is_up());
-    script.world.stop_at(who, message);
+    script.cluster.stop_at(who, message);
     message.begin(script)?;
-    let sent = script.world.run_until(PATIENCE_MS, World::is_stopped);
+    let sent = script.cluster.run_until(PATIENCE_MS, Cluster::is_stopped);
     ensure!(sent, "{} is never sent", message.word());
     let from = script.mark();
     let welcome = format!("-> p{}  WELCOME", who + 1);
     match anomaly {
-        Anomaly::Lost => script.world.cut(who, up, !up, false),
+        Anomaly::Lost => script.cluster.cut(who, up, !up, false),
         Anomaly::LateAtReceiver => script.kill_and_restart(message.receiver()),
         Anomaly::LateFromSender => script.kill_and_restart(message.sender()),
         Anomaly::Replaced => {
-            script.world.cut(who, false, false, true);
+            script.cluster.cut(who, false, false, true);
             if message != Message::Hello {
                 script.until(from, Node::Coordinator, "is replaced")?;
             }
@@ -144,14 +144,14 @@ fn held_back(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<
             script.kill_and_restart(message.sender());
             if !up {
                 // The end of the old session is held back as well: the participant gives it up.
-                script.world.cut(who, false, false, false);
+                script.cluster.cut(who, false, false, false);
             }
             script.until(from, Node::Coordinator, &welcome)?;
         }
         Anomaly::Duplicate | Anomaly::ForeignLineage | Anomaly::OtherParticipant => {}
     }
     if anomaly != Anomaly::Lost {
-        script.world.let_go();
+        script.cluster.let_go();
     }
     Ok(())
 }

@@ -6,11 +6,11 @@ use covenant_rules::Decision;
 
 use super::Mix;
 use super::script::{OVER_MS, Script};
-use crate::calls::{Ask, Fate, Transaction};
+use crate::cluster::Response;
 use crate::faults::Fault;
 use crate::node::{Node, name_of};
+use crate::requests::{Ask, Fate, Transaction};
 use crate::setup::Death;
-use crate::world::Answer;
 
 /// How long a call or an answer is late: a coordinator that restarts at once serves by then.
 const LATE_MS: u64 = 100;
@@ -78,17 +78,17 @@ impl Call {
             Self::Execute => Ok(()),
             Self::Get | Self::Abort => {
                 let slow = Fault::SlowForce(Node::Participant(1), SLOW_FORCE_US);
-                script.world.fault(slow);
+                script.cluster.fault(slow);
                 script.execute_until_yes("p1")
             }
             Self::Forget => {
                 script.execute_until_yes("p1")?;
                 // COMMIT is on its way to the disk, so that the report is damage and not the decision (C7).
                 let point = CrashPoint::CCommitForced;
-                script.world.crash_at(Node::Coordinator, point, Death::Process);
+                script.cluster.crash_at(Node::Coordinator, point, Death::Process);
                 script.by_hand(Decision::Abort)?;
                 script.until_crashed(Node::Coordinator, point)?;
-                script.world.restart(Node::Coordinator);
+                script.cluster.restart(Node::Coordinator);
                 script.until(0, Node::Coordinator, "ALARM HEURISTIC_DAMAGE")
             }
         }
@@ -111,9 +111,9 @@ pub(crate) fn play(anomaly: CallAnomaly, call: Call) -> Result<String> {
     let ask = call.ask(&script)?;
     match anomaly {
         CallAnomaly::Duplicate => {
-            script.world.call(ask.clone(), Fate::Arrives);
-            script.world.call(ask.clone(), Fate::Arrives);
-            script.world.run_for(OVER_MS);
+            script.cluster.call(ask.clone(), Fate::Arrives);
+            script.cluster.call(ask.clone(), Fate::Arrives);
+            script.cluster.run_for(OVER_MS);
             answered(&mut script, ask, Fate::Arrives)?;
         }
         CallAnomaly::Lost => {
@@ -121,7 +121,7 @@ pub(crate) fn play(anomaly: CallAnomaly, call: Call) -> Result<String> {
             answered(&mut script, ask, Fate::Arrives)?;
         }
         CallAnomaly::Late => {
-            let made = script.world.call(ask, Fate::Late(LATE_MS));
+            let made = script.cluster.call(ask, Fate::Late(LATE_MS));
             script.kill_and_restart(Node::Coordinator);
             script.until_answered(made)?;
         }
@@ -131,7 +131,7 @@ pub(crate) fn play(anomaly: CallAnomaly, call: Call) -> Result<String> {
         }
         CallAnomaly::AnswerLate => {
             let from = script.mark();
-            let first = script.world.call(ask.clone(), Fate::AnswerLate(LATE_MS));
+            let first = script.cluster.call(ask.clone(), Fate::AnswerLate(LATE_MS));
             script.until(from, Node::Coordinator, "tells ")?;
             script.kill_and_restart(Node::Coordinator);
             answered(&mut script, ask, Fate::Arrives)?;
@@ -141,7 +141,7 @@ pub(crate) fn play(anomaly: CallAnomaly, call: Call) -> Result<String> {
         CallAnomaly::OtherLog => {
             if call == Call::Execute {
                 answered(&mut script, ask.clone(), Fate::Arrives)?;
-                script.world.run_for(OVER_MS);
+                script.cluster.run_for(OVER_MS);
             }
             script.replace_coordinator();
             let from = script.mark();
@@ -149,7 +149,7 @@ pub(crate) fn play(anomaly: CallAnomaly, call: Call) -> Result<String> {
             answered(&mut script, ask, Fate::Arrives)?;
         }
     }
-    script.world.run_for(OVER_MS);
+    script.cluster.run_for(OVER_MS);
     script.finish(anomaly != CallAnomaly::OtherLog)
 }
 
@@ -160,17 +160,17 @@ fn other_content(script: &mut Script, ask: Ask) -> Result<()> {
         ..script.transaction.clone()
     };
     let other = Ask::Execute(other.execute());
-    let first = script.world.call(ask, Fate::Arrives);
+    let first = script.cluster.call(ask, Fate::Arrives);
     answered(script, other.clone(), Fate::Arrives)?;
     script.until_answered(first)?;
-    script.world.run_for(OVER_MS);
+    script.cluster.run_for(OVER_MS);
     answered(script, other, Fate::Arrives)
 }
 
 fn answered(script: &mut Script, ask: Ask, fate: Fate) -> Result<()> {
-    let made = script.world.call(ask, fate);
+    let made = script.cluster.call(ask, fate);
     let answer = script.until_answered(made)?;
     let lost = matches!(fate, Fate::Lost | Fate::AnswerLost);
-    ensure!(lost == matches!(answer, Answer::Broken), "{fate:?}: {answer:?}");
+    ensure!(lost == matches!(answer, Response::Broken), "{fate:?}: {answer:?}");
     Ok(())
 }

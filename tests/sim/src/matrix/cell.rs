@@ -6,7 +6,7 @@ use covenant_fault::CrashPoint;
 use super::Mix;
 use super::plan::{How, Plan};
 use super::script::{AWAY_MS, JOINED_MS, PATIENCE_MS, Script};
-use crate::{Death, Node, World};
+use crate::{Cluster, Death, Node};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Dying {
@@ -36,25 +36,25 @@ pub(super) fn play(point: CrashPoint, mix: Mix, plan: Plan, dying: Dying, late: 
         Dying::Unsynced => Death::Power,
     };
     reach(&mut script, point, plan, death)?;
-    let lines = script.world.trace.lines();
+    let lines = script.cluster.trace.lines();
     let crash = lines.iter().rposition(|line| line.contains(" crash point "));
     let before = format!("```\n{}\n```", script.transcript(crash.map_or(0, |at| at + 1)));
-    let (from, world) = (script.mark(), &mut script.world);
+    let (from, cluster) = (script.mark(), &mut script.cluster);
     if dying == Dying::Again {
-        world.restart(node);
-        let sent = |world: &World, text: &str| {
-            let mut lines = world.trace.lines()[from..].iter();
+        cluster.restart(node);
+        let sent = |cluster: &Cluster, text: &str| {
+            let mut lines = cluster.trace.lines()[from..].iter();
             lines.any(|line| line.contains(&format!(" {node:<3} -> ")) && line.contains(text))
         };
-        world.run_until(JOINED_MS, |world| sent(world, " T#"));
-        ensure!(sent(world, ""), "{node} restarts and says nothing");
-        world.lose_power(node, 0);
+        cluster.run_until(JOINED_MS, |cluster| sent(cluster, " T#"));
+        ensure!(sent(cluster, ""), "{node} restarts and says nothing");
+        cluster.lose_power(node, 0);
     }
     if late {
-        world.run_for(AWAY_MS);
+        cluster.run_for(AWAY_MS);
     }
-    ensure!(world.running(node).is_none(), "{node} lives on");
-    world.restart(node);
+    ensure!(cluster.running(node).is_none(), "{node} lives on");
+    cluster.restart(node);
     let after = script.finish(!matches!(how, How::ByHand(_) | How::Expires))?;
     Ok(Scene { before, after })
 }
@@ -63,27 +63,28 @@ fn reach(script: &mut Script, point: CrashPoint, (node, how): Plan, death: Death
     script.execute();
     match how {
         How::Start(first) => {
-            script.world.crash_at(node, first, Death::Process);
+            script.cluster.crash_at(node, first, Death::Process);
             script.until_crashed(node, first)?;
         }
         How::Checkpoint(when) => script.until(0, node, when)?,
-        How::Expires => script.world.run_for(1_000),
+        How::Expires => script.cluster.run_for(1_000),
         How::Runs | How::CallerAborts | How::ByHand(_) => {}
     }
-    script.world.crash_at(node, point, death);
+    script.cluster.crash_at(node, point, death);
     match how {
-        How::Start(_) => script.world.restart(node),
-        How::Checkpoint(_) => script.world.checkpoint(node),
+        How::Start(_) => script.cluster.restart(node),
+        How::Checkpoint(_) => script.cluster.checkpoint(node),
         How::CallerAborts => {
             script.until(0, Node::Participant(0), "-> c   READ_ONLY")?;
-            script.world.ask(script.transaction.abort());
+            script.cluster.ask(script.transaction.abort());
         }
         How::ByHand(what) => {
             script.by_hand(what)?;
-            let stops = |world: &World| world.crashed_at.is_some() || !world.unforgotten_damage().is_empty();
-            script.world.run_until(PATIENCE_MS, stops);
-            if script.world.crashed_at.is_none() {
-                script.world.operators_forget();
+            let stops =
+                |cluster: &Cluster| cluster.crashed_at.is_some() || !cluster.unforgotten_damage().is_empty();
+            script.cluster.run_until(PATIENCE_MS, stops);
+            if script.cluster.crashed_at.is_none() {
+                script.cluster.operators_forget();
             }
         }
         How::Runs | How::Expires => {}
@@ -95,10 +96,10 @@ fn reach(script: &mut Script, point: CrashPoint, (node, how): Plan, death: Death
 pub(super) fn never_reached(point: CrashPoint, mix: Mix) -> Result<()> {
     let mut script = Script::new(mix, false);
     for node in [Node::Coordinator, Node::Participant(0), Node::Participant(1)] {
-        script.world.crash_at(node, point, Death::Process);
+        script.cluster.crash_at(node, point, Death::Process);
     }
     script.execute();
-    ensure!(!script.world.run_until_crashed(30_000), "{point} is reached");
+    ensure!(!script.cluster.run_until_crashed(30_000), "{point} is reached");
     script.finish(true).map(drop)
 }
 

@@ -50,7 +50,6 @@ pub fn write(pages: &[Page], directory: &Path) -> io::Result<()> {
 }
 
 /// For each file that is missing or outdated, its first differing lines.
-#[must_use]
 pub fn differences(pages: &[Page], directory: &Path) -> String {
     let mut report = String::new();
     for (name, now) in files(pages) {

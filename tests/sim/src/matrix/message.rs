@@ -6,9 +6,9 @@ use covenant_rules::{Decision, Heuristic, NoReason, ToCoordinator, ToParticipant
 
 use super::Mix;
 use super::script::Script;
-use crate::calls::Transaction;
 use crate::faults::Fault;
 use crate::node::Node;
+use crate::requests::Transaction;
 use crate::setup::Death;
 
 macro_rules! messages {
@@ -202,28 +202,28 @@ impl Message {
         match self {
             Self::Inquire | Self::Pending => {
                 let (p1, p2) = (Node::Participant(0), Node::Participant(1));
-                script.world.fault(Fault::SlowForce(p2, SLOW_FORCE_US));
+                script.cluster.fault(Fault::SlowForce(p2, SLOW_FORCE_US));
                 script.execute_until_yes("p1")?;
                 script.kill_and_restart(p1);
             }
             Self::Unknown => {
                 let point = CrashPoint::CCommitForced;
-                script.world.crash_at(Node::Coordinator, point, Death::Process);
+                script.cluster.crash_at(Node::Coordinator, point, Death::Process);
                 script.execute();
                 script.until_crashed(Node::Coordinator, point)?;
-                script.world.fault(Fault::Damage {
+                script.cluster.fault(Fault::Damage {
                     which: 0,
                     hidden: false,
                 });
             }
             Self::LostState => {
                 script.execute_until_yes("p2")?;
-                script.world.lose_tail(self.who(), 1);
-                script.world.restart(Node::Participant(self.who()));
+                script.cluster.lose_tail(self.who(), 1);
+                script.cluster.restart(Node::Participant(self.who()));
             }
             Self::Hello | Self::Welcome => {
                 script.execute_until_yes("p2")?;
-                script.world.cut(self.who(), false, true, false);
+                script.cluster.cut(self.who(), false, true, false);
             }
             Self::Report | Self::ReportRecorded | Self::Forget | Self::ForgetAck => {
                 script.execute();

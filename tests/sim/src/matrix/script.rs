@@ -7,7 +7,7 @@ use covenant_rules::{Decision, Limits, OutcomeKind, Xid};
 
 use super::Mix;
 use super::render::Rendering;
-use crate::{Answer, Ask, Death, Does, Node, Setup, Transaction, World};
+use crate::{Ask, Cluster, Death, Does, Node, Response, Setup, Transaction};
 
 /// The opening balance of every account.
 const OPENING: i64 = 1_000;
@@ -21,7 +21,7 @@ pub(super) const AWAY_MS: u64 = 12_000;
 pub(super) const JOINED_MS: u64 = 500;
 
 pub(crate) struct Script {
-    pub(super) world: World,
+    pub(super) cluster: Cluster,
     pub(super) transaction: Transaction,
     rendering: Rendering,
     /// How many lines of the trace are rendered already.
@@ -34,23 +34,23 @@ impl Script {
         if expires {
             (limits.retention_ms, limits.retention_check_ms) = (3_000, 10_000);
         }
-        let mut world = World::new(Setup {
+        let mut cluster = Cluster::new(Setup {
             limits,
             accounts: vec![OPENING, OPENING],
             trace: true,
             ..Setup::default()
         });
         // The lazy records of the first joining.
-        world.run_for(100);
-        world.trace.clear();
+        cluster.run_for(100);
+        cluster.trace.clear();
         let branches = match mix {
             Mix::Commit => [Does::Moves(0, -5), Does::Moves(0, 5)],
             Mix::Abort => [Does::Moves(0, -5 * OPENING), Does::Moves(0, 5 * OPENING)],
             Mix::ReadOnly => [Does::Looks(0, OPENING), Does::Shifts(0, 1, 5)],
         };
-        let transaction = world.transaction("T", &[(0, branches[0]), (1, branches[1])]);
+        let transaction = cluster.transaction("T", &[(0, branches[0]), (1, branches[1])]);
         Self {
-            world,
+            cluster,
             transaction,
             rendering: Rendering::default(),
             shown: 0,
@@ -58,14 +58,14 @@ impl Script {
     }
 
     pub(crate) fn execute(&mut self) {
-        self.world.ask(Ask::Execute(self.transaction.execute()));
+        self.cluster.ask(Ask::Execute(self.transaction.execute()));
     }
 
     /// Accounts that are not as they were opened.
     fn moved(&self) -> Vec<String> {
         let mut moved = Vec::new();
-        for who in 0..self.world.participants() {
-            let Some(ledger) = self.world.ledger(who) else {
+        for who in 0..self.cluster.participants() {
+            let Some(ledger) = self.cluster.ledger(who) else {
                 continue;
             };
             for account in ["a0", "a1"] {
@@ -80,15 +80,15 @@ impl Script {
 
     /// The present length of the trace, for a later [`Self::until`].
     pub(super) fn mark(&self) -> usize {
-        self.world.trace.lines().len()
+        self.cluster.trace.lines().len()
     }
 
     /// Runs until the trace after `from` has a line of this node with this text.
     pub(super) fn until(&mut self, from: usize, node: Node, text: &str) -> Result<()> {
         let of_node = format!(" {node:<3} ");
         let fits = |line: &String| line.contains(&of_node) && line.contains(text);
-        let said = |world: &World| world.trace.lines()[from..].iter().any(fits);
-        let done = self.world.run_until(PATIENCE_MS, said);
+        let said = |cluster: &Cluster| cluster.trace.lines()[from..].iter().any(fits);
+        let done = self.cluster.run_until(PATIENCE_MS, said);
         ensure!(done, "{node} never does {text:?}");
         Ok(())
     }
@@ -101,58 +101,59 @@ impl Script {
 
     /// Runs until the armed crash point has killed the node.
     pub(super) fn until_crashed(&mut self, node: Node, point: CrashPoint) -> Result<()> {
-        let dead = |world: &World| world.crashed_at == Some((point, node)) && world.running(node).is_none();
-        let died = self.world.run_until(2 * PATIENCE_MS, dead);
+        let dead =
+            |cluster: &Cluster| cluster.crashed_at == Some((point, node)) && cluster.running(node).is_none();
+        let died = self.cluster.run_until(2 * PATIENCE_MS, dead);
         ensure!(died, "{node} never dies at {point}");
         Ok(())
     }
 
-    pub(super) fn until_answered(&mut self, call: RequestId) -> Result<Answer> {
-        let answered = |world: &World| world.answer(call).is_some();
-        self.world.run_until(PATIENCE_MS, answered);
-        self.world.answer(call).cloned().context("no answer")
+    pub(super) fn until_answered(&mut self, call: RequestId) -> Result<Response> {
+        let answered = |cluster: &Cluster| cluster.answer(call).is_some();
+        self.cluster.run_until(PATIENCE_MS, answered);
+        self.cluster.answer(call).cloned().context("no answer")
     }
 
     pub(super) fn kill_and_restart(&mut self, node: Node) {
-        self.world.kill(node, Death::Process);
-        self.world.restart(node);
+        self.cluster.kill(node, Death::Process);
+        self.cluster.restart(node);
     }
 
     /// The coordinator stays away for long, and gets an empty disk.
     pub(super) fn replace_coordinator(&mut self) {
-        self.world.kill(Node::Coordinator, Death::Process);
-        self.world.run_for(AWAY_MS);
-        self.world.wipe_coordinator();
+        self.cluster.kill(Node::Coordinator, Death::Process);
+        self.cluster.run_for(AWAY_MS);
+        self.cluster.wipe_coordinator();
     }
 
     /// The latest attempt.
     pub(super) fn attempt(&self) -> Result<Xid> {
-        let last = self.world.history.minted.keys().next_back();
+        let last = self.cluster.history.minted.keys().next_back();
         last.copied().context("there is no attempt")
     }
 
     /// An operator decides p2's branch as soon as it is prepared.
     pub(super) fn by_hand(&mut self, what: Decision) -> Result<()> {
-        let in_doubt = |world: &World| !world.in_doubt(1).is_empty();
-        ensure!(self.world.run_until(PATIENCE_MS, in_doubt), "p2 never prepares");
-        self.world.resolve(1, self.attempt()?, what);
+        let in_doubt = |cluster: &Cluster| !cluster.in_doubt(1).is_empty();
+        ensure!(self.cluster.run_until(PATIENCE_MS, in_doubt), "p2 never prepares");
+        self.cluster.resolve(1, self.attempt()?, what);
         Ok(())
     }
 
     /// Renders the trace from where the last call ended up to this line.
     pub(super) fn transcript(&mut self, until: usize) -> String {
         let from = std::mem::replace(&mut self.shown, until);
-        let lines = self.rendering.take(&self.world.trace.lines()[from..until]);
+        let lines = self.rendering.take(&self.cluster.trace.lines()[from..until]);
         lines.join("\n")
     }
 
     /// Ends all faults, checks the invariants, and gives the rest of the transcript. With `agree`, money must have moved
     /// exactly if the caller is told COMMITTED.
     pub(super) fn finish(mut self, agree: bool) -> Result<String> {
-        ensure!(self.world.settle(), "{:?}", self.world.violation());
+        ensure!(self.cluster.settle(), "{:?}", self.cluster.violation());
         let lines = self.transcript(self.mark());
-        let call = self.world.ask(self.transaction.get());
-        let Answer::Said(Reply::Transaction(view)) = self.until_answered(call)? else {
+        let call = self.cluster.ask(self.transaction.get());
+        let Response::Said(Reply::Transaction(view)) = self.until_answered(call)? else {
             bail!("nobody says what became of T");
         };
         let (told, mut moved) = (crate::show::view(&view), self.moved().join(", "));

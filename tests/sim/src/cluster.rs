@@ -1,4 +1,4 @@
-//! The world: nodes, disks, network, clocks and callers in one thread, and the one queue of what happens next.
+//! The simulated cluster: its nodes, and the one queue of what happens next.
 //!
 //! Nothing here reads a real clock or a real source of randomness: the same [`Setup`] and the same calls give the
 //! same run. Each happening is taken, the shipped machine of its node steps, and its effects are performed as the
@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use covenant_fault::CrashPoint;
 use covenant_rules::coordinator::{Reply, RequestId, SessionId};
 use covenant_rules::participant::Event as ParticipantEvent;
-use covenant_rules::{Lsn, TransactionId};
 
-use crate::calls::Under;
 use crate::checks::{Check, Violation, all_checks};
 use crate::coordinator::CoordinatorNode;
 use crate::faults::Fault;
@@ -19,6 +17,7 @@ use crate::history::History;
 use crate::network::{Down, Link, Up};
 use crate::node::{Clock, Micros, Node};
 use crate::participant::ParticipantNode;
+use crate::requests::OpenCall;
 use crate::seen::Seen;
 use crate::setup::{Death, Setup};
 use crate::sometimes::Sometimes;
@@ -31,7 +30,7 @@ use crate::workload::Caller;
 pub(crate) struct Armed {
     pub(crate) point: CrashPoint,
     pub(crate) node: Node,
-    pub(crate) transaction_id: Option<TransactionId>,
+
     pub(crate) death: Death,
     /// For how long it is gone; without, nothing brings it back by itself.
     pub(crate) down_us: Option<Micros>,
@@ -39,7 +38,7 @@ pub(crate) struct Armed {
 
 /// What a caller got.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum Response {
     /// What the coordinator said.
     Said(Reply),
     /// The connection broke: UNKNOWN, if the call may have been sent.
@@ -50,42 +49,11 @@ pub enum Answer {
 pub(crate) enum Happening {
     Up(SessionId, Up),
     Down(SessionId, Down),
-    ForceDone {
-        node: Node,
-        process: u64,
-    },
-    LazyForce {
-        node: Node,
-        process: u64,
-    },
-    Tick {
-        node: Node,
-        process: u64,
-    },
-    Clock {
-        process: u64,
-    },
-    Dial {
-        who: usize,
-        process: u64,
-    },
+    /// Something for one process of a node; dropped if that process has died.
+    Process(Node, u64, Task),
     DialTimeout(SessionId),
-    Complete {
-        who: usize,
-        process: u64,
-        event: ParticipantEvent,
-    },
-    CallAgain {
-        who: usize,
-        process: u64,
-        call: crate::participant::Call,
-    },
-    CheckpointDone {
-        node: Node,
-        process: u64,
-    },
-    Asks(RequestId, crate::calls::Ask),
-    Answers(RequestId, Answer),
+    Asks(RequestId, crate::requests::Ask),
+    Answers(RequestId, Response),
     CallerActs(usize),
     CallerAborts(usize),
     /// The caller waits no longer for the answer to the call with this number.
@@ -94,8 +62,21 @@ pub(crate) enum Happening {
     Restart(Node),
 }
 
-/// The cluster. See the module's documentation.
-pub struct World {
+/// What a process has set a timer for. A number is that of its participant.
+pub(crate) enum Task {
+    ForceDone,
+    LazyForce,
+    Tick,
+    Clock,
+    CheckpointDone,
+    Dial(usize),
+    Complete(usize, ParticipantEvent),
+    CallAgain(usize, crate::participant::Call),
+}
+
+/// A simulated cluster; [`Self::new`] starts one.
+#[derive(Default)]
+pub struct Cluster {
     pub(crate) setup: Setup,
     pub(crate) now: Micros,
     next: u64,
@@ -111,115 +92,70 @@ pub struct World {
     pub(crate) partitioned: BTreeSet<(usize, bool)>,
     pub(crate) next_request: RequestId,
     /// Calls on their way or attached.
-    pub(crate) calls: BTreeMap<RequestId, Under>,
-    pub(crate) answers: BTreeMap<RequestId, Answer>,
+    pub(crate) calls: BTreeMap<RequestId, OpenCall>,
+    pub(crate) answers: BTreeMap<RequestId, Response>,
     pub(crate) callers: Vec<Caller>,
     pub(crate) armed: Vec<Armed>,
     pub(crate) stops: Vec<Stop>,
     pub(crate) crashed_at: Option<(CrashPoint, Node)>,
     pub(crate) healed: bool,
     pub(crate) history: History,
-    checks: Vec<Box<dyn Check>>,
+    checks: Vec<(&'static str, Box<dyn Check>)>,
     pub(crate) violation: Option<Violation>,
     pub(crate) sometimes: Sometimes,
     pub(crate) trace: Trace,
-    steps: u64,
+    pub(crate) steps: u64,
 }
 
-impl World {
+impl Cluster {
     /// A cluster whose coordinator serves and whose participants have joined, with their accounts open.
-    #[must_use]
     pub fn new(setup: Setup) -> Self {
         assert!(setup.participants > 0, "a cluster has participants");
         let clock = |at: usize| setup.clocks.get(at).copied().unwrap_or(Clock::EXACT);
-        let participants = (0..setup.participants)
-            .map(|who| ParticipantNode::new(clock(who + 1)))
-            .collect();
-        let mut world = Self {
-            now: 0,
-            next: 0,
-            queue: BTreeMap::new(),
+        let participant = |who| ParticipantNode {
+            clock: clock(who + 1),
+            ..Default::default()
+        };
+        let mut cluster = Self {
             rng: fastrand::Rng::with_seed(setup.seed),
-            coordinator: CoordinatorNode::new(clock(0)),
-            participants,
-            links: BTreeMap::new(),
+            coordinator: CoordinatorNode {
+                clock: clock(0),
+                ..Default::default()
+            },
+            participants: (0..setup.participants).map(participant).collect(),
             next_session: 1,
-            next_process: 1,
             next_identity: 1,
-            partitioned: BTreeSet::new(),
-            next_request: 1,
-            calls: BTreeMap::new(),
-            answers: BTreeMap::new(),
-            callers: Vec::new(),
-            armed: Vec::new(),
-            stops: Vec::new(),
-            crashed_at: None,
-            healed: false,
             history: History {
                 openings: setup.accounts.clone(),
                 limits: setup.limits.clone(),
                 ..History::default()
             },
             checks: all_checks(),
-            violation: None,
-            sometimes: Sometimes::default(),
+
             trace: Trace::new(setup.trace),
-            steps: 0,
             setup,
+            ..Self::default()
         };
-        world.start_coordinator();
-        for who in 0..world.setup.participants {
-            world.start_participant(who);
+        cluster.start_coordinator();
+        for who in 0..cluster.setup.participants {
+            cluster.start_participant(who);
         }
-        let ready = world.run_until(10_000, World::all_joined);
+        let ready = cluster.run_until(10_000, Cluster::all_joined);
         assert!(ready, "a new cluster comes up");
         // What joining appended lazily is forced: a story begins with a clean disk.
-        world.run_for(
-            world
-                .setup
-                .timing
-                .lazy_us
-                .saturating_add(world.setup.timing.force_us.1)
-                * 2
-                / 1_000,
-        );
-        world
-    }
-
-    /// True time since the beginning, in microseconds.
-    #[must_use]
-    pub fn now(&self) -> Micros {
-        self.now
-    }
-
-    /// How many happenings there were.
-    #[must_use]
-    pub fn steps(&self) -> u64 {
-        self.steps
-    }
-
-    /// The ground truth.
-    #[must_use]
-    pub fn history(&self) -> &History {
-        &self.history
+        let timing = cluster.setup.timing;
+        cluster.run_for((timing.lazy_us + timing.force_us.1) * 2 / 1_000);
+        cluster
     }
 
     /// The first invariant that did not hold, if one did not: nothing happens any more.
-    #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
 
     /// What happened so far, a line each, if the setup asked for it.
-    #[must_use]
     pub fn trace(&self) -> &Trace {
         &self.trace
-    }
-
-    /// What was seen at least once.
-    #[must_use]
-    pub fn sometimes(&self) -> &Sometimes {
-        &self.sometimes
     }
 
     /// Takes what happens next; false: nothing is left to happen, or an invariant is broken.
@@ -280,28 +216,9 @@ impl World {
         match happening {
             Happening::Up(session, up) => self.up_arrives(session, up),
             Happening::Down(session, down) => self.down_arrives(session, down),
-            Happening::ForceDone { node, process } if self.lives(node, process) => match node {
-                Node::Coordinator => self.coordinator_forced(),
-                Node::Participant(who) => self.participant_forced(who),
-            },
-            Happening::LazyForce { node, process } if self.lives(node, process) => self.lazy_due(node),
-            Happening::Tick { node, process } if self.lives(node, process) => match node {
-                Node::Coordinator => self.coordinator_tick(),
-                Node::Participant(who) => self.participant_tick(who),
-            },
-            Happening::Clock { process } if self.lives(Node::Coordinator, process) => self.clock_told(),
-            Happening::Dial { who, process } if self.lives(Node::Participant(who), process) => self.dial(who),
+            Happening::Process(node, process, task) if self.lives(node, process) => self.run_task(node, task),
+            Happening::Process(..) => {}
             Happening::DialTimeout(session) => self.dial_timed_out(session),
-            Happening::Complete { who, process, event } if self.lives(Node::Participant(who), process) => {
-                self.participant_step(who, event);
-            }
-            Happening::CallAgain { who, process, call } if self.lives(Node::Participant(who), process) => {
-                self.resource_call(who, call);
-                self.participant_stepped(who);
-            }
-            Happening::CheckpointDone { node, process } if self.lives(node, process) => {
-                self.checkpointed(node)
-            }
             Happening::Asks(request, ask) => self.ask_arrives(request, ask),
             Happening::Answers(request, answer) => self.answer_arrives(request, answer),
             Happening::CallerActs(caller) => self.caller_acts(caller),
@@ -309,14 +226,31 @@ impl World {
             Happening::CallerAborts(caller) => self.caller_aborts(caller),
             Happening::Fault(fault) => self.fault(fault),
             Happening::Restart(node) => self.restart(node),
-            Happening::ForceDone { .. }
-            | Happening::LazyForce { .. }
-            | Happening::Tick { .. }
-            | Happening::Clock { .. }
-            | Happening::Dial { .. }
-            | Happening::Complete { .. }
-            | Happening::CallAgain { .. }
-            | Happening::CheckpointDone { .. } => {}
+        }
+    }
+
+    fn run_task(&mut self, node: Node, task: Task) {
+        match (task, node) {
+            (Task::ForceDone, Node::Coordinator) => self.coordinator_forced(),
+            (Task::ForceDone, Node::Participant(who)) => self.participant_forced(who),
+            (Task::CheckpointDone, Node::Coordinator) => self.coordinator_checkpointed(),
+            (Task::CheckpointDone, Node::Participant(who)) => self.participant_checkpointed(who),
+            (Task::Tick, _) => self.tick(node),
+            (Task::LazyForce, _) => self.lazy_due(node),
+            (Task::Clock, _) => self.clock_told(),
+            (Task::Dial(who), _) => self.dial(who),
+            (Task::Complete(who, event), _) => self.participant_step(who, event),
+            (Task::CallAgain(who, call), _) => {
+                self.resource_call(who, call);
+                self.participant_stepped(who);
+            }
+        }
+    }
+
+    /// Sets a timer for the node's running process.
+    pub(crate) fn timer(&mut self, node: Node, delay: Micros, task: Task) {
+        if let Some(process) = self.running(node) {
+            self.after(delay, Happening::Process(node, process, task));
         }
     }
 
@@ -336,60 +270,51 @@ impl World {
     pub(crate) fn see(&mut self, seen: &Seen<'_>) {
         self.history.note(seen);
         self.sometimes.note(&self.history, seen);
+        self.check(|check, cluster| check.see(&cluster.history, seen));
+    }
+
+    /// Asks every checker, unless an invariant is broken already.
+    pub(crate) fn check(&mut self, ask: impl Fn(&mut dyn Check, &Self) -> anyhow::Result<()>) {
         if self.violation.is_some() {
             return;
         }
-        for check in &mut self.checks {
-            let Err(detail) = check.see(&self.history, seen) else {
+        let mut checks = std::mem::take(&mut self.checks);
+        for (invariant, check) in &mut checks {
+            let Err(error) = ask(&mut **check, self) else {
                 continue;
             };
-            let (invariant, step) = (check.invariant(), self.steps);
-            self.trace
-                .line(Node::Coordinator, &|| format!("VIOLATION {invariant}: {detail}"));
+            // Attempts are named as in the trace; the highest first, since one xid may be a prefix of another.
+            let rename = |text: String, xid: &_| text.replace(&format!("{xid}"), &self.history.shown(*xid));
+            let detail = self.history.minted.keys().rfold(error.to_string(), rename);
+            trace!(self, Node::Coordinator, "VIOLATION {invariant}: {detail}");
             match &mut self.violation {
-                Some(violation) => violation.also.push(invariant),
-                None => {
-                    self.violation = Some(Violation {
+                Some(first) => first.also.push(invariant),
+                none => {
+                    *none = Some(Violation {
                         invariant,
                         seed: self.setup.seed,
-                        step,
+                        step: self.steps,
                         detail,
                         also: Vec::new(),
-                    });
+                    })
                 }
-            }
-        }
-    }
-
-    /// Shows a quiet world to every checker.
-    pub(crate) fn see_quiet(&mut self) {
-        let mut checks = std::mem::take(&mut self.checks);
-        for check in &mut checks {
-            if let (Err(detail), None) = (check.quiet(self), &self.violation) {
-                self.violation = Some(Violation {
-                    invariant: check.invariant(),
-                    seed: self.setup.seed,
-                    step: self.steps,
-                    detail,
-                    also: Vec::new(),
-                });
             }
         }
         self.checks = checks;
     }
 
+    pub(crate) fn armed_at(&self, node: Node, point: CrashPoint) -> Option<usize> {
+        let hit = |armed: &Armed| armed.point == point && armed.node == node;
+        self.armed.iter().position(hit)
+    }
+
     /// Kills the node if a crash point waits for this; whether it did.
-    pub(crate) fn reach(&mut self, node: Node, point: CrashPoint, id: Option<&TransactionId>) -> bool {
-        let hit = |armed: &Armed| {
-            armed.point == point
-                && armed.node == node
-                && armed.transaction_id.as_ref().is_none_or(|of| Some(of) == id)
-        };
-        let Some(at) = self.armed.iter().position(hit) else {
+    pub(crate) fn reach(&mut self, node: Node, point: CrashPoint) -> bool {
+        let Some(at) = self.armed_at(node, point) else {
             return false;
         };
         let armed = self.armed.remove(at);
-        self.trace.line(node, &|| format!("crash point {}", point.name()));
+        trace!(self, node, "crash point {}", point.name());
         self.crashed_at = Some((point, node));
         self.die(node, armed.death);
         if let Some(down) = armed.down_us {
@@ -404,11 +329,10 @@ impl World {
             Node::Coordinator => self.coordinator.disk.begin_force(),
             Node::Participant(who) => self.participants[who].disk.begin_force(),
         };
-        let (Some(process), Some(_)) = (self.running(node), begun) else {
-            return;
-        };
-        let takes = self.between(self.setup.timing.force_us) + self.slow(node);
-        self.after(takes, Happening::ForceDone { node, process });
+        if self.running(node).is_some() && begun.is_some() {
+            let takes = self.between(self.setup.timing.force_us) + self.slow(node);
+            self.timer(node, takes, Task::ForceDone);
+        }
     }
 
     fn slow(&mut self, node: Node) -> Micros {
@@ -420,32 +344,14 @@ impl World {
     }
 
     pub(crate) fn lazy_append(&mut self, node: Node) {
-        if let Some(process) = self.running(node) {
-            let delay = self.setup.timing.lazy_us;
-            self.after(delay, Happening::LazyForce { node, process });
-        }
+        self.timer(node, self.setup.timing.lazy_us, Task::LazyForce);
     }
 
     fn lazy_due(&mut self, node: Node) {
         match node {
-            Node::Coordinator => {
-                let disk = &mut self.coordinator.disk;
-                disk.wanted = disk.wanted.max(disk.appended());
-            }
-            Node::Participant(who) => {
-                let disk = &mut self.participants[who].disk;
-                disk.wanted = disk.wanted.max(disk.appended());
-            }
+            Node::Coordinator => self.coordinator.disk.want_all(),
+            Node::Participant(who) => self.participants[who].disk.want_all(),
         }
         self.force_if_wanted(node);
-    }
-
-    /// The last durable record of a node's log.
-    #[must_use]
-    pub fn durable(&self, node: Node) -> Lsn {
-        match node {
-            Node::Coordinator => self.coordinator.disk.forced,
-            Node::Participant(who) => self.participants[who].disk.forced,
-        }
     }
 }

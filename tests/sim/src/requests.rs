@@ -1,4 +1,4 @@
-//! Calls of callers and operators on their way to the coordinator, and the answers on their way back.
+//! Carries the calls of callers and operators to the coordinator, and the responses back.
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use covenant_ledger::{AccountName, Assertion, Currency, Direction, Leg, Operatio
 use covenant_rules::coordinator::{Event, Execute, Order, RequestId};
 use covenant_rules::{AbortReason, Name, TransactionId, UnixMillis, Wait, Xid};
 
+use crate::cluster::{Cluster, Happening, Response};
 use crate::node::{Micros, Node, name_of};
 use crate::seen::Seen;
-use crate::world::{Answer, Happening, World};
 
 /// What a caller or an operator asks of the coordinator.
 #[derive(Clone, Debug)]
@@ -62,7 +62,6 @@ impl Transaction {
     }
 
     /// The call that runs it.
-    #[must_use]
     pub fn execute(&self) -> Execute {
         let branch = |(who, does): &(usize, Does)| (name_of(*who), operation(*does));
         let branches: Vec<(Name, Arc<[u8]>)> = self.branches.iter().map(branch).collect();
@@ -110,20 +109,6 @@ fn leg(account: usize, amount: i64) -> Leg {
     }
 }
 
-fn account_of(number: usize) -> AccountName {
-    match AccountName::new(&format!("a{number}")) {
-        Ok(name) => name,
-        Err(error) => unreachable!("a and a number is an account: {error}"),
-    }
-}
-
-fn currency() -> Currency {
-    match "THB".parse() {
-        Ok(currency) => currency,
-        Err(error) => unreachable!("THB is a currency: {error}"),
-    }
-}
-
 /// What becomes of a call that a script makes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
@@ -144,7 +129,7 @@ const CALLER: &str = "k";
 
 /// A call under way.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Under {
+pub(crate) struct OpenCall {
     /// The caller of the workload that made it.
     pub(crate) caller: Option<usize>,
     /// It is an operator's.
@@ -157,7 +142,7 @@ pub(crate) struct Under {
     answered: bool,
 }
 
-impl World {
+impl Cluster {
     /// Sends a call; its answer comes under this number.
     pub fn ask(&mut self, ask: Ask) -> RequestId {
         self.ask_as(None, ask)
@@ -173,7 +158,7 @@ impl World {
     fn under_way(&mut self, caller: Option<usize>, ask: &Ask, fate: Option<Fate>) -> RequestId {
         let request = self.next_request;
         self.next_request += 1;
-        let under = Under {
+        let under = OpenCall {
             caller,
             operator: matches!(ask, Ask::Forget(..)),
             arrived: false,
@@ -187,12 +172,10 @@ impl World {
     /// Sends a call of which this becomes, and shows the caller's side of it in the trace.
     pub fn call(&mut self, ask: Ask, fate: Fate) -> RequestId {
         let request = self.under_way(None, &ask, Some(fate));
-        self.trace.line(CALLER, &|| {
-            format!("-> c   {}", crate::show::ask(&ask, &self.history))
-        });
+        trace!(self, CALLER, "-> c   {}", self.history.ask(&ask));
         let delay = self.between(self.setup.timing.network_us);
         match fate {
-            Fate::Lost => self.after(delay, Happening::Answers(request, Answer::Broken)),
+            Fate::Lost => self.after(delay, Happening::Answers(request, Response::Broken)),
             Fate::Late(ms) => self.after(delay + ms * 1_000, Happening::Asks(request, ask)),
             Fate::Arrives | Fate::AnswerLost | Fate::AnswerLate(_) => {
                 self.after(delay, Happening::Asks(request, ask));
@@ -222,14 +205,14 @@ impl World {
     }
 
     /// What a caller whose call a script shows gets.
-    fn shown_answer(&mut self, fate: Fate, answer: Answer) -> Answer {
+    fn shown_answer(&mut self, fate: Fate, answer: Response) -> Response {
         let answer = match fate {
-            Fate::Lost | Fate::AnswerLost => Answer::Broken,
+            Fate::Lost | Fate::AnswerLost => Response::Broken,
             Fate::Arrives | Fate::Late(_) | Fate::AnswerLate(_) => answer,
         };
         self.trace.line(CALLER, &|| match &answer {
-            Answer::Said(reply) => format!("<- c   {}", crate::show::reply(reply)),
-            Answer::Broken => match fate {
+            Response::Said(reply) => format!("<- c   {}", crate::show::reply(reply)),
+            Response::Broken => match fate {
                 Fate::Lost => "hears nothing: its call is lost".to_owned(),
                 Fate::AnswerLost => "hears nothing: the answer is lost".to_owned(),
                 Fate::Arrives | Fate::Late(_) | Fate::AnswerLate(_) => "hears nothing".to_owned(),
@@ -239,8 +222,7 @@ impl World {
     }
 
     /// The answer to a call, if it has come.
-    #[must_use]
-    pub fn answer(&self, request: RequestId) -> Option<&Answer> {
+    pub fn answer(&self, request: RequestId) -> Option<&Response> {
         self.answers.get(&request)
     }
 
@@ -253,25 +235,20 @@ impl World {
         let open = self.history.unnoted_loss != Some(false);
         let Some(process) = self.coordinator.process.as_ref().filter(|_| open) else {
             let delay = self.between(self.setup.timing.network_us);
-            self.after(delay, Happening::Answers(request, Answer::Broken));
+            self.after(delay, Happening::Answers(request, Response::Broken));
             return;
         };
         let archive = &process.archive;
         let event = match ask {
             Ask::Execute(execute) => {
                 let id = execute.transaction_id.clone();
-                self.trace
-                    .line(Node::Coordinator, &|| format!("is asked to run {id}"));
-                if self.reach(Node::Coordinator, CrashPoint::CExecuteReceived, Some(&id)) {
+                let known = archive.by_id(&id);
+                trace!(self, Node::Coordinator, "is asked to run {id}");
+                if self.reach(Node::Coordinator, CrashPoint::CExecuteReceived) {
                     return;
                 }
                 let timeout_us = execute.timeout_ms * 1_000;
                 self.see(&Seen::Asked(&id, timeout_us));
-                let known = self
-                    .coordinator
-                    .process
-                    .as_ref()
-                    .and_then(|p| p.archive.by_id(&id));
                 Event::Execute {
                     request,
                     execute,
@@ -280,9 +257,11 @@ impl World {
             }
             Ask::Get(transaction_id, created) => {
                 let known = archive.by_id(&transaction_id);
-                self.trace.line(Node::Coordinator, &|| {
-                    format!("is asked what became of {transaction_id}")
-                });
+                trace!(
+                    self,
+                    Node::Coordinator,
+                    "is asked what became of {transaction_id}"
+                );
                 Event::Get {
                     request,
                     known,
@@ -292,9 +271,7 @@ impl World {
             }
             Ask::Abort(transaction_id, created) => {
                 let known = archive.by_id(&transaction_id);
-                self.trace.line(Node::Coordinator, &|| {
-                    format!("is asked to abort {transaction_id}")
-                });
+                trace!(self, Node::Coordinator, "is asked to abort {transaction_id}");
                 self.see(&Seen::AbortAsked(&transaction_id));
                 Event::Abort {
                     request,
@@ -305,9 +282,11 @@ impl World {
                 }
             }
             Ask::Forget(xid, participant) => {
-                self.trace.line(Node::Coordinator, &|| {
-                    format!("an operator lets {participant} be forgotten")
-                });
+                trace!(
+                    self,
+                    Node::Coordinator,
+                    "an operator lets {participant} be forgotten"
+                );
                 Event::Operate {
                     request,
                     order: Order::Forget { xid, participant },
@@ -318,7 +297,7 @@ impl World {
         self.coordinator_step(event);
     }
 
-    pub(crate) fn answer_arrives(&mut self, request: RequestId, answer: Answer) {
+    pub(crate) fn answer_arrives(&mut self, request: RequestId, answer: Response) {
         let Some(under) = self.calls.remove(&request) else {
             return;
         };
@@ -344,10 +323,17 @@ impl World {
             .collect();
         for request in broken {
             let whom = self.whom(request);
-            self.trace
-                .line(Node::Coordinator, &|| format!("leaves {whom} without an answer"));
+            trace!(self, Node::Coordinator, "leaves {whom} without an answer");
             let delay = self.between(self.setup.timing.network_us);
-            self.after(delay, Happening::Answers(request, Answer::Broken));
+            self.after(delay, Happening::Answers(request, Response::Broken));
         }
     }
+}
+
+fn account_of(number: usize) -> AccountName {
+    AccountName::new(&format!("a{number}")).expect("a valid name")
+}
+
+fn currency() -> Currency {
+    "THB".parse().expect("a valid currency")
 }
