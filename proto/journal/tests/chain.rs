@@ -4,8 +4,8 @@
 
 mod common;
 
-use common::{InMemory, Store, block_on, checkpoint, fold, options, push};
-use covenant_journal::{ChainHash, Checkpoint, Force, Journal, Link, Records, chain_hash};
+use common::*;
+use covenant_journal::{ChainHash, Force, Journal, Link, Records, chain_hash};
 
 /// Appends a record with an item of the chain, between others without.
 fn keep(journal: &Journal, number: u64, item: &[u8], force: Force) -> u64 {
@@ -49,14 +49,7 @@ fn links_last_over_checkpoints_and_starts(store: &impl Store) {
         }
         assert_eq!(links(&opened.journal), expected);
         let lsn = opened.journal.durable_lsn();
-        checkpoint(
-            &opened.journal,
-            Checkpoint {
-                lsn,
-                records: fold([1]),
-                ..Checkpoint::default()
-            },
-        );
+        checkpoint(&opened.journal, up_to(lsn, fold([1]), vec![]));
         assert_eq!(links(&opened.journal), expected);
         opened.journal.close().unwrap();
     }

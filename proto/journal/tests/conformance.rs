@@ -43,9 +43,7 @@ fn a_new_journal_is_empty_and_says_so(store: &dyn Store) {
 }
 
 fn replay_gives_records_in_append_order(store: &dyn Store) {
-    let opened = store.open(options());
-    force_all(&opened.journal, 1..=500);
-    drop(opened);
+    force_all(&store.open(options()).journal, 1..=500);
     let again = store.open(options());
     assert!(!again.created);
     assert_eq!(numbers(again.replay), (1..=500).collect::<Vec<_>>());
@@ -115,18 +113,9 @@ const AROUND: usize = 8 + 40 + 2 + 8 + 8;
 fn records_of_every_size_come_back(store: &dyn Store) {
     let around_a_chunk = (limits::CHUNK_BYTES - 40..=limits::CHUNK_BYTES + 3).map(|size| size - AROUND);
     let largest = limits::MAX_RECORD_BYTES - AROUND;
-    let sizes: Vec<usize> = [
-        0,
-        1,
-        4095 - AROUND,
-        4096 - AROUND,
-        4097 - AROUND,
-        largest - 1,
-        largest,
-    ]
-    .into_iter()
-    .chain(around_a_chunk)
-    .collect();
+    let mut sizes = vec![0, 1, largest - 1, largest];
+    sizes.extend([4095, 4096, 4097].map(|size| size - AROUND));
+    sizes.extend(around_a_chunk);
     let journal = store.open(options()).journal;
     for size in &sizes {
         block_on(journal.wait_durable(journal.append(&one(5, *size, Force::Now))));
@@ -191,14 +180,7 @@ fn a_checkpoint_replaces_the_log_below_it(store: &dyn Store) {
     let journal = store.open(options()).journal;
     force_all(&journal, 1..=2_000);
     let before = journal.log_bytes();
-    checkpoint(
-        &journal,
-        Checkpoint {
-            lsn: 2_000,
-            records: fold([1, 2, 3]),
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&journal, up_to(2_000, fold([1, 2, 3]), vec![]));
     assert!(
         before > 0 && journal.log_bytes() == 0,
         "{before} bytes, then {}",
@@ -215,12 +197,7 @@ fn a_checkpoint_replaces_the_log_below_it(store: &dyn Store) {
         [1, 2, 3, 2_001, 2_002, 2_003, 2_004, 2_005]
     );
     drop((opened.journal, opened.archive));
-    let first = store
-        .image()
-        .scan(Space::Log, &Key::new(&[]).unwrap())
-        .next()
-        .unwrap()
-        .unwrap();
+    let first = stored(&*store.image(), Space::Log, 0);
     assert!(
         first.0.as_bytes() >= &2_001_u64.to_be_bytes()[..],
         "{first:?} should be gone"
@@ -230,25 +207,12 @@ fn a_checkpoint_replaces_the_log_below_it(store: &dyn Store) {
 fn a_checkpoint_may_end_inside_an_entry(store: &dyn Store) {
     let journal = store.open(options()).journal;
     block_on(journal.wait_durable(journal.append(&fold(1..=10))));
-    checkpoint(
-        &journal,
-        Checkpoint {
-            lsn: 4,
-            records: fold([100]),
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&journal, up_to(4, fold([100]), vec![]));
     drop(journal);
     assert_eq!(reopened_numbers(store), [100, 5, 6, 7, 8, 9, 10]);
     let journal = store.open(options()).journal;
     assert_eq!(journal.next_lsn(), 11);
-    checkpoint(
-        &journal,
-        Checkpoint {
-            lsn: 10,
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&journal, up_to(10, fold([]), vec![]));
     assert_eq!(journal.log_bytes(), 0);
     drop(journal);
     let opened = store.open(options());
@@ -266,18 +230,11 @@ fn checkpoints_follow_each_other_under_load(store: &dyn Store) {
         let items = (0..40)
             .map(|item| format!("item {round} {item}").into_bytes())
             .collect();
-        let work = Checkpoint {
-            lsn,
-            records: fold(1..=lsn),
-            archive: items,
-            archive_drop_before: 0,
-        };
-        let mut status = journal.checkpoints();
+        let work = up_to(lsn, fold(1..=lsn), items);
         journal.checkpoint(work).unwrap();
         force_all(&journal, next..next + 20);
         next += 20;
-        block_on(async { status.wait_for(|status| status.running.is_none()).await.map(drop) }).unwrap();
-        assert_eq!(status.borrow().lsn, lsn);
+        assert_eq!(checkpoint_done(&journal), lsn);
     }
     drop(journal);
     let opened = store.open(options());
@@ -294,20 +251,12 @@ fn a_second_checkpoint_at_once_is_refused(store: &dyn Store) {
     force_all(&journal, 1..=3);
     // On a busy machine the first may be done before the second comes: then the two did not meet, and they try again.
     for _ in 0..MEETINGS {
-        let large = Checkpoint {
-            lsn: 3,
-            records: fold(1..=30_000),
-            ..Checkpoint::default()
-        };
+        let large = up_to(3, fold(1..=30_000), vec![]);
         journal.checkpoint(large).unwrap();
-        let second = journal.checkpoint(Checkpoint {
-            lsn: 3,
-            ..Checkpoint::default()
-        });
+        let second = journal.checkpoint(up_to(3, fold([]), vec![]));
         let met = matches!(second, Err(Error::CheckpointBusy { lsn: 3 }));
         assert!(met || second.is_ok(), "{second:?}");
-        let mut status = journal.checkpoints();
-        block_on(async { status.wait_for(|status| status.running.is_none()).await.map(drop) }).unwrap();
+        checkpoint_done(&journal);
         if met {
             return;
         }
@@ -316,22 +265,9 @@ fn a_second_checkpoint_at_once_is_refused(store: &dyn Store) {
 }
 
 fn items() -> Vec<Vec<u8>> {
-    let sizes = [
-        0,
-        1,
-        80,
-        80,
-        80,
-        limits::CHUNK_BYTES - 10,
-        limits::CHUNK_BYTES - 9,
-        limits::CHUNK_BYTES - 8,
-        limits::CHUNK_BYTES - 7,
-        limits::CHUNK_BYTES,
-        20_000,
-        5,
-        48 * 1024,
-        80,
-    ];
+    let mut sizes = vec![0, 1, 80, 80, 80];
+    sizes.extend([10, 9, 8, 7, 0].map(|less| limits::CHUNK_BYTES - less));
+    sizes.extend([20_000, 5, 48 * 1024, 80]);
     (0..200_usize)
         .map(|item| vec![item as u8; sizes[item % sizes.len()]])
         .collect()
@@ -344,10 +280,7 @@ fn archived(reader: &ArchiveReader, from: u64) -> Vec<(u64, Vec<u8>)> {
 fn archive_items_of_every_size_come_back(store: &dyn Store) {
     let items = items();
     let opened = store.open(options());
-    let work = Checkpoint {
-        archive: items.clone(),
-        ..Checkpoint::default()
-    };
+    let work = up_to(0, fold([]), items.clone());
     checkpoint(&opened.journal, work);
     let expected: Vec<(u64, Vec<u8>)> = (0..).zip(items).collect();
     assert_eq!(archived(&opened.archive, 0), expected);
@@ -382,12 +315,7 @@ fn the_archive_drops_what_it_is_told_to(store: &dyn Store) {
         (505..1_100).map(|index| (index, item(index))).collect::<Vec<_>>()
     );
     drop((journal, reader, opened.replay));
-    let first = store
-        .image()
-        .scan(Space::Archive, &Key::new(&[]).unwrap())
-        .next()
-        .unwrap()
-        .unwrap();
+    let first = stored(&*store.image(), Space::Archive, 0);
     let first = u64::from_be_bytes(*first.0.as_bytes().first_chunk().unwrap());
     assert!(
         (480..=505).contains(&first),

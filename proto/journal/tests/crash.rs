@@ -107,17 +107,16 @@ fn run(rounds: u64, appends: u64, items: u64) -> Vec<(u64, MemoryImage)> {
             archive,
             archive_drop_before: drop_before,
         };
-        let mut status = journal.checkpoints();
         journal.checkpoint(work).unwrap();
         force(3);
-        block_on(async { status.wait_for(|status| status.running.is_none()).await.map(drop) }).unwrap();
+        checkpoint_done(&journal);
     }
     drop(journal);
     Arc::into_inner(shots).unwrap().into_inner().unwrap()
 }
 
 fn is_whole(told: u64, image: MemoryImage) {
-    let opened = Journal::open_image(Arc::new(image.clone()), options()).unwrap();
+    let opened = InMemory(image.clone()).open(options());
     assert_eq!(opened.lost_tail, None, "a crash loses nothing that was forced");
     let found = numbers(opened.replay);
     assert!(
@@ -172,15 +171,7 @@ fn a_crash_after_a_crash_leaves_one_whole() {
         let lsn = opened.journal.durable_lsn();
         let end = opened.archive.end();
         let archive = (end..end + 5).map(item).collect();
-        checkpoint(
-            &opened.journal,
-            Checkpoint {
-                lsn,
-                records: fold(1..=lsn),
-                archive,
-                archive_drop_before: 0,
-            },
-        );
+        checkpoint(&opened.journal, up_to(lsn, fold(1..=lsn), archive));
         drop(opened);
         for (told, image) in Arc::into_inner(shots).unwrap().into_inner().unwrap() {
             is_whole(told, image);
@@ -212,13 +203,8 @@ fn nothing_completes_before_its_force() {
     let written = Mutex::new(written);
     let probe =
         Arc::new(move |stage, first, last| written.lock().unwrap().send((stage, first, last)).unwrap());
-    let options = Options {
-        probe: Some(probe),
-        ..options()
-    };
-    let journal = Journal::open_image(Arc::new(image.clone()), options)
-        .unwrap()
-        .journal;
+    let options = probed(probe);
+    let journal = InMemory(image.clone()).open(options).journal;
     assert_eq!(reached.recv_timeout(PATIENCE).unwrap().0, Stage::StartSynced);
     image.hang();
     let lsn = journal.append(&one(1, 0, Force::Now));
@@ -249,9 +235,7 @@ fn fails_once_and_tells_nobody(
         force_timeout: Duration::from_millis(200),
         ..options
     };
-    let journal = Journal::open_image(Arc::new(image.clone()), options)
-        .unwrap()
-        .journal;
+    let journal = InMemory(image.clone()).open(options).journal;
     force_all(&journal, [1, 2]);
     break_it();
     let lsn = journal.append(&one(3, 0, Force::Now));
@@ -315,9 +299,7 @@ fn a_panic_of_the_committer_is_fatal() {
         probe: Some(probe),
         ..options
     };
-    let journal = Journal::open_image(Arc::new(MemoryImage::new()), options)
-        .unwrap()
-        .journal;
+    let journal = InMemory(MemoryImage::new()).open(options).journal;
     let lsn = journal.append(&one(1, 0, Force::Now));
     let waiter = journal.wait_durable(lsn);
     assert!(journal.close().is_err());
@@ -343,23 +325,11 @@ fn a_checkpoint_does_not_hold_back_forced_records() {
             slices.lock().unwrap().push((durable, appended));
         }
     });
-    let options = Options {
-        probe: Some(probe),
-        ..options()
-    };
-    let journal = Journal::open_image(Arc::new(MemoryImage::new()), options)
-        .unwrap()
-        .journal;
+    let options = probed(probe);
+    let journal = InMemory(MemoryImage::new()).open(options).journal;
     force_all(&journal, [1]);
     *handle.lock().unwrap() = Some(journal.clone());
-    checkpoint(
-        &journal,
-        Checkpoint {
-            lsn: 1,
-            records: fold(1..=10_000),
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&journal, up_to(1, fold(1..=10_000), vec![]));
     drop(handle.lock().unwrap().take());
     let slices = durable_at_slices.lock().unwrap();
     assert!(slices.len() > 10, "only {} slices", slices.len());
@@ -375,9 +345,7 @@ fn a_checkpoint_does_not_hold_back_forced_records() {
 #[test]
 fn the_backlog_is_counted_and_does_not_refuse() {
     let image = MemoryImage::new();
-    let journal = Journal::open_image(Arc::new(image.clone()), options())
-        .unwrap()
-        .journal;
+    let journal = InMemory(image.clone()).open(options()).journal;
     image.hang();
     let large = one(1, 48_000, Force::Now);
     let mut last = 0;
@@ -398,9 +366,7 @@ fn close_ends_in_time_although_a_force_hangs() {
         force_timeout: Duration::from_millis(100),
         ..options
     };
-    let journal = Journal::open_image(Arc::new(image.clone()), options)
-        .unwrap()
-        .journal;
+    let journal = InMemory(image.clone()).open(options).journal;
     image.hang();
     journal.append(&one(1, 0, Force::Now));
     assert!(matches!(journal.close(), Err(Error::CloseTimedOut { .. })));
@@ -410,24 +376,12 @@ fn close_ends_in_time_although_a_force_hangs() {
 #[test]
 fn probes_of_the_open_come_in_order() {
     let image = MemoryImage::new();
-    force_all(
-        &Journal::open_image(Arc::new(image.clone()), options())
-            .unwrap()
-            .journal,
-        1..=9,
-    );
+    force_all(&InMemory(image.clone()).open(options()).journal, 1..=9);
     let stages = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&stages);
     let probe: covenant_journal::Probe =
         Arc::new(move |stage, first, _| seen.lock().unwrap().push((stage, first)));
-    let opened = Journal::open_image(
-        Arc::new(image),
-        Options {
-            probe: Some(probe),
-            ..options()
-        },
-    )
-    .unwrap();
+    let opened = Journal::open_image(Arc::new(image), probed(probe)).unwrap();
     assert_eq!(*stages.lock().unwrap(), [(Stage::StartSynced, 0)]);
     assert_eq!(opened.replay.count(), 9);
     assert_eq!(
@@ -439,12 +393,7 @@ fn probes_of_the_open_come_in_order() {
 #[test]
 #[should_panic(expected = "lies above 1, the durable end")]
 fn a_checkpoint_above_the_durable_end_is_a_mistake_that_shows() {
-    let journal = Journal::open_image(Arc::new(MemoryImage::new()), options())
-        .unwrap()
-        .journal;
+    let journal = InMemory(MemoryImage::new()).open(options()).journal;
     force_all(&journal, [1]);
-    let _ = journal.checkpoint(Checkpoint {
-        lsn: 2,
-        ..Checkpoint::default()
-    });
+    let _ = journal.checkpoint(up_to(2, fold([]), vec![]));
 }

@@ -11,22 +11,14 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use common::*;
-use covenant_journal::{Checkpoint, Journal, Options};
+use covenant_journal::{Journal, Options};
 
 fn damaged_opens_in_time(damage: impl Fn(&mut Vec<u8>)) {
     let store = OnDisk::new();
     let journal = store.open(options()).journal;
     force_all(&journal, 1..=300);
     let archive = (0..100).map(|item| vec![item; 1_000]).collect();
-    checkpoint(
-        &journal,
-        Checkpoint {
-            lsn: 100,
-            records: fold(1..=100),
-            archive,
-            archive_drop_before: 0,
-        },
-    );
+    checkpoint(&journal, up_to(100, fold(1..=100), archive));
     force_all(&journal, 301..=400);
     drop(journal);
     let log = store.path.join("db");

@@ -170,10 +170,7 @@ fn the_log_file_is_out_of_the_page_cache_before_it_is_read() {
     let report = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&report);
     let probe: covenant_journal::Probe = Arc::new(move |stage, _, _| seen.lock().unwrap().push(stage));
-    let opened = store.open(Options {
-        probe: Some(probe),
-        ..options()
-    });
+    let opened = store.open(probed(probe));
     assert_eq!(report.lock().unwrap()[..], [Stage::StartSynced]);
     assert_eq!(opened.report.pages_dropped, length.div_ceil(4096));
     assert!(opened.report.drop_attempts >= 1);
@@ -254,9 +251,7 @@ fn a_file_system_in_memory_is_refused_at_the_first_start() {
 #[test]
 fn a_log_file_with_holes_opens_again() {
     let store = OnDisk::new();
-    let opened = store.open(options());
-    force_all(&opened.journal, [1, 2]);
-    drop(opened);
+    force_all(&store.open(options()).journal, [1, 2]);
     let db = store.path.join("db");
     let file = fs::OpenOptions::new().write(true).open(&db).unwrap();
     let length = file.metadata().unwrap().len();
@@ -270,9 +265,7 @@ fn a_log_file_with_holes_opens_again() {
 fn a_log_file_without_a_segment_in_a_directory_in_use_is_refused_and_kept() {
     for ruin in [Vec::new(), vec![0; 600_000], b"text".repeat(50_000)] {
         let store = OnDisk::new();
-        let opened = store.open(options());
-        force_all(&opened.journal, [1, 2]);
-        drop(opened);
+        force_all(&store.open(options()).journal, [1, 2]);
         let db = store.path.join("db");
         fs::write(&db, &ruin).unwrap();
         let refused = refusal(&store.path, ROLE);
@@ -306,19 +299,7 @@ fn starts_and_stops_with_frequent_checkpoints_lose_nothing() {
             push(&mut records, number, 100, Force::Lazy);
         }
         let lsn = journal.durable_lsn();
-        let mut checkpoints = journal.checkpoints();
-        journal
-            .checkpoint(Checkpoint {
-                lsn,
-                records,
-                ..Checkpoint::default()
-            })
-            .unwrap();
-        tokio::runtime::Builder::new_current_thread()
-            .build()
-            .unwrap()
-            .block_on(checkpoints.wait_for(|status| status.running.is_none()))
-            .unwrap();
+        checkpoint(&journal, up_to(lsn, records, vec![]));
     }
 }
 
@@ -326,9 +307,7 @@ fn starts_and_stops_with_frequent_checkpoints_lose_nothing() {
 #[test]
 fn a_log_that_forgot_every_record_is_no_new_directory() {
     let store = OnDisk::new();
-    let opened = store.open(options());
-    force_all(&opened.journal, [1, 2]);
-    drop(opened);
+    force_all(&store.open(options()).journal, [1, 2]);
     let db = store.path.join("db");
     let mut bytes = fs::read(&db).unwrap();
     // Behind the header of the first segment, within its first message.

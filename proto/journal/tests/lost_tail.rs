@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use common::*;
 use covenant_journal::{
-    Batch, Checkpoint, Error, Force, Image, Journal, Key, LostTail, MemoryImage, Opened, Options, Space,
-    Stage,
+    Batch, Error, Force, Image, Journal, Key, LostTail, MemoryImage, Opened, Options, Space, Stage,
 };
 
 /// Places in each of the last segments.
@@ -25,6 +24,10 @@ const RECORDS: u64 = 3_000;
 /// Items that each of the two checkpoints adds to the archive.
 const ITEMS: usize = 50;
 const RECORD_BYTES: usize = 700;
+
+fn lost(ends_at: u64, forced: u64) -> Option<LostTail> {
+    Some(LostTail { ends_at, forced })
+}
 
 /// A directory as a process that died leaves it.
 fn killed() -> OnDisk {
@@ -40,15 +43,7 @@ fn killed() -> OnDisk {
             }
         }
         if last < RECORDS {
-            checkpoint(
-                journal,
-                Checkpoint {
-                    lsn: last,
-                    records: fold(1..=last),
-                    archive: vec![vec![7; 1_000]; ITEMS],
-                    archive_drop_before: 0,
-                },
-            );
+            checkpoint(journal, up_to(last, fold(1..=last), vec![vec![7; 1_000]; ITEMS]));
         }
     }
     copy(&living.path, &killed.path);
@@ -151,17 +146,11 @@ fn a_log_file_from_an_older_copy_is_no_whole_log() {
     let older = fs::read(store.path.join("db")).unwrap();
     force_all(&store.open(options()).journal, 6..=9);
     fs::write(store.path.join("db"), older).unwrap();
-    let lost = LostTail {
-        ends_at: 5,
-        forced: 9,
-    };
     for _ in 0..2 {
-        assert_eq!(store.open(options()).lost_tail, Some(lost), "every open says so");
+        assert_eq!(store.open(options()).lost_tail, lost(5, 9), "every open says so");
     }
     // Who goes on with what is left has the next open whole.
-    let opened = store.open(options());
-    force_all(&opened.journal, [6]);
-    drop(opened);
+    force_all(&store.open(options()).journal, [6]);
     let opened = store.open(options());
     assert_eq!(opened.lost_tail, None);
     assert_eq!(numbers(opened.replay), (1..=6).collect::<Vec<_>>());
@@ -189,14 +178,7 @@ fn a_mark_that_is_missing_or_damaged_is_unknown_and_written_anew() {
         drop(opened);
         fs::write(&db, older).unwrap();
         let found = store.open(options()).lost_tail;
-        assert_eq!(
-            found,
-            Some(LostTail {
-                ends_at: 3,
-                forced: 4
-            }),
-            "{ruin:?}"
-        );
+        assert_eq!(found, lost(3, 4), "{ruin:?}");
     }
 }
 
@@ -221,13 +203,7 @@ fn a_log_that_ends_below_what_was_forced_says_so(store: &impl Store) {
     assert_eq!(store.open(options()).lost_tail, None);
     forget_the_last_entry(store);
     let opened = store.open(options());
-    assert_eq!(
-        opened.lost_tail,
-        Some(LostTail {
-            ends_at: 3,
-            forced: 4
-        })
-    );
+    assert_eq!(opened.lost_tail, lost(3, 4));
     let refused = opened.refuse_lost_tail().unwrap_err().to_string();
     assert!(
         refused.contains("records 4 to 4 are gone") && refused.contains("restore from a backup"),
@@ -255,10 +231,7 @@ fn the_mark_is_written_after_the_force_and_before_anybody_is_told() {
         Stage::Forced => seen.lock().unwrap().push((mark(&path), last)),
         Stage::StartSynced | Stage::ReplayMid | Stage::CheckpointMid => {}
     });
-    let opened = store.open(Options {
-        probe: Some(probe),
-        ..options()
-    });
+    let opened = store.open(probed(probe));
     for number in 1..=20 {
         force_all(&opened.journal, [number]);
         assert_eq!(mark(&store.path), number, "record {number} was told durable");
@@ -275,11 +248,7 @@ fn the_mark_is_forced_at_checkpoints_at_a_clean_stop_and_where_it_falls() {
     let opened = store.open(options());
     force_all(&opened.journal, 1..=3);
     assert_eq!((image.noted_end(), image.forced_end()), (Some(3), None));
-    let work = Checkpoint {
-        lsn: 2,
-        records: fold(1..=2),
-        ..Checkpoint::default()
-    };
+    let work = up_to(2, fold(1..=2), vec![]);
     checkpoint(&opened.journal, work);
     assert_eq!(image.forced_end(), Some(3));
     force_all(&opened.journal, 4..=5);
@@ -289,13 +258,7 @@ fn the_mark_is_forced_at_checkpoints_at_a_clean_stop_and_where_it_falls() {
     // A loss that somebody goes on after.
     image.note_end(9).unwrap();
     let opened = store.open(options());
-    assert_eq!(
-        opened.lost_tail,
-        Some(LostTail {
-            ends_at: 5,
-            forced: 9
-        })
-    );
+    assert_eq!(opened.lost_tail, lost(5, 9));
     force_all(&opened.journal, [6]);
     assert_eq!((image.noted_end(), image.forced_end()), (Some(6), Some(6)));
 }

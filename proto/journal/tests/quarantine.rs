@@ -7,7 +7,7 @@
 mod common;
 
 use common::*;
-use covenant_journal::{Batch, Checkpoint, Error, Force, HeadRef, Journal, Key, Records, Space, limits};
+use covenant_journal::{Batch, Error, Force, HeadRef, Journal, Key, Records, Space, limits};
 
 on_both!(
     a_damaged_archive_block_hides_only_its_items,
@@ -24,11 +24,7 @@ on_both!(
 /// Changes the value of one key of a closed store.
 fn alter(store: &dyn Store, space: Space, number: usize, change: impl FnOnce(Vec<u8>) -> Option<Vec<u8>>) {
     let image = store.image();
-    let (key, value) = image
-        .scan(space, &Key::new(&[]).unwrap())
-        .nth(number)
-        .unwrap()
-        .unwrap();
+    let (key, value) = stored(&*image, space, number);
     let changed = change(value);
     let mut batch = Batch::new();
     match &changed {
@@ -56,13 +52,7 @@ fn a_damaged_archive_block_hides_only_its_items(store: &dyn Store) {
     const ITEM_BYTES: usize = limits::CHUNK_BYTES * 2 / 13;
     let opened = store.open(options());
     let archive = (0..100_u8).map(|item| vec![item; ITEM_BYTES]).collect();
-    checkpoint(
-        &opened.journal,
-        Checkpoint {
-            archive,
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&opened.journal, up_to(0, fold([]), archive));
     drop(opened);
     alter(store, Space::Archive, 3, flip(50));
     alter(store, Space::Archive, 9, |_| None);
@@ -216,13 +206,7 @@ fn a_checkpoint_with_a_missing_slice_is_refused(store: &dyn Store) {
         );
     }
     (0..3).for_each(|_| push(&mut records, 5, 48_000, Force::Lazy));
-    checkpoint(
-        &journal,
-        Checkpoint {
-            records,
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&journal, up_to(0, records, vec![]));
     drop(journal);
     // All chunks of the second slice.
     let image = store.image();
@@ -249,13 +233,7 @@ fn a_checkpoint_with_a_missing_slice_is_refused(store: &dyn Store) {
 
 fn damage_in_a_checkpoint_is_quarantined(store: &dyn Store) {
     let journal = store.open(options()).journal;
-    checkpoint(
-        &journal,
-        Checkpoint {
-            records: fold(1..=3),
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&journal, up_to(0, fold(1..=3), vec![]));
     drop(journal);
     alter(store, Space::Checkpoint, 0, flip_from_end(1));
     assert_eq!(told(store), [Ok(1), Ok(2), Err((0..=0, Some("T3".to_owned())))]);
@@ -263,13 +241,7 @@ fn damage_in_a_checkpoint_is_quarantined(store: &dyn Store) {
 
 fn a_damaged_switch_is_refused(store: &dyn Store) {
     let journal = store.open(options()).journal;
-    checkpoint(
-        &journal,
-        Checkpoint {
-            records: fold(1..=3),
-            ..Checkpoint::default()
-        },
-    );
+    checkpoint(&journal, up_to(0, fold(1..=3), vec![]));
     drop(journal);
     alter(store, Space::Meta, 0, flip(4));
     assert!(matches!(store.try_open().err(), Some(Error::Corrupted { .. })));

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::Path;
 
 use common::*;
-use covenant_journal::{Checkpoint, Force, Journal, Opened};
+use covenant_journal::{Force, Journal, Opened};
 
 /// sled begins no message in the last bytes of a segment.
 const LEFT_MAX: usize = 32;
@@ -70,14 +70,7 @@ fn with_a_dead_segment(store: &OnDisk) -> Opened {
         }
         let lsn = opened.journal.durable_lsn();
         let records = fold([lsn]);
-        checkpoint(
-            &opened.journal,
-            Checkpoint {
-                lsn,
-                records,
-                ..Checkpoint::default()
-            },
-        );
+        checkpoint(&opened.journal, up_to(lsn, records, vec![]));
     }
     panic!("no segment before the last one died");
 }

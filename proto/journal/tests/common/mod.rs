@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use covenant_journal::{
-    Checkpoint, Envelope, FatalCause, Force, HeadRef, Image, Journal, MemoryImage, Opened, Options, Records,
-    Replay, SledImage, prepare,
+    Checkpoint, Envelope, FatalCause, Force, HeadRef, Image, Journal, Key, MemoryImage, Opened, Options,
+    Records, Replay, SledImage, Space, prepare,
 };
 
 /// Longest that a test waits for what must happen.
@@ -188,15 +188,37 @@ pub(crate) fn force_all(journal: &Journal, numbers: impl IntoIterator<Item = u64
 /// Writes a checkpoint and waits until all of it is done.
 pub(crate) fn checkpoint(journal: &Journal, checkpoint: Checkpoint) {
     let lsn = checkpoint.lsn;
-    let mut status = journal.checkpoints();
     journal.checkpoint(checkpoint).unwrap();
-    block_on(async {
-        status
-            .wait_for(|status| status.lsn == lsn && status.running.is_none())
-            .await
-            .map(drop)
-    })
-    .unwrap();
+    assert_eq!(checkpoint_done(journal), lsn);
+}
+
+/// Waits until no checkpoint is being written, and returns the LSN of the one in force.
+pub(crate) fn checkpoint_done(journal: &Journal) -> u64 {
+    let mut status = journal.checkpoints();
+    let done = block_on(status.wait_for(|status| status.running.is_none()));
+    done.unwrap().lsn
+}
+
+/// A checkpoint that replaces the log up to this LSN by these records, and adds these items to the archive.
+pub(crate) fn up_to(lsn: u64, records: Records, archive: Vec<Vec<u8>>) -> Checkpoint {
+    Checkpoint {
+        lsn,
+        records,
+        archive,
+        ..Checkpoint::default()
+    }
+}
+
+/// The key and value at this position of a space.
+pub(crate) fn stored(image: &dyn Image, space: Space, position: usize) -> (Key, Vec<u8>) {
+    let mut all = image.scan(space, &Key::new(&[]).unwrap());
+    all.nth(position).unwrap().unwrap()
+}
+
+/// Options with a probe.
+pub(crate) fn probed(probe: covenant_journal::Probe) -> Options {
+    let probe = Some(probe);
+    Options { probe, ..options() }
 }
 
 /// A fold that is the list of the numbers.
