@@ -35,7 +35,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* The numbers are those of `Kind` in tests/src/power/trace.rs. */
+/* The numbers are those of `Kind` in tests/src/power/events.rs. */
 enum kind {
     OPENED = 1, /* inode, a: 1 if it was made by this, b: its length; a path */
     WRITTEN,    /* inode, a: offset; the bytes */

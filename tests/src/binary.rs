@@ -6,9 +6,7 @@
 //! test binaries that run at the same time from building it twice.
 
 use std::env;
-use std::ffi::OsStr;
 use std::fs::{DirEntry, File};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Once, OnceLock};
@@ -18,9 +16,6 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 /// The binary of the command, built if it has to be.
-///
-/// # Errors
-/// What cargo says when the build fails.
 pub fn binary() -> Result<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     match BINARY.get_or_init(|| build("--bin", "covenant").map_err(|error| format!("{error:#}"))) {
@@ -30,9 +25,6 @@ pub fn binary() -> Result<&'static Path> {
 }
 
 /// An example of one of the workspace's packages, built if it has to be.
-///
-/// # Errors
-/// What cargo says when the build fails.
 pub fn example(name: &str) -> Result<PathBuf> {
     build("--example", name).with_context(|| format!("the example {name} was not built"))
 }
@@ -44,11 +36,8 @@ const SCRATCH: &str = "covenant-";
 const LEFT_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
 /// A new directory on the disk of the target directory: logs refuse a tmpfs, which `/tmp` may be.
-///
-/// # Errors
-/// What the operating system says.
 pub fn scratch() -> Result<TempDir> {
-    let scratch = Place::of_this_test()?.target.join("tmp");
+    let scratch = directories()?.0.join("tmp");
     std::fs::create_dir_all(&scratch).with_context(|| format!("cannot make {}", scratch.display()))?;
     static SWEPT: Once = Once::new();
     SWEPT.call_once(|| sweep(&scratch, LEFT_AFTER));
@@ -76,128 +65,62 @@ fn sweep(scratch: &Path, old: Duration) {
 }
 
 /// The root of the repository.
-#[must_use]
 pub fn repository() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
 /// The path of this program, to start it once more. [`binary`] may have built it anew since it was started, and the kernel
 /// then calls the old one deleted.
-///
-/// # Errors
-/// If the system does not say where it is.
 pub fn this_program() -> Result<PathBuf> {
     let path = env::current_exe().context("cannot tell where this program stands")?;
-    Ok(without_deleted(path))
+    Ok(path.to_string_lossy().trim_end_matches(" (deleted)").into())
 }
 
-fn without_deleted(path: PathBuf) -> PathBuf {
-    match path.as_os_str().as_bytes().strip_suffix(b" (deleted)") {
-        Some(before) => PathBuf::from(OsStr::from_bytes(before)),
-        None => path,
-    }
-}
-
-/// Where the running executable stands: `TARGET/[TRIPLE/]PROFILE/[deps/]NAME`.
-struct Place {
-    target: PathBuf,
-    triple: Option<String>,
-    profile: String,
-}
-
-impl Place {
-    fn of_this_test() -> Result<Self> {
-        let executable = env::current_exe().context("cannot tell where this test stands")?;
-        let mut directory = executable.parent().context("a test stands in a directory")?;
-        if matches!(
-            directory.file_name().and_then(OsStr::to_str),
-            Some("deps" | "examples")
-        ) {
-            directory = directory.parent().context("deps stands in a profile")?;
-        }
-        let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned());
-        let profile = name(directory).context("a profile has a name")?;
-        let mut target = directory
-            .parent()
-            .context("a profile stands in a target directory")?;
-        let mut triple = None;
-        // Cargo marks the target directory itself so, and no directory of a triple.
-        if !target.join("CACHEDIR.TAG").exists()
-            && let Some(above) = target
-                .parent()
-                .filter(|above| above.join("CACHEDIR.TAG").exists())
-        {
-            triple = name(target);
-            target = above;
-        }
-        Ok(Self {
-            target: target.to_path_buf(),
-            triple,
-            profile,
-        })
-    }
+/// The target directory and the directory of the profile. The running program is `TARGET/[TRIPLE/]PROFILE/[deps/]NAME`.
+fn directories() -> Result<(PathBuf, PathBuf)> {
+    let program = env::current_exe()?;
+    let mut above = program.ancestors().skip(1).filter(|path| !path.ends_with("deps"));
+    let (profile, parent) = above.next().zip(above.next()).context("no target directory")?;
+    // Cargo marks the target directory itself with this file.
+    let is_marked = |path: &Path| path.join("CACHEDIR.TAG").exists();
+    let outer = above.next().filter(|path| is_marked(path) && !is_marked(parent));
+    Ok((outer.unwrap_or(parent).into(), profile.into()))
 }
 
 /// Builds `--bin NAME` or `--example NAME`.
 fn build(kind: &str, name: &str) -> Result<PathBuf> {
-    let place = Place::of_this_test()?;
-    let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+    let (target, profile) = directories()?;
+    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // A test among the targets makes cargo count the features of development dependencies, as `cargo test` does.
-    command
-        .current_dir(repository())
-        .args(["build", "--quiet", "--workspace", kind, name, "--test", "house"])
-        .args([
-            "--profile",
-            if place.profile == "debug" {
-                "dev"
-            } else {
-                &place.profile
-            },
-        ])
-        .arg("--target-dir")
-        .arg(&place.target);
-    if let Some(triple) = &place.triple {
-        command.args(["--target", triple]);
+    command.args(["build", "--quiet", "--workspace", kind, name, "--test", "house"]);
+    command.current_dir(repository()).arg("--target-dir").arg(&target);
+    for (flag, value) in ["--profile", "--target"]
+        .iter()
+        .zip(profile.strip_prefix(&target)?.iter().rev())
+    {
+        if value != "debug" {
+            command.arg(flag).arg(value);
+        }
     }
     // What cargo says to tests of themselves is not meant for this build, and would make it look like another one.
-    for (name, _) in env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_")
-            || text.starts_with("CARGO_MANIFEST_")
-            || text.starts_with("CARGO_BIN_")
+    for (name, _) in env::vars() {
+        if name.starts_with("CARGO_PKG_")
+            || name.starts_with("CARGO_MANIFEST_")
+            || name.starts_with("CARGO_BIN_")
         {
-            command.env_remove(&name);
+            command.env_remove(name);
         }
     }
     let output = command.output().context("cargo did not start")?;
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "cargo ended with {}: {said}",
-        output.status
-    );
-    let mut binary = place.target;
-    binary.extend(place.triple);
-    binary.push(place.profile);
-    if kind == "--example" {
-        binary.push("examples");
-    }
-    binary.push(name);
-    ensure!(binary.exists(), "cargo built no {}", binary.display());
-    Ok(binary)
+    ensure!(output.status.success(), "cargo failed: {said}");
+    let below = if kind == "--example" { "examples" } else { "" };
+    Ok(profile.join(below).join(name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_program_that_was_built_anew_is_started_from_where_it_was() {
-        for (told, path) in [("/t/chaos (deleted)", "/t/chaos"), ("/t/chaos", "/t/chaos")] {
-            assert_eq!(without_deleted(told.into()), Path::new(path));
-        }
-    }
 
     #[test]
     fn what_a_killed_run_left_behind_goes_and_what_is_held_stays() {

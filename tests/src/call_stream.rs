@@ -19,14 +19,12 @@ pub struct CallStream {
 }
 
 /// A call of this number.
-#[must_use]
 pub fn call(number: u64, transaction: &Transaction) -> NumberedCall {
     let execute = Some(request(transaction));
     NumberedCall { number, execute }
 }
 
 /// What a caller of the unary door sends for it.
-#[must_use]
 pub fn request(transaction: &Transaction) -> ExecuteRequest {
     let branches = transaction.branches.iter().map(|branch| Branch {
         participant: branch.participant.clone(),
@@ -43,9 +41,6 @@ pub fn request(transaction: &Transaction) -> ExecuteRequest {
 
 impl CallStream {
     /// Opens one.
-    ///
-    /// # Errors
-    /// If it is refused.
     pub async fn open(url: &str) -> Result<Self> {
         let mut client = TransactionServiceClient::connect(url.to_owned()).await?;
         let (out, requests) = mpsc::channel(1);
@@ -58,9 +53,6 @@ impl CallStream {
     }
 
     /// Sends one frame.
-    ///
-    /// # Errors
-    /// If the stream ended, or the coordinator takes nothing.
     pub async fn say(&self, calls: Vec<NumberedCall>, left: Vec<u64>) -> Result<()> {
         let out = self.out.as_ref().context("its side has ended")?;
         let frame = ExecuteManyRequest { calls, left };
@@ -75,9 +67,6 @@ impl CallStream {
     }
 
     /// The next answer.
-    ///
-    /// # Errors
-    /// If the stream ends, or nothing comes.
     pub async fn next(&mut self) -> Result<(u64, Answer)> {
         while self.waiting.is_empty() {
             let frame = tokio::time::timeout(PATIENCE, self.frames.message()).await??;
@@ -92,9 +81,6 @@ impl CallStream {
     }
 
     /// Reads until the coordinator ends the stream, and says how.
-    ///
-    /// # Errors
-    /// If it goes on.
     pub async fn ended(&mut self) -> Result<Status> {
         crate::rogue::final_status(&mut self.frames).await
     }

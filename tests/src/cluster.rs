@@ -67,9 +67,6 @@ pub struct Plan {
 
 impl Plan {
     /// The usual cluster.
-    ///
-    /// # Errors
-    /// If no directory can be made or no port is free.
     pub fn new() -> Result<Self> {
         let directory = scratch()?;
         let coordinator = Launch::coordinator(&directory.path().join("c1"))?;
@@ -85,7 +82,6 @@ impl Plan {
     }
 
     /// The directory in which everything of the cluster will be.
-    #[must_use]
     pub fn directory(&self) -> &std::path::Path {
         self.directory.path()
     }
@@ -114,9 +110,6 @@ impl Plan {
     }
 
     /// Starts the three and waits until they are ready and the ledgers have joined.
-    ///
-    /// # Errors
-    /// If one of them does not become ready.
     pub async fn start(self) -> Result<Cluster> {
         let mut coordinator = self.coordinator.spawn()?;
         let mut ledger_a = self.ledger_a.spawn()?;
@@ -155,9 +148,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// The usual cluster, started.
-    ///
-    /// # Errors
-    /// As [`Plan::start`].
     pub async fn start() -> Result<Self> {
         Plan::new()?.start().await
     }
@@ -168,9 +158,6 @@ impl Cluster {
     }
 
     /// A cluster in which `T` is COMMITTING: ledger B voted YES and died, ledger A has acknowledged.
-    ///
-    /// # Errors
-    /// If it does not come to that.
     pub async fn with_ledger_b_in_doubt(amount: i64) -> Result<Self> {
         let mut cluster = Self::crashing(Who::LedgerB, "p.vote.sent:T").await?;
         cluster.commits(&Transfer::new("T", amount)).await?;
@@ -189,21 +176,16 @@ impl Cluster {
     }
 
     /// A caller of the coordinator.
-    #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
     /// The directory in which everything of this cluster is.
-    #[must_use]
     pub fn directory(&self) -> &std::path::Path {
         self.directory.path()
     }
 
     /// Waits until the coordinator has a session with both ledgers.
-    ///
-    /// # Errors
-    /// If that takes longer than [`PATIENCE`].
     pub async fn wait_joined(&self) -> Result<()> {
         wait_until("both ledgers to join", PATIENCE, async || {
             let page = self.client.participants(0, "", PATIENCE).await?;
@@ -216,17 +198,11 @@ impl Cluster {
     }
 
     /// Sends a transfer, again and again if need be, and says what its caller is told.
-    ///
-    /// # Errors
-    /// A refusal, or that it surely never left.
     pub async fn execute(&self, transfer: &Transfer) -> Result<Outcome> {
         Ok(self.client.execute(&transfer.transaction(), PATIENCE).await?)
     }
 
     /// Sends a transfer; it must commit.
-    ///
-    /// # Errors
-    /// If it does not.
     pub async fn commits(&self, transfer: &Transfer) -> Result<Caller> {
         self.execute(transfer).await?.is("COMMITTED")?;
         Ok(transfer.caller(Told::Committed))
@@ -299,9 +275,6 @@ impl Cluster {
     }
 
     /// Runs `covenant reconcile` over both ledgers.
-    ///
-    /// # Errors
-    /// If it does not start or end.
     pub async fn reconcile(&self) -> Result<Ran> {
         self.covenant("reconcile -o json")
             .words(self.ledger_flags())
@@ -309,9 +282,6 @@ impl Cluster {
     }
 
     /// What can be seen of it.
-    ///
-    /// # Errors
-    /// If one of the three does not answer.
     pub async fn world(&self) -> Result<Snapshot> {
         Ok(Snapshot {
             transactions: transactions(&self.client, StateFilter::Unspecified).await?,
@@ -320,18 +290,12 @@ impl Cluster {
     }
 
     /// What can be seen of a ledger.
-    ///
-    /// # Errors
-    /// If it does not answer.
     pub async fn ledger(&self, who: Who) -> Result<LedgerView> {
         let view = self.readers[usize::from(who != Who::LedgerA)].view().await;
         view.with_context(|| format!("{who:?} does not answer"))
     }
 
     /// Waits until everything has ended, with no caller's help.
-    ///
-    /// # Errors
-    /// What goes on after the deadline.
     pub async fn quiet(&self, deadline: Duration) -> Result<Snapshot> {
         wait_until("everything to end", deadline, async || {
             let world = self.world().await?;
@@ -348,9 +312,6 @@ impl Cluster {
     }
 
     /// The invariants that can be judged from outside, at a quiet point.
-    ///
-    /// # Errors
-    /// The first that does not hold.
     pub async fn check(&self, callers: &[Caller]) -> Result<Snapshot> {
         let world = self.quiet(QUIET_TIMEOUT).await?;
         checks::s1_agreement(&world)?;

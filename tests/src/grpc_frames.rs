@@ -23,7 +23,6 @@ pub struct Framed {
 }
 
 /// The messages of all streams, in the order in which they were complete. A part at the end is left out.
-#[must_use]
 pub fn messages(written: &[u8]) -> Vec<Framed> {
     let mut streams: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
     let mut found = Vec::new();

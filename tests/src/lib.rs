@@ -1,7 +1,7 @@
 //! The harness for tests that run the shipped binary as real processes.
 //!
 //! A test imports the [`prelude`], starts a [`Cluster`] and runs commands against it; [`command`] has examples. Programs
-//! that tests need are listed in `tests/install-packages`. The long runs are [`chaos`], [`power`] and [`growth`].
+//! that tests need are listed in `tests/install-packages`. The long runs are the programs in `bin/`.
 //!
 //! A killed process leaves the page cache behind, so only [`power`] shows the loss of unsynced data. Only the
 //! simulation shows a network that reorders.
@@ -14,9 +14,9 @@ pub mod cluster;
 pub mod collector;
 pub mod command;
 pub mod expect;
-pub mod growth;
 pub mod grpc_frames;
 pub mod load;
+pub mod measure;
 pub mod metrics;
 pub mod offline;
 pub mod old_log;
@@ -25,9 +25,9 @@ pub mod partial_calls;
 pub mod postgres;
 pub mod power;
 pub mod process;
-pub mod progress;
 pub mod prometheus;
 pub mod python;
+pub mod report;
 pub mod rogue;
 pub mod server;
 pub mod snapshot;

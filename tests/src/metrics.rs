@@ -24,9 +24,6 @@ pub struct Page {
 }
 
 /// Asks for a page over a connection of its own.
-///
-/// # Errors
-/// If there is no answer within [`PAGE_TIMEOUT`], or none of HTTP.
 pub async fn page(address: &str, path: &str) -> Result<Page> {
     // Of this version nobody answers in chunks, and everybody closes.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
@@ -44,9 +41,6 @@ pub async fn page(address: &str, path: &str) -> Result<Page> {
 }
 
 /// Sends these bytes, and reads until the other side ends.
-///
-/// # Errors
-/// What the operating system says.
 pub async fn raw(address: &str, bytes: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(bytes).await?;
@@ -57,9 +51,6 @@ pub async fn raw(address: &str, bytes: &[u8]) -> Result<String> {
 
 impl Server {
     /// Waits until its readiness has this status and says this.
-    ///
-    /// # Errors
-    /// If it does not within [`PATIENCE`].
     pub async fn wait_readiness(&self, status: u16, says: &str) -> Result<()> {
         let address = self.launch().metrics()?;
         wait_until("the readiness to say so", PATIENCE, async || {
@@ -71,9 +62,6 @@ impl Server {
     }
 
     /// Its metrics now.
-    ///
-    /// # Errors
-    /// If the page is not there.
     pub async fn samples(&self) -> Result<Samples> {
         let page = page(&self.launch().metrics()?, "/metrics").await?;
         ensure!(page.status == 200, "{page:?}");
@@ -87,9 +75,6 @@ pub struct Samples(pub BTreeMap<String, f64>);
 
 impl Samples {
     /// Reads a page.
-    ///
-    /// # Errors
-    /// The first line that is no sample.
     pub fn read(text: &str) -> Result<Self> {
         let mut samples = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -111,9 +96,6 @@ impl Samples {
     }
 
     /// The value of one.
-    ///
-    /// # Errors
-    /// If it is not there.
     pub fn value(&self, name: &str) -> Result<f64> {
         let value = self.0.get(name);
         value

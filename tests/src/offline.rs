@@ -1,16 +1,69 @@
-//! The logs of processes that have ended: which attempts were prepared, committed and aborted there.
+//! Reads the log of a server that has ended.
 //!
 //! Opening a log counts as a start of the journal but appends nothing. What a checkpoint dropped is not seen.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::Path;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 use covenant_journal::{Journal, Options};
 use covenant_proto::log::v1::{CoordinatorRecordKind, LedgerRecordKind};
 
 use crate::Launch;
+
+/// A record of a log.
+pub struct Record {
+    /// Its kind, as the enums of `covenant.log.v1` number it.
+    pub kind: i32,
+    /// Its attempt; may be empty.
+    pub xid: Vec<u8>,
+    /// Its transaction id; may be empty.
+    pub id: String,
+    /// Its content.
+    pub payload: Vec<u8>,
+}
+
+/// Everything in a log.
+pub struct Log {
+    /// What a start would replay, the checkpoint first.
+    pub records: Vec<Record>,
+    /// The items of the archive.
+    pub archive: Vec<Vec<u8>>,
+    /// The LSN of the last record.
+    pub last_lsn: u64,
+}
+
+impl Log {
+    /// Opens a log as a server does. A lost end or a damaged record is an error.
+    pub fn read(data_dir: &Path, role: &str) -> Result<Self> {
+        Self::read_with(data_dir, Options::new(role))
+    }
+
+    /// The same with other options.
+    pub fn read_with(data_dir: &Path, options: Options) -> Result<Self> {
+        let opened = Journal::open(data_dir, options).context("it does not open")?;
+        opened.refuse_lost_tail()?;
+        let mut records = Vec::new();
+        for replayed in opened.replay {
+            let envelope = (replayed?.record).map_err(|bad| anyhow!("a record is damaged: {}", bad.why))?;
+            records.push(Record {
+                kind: envelope.head.kind.into(),
+                xid: envelope.head.xid.map(Vec::from).unwrap_or_default(),
+                id: envelope.head.transaction_id.unwrap_or_default().into(),
+                payload: envelope.payload,
+            });
+        }
+        let items = opened.archive.scan(opened.archive.start());
+        let log = Self {
+            records,
+            archive: items.map(|item| Ok(item?.1)).collect::<Result<_>>()?,
+            last_lsn: opened.journal.durable_lsn(),
+        };
+        drop(opened.archive);
+        opened.journal.close()?;
+        Ok(log)
+    }
+}
 
 /// How often each record of an attempt stands in one log.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -26,44 +79,29 @@ pub struct Fate {
 }
 
 /// The attempts in a coordinator's log, by the bytes of their xid.
-///
-/// # Errors
-/// If it does not open or a record is damaged.
 pub fn coordinator(data_dir: &Path) -> Result<BTreeMap<Vec<u8>, Fate>> {
-    fates(
-        data_dir,
-        "coordinator",
-        |kind, fate| match CoordinatorRecordKind::try_from(kind) {
-            Ok(CoordinatorRecordKind::Commit) => fate.committed += 1,
-            Ok(CoordinatorRecordKind::Abort) => fate.aborted += 1,
-            Ok(CoordinatorRecordKind::End) => fate.ended += 1,
-            Ok(_) | Err(_) => {}
-        },
-    )
+    let count = |kind: i32, fate: &mut Fate| match CoordinatorRecordKind::try_from(kind) {
+        Ok(CoordinatorRecordKind::Commit) => fate.committed += 1,
+        Ok(CoordinatorRecordKind::Abort) => fate.aborted += 1,
+        Ok(CoordinatorRecordKind::End) => fate.ended += 1,
+        Ok(_) | Err(_) => {}
+    };
+    fates(data_dir, "coordinator", count)
 }
 
 /// The attempts in a ledger's log, by the bytes of their xid.
-///
-/// # Errors
-/// If it does not open or a record is damaged.
 pub fn ledger(data_dir: &Path) -> Result<BTreeMap<Vec<u8>, Fate>> {
-    fates(
-        data_dir,
-        "ledger",
-        |kind, fate| match LedgerRecordKind::try_from(kind) {
-            Ok(LedgerRecordKind::Prepared) => fate.prepared += 1,
-            Ok(LedgerRecordKind::Committed) => fate.committed += 1,
-            Ok(LedgerRecordKind::Aborted) => fate.aborted += 1,
-            Ok(_) | Err(_) => {}
-        },
-    )
+    let count = |kind: i32, fate: &mut Fate| match LedgerRecordKind::try_from(kind) {
+        Ok(LedgerRecordKind::Prepared) => fate.prepared += 1,
+        Ok(LedgerRecordKind::Committed) => fate.committed += 1,
+        Ok(LedgerRecordKind::Aborted) => fate.aborted += 1,
+        Ok(_) | Err(_) => {}
+    };
+    fates(data_dir, "ledger", count)
 }
 
 /// The same of a ledger that was kept in a database, whose server runs. An aborted attempt leaves nothing there, and one
 /// that is still prepared shows as that.
-///
-/// # Errors
-/// If the database does not answer.
 pub async fn database(url: &str) -> Result<BTreeMap<Vec<u8>, Fate>> {
     let client = crate::postgres::connect(url).await?;
     let fates =
@@ -78,9 +116,6 @@ pub async fn database(url: &str) -> Result<BTreeMap<Vec<u8>, Fate>> {
 }
 
 /// The attempts at a ledger that has ended, wherever it was kept.
-///
-/// # Errors
-/// As [`ledger`] and [`database`].
 pub async fn attempts(launch: &Launch) -> Result<BTreeMap<Vec<u8>, Fate>> {
     match launch.database() {
         Some(url) => database(url).await,
@@ -89,49 +124,13 @@ pub async fn attempts(launch: &Launch) -> Result<BTreeMap<Vec<u8>, Fate>> {
 }
 
 fn fates(data_dir: &Path, role: &str, count: impl Fn(i32, &mut Fate)) -> Result<BTreeMap<Vec<u8>, Fate>> {
-    let opened = Journal::open(data_dir, Options::new(role))?;
-    opened.refuse_lost_tail()?;
     let mut fates = BTreeMap::new();
-    for replayed in opened.replay {
-        let envelope = replayed?
-            .record
-            .map_err(|damaged| anyhow!("a record is damaged: {}", damaged.why))?;
-        if let Some(xid) = envelope.head.xid {
-            count(envelope.head.kind.into(), fates.entry(xid.to_vec()).or_default());
+    for record in Log::read(data_dir, role)?.records {
+        if !record.xid.is_empty() {
+            count(record.kind, fates.entry(record.xid).or_default());
         }
     }
-    opened.journal.close()?;
     Ok(fates)
-}
-
-/// How many records a start on a stopped server's log would replay, those of its checkpoint among them.
-///
-/// # Errors
-/// If it does not open.
-pub fn records_to_replay(data_dir: &Path, role: &str) -> Result<u64> {
-    let opened = Journal::open(data_dir, Options::new(role))?;
-    let mut records = 0;
-    for replayed in opened.replay {
-        replayed?;
-        records += 1;
-    }
-    drop(opened.archive);
-    opened.journal.close()?;
-    Ok(records)
-}
-
-/// How many pages of its log SQLite would replay when the stopped ledger in Python starts.
-///
-/// # Errors
-/// If its size cannot be read.
-pub fn pages_to_replay(data_dir: &Path) -> Result<u64> {
-    const PAGE: u64 = 4096;
-    match std::fs::metadata(data_dir.join("ledger.db-wal")) {
-        Ok(log) => Ok(log.len().div_ceil(PAGE)),
-        // A clean stop folds the log into the database and removes it.
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// The bytes that the files below a directory take on the disk; holes take none.

@@ -15,9 +15,6 @@ const BIRTH_BEFORE_MS: u64 = 3_600_000;
 const TOGETHER: usize = 256;
 
 /// Writes a log of one start, in which these ids were aborted at these times, the earliest first; at least one.
-///
-/// # Errors
-/// If the directory is not empty, or an id is none.
 pub fn write(data_dir: &Path, aborted: &[(String, UnixMillis)]) -> Result<()> {
     let journal = Journal::open(data_dir, Options::new("coordinator"))?.journal;
     let (lineage, incarnation) = (Lineage(7), Incarnation { counter: 1, bits: 9 });

@@ -7,33 +7,21 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 /// Makes sure that a program is there. On Debian, as root, its package of the same name is installed if it is not.
-///
-/// # Errors
-/// The line to run, where this may not install it; what the installer says, where it failed.
 pub fn require(program: &str) -> Result<()> {
     require_from(program, program)
 }
 
 /// The same for a program of a package that has another name.
-///
-/// # Errors
-/// As [`require`].
 pub fn require_from(program: &str, package: &str) -> Result<()> {
     install_unless(|| is_there(program), package)
 }
 
 /// The same for a package whose program is not on the path, but at this place.
-///
-/// # Errors
-/// As [`require`].
 pub fn require_at(program: &Path, package: &str) -> Result<()> {
     install_unless(|| program.is_file(), package)
 }
 
 /// Makes sure that `python3` can make virtual environments.
-///
-/// # Errors
-/// As [`require`].
 pub fn require_python() -> Result<()> {
     let can = || {
         let asked = Command::new("python3").args(["-c", "import ensurepip"]).output();

@@ -300,9 +300,6 @@ pub fn bound_to_its_starter(program: impl AsRef<std::ffi::OsStr>) -> Command {
 }
 
 /// The processes that run and were started with this in their environment, `NAME=VALUE`, which children inherit.
-///
-/// # Errors
-/// If there is no `/proc`.
 pub fn started_with(variable: &str) -> Result<BTreeSet<u32>> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir("/proc")? {

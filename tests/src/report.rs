@@ -1,50 +1,69 @@
-//! How far a long run is, for people on stderr: over and over on one line of a terminal, else line by line.
+//! Output of the long runs in `bin/`: progress on stderr, the result on stdout as rows or as JSON.
 
-use std::io::{IsTerminal, Write};
+#![allow(clippy::print_stdout, reason = "printing is what it is for")]
+
+use std::io::IsTerminal;
 
 use anyhow::Result;
+use serde_json::Value;
 
-use crate::binary::binary;
+/// The profile of this build. Only figures of a release build mean anything.
+pub const PROFILE: &str = if cfg!(debug_assertions) {
+    "debug"
+} else {
+    "release"
+};
 
-/// Into how many parts a count is cut where every line stays.
-const PARTS: usize = 10;
+/// How a result is printed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum Format {
+    /// One row for each value.
+    Table,
+    /// One line of JSON.
+    Json,
+}
 
-/// Says how far it is.
-pub fn progress(line: &str) {
-    if std::io::stderr().is_terminal() {
-        write(&format!("\r\x1b[2K{line}"));
-    } else {
-        write(&format!("{line}\n"));
+impl Format {
+    /// Prints a result.
+    pub fn print(self, result: &Value) {
+        progress("");
+        match self {
+            Self::Table => rows("", result),
+            Self::Json => println!("{result}"),
+        }
     }
 }
 
-/// Says how many of all are done; where every line stays, only at each tenth of them.
+fn rows(name: &str, value: &Value) {
+    match value {
+        Value::Object(members) => members
+            .iter()
+            .for_each(|(key, value)| rows(&format!("{name}{key} "), value)),
+        Value::Array(items) => items.iter().for_each(|item| rows(name, item)),
+        Value::String(text) => println!("{name:<48} {text}"),
+        _ if value.is_f64() => println!("{name:<48} {:.2}", value.as_f64().unwrap_or_default()),
+        _ => println!("{name:<48} {value}"),
+    }
+}
+
+/// Says how far a run is. On a terminal each line replaces the last.
+pub fn progress(line: &str) {
+    if std::io::stderr().is_terminal() {
+        eprint!("\r\x1b[2K{line}");
+    } else if !line.is_empty() {
+        eprintln!("{line}");
+    }
+}
+
+/// Says how many of all are done; without a terminal only at each tenth.
 pub fn counted(what: &str, done: usize, all: usize) {
-    if std::io::stderr().is_terminal() || done == all || done.is_multiple_of((all / PARTS).max(1)) {
+    if std::io::stderr().is_terminal() || done.is_multiple_of((all / 10).max(1)) {
         progress(&format!("{what}: {done} of {all}"));
     }
 }
 
-/// Leaves the line of a terminal empty, for what is printed next.
-pub fn clear() {
-    if std::io::stderr().is_terminal() {
-        write("\r\x1b[2K");
-    }
-}
-
-/// Builds the command under test, which can take minutes, and says so.
-///
-/// # Errors
-/// What cargo says when the build fails.
+/// Builds the command under test, and says so.
 pub fn build() -> Result<()> {
     progress("building covenant, which takes some minutes the first time");
-    binary()?;
-    clear();
-    Ok(())
-}
-
-fn write(text: &str) {
-    let mut stderr = std::io::stderr();
-    // Talk that nobody hears changes nothing.
-    let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush());
+    crate::binary::binary().map(drop)
 }

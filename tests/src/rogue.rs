@@ -30,7 +30,6 @@ pub struct Rogue {
 }
 
 /// The Hello of a participant of this name, of a lineage of its own.
-#[must_use]
 pub fn hello(name: &str, connection: u64) -> Hello {
     Hello {
         protocol_versions: vec![PROTOCOL_VERSION],
@@ -43,7 +42,6 @@ pub fn hello(name: &str, connection: u64) -> Hello {
 }
 
 /// A message about an attempt.
-#[must_use]
 pub fn message(xid: Xid, content: Content) -> ParticipantMessage {
     ParticipantMessage {
         xid: Some(xid),
@@ -52,7 +50,6 @@ pub fn message(xid: Xid, content: Content) -> ParticipantMessage {
 }
 
 /// A vote; NO with a reason.
-#[must_use]
 pub fn vote(kind: VoteKind) -> Content {
     let no = || NoReason {
         code: "NOT_TODAY".to_owned(),
@@ -65,7 +62,6 @@ pub fn vote(kind: VoteKind) -> Content {
 }
 
 /// One message of each kind.
-#[must_use]
 pub fn every_message() -> [Content; 8] {
     let report = |what: Heuristic| Content::Report(HeuristicReport { what: what.into() });
     [
@@ -81,7 +77,6 @@ pub fn every_message() -> [Content; 8] {
 }
 
 /// An attempt of another coordinator: an inquiry for it is answered by UNKNOWN (Q2).
-#[must_use]
 pub fn foreign(xid: Xid) -> Xid {
     Xid {
         lineage_high: !xid.lineage_high,
@@ -123,17 +118,11 @@ impl Rogue {
     }
 
     /// Joins.
-    ///
-    /// # Errors
-    /// If it is refused.
     pub async fn join(url: &str, hello: Hello) -> Result<Self> {
         Self::join_over(ParticipantServiceClient::connect(url.to_owned()).await?, hello).await
     }
 
     /// Joins over a connection that is there.
-    ///
-    /// # Errors
-    /// If it is refused.
     pub async fn join_over(mut client: ParticipantServiceClient<Channel>, hello: Hello) -> Result<Self> {
         let (out, requests) = mpsc::channel(QUEUED_FRAMES);
         let first = JoinRequest {
@@ -151,9 +140,6 @@ impl Rogue {
     }
 
     /// Sends one frame.
-    ///
-    /// # Errors
-    /// If the session ended.
     pub async fn say(&self, messages: Vec<ParticipantMessage>) -> Result<()> {
         let frame = JoinRequest {
             messages,
@@ -163,9 +149,6 @@ impl Rogue {
     }
 
     /// The next message.
-    ///
-    /// # Errors
-    /// If the session ends, or nothing comes.
     pub async fn next(&mut self) -> Result<(Xid, coordinator_message::Content)> {
         let message = loop {
             if let Some(message) = self.waiting.pop_front() {
@@ -181,9 +164,6 @@ impl Rogue {
     }
 
     /// Waits until everything that was said is taken: asks for this attempt, and reads until it is answered.
-    ///
-    /// # Errors
-    /// As [`Rogue::next`].
     pub async fn taken(&mut self, unknown: Xid) -> Result<()> {
         self.say(vec![message(unknown, Content::Inquiry(Inquiry {}))])
             .await?;
@@ -192,9 +172,6 @@ impl Rogue {
     }
 
     /// The attempt of the next PREPARE, other messages aside.
-    ///
-    /// # Errors
-    /// As [`Rogue::next`].
     pub async fn prepare(&mut self) -> Result<Xid> {
         loop {
             if let (xid, coordinator_message::Content::Prepare(_)) = self.next().await? {
@@ -204,9 +181,6 @@ impl Rogue {
     }
 
     /// Waits for COMMIT of this attempt and acknowledges it.
-    ///
-    /// # Errors
-    /// As [`Rogue::next`].
     pub async fn commit(&mut self, wanted: Xid) -> Result<()> {
         loop {
             if let (xid, coordinator_message::Content::Commit(_)) = self.next().await?
@@ -218,9 +192,6 @@ impl Rogue {
     }
 
     /// Reads until the coordinator ends the session, and says how.
-    ///
-    /// # Errors
-    /// If it goes on.
     pub async fn ended(&mut self) -> Result<tonic::Status> {
         final_status(&mut self.frames).await
     }

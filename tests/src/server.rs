@@ -61,17 +61,11 @@ pub struct Launch {
 
 impl Launch {
     /// A coordinator.
-    ///
-    /// # Errors
-    /// If no port is free.
     pub fn coordinator(data_dir: &Path) -> Result<Self> {
         Self::new(Role::Coordinator, data_dir)
     }
 
     /// A ledger of this name that joins the coordinator at this address.
-    ///
-    /// # Errors
-    /// If no port is free.
     pub fn ledger(name: &str, data_dir: &Path, coordinator: &str) -> Result<Self> {
         Self::new(
             Role::Ledger {
@@ -110,7 +104,6 @@ impl Launch {
     }
 
     /// The database that it is kept in, if it is in one.
-    #[must_use]
     pub fn database(&self) -> Option<&str> {
         match &self.role {
             Role::Ledger { database, .. } => database.as_deref(),
@@ -161,9 +154,6 @@ impl Launch {
     }
 
     /// With an address for those who watch it, the same after a restart.
-    ///
-    /// # Errors
-    /// If no port is free.
     pub fn watched(mut self) -> Result<Self> {
         let (address, port) = free_port()?;
         self.metrics = Some((address, port));
@@ -171,9 +161,6 @@ impl Launch {
     }
 
     /// Where it is watched.
-    ///
-    /// # Errors
-    /// If it is not.
     pub fn metrics(&self) -> Result<String> {
         let metrics = self.metrics.as_ref().context("nobody watches it")?;
         Ok(metrics.0.to_string())
@@ -195,25 +182,21 @@ impl Launch {
     }
 
     /// Where its log is.
-    #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
     /// Its address.
-    #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.listen)
     }
 
     /// Its address, for who speaks no HTTP.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.listen
     }
 
     /// The same without crash points and without a wrapper.
-    #[must_use]
     pub fn plain(&self) -> Self {
         Self {
             crash_at: Vec::new(),
@@ -253,9 +236,6 @@ impl Launch {
     }
 
     /// Starts it and does not wait.
-    ///
-    /// # Errors
-    /// If it does not start.
     pub fn spawn(&self) -> Result<Server> {
         let process = self.command()?.spawn()?;
         Ok(Server {
@@ -266,9 +246,6 @@ impl Launch {
     }
 
     /// Starts it and waits until it is ready.
-    ///
-    /// # Errors
-    /// If it ends before, or is not ready within [`READY_TIMEOUT`].
     pub async fn start(&self) -> Result<Server> {
         let mut server = self.spawn()?;
         server.wait_ready().await?;
@@ -277,9 +254,6 @@ impl Launch {
 }
 
 /// An address that nobody else is given for as long as the socket is there, which does not listen.
-///
-/// # Errors
-/// If no port is free.
 pub fn free_port() -> Result<(SocketAddr, Arc<TcpSocket>)> {
     let port = TcpSocket::new_v4()?;
     port.set_reuseaddr(true)?;
@@ -297,9 +271,6 @@ pub struct Server {
 
 impl Server {
     /// Waits until it is ready.
-    ///
-    /// # Errors
-    /// As [`Launch::start`]; also if its first line is not the one of the specification.
     pub async fn wait_ready(&mut self) -> Result<()> {
         let line = self.process.first_line(READY_TIMEOUT).await?;
         let ready: Value =
@@ -314,19 +285,16 @@ impl Server {
     }
 
     /// The line that said that it is ready; null before.
-    #[must_use]
     pub fn ready(&self) -> &Value {
         &self.ready
     }
 
     /// How it was started.
-    #[must_use]
     pub fn launch(&self) -> &Launch {
         &self.launch
     }
 
     /// Its address.
-    #[must_use]
     pub fn url(&self) -> String {
         self.launch.url()
     }
@@ -372,26 +340,17 @@ impl Server {
     }
 
     /// SIGKILL.
-    ///
-    /// # Errors
-    /// What the operating system says.
     pub fn kill(&mut self) -> Result<()> {
         self.process.kill()
     }
 
     /// SIGTERM, and waits for the end.
-    ///
-    /// # Errors
-    /// If it does not end within [`STOP_TIMEOUT`].
     pub async fn stop(&mut self) -> Result<ExitStatus> {
         self.process.terminate()?;
         self.process.exited(STOP_TIMEOUT).await
     }
 
     /// SIGTERM; it must exit with 0, having said one line on stdout in its life.
-    ///
-    /// # Errors
-    /// If it does not.
     pub async fn stop_cleanly(&mut self) -> Result<()> {
         let status = self.stop().await?;
         ensure!(
@@ -408,25 +367,16 @@ impl Server {
     }
 
     /// Waits until it dies at a crash point.
-    ///
-    /// # Errors
-    /// As [`Process::died_at`].
     pub async fn died_at(&mut self, point: &str) -> Result<()> {
         self.process.died_at(point, CRASH_TIMEOUT).await
     }
 
     /// Starts it again on its directory and port, without crash points, and does not wait.
-    ///
-    /// # Errors
-    /// If it runs, or does not start.
     pub fn respawn(&mut self) -> Result<()> {
         self.respawn_as(&self.launch.plain())
     }
 
     /// Starts it again in another way.
-    ///
-    /// # Errors
-    /// If it runs, or does not start.
     pub fn respawn_as(&mut self, launch: &Launch) -> Result<()> {
         ensure!(self.process.has_ended()?, "it still runs");
         *self = launch.spawn()?;
@@ -434,9 +384,6 @@ impl Server {
     }
 
     /// Starts it again on its directory and port, without crash points, and waits until it is ready.
-    ///
-    /// # Errors
-    /// As [`Launch::start`].
     pub async fn restart(&mut self) -> Result<()> {
         self.respawn()?;
         self.wait_ready().await

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 use covenant_client::{Client, View};
 use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
 use covenant_proto::ledger::v1::{
@@ -46,9 +46,6 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// The balance of an account.
-    ///
-    /// # Errors
-    /// If there is no such account.
     pub fn account(&self, name: &str) -> Result<&Account> {
         let mut accounts = self.ledgers.iter().flat_map(|ledger| &ledger.accounts);
         accounts
@@ -65,9 +62,6 @@ pub struct LedgerReader {
 
 impl LedgerReader {
     /// A reader of the ledger of this name at this address; nothing is sent yet.
-    ///
-    /// # Errors
-    /// If the address is none.
     pub fn new(name: &str, url: &str) -> Result<Self> {
         let channel = Endpoint::from_shared(url.to_owned())?
             .connect_timeout(CALL_TIMEOUT)
@@ -80,9 +74,6 @@ impl LedgerReader {
     }
 
     /// All of it.
-    ///
-    /// # Errors
-    /// If it does not answer.
     pub async fn view(&self) -> Result<LedgerView> {
         let accounts = self.accounts().await?;
         let mut entries = Vec::new();
@@ -98,9 +89,6 @@ impl LedgerReader {
     }
 
     /// Its accounts, those of the system too.
-    ///
-    /// # Errors
-    /// If it does not answer.
     pub async fn accounts(&self) -> Result<Vec<Account>> {
         let mut client = self.client.clone();
         pages(async move |page_token| {
@@ -116,9 +104,6 @@ impl LedgerReader {
     }
 
     /// The entries of an account, newest first.
-    ///
-    /// # Errors
-    /// If it does not answer.
     pub async fn entries(&self, account: &str) -> Result<Vec<Entry>> {
         let mut client = self.client.clone();
         pages(async move |page_token| {
@@ -134,9 +119,6 @@ impl LedgerReader {
     }
 
     /// What prepared branches hold, oldest first.
-    ///
-    /// # Errors
-    /// If it does not answer.
     pub async fn holds(&self) -> Result<Vec<Hold>> {
         let mut client = self.client.clone();
         pages(async move |page_token| {
@@ -154,9 +136,6 @@ impl LedgerReader {
 }
 
 /// Every transaction that a coordinator lists in this state.
-///
-/// # Errors
-/// If it does not answer.
 pub async fn transactions(client: &Client, state: StateFilter) -> Result<Vec<View>> {
     pages(async |page_token: String| {
         let page = client.list(state, PAGE_SIZE, &page_token, CALL_TIMEOUT).await?;
@@ -176,6 +155,5 @@ async fn pages<T>(mut page: impl AsyncFnMut(String) -> Result<(Vec<T>, String)>)
         }
         token = next;
     }
-    ensure!(false, "a list has more than {MAX_PAGES} pages of {PAGE_SIZE}");
-    Ok(all)
+    bail!("a list has more than {MAX_PAGES} pages of {PAGE_SIZE}")
 }

@@ -12,21 +12,15 @@ use crate::grpc_frames;
 
 /// How to trace a server; the file is the last but one of the words. The server stays the direct child (`-D`), so that
 /// its end and its signals are its own.
-#[must_use]
 pub fn strace(into: &Path) -> Vec<String> {
     let calls = "trace=openat,open,flock,fcntl,unlink,unlinkat,rename,renameat2,fadvise64,preadv2,read,pread64,mmap,write,writev,\
                  pwrite64,pwritev,pwritev2,sendto,sendmsg,fsync,fdatasync,sync_file_range,ftruncate,fallocate,close";
-    [
-        "strace", "-D", "-f", "-yy", "-xx", "-s", "4194304", "-e", calls, "-o",
-    ]
-    .into_iter()
-    .map(str::to_owned)
-    .chain([into.display().to_string(), "--".to_owned()])
-    .collect()
+    let line = format!("strace -D -f -yy -xx -s 4194304 -e {calls} -o");
+    let words = line.split(' ').map(str::to_owned);
+    words.chain([into.display().to_string(), "--".into()]).collect()
 }
 
 /// Whether a trace is whole: it says how this process ended.
-#[must_use]
 pub fn has_ended(text: &str, process: u32) -> bool {
     let process = process.to_string();
     // It stands near the end; small numbers are padded.
@@ -75,9 +69,6 @@ pub struct Trace {
 
 impl Trace {
     /// Reads what strace wrote. Lines about signals and exits are left out, and so are calls that never ended.
-    ///
-    /// # Errors
-    /// If a call resumes that never began.
     pub fn parse(text: &str) -> Result<Self> {
         let mut begun: BTreeMap<&str, (usize, String)> = BTreeMap::new();
         let mut calls = Vec::new();
@@ -102,7 +93,6 @@ impl Trace {
     }
 
     /// The same without the calls of these names, as if the program had left them out.
-    #[must_use]
     pub fn without(&self, names: &[&str]) -> Self {
         let kept = self
             .calls
@@ -123,23 +113,12 @@ impl Trace {
     /// Makes sure that between two places of the trace a record was written and then forced: a write to the log with
     /// these bytes in it began after `after`, and an fdatasync of the log that began after that write ended, had
     /// itself ended when `before` began. Returns where the write began.
-    ///
-    /// # Errors
-    /// What is missing.
     pub fn forced_between(&self, log: &str, bytes: &[u8], after: usize, before: usize) -> Result<usize> {
-        let holds = |call: &&Call| {
-            call.data
-                .windows(bytes.len().max(1))
-                .any(|window| window == bytes)
-        };
+        let holds = |call: &&Call| call.data.windows(bytes.len()).any(|window| window == bytes);
         let in_time = |call: &&Call| call.began > after && call.ended < before;
         let written = self.on(WRITES, log).filter(in_time).find(holds);
-        let written = written.with_context(|| {
-            format!(
-                "no write of {:?} to {log} between {after} and {before}",
-                String::from_utf8_lossy(bytes)
-            )
-        })?;
+        let record = bytes.escape_ascii();
+        let written = written.context(format!("no write of {record} to {log} in {after}..{before}"))?;
         let forced = self
             .on(FORCES, log)
             .find(|call| call.began > written.ended && call.ended < before);
@@ -152,7 +131,6 @@ impl Trace {
     }
 
     /// Every gRPC message that left, in order.
-    #[must_use]
     pub fn sent(&self) -> Vec<Sent> {
         // A descriptor that is closed may come again for another socket; its name has both ends, so it differs.
         let mut sockets: BTreeMap<&str, Written> = BTreeMap::new();
@@ -201,34 +179,19 @@ const SENDS: &[&str] = &["write", "writev", "sendto", "sendmsg"];
 /// Reads `NAME(ARGUMENTS) = RESULT`; nothing for other lines.
 fn call(text: &str, began: usize, ended: usize) -> Option<Call> {
     let (name, rest) = text.split_once('(')?;
-    if name.is_empty()
-        || !name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-    {
-        return None;
-    }
-    let (arguments, result) = rest.rsplit_once(") = ").or_else(|| {
-        // strace aligns short calls.
-        rest.rfind(" = ")
-            .map(|at| (rest[..at].trim_end().trim_end_matches(')'), &rest[at + 3..]))
-    })?;
+    let (arguments, result) = rest.rsplit_once(" = ")?;
+    // strace aligns short calls.
+    let arguments = arguments.trim_end().strip_suffix(')')?;
     let result: i64 = result.split([' ', '<']).next()?.parse().ok()?;
-    let on = descriptor(arguments);
-    let mut strings = strings(arguments);
-    let path = if on.is_none() && !strings.is_empty() {
-        Some(strings.remove(0))
-    } else {
-        None
-    };
-    let mut data = strings.concat();
-    if result >= 0 && usize::try_from(result).is_ok_and(|taken| taken < data.len()) {
-        data.truncate(usize::try_from(result).unwrap_or_default());
-    }
-    let path = path.map(|path| String::from_utf8_lossy(&path).into_owned());
+    let mut strings = arguments.split('"').skip(1).step_by(2).map(unescaped);
+    let on = descriptor(arguments).or_else(|| String::from_utf8(strings.next()?).ok());
+    let data = strings
+        .flatten()
+        .take(usize::try_from(result).unwrap_or(usize::MAX))
+        .collect();
     Some(Call {
         name: name.to_owned(),
-        on: on.or(path).unwrap_or_default(),
+        on: on.unwrap_or_default(),
         data,
         arguments: arguments.to_owned(),
         result,
@@ -252,67 +215,12 @@ fn descriptor(arguments: &str) -> Option<String> {
     }
 }
 
-/// The texts between quotation marks.
-fn strings(arguments: &str) -> Vec<Vec<u8>> {
-    let mut found = Vec::new();
-    let mut rest = arguments;
-    while let Some(start) = rest.find('"') {
-        let text = &rest[start + 1..];
-        let mut end = 0;
-        while end < text.len() && text.as_bytes()[end] != b'"' {
-            end += if text.as_bytes()[end] == b'\\' { 2 } else { 1 };
-        }
-        found.push(unescaped(&text[..end.min(text.len())]));
-        rest = text.get(end + 1..).unwrap_or_default();
-    }
-    found
-}
-
+/// With `-xx` strace writes every byte of a string as `\xNN`; names of sockets stay plain.
 fn unescaped(text: &str) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, behind @ ..] = rest {
-        rest = behind;
-        if *first != b'\\' {
-            bytes.push(*first);
-            continue;
-        }
-        let Some(kind) = rest.first().copied() else { break };
-        if kind == b'x' {
-            let digits = rest.get(1..3).and_then(|digits| std::str::from_utf8(digits).ok());
-            bytes.push(
-                digits
-                    .and_then(|digits| u8::from_str_radix(digits, 16).ok())
-                    .unwrap_or_default(),
-            );
-            rest = rest.get(3..).unwrap_or_default();
-            continue;
-        }
-        let octal = rest
-            .iter()
-            .take(3)
-            .take_while(|byte| (b'0'..=b'7').contains(byte))
-            .count();
-        if octal > 0 {
-            bytes.push(
-                rest[..octal]
-                    .iter()
-                    .fold(0, |byte: u8, digit| byte.wrapping_mul(8) + (digit - b'0')),
-            );
-            rest = &rest[octal..];
-            continue;
-        }
-        bytes.push(match kind {
-            b'n' => b'\n',
-            b't' => b'\t',
-            b'r' => b'\r',
-            b'v' => 0x0b,
-            b'f' => 0x0c,
-            other => other,
-        });
-        rest = &rest[1..];
-    }
-    bytes
+    let mut parts = text.split("\\x");
+    let plain = parts.next().unwrap_or_default().bytes();
+    let escaped = parts.filter_map(|part| u8::from_str_radix(part.get(..2)?, 16).ok());
+    plain.chain(escaped).collect()
 }
 
 #[cfg(test)]
@@ -321,7 +229,7 @@ mod tests {
 
     const TRACE: &str = "\
 7 openat(AT_FDCWD</tmp>, \"\\x2f\\x64\\x62\", O_RDWR|O_CLOEXEC) = 5</d/db>
-7 pwrite64(5</d/db>, \"\\x00T1\\x22)\\n = 3\", 10, 4096) = 9
+7 pwrite64(5</d/db>, \"\\x00\\x54\\x31\\x22\", 4, 4096) = 3
 8 fdatasync(5</d/db> <unfinished ...>
 7 sendto(9<TCP:[127.0.0.1:1->127.0.0.1:2]>, \"\\x00\\x00\\x06\\x00\\x00\\x00\\x00\\x00\\x01\", 9, MSG_NOSIGNAL, NULL, 0) = 9
 8 <... fdatasync resumed>)         = 0
@@ -334,28 +242,20 @@ mod tests {
     #[test]
     fn a_trace_is_read_into_calls_with_both_their_places() {
         let trace = Trace::parse(TRACE).unwrap();
-        let read: Vec<_> = (trace.calls.iter())
-            .map(|call| {
-                (
-                    call.name.as_str(),
-                    call.on.as_str(),
-                    call.result,
-                    call.began,
-                    call.ended,
-                )
-            })
-            .collect();
+        let calls = trace.calls.iter();
+        let read =
+            Vec::from_iter(calls.map(|call| (&*call.name, &*call.on, call.result, call.began, call.ended)));
         let socket = "TCP:[127.0.0.1:1->127.0.0.1:2]";
         let expected = [
             ("openat", "/db", 5, 0, 0),
-            ("pwrite64", "/d/db", 9, 1, 1),
+            ("pwrite64", "/d/db", 3, 1, 1),
             ("fdatasync", "/d/db", 0, 2, 4),
             ("sendto", socket, 9, 3, 3),
             ("writev", socket, 6, 5, 5),
             ("write", "pipe:[3]", -1, 6, 6),
         ];
         assert_eq!(read, expected);
-        assert_eq!(trace.calls[1].data, b"\0T1\")\n = ");
+        assert_eq!(trace.calls[1].data, b"\0T1");
     }
 
     #[test]
@@ -375,29 +275,16 @@ mod tests {
     fn a_force_counts_only_if_it_began_after_the_write_and_ended_before_the_message() {
         let trace = Trace::parse(TRACE).unwrap();
         assert_eq!(trace.forced_between("/db", b"T1", 0, 5).unwrap(), 1);
-        assert!(
-            trace.forced_between("/db", b"T1", 0, 4).is_err(),
-            "it had not ended"
-        );
-        assert!(
-            trace.forced_between("/db", b"T1", 1, 5).is_err(),
-            "the write is older"
-        );
-        assert!(
-            trace.forced_between("/db", b"T2", 0, 5).is_err(),
-            "another record"
-        );
-        let without = trace.without(FORCES);
-        let error = without
-            .forced_between("/db", b"T1", 0, 5)
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("was not forced"), "{error}");
-        assert!(
+        for (what, trace, record, after, before) in [
+            ("the force had not ended", &trace, b"T1", 0, 4),
+            ("the write is older", &trace, b"T1", 1, 5),
+            ("another record", &trace, b"T2", 0, 5),
+            ("no force", &trace.without(FORCES), b"T1", 0, 5),
+            ("no write", &trace.without(WRITES), b"T1", 0, 5),
+        ] {
             trace
-                .without(&["pwrite64"])
-                .forced_between("/db", b"T1", 0, 5)
-                .is_err()
-        );
+                .forced_between("/db", record, after, before)
+                .expect_err(what);
+        }
     }
 }

@@ -43,7 +43,6 @@ pub struct Transfer {
 
 impl Transfer {
     /// From alice at ledger A to bob at ledger B, created now, with a deadline that a crash and a restart fit into.
-    #[must_use]
     pub fn new(id: impl Into<String>, amount: i64) -> Self {
         let place = |ledger: &str, account: &str| Place {
             ledger: ledger.to_owned(),
@@ -78,7 +77,6 @@ impl Transfer {
     }
 
     /// What the client sends.
-    #[must_use]
     pub fn transaction(&self) -> Transaction {
         let mut operations: BTreeMap<&str, Operation> = BTreeMap::new();
         for (place, direction) in [(&self.from, Direction::Debit), (&self.to, Direction::Credit)] {
@@ -105,13 +103,11 @@ impl Transfer {
 }
 
 /// A branch with this operation.
-#[must_use]
 pub fn branch(ledger: &str, operation: Operation) -> Branch {
     Branch::new(ledger, operation.encode_to_vec())
 }
 
 /// A branch that looks and changes nothing: the account has at least so much available.
-#[must_use]
 pub fn assert_branch(ledger: &str, account: &str, at_least: i64) -> Branch {
     let assertion = Assertion {
         account: account.to_owned(),

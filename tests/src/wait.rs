@@ -5,13 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use tokio::time::Instant;
 
-/// How often a condition is looked at, in milliseconds.
-pub const POLL_MS: u64 = 5;
+/// The bounds of the pause between two looks at a condition.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// Looks at a condition until it holds; its error says why it does not hold yet.
-///
-/// # Errors
-/// After `deadline`: what was waited for, and why it did not hold when it was looked at last.
 pub async fn wait_until<T>(
     what: &str,
     deadline: Duration,
@@ -20,12 +18,14 @@ pub async fn wait_until<T>(
     let until = Instant::now() + deadline;
     loop {
         // The last look begins after the deadline, so a slow look on a busy machine does not fail a condition that holds.
-        let is_last = Instant::now() >= until;
+        let began = Instant::now();
         let why = match tokio::time::timeout(deadline * 4, condition()).await {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(why)) if is_last => why,
+            Ok(Err(why)) if began >= until => why,
             Ok(Err(_)) => {
-                tokio::time::sleep(Duration::from_millis(POLL_MS)).await;
+                // Looking takes half of the time at most, and leaves the processors to what is awaited.
+                let pause = began.elapsed().clamp(MIN_PAUSE, MAX_PAUSE);
+                tokio::time::sleep(pause).await;
                 continue;
             }
             Err(_) => anyhow!("the check itself hangs"),

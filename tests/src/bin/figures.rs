@@ -4,39 +4,17 @@
 //! `cargo run --release -p covenant-tests --bin figures -- [--million] [-o json]`. Nothing is asserted about speed: only
 //! the ratios travel from machine to machine. That the money adds up is asserted.
 
-#![allow(clippy::print_stdout, reason = "printing is what it is for")]
+use std::time::Instant;
 
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
-
-use anyhow::{Context, Result, ensure};
-use clap::{Parser, ValueEnum};
-use covenant_client::{Client, Outcome};
+use clap::Parser;
 use covenant_journal::{Force, HeadRef, Journal, Options, Records};
-use covenant_proto::ledger::v1::OpenAccountRequest;
-use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
-use covenant_tests::binary::scratch;
-use covenant_tests::cluster::{LEDGER_A, LEDGER_B, OPENING, PATIENCE};
-use covenant_tests::snapshot::{LedgerReader, LedgerView, Snapshot};
-use covenant_tests::transfer::{CURRENCY, Place};
-use covenant_tests::{Cluster, Transfer, Who, checks, wait_until};
-use serde::Serialize;
+use covenant_tests::measure::{fill, load, memory_mb, percentile, restart_ms};
+use covenant_tests::offline::disk_bytes;
+use covenant_tests::prelude::*;
+use covenant_tests::report::{self, Format, PROFILE};
+use serde_json::json;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
-
-/// The accounts on each side of the load.
-const ACCOUNTS: usize = 1_000;
-
-/// What each account of the load has, in minor units.
-const ACCOUNT_OPENING: i64 = 1_000_000_000;
-
-/// The connections that the callers share.
-const CONNECTIONS: usize = 4;
-
-/// How many transfers of `--million` are under way at a time.
-const MILLION_CALLERS: usize = 256;
 
 /// How often each of the single measurements has its turn.
 const ROUNDS: u32 = 5;
@@ -55,175 +33,49 @@ struct Arguments {
     callers: u64,
     /// Also run a million transfers, or so many, and look at what their outcomes cost: minutes.
     #[arg(long, value_name = "TRANSFERS", num_args = 0..=1, require_equals = true, default_missing_value = "1000000")]
-    million: Option<usize>,
+    million: Option<u64>,
     /// How to print the figures.
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
-    Table,
-    Json,
-}
-
-/// Times of one kind, in microseconds.
-#[derive(Serialize)]
-struct Times {
-    count: usize,
-    p50_us: u128,
-    p99_us: u128,
-}
-
-impl Times {
-    fn of(mut taken: Vec<Duration>) -> Result<Self> {
-        ensure!(!taken.is_empty(), "nothing was measured");
-        taken.sort_unstable();
-        let at = |percent: usize| taken[(taken.len() - 1) * percent / 100].as_micros();
-        Ok(Self {
-            count: taken.len(),
-            p50_us: at(50),
-            p99_us: at(99),
-        })
-    }
-}
-
-#[derive(Serialize)]
-struct Load {
-    callers: usize,
-    transfers: usize,
-    per_second: f64,
-    times: Times,
-}
-
-#[derive(Serialize)]
-struct Million {
-    transfers: usize,
-    per_second: f64,
-    coordinator_resident_mb: u64,
-    coordinator_log_mb: u64,
-    ledger_resident_mb: u64,
-    ledger_log_mb: u64,
-    coordinator_restart_ms: u128,
-    coordinator_resident_after_restart_mb: u64,
-    ledger_restart_ms: u128,
-}
-
-#[derive(Serialize)]
-struct Figures {
-    profile: &'static str,
-    forced_write: Times,
-    round_trip: Times,
-    one_transfer: Times,
-    /// The p50 of one transfer over that of two forced writes and three round trips.
-    ratio: f64,
-    load: Load,
-    million: Option<Million>,
-}
-
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    covenant_tests::progress::build()?;
-    let run = Duration::from_secs(arguments.seconds);
+    report::build()?;
     let mut cluster = Cluster::start().await?;
-    open_accounts(&cluster).await?;
-    let (mut writes, mut trips, mut transfers) = (Vec::new(), Vec::new(), Vec::new());
-    // In turns, so that a machine whose speed drifts does it to all three; never beside each other.
-    for _ in 0..ROUNDS {
-        writes.extend(forced_writes(run / ROUNDS).await?);
-        trips.extend(round_trips(&cluster, run / ROUNDS).await?);
-        let first = transfers.len();
-        transfers.extend(one_at_a_time(&cluster, first, run / ROUNDS).await?);
-    }
-    let (forced_write, round_trip) = (Times::of(writes)?, Times::of(trips)?);
-    let one_transfer = Times::of(transfers)?;
-    let load = many_at_a_time(
-        &cluster,
-        "load",
-        arguments.callers.try_into()?,
-        usize::MAX,
-        3 * run,
-    )
-    .await?;
-    let million = match arguments.million {
-        Some(transfers) => Some(million(&mut cluster, transfers).await?),
-        None => None,
-    };
-    let parts = 2 * forced_write.p50_us + 3 * round_trip.p50_us;
-    let figures = Figures {
-        profile: if cfg!(debug_assertions) {
-            "debug"
-        } else {
-            "release"
-        },
-        ratio: one_transfer.p50_us as f64 / parts as f64,
-        forced_write,
-        round_trip,
-        one_transfer,
-        load,
-        million,
-    };
-    match arguments.output {
-        Format::Json => println!("{}", serde_json::to_string_pretty(&figures)?),
-        Format::Table => print_table(&figures),
-    }
-    adds_up(&cluster).await
-}
-
-/// S14, once nothing is held any more.
-async fn adds_up(cluster: &Cluster) -> Result<()> {
-    let world = wait_until("nothing to be held", PATIENCE, async || {
-        let mut ledgers = Vec::new();
-        for (name, url) in [
-            (LEDGER_A, cluster.ledger_a.url()),
-            (LEDGER_B, cluster.ledger_b.url()),
-        ] {
-            let reader = LedgerReader::new(name, &url)?;
-            let (accounts, holds) = (reader.accounts().await?, reader.holds().await?);
-            // The entries of a million transfers are not needed for a sum.
-            ledgers.push(LedgerView {
-                name: name.to_owned(),
-                accounts,
-                entries: Vec::new(),
-                holds,
-            });
-        }
-        let world = Snapshot {
-            transactions: Vec::new(),
-            ledgers,
-        };
-        checks::quiet(&world)?;
-        Ok(world)
-    })
-    .await?;
-    let customers = i128::from(OPENING) + 2 * ACCOUNTS as i128 * i128::from(ACCOUNT_OPENING);
-    checks::s14_conservation(&world, customers)
-}
-
-async fn open_accounts(cluster: &Cluster) -> Result<()> {
-    for (url, side) in [(cluster.ledger_a.url(), "a"), (cluster.ledger_b.url(), "b")] {
-        let ledger = LedgerServiceClient::connect(url).await?;
-        let opening = (0..ACCOUNTS).map(|number| {
-            let mut ledger = ledger.clone();
-            let request = OpenAccountRequest {
-                account: format!("{side}{number}"),
-                currency: CURRENCY.to_owned(),
-                opening_amount: ACCOUNT_OPENING,
-            };
-            tokio::spawn(async move { ledger.open_account(request).await.map(drop) })
+    let mut figures = one_at_a_time(&cluster, Duration::from_secs(arguments.seconds) / ROUNDS).await?;
+    let many = load(&cluster, arguments.callers, 3 * arguments.seconds).await?;
+    let times = &many["latency_us"];
+    figures["load"] = json!({
+        "callers": arguments.callers,
+        "transfers": many.at("outcomes.committed")?,
+        "per_second": many.at("transactions_per_second")?,
+        "times": {"count": times["count"], "p50_us": times["p50"], "p99_us": times["p99"]},
+    });
+    if let Some(transfers) = arguments.million {
+        let (transfers, per_second) = fill(&cluster, transfers, arguments.seconds).await?;
+        let (coordinator, ledger) = (&mut cluster.coordinator, &mut cluster.ledger_a);
+        figures["million"] = json!({
+            "transfers": transfers,
+            "per_second": per_second,
+            "coordinator_resident_mb": memory_mb(coordinator, "VmRSS")?,
+            "coordinator_log_mb": disk_bytes(&coordinator.data_dir())? >> 20,
+            "coordinator_restart_ms": restart_ms(coordinator).await?,
+            "coordinator_resident_after_restart_mb": memory_mb(coordinator, "VmRSS")?,
+            "ledger_resident_mb": memory_mb(ledger, "VmRSS")?,
+            "ledger_log_mb": disk_bytes(&ledger.data_dir())? >> 20,
+            "ledger_restart_ms": restart_ms(ledger).await?,
         });
-        for opened in opening.collect::<Vec<_>>() {
-            opened.await??;
-        }
     }
+    arguments.output.print(&figures);
     Ok(())
 }
 
-/// One append of one record, forced, after the other.
-async fn forced_writes(run: Duration) -> Result<Vec<Duration>> {
-    let directory = scratch()?;
-    let journal = Journal::open(&directory.path().join("journal"), Options::new("figures"))?.journal;
+/// Times forced writes, round trips and single transfers in turns, so that a drift of the machine affects all three.
+/// The ratio is the median transfer over two forced writes and three round trips.
+async fn one_at_a_time(cluster: &Cluster, turn: Duration) -> Result<Value> {
+    let journal = Journal::open(&cluster.directory().join("journal"), Options::new("figures"))?.journal;
     let mut records = Records::new();
     let head = HeadRef {
         kind: 1,
@@ -231,216 +83,50 @@ async fn forced_writes(run: Duration) -> Result<Vec<Duration>> {
         transaction_id: Some("transfer-0000001"),
     };
     records.push(head, Force::Now, &[5; RECORD_BYTES]);
-    measured(run, async || {
-        let lsn = journal.append(&records);
-        journal.wait_durable(lsn).await;
-        Ok(())
-    })
-    .await
+    let endpoint = tonic::transport::Endpoint::from_shared(cluster.coordinator.url())?;
+    let mut health = HealthClient::new(endpoint.connect().await?);
+    let (mut writes, mut trips, mut transfers) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        let write = async |_| {
+            journal.wait_durable(journal.append(&records)).await;
+            Ok(())
+        };
+        time(turn, &mut writes, write).await?;
+        let trip = async |_| Ok(health.check(HealthCheckRequest::default()).await?);
+        time(turn, &mut trips, trip).await?;
+        let transfer = async |number: usize| {
+            let mut transfer = Transfer::new(format!("one-{number}"), 1);
+            // The money goes back in time, so that alice never runs out.
+            if number % 2_000 > 1_000 {
+                std::mem::swap(&mut transfer.from, &mut transfer.to);
+            }
+            cluster.commits(&transfer).await
+        };
+        time(turn, &mut transfers, transfer).await?;
+    }
+    let p50 = |times: &[f64]| percentile(times, 50);
+    let shown = |us: &[f64]| json!({"count": us.len(), "p50_us": p50(us), "p99_us": percentile(us, 99)});
+    Ok(json!({
+        "profile": PROFILE,
+        "forced_write": shown(&writes),
+        "round_trip": shown(&trips),
+        "one_transfer": shown(&transfers),
+        "ratio": p50(&transfers) / (2.0 * p50(&writes) + 3.0 * p50(&trips)),
+        "million": null,
+    }))
 }
 
-/// A unary call that the server answers at once.
-async fn round_trips(cluster: &Cluster, run: Duration) -> Result<Vec<Duration>> {
-    let channel = tonic::transport::Endpoint::from_shared(cluster.coordinator.url())?
-        .connect()
-        .await?;
-    let health = HealthClient::new(channel);
-    measured(run, async || {
-        health
-            .clone()
-            .check(HealthCheckRequest {
-                service: String::new(),
-            })
-            .await?;
-        Ok(())
-    })
-    .await
-}
-
-async fn measured(run: Duration, mut work: impl AsyncFnMut() -> Result<()>) -> Result<Vec<Duration>> {
+/// Repeats the work for one turn and adds the microseconds of each repetition.
+async fn time<T>(
+    turn: Duration,
+    us: &mut Vec<f64>,
+    mut work: impl AsyncFnMut(usize) -> Result<T>,
+) -> Result<()> {
     let began = Instant::now();
-    let mut taken = Vec::new();
-    while began.elapsed() < run {
+    while began.elapsed() < turn {
         let started = Instant::now();
-        work().await?;
-        taken.push(started.elapsed());
+        work(us.len()).await?;
+        us.push(started.elapsed().as_micros() as f64);
     }
-    Ok(taken)
-}
-
-async fn one_at_a_time(cluster: &Cluster, first: usize, run: Duration) -> Result<Vec<Duration>> {
-    let mut number = first;
-    measured(run, async || {
-        number += 1;
-        commit(cluster.client(), "one", number).await
-    })
-    .await
-}
-
-async fn commit(client: &Client, run: &str, number: usize) -> Result<()> {
-    let place = |ledger: &str, account: String| Place {
-        ledger: ledger.to_owned(),
-        account,
-    };
-    let usual = Transfer::new(format!("{run}-{number}"), 1);
-    let transfer = Transfer {
-        from: place(&usual.from.ledger, format!("a{}", number % ACCOUNTS)),
-        to: place(&usual.to.ledger, format!("b{}", number / 7 % ACCOUNTS)),
-        ..usual
-    };
-    let outcome = client.execute(&transfer.transaction(), PATIENCE).await?;
-    ensure!(
-        matches!(outcome, Outcome::Committed(_)),
-        "{} is {outcome:?}",
-        transfer.id
-    );
     Ok(())
-}
-
-/// Callers that share a few connections, each sending one transfer after the other, for a time or up to a number.
-async fn many_at_a_time(
-    cluster: &Cluster,
-    run: &'static str,
-    callers: usize,
-    transfers: usize,
-    time: Duration,
-) -> Result<Load> {
-    let clients = (0..CONNECTIONS)
-        .map(|_| Client::new(&cluster.coordinator.url()))
-        .collect::<Result<Vec<_>, _>>()?;
-    let next = Arc::new(AtomicUsize::new(0));
-    let began = Instant::now();
-    let tasks: Vec<_> = (0..callers)
-        .map(|caller| {
-            let (client, next) = (clients[caller % CONNECTIONS].clone(), Arc::clone(&next));
-            tokio::spawn(async move {
-                let mut taken = Vec::new();
-                while began.elapsed() < time {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= transfers {
-                        break;
-                    }
-                    let started = Instant::now();
-                    commit(&client, run, number).await?;
-                    taken.push(started.elapsed());
-                }
-                anyhow::Ok(taken)
-            })
-        })
-        .collect();
-    let mut taken = Vec::new();
-    for task in tasks {
-        taken.extend(task.await??);
-    }
-    let (count, seconds) = (taken.len(), began.elapsed().as_secs_f64());
-    Ok(Load {
-        callers,
-        transfers: count,
-        per_second: count as f64 / seconds,
-        times: Times::of(taken)?,
-    })
-}
-
-async fn million(cluster: &mut Cluster, transfers: usize) -> Result<Million> {
-    let hours = Duration::from_secs(6 * 3_600);
-    let load = many_at_a_time(cluster, "million", MILLION_CALLERS, transfers, hours).await?;
-    let (coordinator, ledger) = (
-        cluster.coordinator.process().id(),
-        cluster.ledger_a.process().id(),
-    );
-    let before = (resident_mb(coordinator)?, resident_mb(ledger)?);
-    let coordinator_restart_ms = restart(cluster, Who::Coordinator).await?;
-    let coordinator_resident_after_restart_mb = resident_mb(cluster.coordinator.process().id())?;
-    let ledger_restart_ms = restart(cluster, Who::LedgerA).await?;
-    cluster.wait_joined().await?;
-    Ok(Million {
-        transfers: load.transfers,
-        per_second: load.per_second,
-        coordinator_resident_mb: before.0,
-        coordinator_log_mb: directory_mb(cluster.coordinator.launch().data_dir())?,
-        ledger_resident_mb: before.1,
-        ledger_log_mb: directory_mb(cluster.ledger_a.launch().data_dir())?,
-        coordinator_restart_ms,
-        coordinator_resident_after_restart_mb,
-        ledger_restart_ms,
-    })
-}
-
-/// Kills a process and starts it again: the milliseconds to its line of readiness.
-async fn restart(cluster: &mut Cluster, who: Who) -> Result<u128> {
-    cluster.server(who).kill()?;
-    let began = Instant::now();
-    cluster.server(who).restart().await?;
-    Ok(began.elapsed().as_millis())
-}
-
-fn resident_mb(process: u32) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
-        .context("no VmRSS")?;
-    let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
-    Ok(kib / 1_024)
-}
-
-fn directory_mb(directory: &Path) -> Result<u64> {
-    let mut bytes = 0;
-    for entry in std::fs::read_dir(directory)? {
-        bytes += entry?.metadata()?.len();
-    }
-    Ok(bytes >> 20)
-}
-
-fn print_table(figures: &Figures) {
-    let row = |what: &str, times: &Times| {
-        println!(
-            "{what:<44} {:>8} us {:>8} us {:>8}",
-            times.p50_us, times.p99_us, times.count
-        );
-    };
-    println!(
-        "{:<44} {:>11} {:>11} {:>8}   ({})",
-        "", "p50", "p99", "times", figures.profile
-    );
-    row("forced journal write, 200 B", &figures.forced_write);
-    row("loopback gRPC round trip", &figures.round_trip);
-    row("one transfer at a time, decided", &figures.one_transfer);
-    println!(
-        "{:<44} {:>8.2}",
-        "  over 2 forced writes + 3 round trips", figures.ratio
-    );
-    let load = &figures.load;
-    row(&format!("{} transfers at a time", load.callers), &load.times);
-    println!("{:<44} {:>8.0} transfers/s", "", load.per_second);
-    if let Some(million) = &figures.million {
-        println!(
-            "{:<44} {:>8.0} transfers/s",
-            format!("{} transfers", million.transfers),
-            million.per_second
-        );
-        for (what, value, unit) in [
-            (
-                "coordinator resident",
-                u128::from(million.coordinator_resident_mb),
-                "MB",
-            ),
-            (
-                "coordinator resident after a restart",
-                million.coordinator_resident_after_restart_mb.into(),
-                "MB",
-            ),
-            ("coordinator log", million.coordinator_log_mb.into(), "MB"),
-            (
-                "coordinator killed, to ready",
-                million.coordinator_restart_ms,
-                "ms",
-            ),
-            ("ledger resident", million.ledger_resident_mb.into(), "MB"),
-            ("ledger log", million.ledger_log_mb.into(), "MB"),
-            ("ledger killed, to ready", million.ledger_restart_ms, "ms"),
-        ] {
-            println!("{what:<44} {value:>8} {unit}");
-        }
-    }
 }

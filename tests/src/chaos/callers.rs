@@ -9,6 +9,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::dice::Dice;
 use super::history::{ACCOUNTS, Asked, Manner, Move, Said, When};
+use super::run::Options;
 
 /// How long one call of a caller goes on before it is noted and made again.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -36,35 +37,24 @@ pub struct Counts {
 
 impl Counts {
     /// How many ids their callers are through with, as the beginning of a time that [`Counts::under_way_since`] ends.
-    #[must_use]
     pub fn over(&self) -> u64 {
         self.over.load(Ordering::Relaxed)
     }
 
     /// How many ids were under way at some time since then.
-    #[must_use]
     pub fn under_way_since(&self, over: u64) -> u64 {
         self.asked.load(Ordering::Relaxed).saturating_sub(over)
     }
 }
 
-/// How much load.
-#[derive(Clone, Copy, Debug)]
-pub struct Load {
-    /// The seed.
-    pub seed: u64,
-    /// The callers.
-    pub callers: usize,
-    /// The ids per second, of all callers together, at most.
-    pub rate: u64,
-    /// The participants.
-    pub participants: usize,
-    /// Until when.
-    pub until: Instant,
-}
-
 /// One caller's whole life.
-pub async fn call(load: Load, caller: usize, client: Client, counts: Arc<Counts>) -> Vec<Asked> {
+pub async fn call(
+    load: Options,
+    until: Instant,
+    caller: usize,
+    client: Client,
+    counts: Arc<Counts>,
+) -> Vec<Asked> {
     let mut dice = Dice::new(load.seed, 1 + caller as u64);
     let pace = Duration::from_secs_f64(load.callers as f64 / load.rate as f64);
     let mut pace = tokio::time::interval(pace);
@@ -72,14 +62,14 @@ pub async fn call(load: Load, caller: usize, client: Client, counts: Arc<Counts>
     let mut history = Vec::new();
     for number in 0_u64.. {
         pace.tick().await;
-        if Instant::now() >= load.until {
+        if Instant::now() >= until {
             break;
         }
         let mut asked = next(&mut dice, &load, format!("c{caller}-{number}"));
         counts.asked.fetch_add(1, Ordering::Relaxed);
-        ask(&client, &mut asked, &mut dice, &load, &counts).await;
+        ask(&client, &mut asked, &mut dice, until, &counts).await;
         match asked.told() {
-            Some(Said::Committed { .. }) => counts.committed.fetch_add(1, Ordering::Relaxed),
+            Some(Said::Committed(_)) => counts.committed.fetch_add(1, Ordering::Relaxed),
             Some(_) => counts.aborted.fetch_add(1, Ordering::Relaxed),
             None => 0,
         };
@@ -90,7 +80,7 @@ pub async fn call(load: Load, caller: usize, client: Client, counts: Arc<Counts>
 }
 
 /// What is asked for next.
-fn next(dice: &mut Dice, load: &Load, id: String) -> Asked {
+fn next(dice: &mut Dice, load: &Options, id: String) -> Asked {
     let manner = match dice.below(100) {
         0..60 => Manner::Plain,
         60..68 => Manner::HangUp,
@@ -103,9 +93,7 @@ fn next(dice: &mut Dice, load: &Load, id: String) -> Asked {
     let to = (from + 1 + dice.below(load.participants - 1)) % load.participants;
     let amount = match manner {
         Manner::Overdraft => TOO_MUCH,
-        Manner::Plain | Manner::HangUp | Manner::Again | Manner::Abort | Manner::OtherContent => {
-            i64::try_from(dice.within(1, 500)).unwrap_or(1)
-        }
+        _ => dice.within(1, 500) as i64,
     };
     let moved = |dice: &mut Dice, ledger, amount| Move {
         ledger,
@@ -120,12 +108,10 @@ fn next(dice: &mut Dice, load: &Load, id: String) -> Asked {
             let third = (from + 1 + dice.below(load.participants - 1)) % load.participants;
             let mut moves = vec![moved(dice, from, -2 * amount), moved(dice, to, amount)];
             let last = moved(dice, third, amount);
-            match moves
-                .iter_mut()
-                .find(|one| (one.ledger, one.account) == (last.ledger, last.account))
-            {
-                Some(same) => same.amount += amount,
-                None => moves.push(last),
+            if (moves[1].ledger, moves[1].account) == (last.ledger, last.account) {
+                moves[1].amount += amount;
+            } else {
+                moves.push(last);
             }
             moves
         }
@@ -147,18 +133,18 @@ fn next(dice: &mut Dice, load: &Load, id: String) -> Asked {
     }
 }
 
-async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, load: &Load, counts: &Counts) {
+async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant, counts: &Counts) {
     match asked.manner {
-        Manner::Plain | Manner::Overdraft => settle(client, asked, load, counts).await,
+        Manner::Plain | Manner::Overdraft => settle(client, asked, until, counts).await,
         Manner::HangUp => {
             let transaction = asked.transaction();
             let patience = Duration::from_millis(dice.within(0, 20));
             // Whatever it would have been told, it does not hear.
             let _ = tokio::time::timeout(patience, client.execute(&transaction, PATIENCE)).await;
-            settle(client, asked, load, counts).await;
+            settle(client, asked, until, counts).await;
         }
         Manner::Again => {
-            settle(client, asked, load, counts).await;
+            settle(client, asked, until, counts).await;
             let said = Said::of(&client.execute(&asked.transaction(), PATIENCE).await);
             asked.answered(When::Load, said);
         }
@@ -169,11 +155,11 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, load: &Load, c
                 tokio::time::sleep(pause).await;
                 Said::of(&client.abort(&id, Some(created), PATIENCE).await)
             };
-            let ((), said) = tokio::join!(settle(client, asked, load, counts), abort);
+            let ((), said) = tokio::join!(settle(client, asked, until, counts), abort);
             asked.answered(When::Load, said);
         }
         Manner::OtherContent => {
-            settle(client, asked, load, counts).await;
+            settle(client, asked, until, counts).await;
             if asked.told().is_some() {
                 let said = Said::of(&client.execute(&asked.other_content(), PATIENCE).await);
                 asked.to_other_content.push(super::history::Answer {
@@ -186,7 +172,7 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, load: &Load, c
 }
 
 /// Sends it until it has a final answer, or it is enough for now.
-async fn settle(client: &Client, asked: &mut Asked, load: &Load, counts: &Counts) {
+async fn settle(client: &Client, asked: &mut Asked, until: Instant, counts: &Counts) {
     let transaction = asked.transaction();
     for _ in 0..MAX_CALLS {
         let said = Said::of(&client.execute(&transaction, PATIENCE).await);
@@ -196,7 +182,7 @@ async fn settle(client: &Client, asked: &mut Asked, load: &Load, counts: &Counts
             return;
         }
         counts.open.fetch_add(1, Ordering::Relaxed);
-        if Instant::now() >= load.until {
+        if Instant::now() >= until {
             return;
         }
     }

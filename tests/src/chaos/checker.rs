@@ -1,7 +1,6 @@
-//! What must hold of a history and its end, each claim by its name, with what was looked at and what was found.
+//! Judges what the callers of a run were told against what the ledgers hold at its end, claim by claim.
 //!
-//! It is a function of plain values, so that tests can feed it falsified ones. It judges what callers and ledgers
-//! show; what the logs say record by record is for other tests, because checkpoints drop it.
+//! It is a function of plain values, so that tests can feed it falsified ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,6 @@ use super::history::{
 };
 use super::nodes::CHECKPOINT_RECORDS;
 use crate::checks;
-use crate::snapshot::LedgerView;
 
 /// The most violations of one claim that are told in words; the others are counted.
 pub const MAX_TOLD: usize = 10;
@@ -42,18 +40,6 @@ pub enum Verdict {
     Violated,
 }
 
-impl Verdict {
-    /// As reports say it.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Holds => "holds",
-            Self::NotMet => "NOT MET",
-            Self::Violated => "VIOLATED",
-        }
-    }
-}
-
 /// One claim.
 #[derive(Clone, Debug, Serialize)]
 pub struct Check {
@@ -70,7 +56,7 @@ pub struct Check {
 }
 
 impl Check {
-    fn new(name: &'static str, claim: &'static str) -> Self {
+    pub(super) fn new(name: &'static str, claim: &'static str) -> Self {
         Self {
             name,
             claim,
@@ -91,7 +77,6 @@ impl Check {
     }
 
     /// Whether it holds.
-    #[must_use]
     pub fn verdict(&self) -> Verdict {
         match (self.violated, self.looked_at) {
             (0, 0) => Verdict::NotMet,
@@ -101,8 +86,16 @@ impl Check {
     }
 }
 
+impl std::fmt::Display for Check {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (violated, all) = (self.violated, self.looked_at);
+        write!(out, "check {:<42} {:?}, ", self.name, self.verdict())?;
+        write!(out, "{violated} of {all} violate it: {}", self.claim)?;
+        self.told.iter().try_for_each(|told| write!(out, "\n    {told}"))
+    }
+}
+
 /// Everything that must hold.
-#[must_use]
 pub fn check(asked: &[Asked], ledgers: usize, ends: &Ends) -> Vec<Check> {
     vec![
         answers(asked),
@@ -128,31 +121,19 @@ fn answers(asked: &[Asked]) -> Check {
     );
     for one in asked {
         let Some(first) = one.told() else { continue };
-        let same = |said: &Said| match (first, said) {
-            (Said::Committed { xid: first }, Said::Committed { xid }) => first == xid,
-            (Said::Aborted { reason: first }, Said::Aborted { reason }) => first == reason,
-            _ => false,
-        };
-        let after = one.answers.iter().skip_while(|answer| !answer.said.is_final());
-        let others: Vec<_> = after
-            .filter(|answer| match &answer.said {
-                Said::Committed { .. } | Said::Aborted { .. } => !same(&answer.said),
-                // NOT_FOUND and EXPIRED deny what was told; nobody waits for seven days here.
-                Said::Open(word) => ["NOT_FOUND", "EXPIRED"].contains(word),
-                Said::Refused(reason) => reason == "OTHER_CONTENT",
-            })
-            .collect();
+        let mut after = one.answers.iter().skip_while(|answer| !answer.said.is_final());
+        let differs = after.any(|answer| match &answer.said {
+            // NOT_FOUND and EXPIRED deny what was told; nobody waits for seven days here.
+            Said::Open(word) => ["NOT_FOUND", "EXPIRED"].contains(word),
+            Said::Refused(reason) => reason == "OTHER_CONTENT",
+            said => said != first,
+        });
         // Meanwhile a server may not have known it; in the end it does.
         let kept = [When::Mended, When::Restarted].into_iter().all(|when| {
             let last = one.answers.iter().rfind(|answer| answer.when == when);
-            last.is_some_and(|answer| same(&answer.said))
+            last.is_some_and(|answer| answer.said == *first)
         });
-        check.look(others.is_empty() && kept, || {
-            format!(
-                "{}: told {first:?}, and differing {others:?} of {:?}",
-                one.id, one.answers
-            )
-        });
+        check.look(!differs && kept, || format!("{one:?}"));
     }
     check
 }
@@ -170,13 +151,9 @@ fn outcomes(asked: &[Asked]) -> Check {
 fn own_content(asked: &[Asked]) -> Check {
     let mut check = Check::new("own content", "the own content is never refused as another");
     for one in asked {
-        let own = one
-            .answers
-            .iter()
-            .all(|answer| answer.said != Said::Refused("OTHER_CONTENT".to_owned()));
-        check.look(own, || {
-            format!("{}: its own content was refused: {:?}", one.id, one.answers)
-        });
+        let refused = Said::Refused("OTHER_CONTENT".to_owned());
+        let own = one.answers.iter().all(|answer| answer.said != refused);
+        check.look(own, || format!("{one:?}"));
     }
     check
 }
@@ -184,7 +161,7 @@ fn own_content(asked: &[Asked]) -> Check {
 fn overdrafts(asked: &[Asked]) -> Check {
     let mut check = Check::new("overdrafts", "an overdraft never commits");
     for one in asked.iter().filter(|one| one.manner == Manner::Overdraft) {
-        let committed = matches!(one.told(), Some(Said::Committed { .. }));
+        let committed = matches!(one.told(), Some(Said::Committed(_)));
         check.look(!committed, || format!("{}: an overdraft committed", one.id));
     }
     check
@@ -198,10 +175,8 @@ fn other_content(asked: &[Asked]) -> Check {
     for one in asked {
         for answer in &one.to_other_content {
             // A fence has no content of its own and matches every one.
-            let fence = matches!(&answer.said, Said::Aborted { reason } if reason == "FENCED_BEFORE_EXECUTE");
-            check.look(!answer.said.is_final() || fence, || {
-                format!("{}: other content was told {:?}", one.id, answer.said)
-            });
+            let fence = matches!(&answer.said, Said::Aborted(reason) if reason == "FENCED_BEFORE_EXECUTE");
+            check.look(!answer.said.is_final() || fence, || format!("{one:?}"));
         }
     }
     check
@@ -235,34 +210,22 @@ fn effects(asked: &[Asked], ends: &Ends) -> Check {
     );
     let mut found: BTreeMap<&str, Entries> = BTreeMap::new();
     for ledger in &ends.world.ledgers {
-        for entry in ledger
-            .entries
-            .iter()
-            .filter(|entry| !entry.transaction_id.is_empty())
-        {
+        for entry in &ledger.entries {
             let xid = entry.xid.map(xid_text).unwrap_or_default();
-            found.entry(&entry.transaction_id).or_default().push((
-                ledger.name.clone(),
-                entry.account.clone(),
-                entry.amount,
-                xid,
-            ));
+            let row = (ledger.name.clone(), entry.account.clone(), entry.amount, xid);
+            found.entry(&entry.transaction_id).or_default().push(row);
         }
     }
+    // Opening balances have no transaction.
+    found.remove("");
     for one in asked {
         let mut here = found.remove(one.id.as_str()).unwrap_or_default();
         here.sort_unstable();
         let due = match one.told() {
-            Some(Said::Committed { xid }) => expected(one, xid),
+            Some(Said::Committed(xid)) => expected(one, xid),
             Some(_) | None => Entries::new(),
         };
-        check.look(here == due, || {
-            format!(
-                "{}: told {:?}; its entries are {here:?}, not {due:?}",
-                one.id,
-                one.told()
-            )
-        });
+        check.look(here == due, || format!("{one:?} has {here:?}, not {due:?}"));
     }
     for (id, entries) in found {
         check.look(false, || {
@@ -281,7 +244,7 @@ fn balances(asked: &[Asked], ledgers: usize, ends: &Ends) -> Check {
         .flat_map(|ledger| (0..ACCOUNTS).map(move |account| ((ledger, account), OPENING)))
         .collect();
     for one in asked {
-        if let Some(Said::Committed { .. }) = one.told() {
+        if let Some(Said::Committed(_)) = one.told() {
             for moved in &one.moves {
                 *due.entry((moved.ledger, moved.account)).or_default() += moved.amount;
             }
@@ -307,9 +270,7 @@ fn money(ledgers: usize, ends: &Ends) -> Check {
     );
     let customers = (ledgers * ACCOUNTS) as i128 * i128::from(OPENING);
     let sum = checks::s14_conservation(&ends.world, customers);
-    check.look(sum.is_ok(), || {
-        sum.map_or_else(|error| error.to_string(), |()| String::new())
-    });
+    check.look(sum.is_ok(), || format!("{sum:?}"));
     check
 }
 
@@ -319,23 +280,11 @@ fn quiet(ends: &Ends) -> Check {
         "nothing is in progress, in doubt or held (L1, L2, L3, S8)",
     );
     for view in &ends.world.transactions {
-        let (id, state) = (&view.transaction_id, view.state());
-        check.look(false, || {
-            format!("{id} is {state:?} with {} in doubt", view.in_doubt)
-        });
+        check.look(false, || format!("{view:?}"));
     }
-    for LedgerView {
-        name,
-        accounts,
-        holds,
-        ..
-    } in &ends.world.ledgers
-    {
-        check.look(holds.is_empty(), || format!("{name} holds {holds:?}"));
-        for account in accounts {
-            let pending = (account.pending_debit, account.pending_credit);
-            check.look(pending == (0, 0), || format!("{name} has {account:?} pending"));
-        }
+    if !ends.world.ledgers.is_empty() {
+        let quiet = checks::quiet(&ends.world);
+        check.look(quiet.is_ok(), || format!("{quiet:?}"));
     }
     check
 }

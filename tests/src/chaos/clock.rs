@@ -8,34 +8,17 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
-use crate::Launch;
+use crate::{Launch, program};
 
 /// Builds the library into this directory.
-///
-/// # Errors
-/// If there is no C compiler, or it says no.
 pub fn build(directory: &Path) -> Result<PathBuf> {
-    let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
-    std::fs::write(&source, include_str!("clock.c"))?;
-    let built = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O2", "-o"])
-        .args([&library, &source])
-        .arg("-ldl")
-        .output()
-        .context(
-            "a clock that steps needs a C compiler, `cc`; on Debian: apt-get install --yes gcc libc6-dev",
-        )?;
-    ensure!(
-        built.status.success(),
-        "cc ended with {}: {}",
-        built.status,
-        String::from_utf8_lossy(&built.stderr)
-    );
-    Ok(library)
+    std::fs::write(directory.join("clock.c"), include_str!("clock.c"))?;
+    let compiler = program("cc -shared -fPIC -O2 -o clock.so clock.c -ldl");
+    compiler.dir(directory).output()?;
+    Ok(directory.join("clock.so"))
 }
 
 /// The clock of one process.
@@ -47,9 +30,6 @@ pub struct Clock {
 
 impl Clock {
     /// A clock that tells the time as it is, in this file.
-    ///
-    /// # Errors
-    /// If the file cannot be made.
     pub fn new(library: &Path, path: &Path) -> Result<Self> {
         std::fs::write(path, [0; 16])?;
         Ok(Self {
@@ -60,7 +40,6 @@ impl Clock {
     }
 
     /// The launch of a server that goes by this clock.
-    #[must_use]
     pub fn governs(&self, launch: Launch) -> Launch {
         launch
             .variable("LD_PRELOAD", self.library.display())
@@ -68,17 +47,11 @@ impl Clock {
     }
 
     /// Sets how far it goes ahead of the true time, in milliseconds.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
     pub fn step(&self, offset_ms: i64) -> Result<()> {
         Ok(self.shared.write_all_at(&offset_ms.to_ne_bytes(), 0)?)
     }
 
     /// How often a time that was not the true one was told.
-    ///
-    /// # Errors
-    /// If the file cannot be read.
     pub fn told(&self) -> Result<i64> {
         let mut bytes = [0; 8];
         self.shared.read_exact_at(&mut bytes, 8)?;
@@ -97,12 +70,9 @@ mod tests {
         let library = build(directory.path()).unwrap();
         let clock = Clock::new(&library, &directory.path().join("clock")).unwrap();
         let read = || -> i64 {
-            let mut date = Command::new("date");
-            date.arg("+%s")
-                .env("LD_PRELOAD", &clock.library)
-                .env("CHAOS_CLOCK", &clock.path);
-            let output = date.output().unwrap();
-            String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
+            let date = program("date +%s").env("LD_PRELOAD", &library);
+            let ran = date.env("CHAOS_CLOCK", &clock.path).output().unwrap();
+            ran.stdout.trim().parse().unwrap()
         };
         let now = || i64::try_from(covenant_client::unix_now() / 1_000).unwrap();
         assert!((read() - now()).abs() < 600);

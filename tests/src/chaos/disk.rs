@@ -7,11 +7,12 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
+
+use crate::program;
 
 /// The size of one file system, in bytes: sparse, so that only what is used takes room.
 pub const DISK_BYTES: u64 = 1 << 30;
@@ -27,35 +28,22 @@ pub struct Disk {
 
 impl Disk {
     /// Makes `NAME.img` in a directory and mounts it on `NAME` beside it.
-    ///
-    /// # Errors
-    /// If a program is missing or says no: its words, and how to go on without.
     pub fn mount(directory: &Path, name: &str) -> Result<Self> {
-        let (image, mounted) = (
-            directory.join(format!("{name}.img")),
-            directory.join(format!("{name}.disk")),
-        );
+        let [image, mounted] = ["img", "disk"].map(|end| directory.join(format!("{name}.{end}")));
         File::create(&image)?.set_len(DISK_BYTES)?;
         std::fs::create_dir(&mounted)?;
-        run(Command::new("mkfs.ext4")
-            .args(["-q", "-F", "-m", "0"])
-            .arg(&image))?;
-        run(Command::new("mount")
-            .args(["-o", "loop"])
-            .args([&image, &mounted]))?;
+        program("mkfs.ext4 -q -F -m 0").arg(&image).output()?;
+        let mount = program("mount -o loop").args([&image, &mounted]);
+        mount.output().context("a full disk needs loop devices")?;
         Ok(Self { mounted })
     }
 
     /// Where the data directory may be.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.mounted
     }
 
     /// Fills it up: no file on it can grow by a block.
-    ///
-    /// # Errors
-    /// What the operating system says, but that there is no room.
     pub fn fill(&self) -> Result<()> {
         let ballast = File::create(self.ballast())?;
         let (mut at, mut piece) = (0, LARGEST_PIECE_BYTES);
@@ -71,9 +59,6 @@ impl Disk {
     }
 
     /// Fills it up but for so many bytes.
-    ///
-    /// # Errors
-    /// What the operating system says.
     pub fn fill_but(&self, bytes: u64) -> Result<()> {
         let disk = rustix::fs::statvfs(&self.mounted)?;
         let taken = (disk.f_bavail * disk.f_frsize).saturating_sub(bytes);
@@ -82,9 +67,6 @@ impl Disk {
     }
 
     /// Makes room again.
-    ///
-    /// # Errors
-    /// What the operating system says.
     pub fn free(&self) -> Result<()> {
         match std::fs::remove_file(self.ballast()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("freeing a disk"),
@@ -100,20 +82,6 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         // At the latest it goes with the mount namespace.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.mounted).status();
+        let _ = program("umount --lazy").arg(&self.mounted).output();
     }
-}
-
-fn run(command: &mut Command) -> Result<()> {
-    let what = format!("{command:?}");
-    let output = command
-        .output()
-        .with_context(|| format!("{what} did not start; on Debian: apt-get install --yes e2fsprogs mount"))?;
-    ensure!(
-        output.status.success(),
-        "{what} ended with {}: {}; without loop devices, name the faults to inject without --disk-full",
-        output.status,
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(())
 }

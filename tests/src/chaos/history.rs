@@ -1,12 +1,12 @@
 //! What callers asked for and everything that they were told, and what was left at the end.
 
-use covenant_client::{Branch, Outcome, Transaction, UnixMillis, Wait};
-use covenant_proto::ledger::v1::{Assertion, Direction, Leg, Operation};
+use covenant_client::{Outcome, Transaction, UnixMillis, Wait};
+use covenant_proto::ledger::v1::{Direction, Operation};
 use covenant_proto::v1::Xid;
 use serde::Serialize;
 
 use crate::snapshot::Snapshot;
-use crate::transfer::{CURRENCY, branch};
+use crate::transfer::{assert_branch, branch, leg};
 
 /// The accounts of each ledger.
 pub const ACCOUNTS: usize = 8;
@@ -18,13 +18,11 @@ pub const OPENING: i64 = 5_000;
 const DEADLINE_MS: u64 = 3_000;
 
 /// The name of a ledger.
-#[must_use]
 pub fn ledger_name(ledger: usize) -> String {
     format!("ledger-{}", ledger + 1)
 }
 
 /// The name of an account.
-#[must_use]
 pub fn account_name(account: usize) -> String {
     format!("a{account}")
 }
@@ -75,15 +73,9 @@ pub enum When {
 #[serde(rename_all = "snake_case")]
 pub enum Said {
     /// COMMITTED, as this attempt.
-    Committed {
-        /// The attempt.
-        xid: String,
-    },
-    /// ABORTED, for this reason.
-    Aborted {
-        /// Its code.
-        reason: String,
-    },
+    Committed(String),
+    /// ABORTED, with this reason code.
+    Aborted(String),
     /// IN_PROGRESS, UNKNOWN, NOT_FOUND or EXPIRED.
     Open(&'static str),
     /// An error that surely ran nothing: its reason.
@@ -92,15 +84,10 @@ pub enum Said {
 
 impl Said {
     /// Reads what a call came to.
-    #[must_use]
     pub fn of(result: &Result<Outcome, covenant_client::Error>) -> Self {
         match result {
-            Ok(Outcome::Committed(view)) => Self::Committed {
-                xid: view.xid.map(xid_text).unwrap_or_default(),
-            },
-            Ok(Outcome::Aborted(view)) => Self::Aborted {
-                reason: view.reason.clone().unwrap_or_default().code,
-            },
+            Ok(Outcome::Committed(view)) => Self::Committed(view.xid.map(xid_text).unwrap_or_default()),
+            Ok(Outcome::Aborted(view)) => Self::Aborted(view.reason.clone().unwrap_or_default().code),
             Ok(open) => Self::Open(open.word()),
             Err(covenant_client::Error::Refused(refusal)) => Self::Refused(refusal.reason.clone()),
             Err(_) => Self::Refused("NEVER_SENT".to_owned()),
@@ -108,9 +95,8 @@ impl Said {
     }
 
     /// Whether no other may follow.
-    #[must_use]
     pub fn is_final(&self) -> bool {
-        matches!(self, Self::Committed { .. } | Self::Aborted { .. })
+        matches!(self, Self::Committed(_) | Self::Aborted(_))
     }
 }
 
@@ -144,42 +130,34 @@ pub struct Asked {
 
 impl Asked {
     /// What is sent.
-    #[must_use]
     pub fn transaction(&self) -> Transaction {
         self.with_amounts(1)
     }
 
     /// Other content: every amount is another.
-    #[must_use]
     pub fn other_content(&self) -> Transaction {
         self.with_amounts(3)
     }
 
     fn with_amounts(&self, times: i64) -> Transaction {
-        let mut branches: Vec<Branch> = Vec::new();
-        let mut ledgers: Vec<usize> = self.moves.iter().map(|one| one.ledger).collect();
-        ledgers.sort_unstable();
-        ledgers.dedup();
-        for ledger in ledgers {
-            let moves = self.moves.iter().filter(|one| one.ledger == ledger);
-            let leg = |one: &Move| Leg {
-                account: account_name(one.account),
-                direction: if one.amount < 0 {
-                    Direction::Debit
-                } else {
-                    Direction::Credit
-                }
-                .into(),
-                amount: one.amount.saturating_abs().saturating_mul(times),
-                currency: CURRENCY.to_owned(),
+        let mut operations = std::collections::BTreeMap::<String, Operation>::new();
+        for one in &self.moves {
+            let direction = if one.amount < 0 {
+                Direction::Debit
+            } else {
+                Direction::Credit
             };
-            let operation = Operation {
-                legs: moves.map(leg).collect(),
-                assertions: Vec::new(),
-            };
-            branches.push(branch(&ledger_name(ledger), operation));
+            let leg = leg(&account_name(one.account), direction, one.amount.abs() * times);
+            operations
+                .entry(ledger_name(one.ledger))
+                .or_default()
+                .legs
+                .push(leg);
         }
-        branches.extend(self.looks_at.map(|ledger| look(ledger, times)));
+        let branches = operations.into_iter().map(|(name, legs)| branch(&name, legs));
+        // The assertion always holds, and differs in other content.
+        let look = |ledger| assert_branch(&ledger_name(ledger), &account_name(0), 1 - times);
+        let branches = branches.chain(self.looks_at.map(look)).collect();
         Transaction {
             id: self.id.clone(),
             created: self.created,
@@ -199,7 +177,6 @@ impl Asked {
     }
 
     /// The first final answer.
-    #[must_use]
     pub fn told(&self) -> Option<&Said> {
         self.answers
             .iter()
@@ -208,24 +185,7 @@ impl Asked {
     }
 }
 
-/// A branch that only looks: the first account of the ledger has at least nothing.
-fn look(ledger: usize, times: i64) -> Branch {
-    let assertion = Assertion {
-        account: account_name(0),
-        at_least: 1 - times,
-        currency: CURRENCY.to_owned(),
-    };
-    branch(
-        &ledger_name(ledger),
-        Operation {
-            legs: Vec::new(),
-            assertions: vec![assertion],
-        },
-    )
-}
-
 /// An attempt as text.
-#[must_use]
 pub fn xid_text(xid: Xid) -> String {
     format!(
         "{:016x}{:016x}.{}.{:x}.{}",

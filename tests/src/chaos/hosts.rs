@@ -16,13 +16,13 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
 
 use super::plan::{Cut, Line, Who};
 use super::private;
+use crate::expect::Fields;
+use crate::{Cmd, program};
 
 /// The port of every server: below those that a host gives to its own connections.
 const PORT: u16 = 7_400;
@@ -71,39 +71,31 @@ struct Namespace {
 
 impl Namespace {
     fn new(directory: &Path, name: &str) -> Result<Self> {
-        let mounted = directory.join(format!("{name}.net"));
-        File::create(&mounted)?;
-        let made = Self {
-            mounted: Some(mounted.clone()),
-        };
-        run(Command::new("unshare").arg(with("--net=", &mounted)).arg("true"))?;
-        Ok(made)
+        let file = directory.join(format!("{name}.net"));
+        File::create(&file)?;
+        program("unshare").arg(net(&file)).arg("true").output()?;
+        Ok(Self { mounted: Some(file) })
     }
 
-    /// What starts a program in it.
+    /// The words that start a program in it.
     fn inside(&self) -> Vec<OsString> {
-        let enter = |mounted| vec!["nsenter".into(), with("--net=", mounted)];
+        let enter = |mounted| vec!["nsenter".into(), net(mounted)];
         self.mounted.as_deref().map(enter).unwrap_or_default()
     }
 
-    fn run<'a>(&self, words: impl IntoIterator<Item = &'a str>) -> Result<Vec<u8>> {
-        let mut all = self.inside();
-        all.extend(words.into_iter().map(OsString::from));
-        run(Command::new(&all[0]).args(&all[1..]))
+    fn command(&self, line: &str) -> Cmd {
+        program("env").args(self.inside()).words(line)
     }
 
     fn script(&self, script: &str, arguments: &[&str]) -> Result<()> {
-        let words = ["sh", "-e", "-c", script, "sh"];
-        self.run(words.into_iter().chain(arguments.iter().copied()))?;
-        Ok(())
+        let shell = self.command("sh -e -c").args([script, "sh"]);
+        shell.args(arguments).output().map(drop)
     }
 
-    /// What the kernel counted at a link, e.g. `/rx/packets`.
+    /// What the kernel counted at a link, e.g. `rx.packets`.
     fn counted(&self, link: &str, what: &str) -> Result<u64> {
-        let said = self.run(["ip", "-json", "-stats", "link", "show", "dev", link])?;
-        let said: Value = serde_json::from_slice(&said)?;
-        let count = said.pointer(&format!("/0/stats64{what}")).and_then(Value::as_u64);
-        count.with_context(|| format!("no {what} of {link} in {said}"))
+        let shown = self.command("ip -json -stats link show dev").arg(link);
+        Ok(shown.output()?.json()?[0]["stats64"].number(what)? as u64)
     }
 }
 
@@ -111,7 +103,7 @@ impl Drop for Namespace {
     fn drop(&mut self) {
         if let Some(mounted) = &self.mounted {
             // At the latest it goes with the mount namespace.
-            let _ = Command::new("umount").arg("--lazy").arg(mounted).status();
+            let _ = program("umount --lazy").arg(mounted).output();
         }
     }
 }
@@ -126,9 +118,6 @@ pub struct Hosts {
 
 impl Hosts {
     /// Makes them, plugged in; the files of their namespaces are in this directory.
-    ///
-    /// # Errors
-    /// If this process has no network of its own, or a program is missing or says no.
     pub fn join(directory: &Path, participants: usize) -> Result<Self> {
         ensure!(
             private::has_entered()?,
@@ -157,7 +146,6 @@ impl Hosts {
     }
 
     /// Where a process listens.
-    #[must_use]
     pub fn address(&self, who: Who) -> SocketAddr {
         let line = match who {
             Who::Coordinator => Line::Coordinator,
@@ -167,7 +155,6 @@ impl Hosts {
     }
 
     /// What starts a process on its host.
-    #[must_use]
     pub fn inside(&self, who: Who) -> Vec<OsString> {
         match who {
             Who::Coordinator => self.coordinator.inside(),
@@ -176,68 +163,49 @@ impl Hosts {
     }
 
     /// Begins a cut.
-    ///
-    /// # Errors
-    /// If it is none between hosts, or cannot be made.
     pub fn cut(&self, line: Line, cut: Cut) -> Result<()> {
-        let (sender, to) = match self.end(line, cut)? {
-            End::Port(port) => return self.plug(&port, "down"),
-            End::Address { of, known_to } => (known_to, address(of).to_string()),
-        };
-        let hole = format!("02:00:00:00:00:{}", self.far(line).1);
-        let wrong = ["lladdr", &hole, "dev", "eth0", "nud", "permanent"];
-        let words = ["ip", "neighbour", "replace", &to];
-        sender.run(words.into_iter().chain(wrong))?;
-        Ok(())
+        self.set(line, cut, true)
     }
 
     /// Ends a cut.
-    ///
-    /// # Errors
-    /// As [`Hosts::cut`].
     pub fn mend(&self, line: Line, cut: Cut) -> Result<()> {
-        match self.end(line, cut)? {
-            End::Port(port) => self.plug(&port, "up"),
-            End::Address { of, known_to } => {
-                let to = address(of).to_string();
-                known_to.run(["ip", "neighbour", "del", &to, "dev", "eth0"])?;
-                Ok(())
+        self.set(line, cut, false)
+    }
+
+    fn set(&self, line: Line, cut: Cut, is_cut: bool) -> Result<()> {
+        let (host, number) = self.far(line);
+        let (sender, to) = match cut {
+            Cut::Unplug => {
+                let state = if is_cut { "down" } else { "up" };
+                return self
+                    .bridge
+                    .script(&format!("ip link set dev port{number} {state}"), &[]);
             }
-        }
+            Cut::LoseUp if line != Line::Coordinator => (host, address(COORDINATOR)),
+            Cut::LoseDown if line != Line::Coordinator => (&self.coordinator, address(number)),
+            _ => bail!("{cut:?} of {line:?} is no cut between hosts"),
+        };
+        let divert =
+            format!("ip neighbour replace {to} lladdr 02:00:00:00:00:{number} dev eth0 nud permanent");
+        let restore = format!("ip neighbour del {to} dev eth0");
+        sender.script(if is_cut { &divert } else { &restore }, &[])
     }
 
     /// The packets that such cuts of this line have lost so far.
-    ///
-    /// # Errors
-    /// As [`Hosts::cut`].
     pub fn met(&self, line: Line, cut: Cut) -> Result<u64> {
         let (host, number) = self.far(line);
-        match self.end(line, cut)? {
-            End::Port(_) => host.counted("eth0", "/tx/dropped"),
-            End::Address { .. } => self.bridge.counted(&format!("hole{number}"), "/rx/packets"),
+        match cut {
+            Cut::Unplug => host.counted("eth0", "tx.dropped"),
+            _ => self.bridge.counted(&format!("hole{number}"), "rx.packets"),
         }
     }
 
     /// The packets that all cuts have lost so far.
-    ///
-    /// # Errors
-    /// If the kernel does not say.
     pub fn lost(&self) -> Result<u64> {
         let lines = (0..self.participants.len()).map(Line::Participant);
         let lines = lines.chain([Line::Coordinator, Line::Callers(0)]);
-        let mut lost = 0;
-        for line in lines {
-            lost += self.met(line, Cut::Unplug)?;
-            lost += self
-                .bridge
-                .counted(&format!("hole{}", self.far(line).1), "/rx/packets")?;
-        }
-        Ok(lost)
-    }
-
-    fn plug(&self, port: &str, state: &str) -> Result<()> {
-        self.bridge.run(["ip", "link", "set", "dev", port, state])?;
-        Ok(())
+        let lost = |line| Ok(self.met(line, Cut::Unplug)? + self.met(line, Cut::LoseUp)?);
+        lines.map(lost).sum()
     }
 
     /// The host at the end of a line that is not the coordinator's, and the last part of its address.
@@ -245,71 +213,23 @@ impl Hosts {
         match line {
             Line::Coordinator => (&self.coordinator, COORDINATOR),
             Line::Callers(_) => (&self.callers, CALLERS),
-            Line::Participant(number) => {
-                let host = &self.participants[number];
-                (
-                    host,
-                    u8::try_from(number)
-                        .unwrap_or(u8::MAX)
-                        .saturating_add(FIRST_PARTICIPANT),
-                )
-            }
+            Line::Participant(number) => (&self.participants[number], FIRST_PARTICIPANT + number as u8),
         }
     }
-
-    /// Where such a cut is made.
-    fn end(&self, line: Line, cut: Cut) -> Result<End<'_>> {
-        let (host, number) = self.far(line);
-        match (cut, line) {
-            (Cut::Unplug, _) => Ok(End::Port(format!("port{number}"))),
-            (Cut::LoseUp, Line::Participant(_) | Line::Callers(_)) => Ok(End::Address {
-                of: COORDINATOR,
-                known_to: host,
-            }),
-            (Cut::LoseDown, Line::Participant(_) | Line::Callers(_)) => Ok(End::Address {
-                of: number,
-                known_to: &self.coordinator,
-            }),
-            _ => bail!("{cut:?} of {line:?} is no cut between hosts"),
-        }
-    }
-}
-
-/// Where a cut is made: at a port of the bridge, or at the address of one host that another knows.
-enum End<'a> {
-    Port(String),
-    Address { of: u8, known_to: &'a Namespace },
 }
 
 fn address(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, last)
 }
 
-fn with(option: &str, path: &Path) -> OsString {
-    let mut word = OsString::from(option);
-    word.push(path);
-    word
-}
-
-fn run(command: &mut Command) -> Result<Vec<u8>> {
-    let what = format!("{command:?}");
-    let output = command.output().with_context(|| {
-        format!("{what} did not start; on Debian: apt-get install --yes iproute2 util-linux")
-    })?;
-    ensure!(
-        output.status.success(),
-        "{what} ended with {}: {}",
-        output.status,
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(output.stdout)
+fn net(file: &Path) -> OsString {
+    format!("--net={}", file.display()).into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::binary::scratch;
-    use crate::os_package::require_from;
     use crate::wait::wait_until;
     use std::io::ErrorKind;
     use std::net::UdpSocket;
@@ -330,15 +250,8 @@ mod tests {
 
     /// In a network of its own, where it is started once more.
     #[tokio::test]
-    async fn a_cut_loses_what_goes_its_way_and_counts_it_and_nothing_else() {
-        if !private::has_entered().unwrap() {
-            require_from("ip", "iproute2").unwrap();
-            let mut again = private::again(true).unwrap();
-            let name = "chaos::hosts::tests::a_cut_loses_what_goes_its_way_and_counts_it_and_nothing_else";
-            let output = again.args(["--exact", name, "--nocapture"]).output().unwrap();
-            let said = String::from_utf8_lossy(&output.stdout).into_owned()
-                + &String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    async fn a_cut_loses_what_goes_its_way_and_counts_it_and_nothing_else_as_root() {
+        if private::ran_in_child(true).unwrap() {
             return;
         }
         let directory = scratch().unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use tokio::time::Instant;
 
-use super::load::Counts;
+use super::callers::Counts;
 use super::nodes::{Node, Nodes, kill_database};
 use super::plan::{Fault, Injected};
 
@@ -14,9 +14,6 @@ const STARVED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Injects one fault and ends it; says whether it met anything: a process that ran and callers that waited meanwhile, a
 /// connection in use, packets between hosts, a write that found no room, somebody who looked at the clock.
-///
-/// # Errors
-/// If it cannot be injected or ended.
 pub(super) async fn inject(nodes: &Nodes, counts: &Counts, fault: Fault) -> Result<bool> {
     let over = counts.over();
     let lasts = Duration::from_millis(fault.for_ms);

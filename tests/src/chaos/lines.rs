@@ -26,7 +26,7 @@ pub enum Lines {
 }
 
 /// What went through, for the report.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Copy, Default, Debug, serde::Serialize)]
 pub struct Passed {
     /// The connections that were made through proxies.
     pub connections: u64,
@@ -38,9 +38,6 @@ pub struct Passed {
 
 impl Lines {
     /// Makes the hosts, or a proxy in each line; the coordinator as it must be started for that.
-    ///
-    /// # Errors
-    /// If there can be no hosts, or no port is free for a proxy.
     pub async fn start(
         directory: &Path,
         participants: usize,
@@ -67,7 +64,6 @@ impl Lines {
     }
 
     /// A server where it shall run.
-    #[must_use]
     pub fn place(&self, who: Who, launch: Launch) -> Launch {
         match self {
             Self::Proxied { .. } => launch,
@@ -76,7 +72,6 @@ impl Lines {
     }
 
     /// Where a participant finds the coordinator.
-    #[must_use]
     pub fn of_participant(&self, number: usize) -> String {
         match self {
             Self::Proxied { participants, .. } => participants[number].url(),
@@ -85,7 +80,6 @@ impl Lines {
     }
 
     /// Where the callers find the coordinator: each of them at one of these.
-    #[must_use]
     pub fn of_callers(&self) -> Vec<String> {
         match self {
             Self::Proxied { callers, .. } => callers.iter().map(Proxy::url).collect(),
@@ -94,7 +88,6 @@ impl Lines {
     }
 
     /// How many of the callers' lines can be cut one by one.
-    #[must_use]
     pub fn caller_lines(&self) -> usize {
         match self {
             Self::Proxied { callers, .. } => callers.len(),
@@ -103,9 +96,6 @@ impl Lines {
     }
 
     /// Begins a cut.
-    ///
-    /// # Errors
-    /// If it cannot be made here.
     pub fn cut(&self, line: Line, cut: Cut) -> Result<()> {
         match self {
             Self::Proxied { .. } => {
@@ -118,9 +108,6 @@ impl Lines {
     }
 
     /// Ends a cut.
-    ///
-    /// # Errors
-    /// If it cannot be ended.
     pub fn mend(&self, line: Line, cut: Cut) -> Result<()> {
         match self {
             Self::Proxied { .. } => self.proxy(line)?.mend(cut),
@@ -130,9 +117,6 @@ impl Lines {
     }
 
     /// How often such a cut of this line met something so far.
-    ///
-    /// # Errors
-    /// If nobody counts that.
     pub fn met(&self, line: Line, cut: Cut) -> Result<u64> {
         match self {
             Self::Proxied { .. } => Ok(self.proxy(line)?.met()),
@@ -141,9 +125,6 @@ impl Lines {
     }
 
     /// What went through them so far.
-    ///
-    /// # Errors
-    /// If nobody counts that.
     pub fn passed(&self) -> Result<Passed> {
         let mut passed = Passed::default();
         match self {

@@ -13,6 +13,7 @@
 //! time. It cannot show the loss of unsynced data (a killed process leaves the page cache behind), nor clocks of
 //! different rates.
 
+pub mod callers;
 pub mod checker;
 #[cfg(test)]
 mod checker_tests;
@@ -23,10 +24,9 @@ pub mod history;
 pub mod hosts;
 mod inject;
 pub mod lines;
-pub mod load;
 pub mod nodes;
 pub mod plan;
 pub mod private;
 pub mod proxy;
-pub mod report;
 pub mod run;
+pub mod summary;

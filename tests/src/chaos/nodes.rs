@@ -104,19 +104,16 @@ impl Node {
     }
 
     /// How it is started.
-    #[must_use]
     pub fn launch(&self) -> &Launch {
         &self.launch
     }
 
     /// Where its data is.
-    #[must_use]
     pub fn data_dir(&self) -> &Path {
         self.launch.data_dir()
     }
 
     /// Its address, without a proxy.
-    #[must_use]
     pub fn url(&self) -> String {
         self.launch.url()
     }
@@ -127,9 +124,6 @@ impl Node {
     }
 
     /// Notes how the life that ended was, before the next begins.
-    ///
-    /// # Errors
-    /// If its output cannot be kept.
     pub fn bury(&self, life: &mut Life, was_ended_by_us: bool) -> Result<()> {
         let stderr = life.server.process().stderr();
         let mut log = File::options().create(true).append(true).open(&self.log)?;
@@ -145,9 +139,6 @@ impl Node {
     }
 
     /// Starts the next life and waits until it is ready; that it is not is noted.
-    ///
-    /// # Errors
-    /// If no process can be started at all.
     pub async fn begin(&self, life: &mut Life) -> Result<()> {
         life.server.respawn()?;
         if let Err(error) = life.server.wait_ready().await {
@@ -157,9 +148,6 @@ impl Node {
     }
 
     /// Starts it again if it has ended.
-    ///
-    /// # Errors
-    /// As [`Node::begin`].
     pub async fn revive(&self, life: &mut Life) -> Result<()> {
         if life.server.process().has_ended()? {
             self.bury(life, false)?;
@@ -170,9 +158,6 @@ impl Node {
 }
 
 /// Kills a database at once, and starts it again after a while.
-///
-/// # Errors
-/// What its server says.
 pub async fn kill_database(database: &Database, lasts: Duration) -> Result<()> {
     let database = Arc::clone(database);
     let killed = tokio::task::spawn_blocking(move || -> Result<()> {
@@ -210,9 +195,6 @@ pub struct Nodes {
 
 impl Nodes {
     /// Starts them in a directory and waits until every participant has joined.
-    ///
-    /// # Errors
-    /// If one does not become ready, or a disk, a clock or a host cannot be had.
     pub async fn start(directory: &Path, kept: &[Kept], with_disks: bool, as_hosts: bool) -> Result<Self> {
         let library = clock::build(directory)?;
         let place = |name: &str| -> Result<(Clock, Option<Disk>, PathBuf)> {
@@ -224,8 +206,7 @@ impl Nodes {
             Ok((clock, disk, data))
         };
         let (clock, disk, data) = place("coordinator")?;
-        let launch =
-            Launch::coordinator(&data)?.variable("COVENANT_LOG__CHECKPOINT_RECORDS", CHECKPOINT_RECORDS);
+        let launch = Launch::coordinator(&data)?.checkpoint_after(CHECKPOINT_RECORDS);
         let (lines, launch) = Lines::start(directory, kept.len(), as_hosts, launch).await?;
         let coordinator = Node::new("coordinator", clock, disk, launch, directory)?;
         let mut nodes = Self {
@@ -241,10 +222,7 @@ impl Nodes {
             let mut launch = nodes.lines.place(Who::Participant(ledger), launch);
             let mut database = None;
             match kept {
-                Kept::Sled => {
-                    let records = CHECKPOINT_RECORDS.to_string();
-                    launch = launch.argument("--checkpoint-records").argument(records);
-                }
+                Kept::Sled => launch = launch.checkpoint_after(CHECKPOINT_RECORDS),
                 Kept::Postgres => {
                     let server = Postgres::new(SETTINGS)?;
                     launch = launch.in_database(&server.database(DATABASE).await?);
@@ -275,7 +253,6 @@ impl Nodes {
     }
 
     /// One of them.
-    #[must_use]
     pub fn node(&self, who: Who) -> &Node {
         match who {
             Who::Coordinator => &self.coordinator,
@@ -284,9 +261,6 @@ impl Nodes {
     }
 
     /// Waits until the coordinator has a session with every participant.
-    ///
-    /// # Errors
-    /// If that takes longer than `JOIN_TIMEOUT`.
     pub async fn wait_joined(&self) -> Result<()> {
         wait_until("every participant to join", JOIN_TIMEOUT, async || {
             let page = self.client.participants(0, "", ASK_TIMEOUT).await?;
@@ -298,9 +272,6 @@ impl Nodes {
     }
 
     /// Kills all of them, then starts all of them.
-    ///
-    /// # Errors
-    /// If a process cannot be killed or started.
     pub async fn kill_and_start_all(&self) -> Result<()> {
         for node in self.all() {
             let mut life = node.life().await;
@@ -321,9 +292,6 @@ impl Nodes {
     }
 
     /// Stops all of them by SIGTERM, participants first; one that does not end with 0 is noted.
-    ///
-    /// # Errors
-    /// If its output cannot be kept.
     pub async fn stop_all(&self) -> Result<()> {
         for node in self.participants.iter().chain(std::iter::once(&self.coordinator)) {
             let mut life = node.life().await;

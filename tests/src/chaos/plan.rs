@@ -61,7 +61,6 @@ impl Kind {
     ];
 
     /// Its name in reports.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::KillCoordinator => "kill coordinator",
@@ -141,54 +140,28 @@ impl Cut {
 /// What is injected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum Injected {
-    /// kill -9; started again afterwards.
-    Kill {
-        /// Whom.
-        who: Who,
-    },
-    /// kill -9 of a participant's database; started again afterwards.
-    KillDatabase {
-        /// The number of the participant.
-        of: usize,
-    },
+    /// kill -9 of a process; started again afterwards.
+    Kill { who: Who },
+    /// kill -9 of the database of the participant with this number; started again afterwards.
+    KillDatabase { of: usize },
     /// SIGSTOP; SIGCONT afterwards.
-    Pause {
-        /// Whom.
-        who: Who,
-    },
-    /// A connection.
-    Cut {
-        /// Which.
-        line: Line,
-        /// How.
-        cut: Cut,
-    },
-    /// A full disk; room again afterwards.
-    DiskFull {
-        /// Whose.
-        who: Who,
-    },
-    /// A step of the wall clock; back afterwards.
-    Clock {
-        /// Whose.
-        who: Who,
-        /// By how much, in milliseconds.
-        step_ms: i64,
-    },
+    Pause { who: Who },
+    /// A connection is cut in this way.
+    Cut { line: Line, cut: Cut },
+    /// The disk of a process is full; room again afterwards.
+    DiskFull { who: Who },
+    /// The wall clock of a process steps; back afterwards.
+    Clock { who: Who, step_ms: i64 },
 }
 
 impl Injected {
     /// Its kind.
-    #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
-            Self::Kill {
-                who: Who::Coordinator,
-            } => Kind::KillCoordinator,
-            Self::Kill {
-                who: Who::Participant(_),
-            } => Kind::KillParticipant,
+            Self::Kill { who } if *who == Who::Coordinator => Kind::KillCoordinator,
+            Self::Kill { .. } => Kind::KillParticipant,
             Self::KillDatabase { .. } => Kind::KillDatabase,
             Self::Pause { .. } => Kind::Pause,
             Self::Cut { .. } => Kind::Cut,
@@ -229,7 +202,6 @@ pub struct Scope {
 }
 
 /// The plan, by the time of beginning.
-#[must_use]
 pub fn plan(scope: &Scope) -> Vec<Fault> {
     let mut dice = Dice::new(scope.seed, 0);
     let kinds = firsts(&mut dice, scope);
@@ -402,15 +374,10 @@ mod tests {
     fn every_chosen_kind_comes_and_no_other() {
         for seed in 0..200 {
             for kinds in [&Kind::ALL[..], &[Kind::Pause], &[Kind::Cut, Kind::DiskFull], &[]] {
-                let mut seen: Vec<Kind> = plan(&scope(seed, kinds))
-                    .iter()
-                    .map(|fault| fault.what.kind())
-                    .collect();
-                seen.sort_unstable();
-                seen.dedup();
-                let mut chosen = kinds.to_vec();
-                chosen.sort_unstable();
-                assert_eq!(seen, chosen, "seed {seed}");
+                let faults = plan(&scope(seed, kinds));
+                let seen =
+                    std::collections::BTreeSet::from_iter(faults.iter().map(|fault| fault.what.kind()));
+                assert_eq!(Vec::from_iter(seen), kinds, "seed {seed}");
             }
         }
     }

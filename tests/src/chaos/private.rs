@@ -16,9 +16,6 @@ const MOUNTS: &str = "/proc/self/ns/mnt";
 
 /// Starts this program again, with the same arguments, where mounts are its own, and the network too if that is said; does
 /// nothing there.
-///
-/// # Errors
-/// If that cannot be done here, with what it needs and the way without.
 pub fn enter(with_network: bool) -> Result<()> {
     if has_entered()? {
         return Ok(());

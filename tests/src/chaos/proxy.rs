@@ -63,9 +63,6 @@ pub struct Proxy {
 
 impl Proxy {
     /// A proxy on a free port of the loopback address, before `to`.
-    ///
-    /// # Errors
-    /// If no port is free.
     pub async fn start(to: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
@@ -83,7 +80,6 @@ impl Proxy {
     }
 
     /// Its address.
-    #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.listen)
     }
@@ -117,13 +113,11 @@ impl Proxy {
     }
 
     /// How often a cut met something: a connection that it reset or refused, bytes that it held or slowed.
-    #[must_use]
     pub fn met(&self) -> u64 {
         self.counts.met.load(Ordering::Relaxed)
     }
 
     /// The connections that were made, and the bytes that went through.
-    #[must_use]
     pub fn passed(&self) -> (u64, u64) {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         (load(&self.counts.connections), load(&self.counts.bytes))
@@ -204,9 +198,6 @@ async fn carry(mut inner: TcpStream, to: SocketAddr, mut state: watch::Receiver<
     }
 }
 
-/// A connection of which one direction failed.
-struct Broken;
-
 /// Carries one direction to its end.
 async fn pump(
     mut from: ReadHalf<'_>,
@@ -214,7 +205,7 @@ async fn pump(
     mut state: watch::Receiver<State>,
     flow: impl Fn(&State) -> Flow,
     counts: &Counts,
-) -> Result<(), Broken> {
+) -> Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let read = from.read(&mut chunk).await;
@@ -222,21 +213,15 @@ async fn pump(
             counts.met.fetch_add(1, Ordering::Relaxed);
         }
         // Nobody is told of an end either while the direction is held.
-        let now = *state
-            .wait_for(|state| flow(state) != Flow::Hold)
-            .await
-            .map_err(|_| Broken)?;
-        match read {
-            Ok(0) => return to.shutdown().await.map_err(|_| Broken),
-            Ok(read) => {
-                if flow(&now) == Flow::Slow {
-                    tokio::time::sleep(SLOW).await;
-                }
-                to.write_all(&chunk[..read]).await.map_err(|_| Broken)?;
-                counts.bytes.fetch_add(read as u64, Ordering::Relaxed);
-            }
-            Err(_) => return Err(Broken),
+        let now = *state.wait_for(|state| flow(state) != Flow::Hold).await?;
+        let read @ 1.. = read? else {
+            return Ok(to.shutdown().await?);
+        };
+        if flow(&now) == Flow::Slow {
+            tokio::time::sleep(SLOW).await;
         }
+        to.write_all(&chunk[..read]).await?;
+        counts.bytes.fetch_add(read as u64, Ordering::Relaxed);
     }
 }
 
@@ -245,7 +230,11 @@ mod tests {
     use super::*;
     use std::time::Instant;
 
-    const SOON: Duration = Duration::from_secs(5);
+    async fn soon<T>(future: impl Future<Output = T>) -> T {
+        tokio::time::timeout(crate::cluster::PATIENCE, future)
+            .await
+            .unwrap()
+    }
 
     /// Both ends of a connection through a proxy.
     async fn through() -> (Proxy, TcpListener, TcpStream, TcpStream) {
@@ -259,17 +248,12 @@ mod tests {
     async fn passes(from: &mut TcpStream, to: &mut TcpStream) {
         from.write_all(b"a word").await.unwrap();
         let mut read = [0; 6];
-        tokio::time::timeout(SOON, to.read_exact(&mut read))
-            .await
-            .unwrap()
-            .unwrap();
+        soon(to.read_exact(&mut read)).await.unwrap();
         assert_eq!(&read, b"a word");
     }
 
     async fn is_reset(socket: &mut TcpStream) -> bool {
-        let read = tokio::time::timeout(SOON, socket.read(&mut [0; 8]))
-            .await
-            .unwrap();
+        let read = soon(socket.read(&mut [0; 8])).await;
         read.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset)
     }
 
@@ -294,10 +278,7 @@ mod tests {
         assert!(early.is_err(), "it passed");
         assert_eq!(proxy.met(), 1);
         proxy.mend(Cut::HoldUp);
-        tokio::time::timeout(SOON, there.read_exact(&mut read))
-            .await
-            .unwrap()
-            .unwrap();
+        soon(there.read_exact(&mut read)).await.unwrap();
         assert_eq!(&read, b"held");
     }
 
@@ -309,13 +290,7 @@ mod tests {
         let told = tokio::time::timeout(Duration::from_millis(50), there.read(&mut [0; 8])).await;
         assert!(told.is_err(), "the end was told");
         proxy.mend(Cut::HoldBoth);
-        assert_eq!(
-            tokio::time::timeout(SOON, there.read(&mut [0; 8]))
-                .await
-                .unwrap()
-                .unwrap(),
-            0
-        );
+        assert_eq!(soon(there.read(&mut [0; 8])).await.unwrap(), 0);
     }
 
     #[tokio::test]

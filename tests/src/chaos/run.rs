@@ -1,4 +1,4 @@
-//! One run: load and faults, mending, questions, and the end.
+//! One run of chaos: its options, then load and faults, mending, asking for every id, and the final look.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,29 +6,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::builder::RangedU64ValueParser;
+use clap::{Parser, ValueEnum};
 use covenant_client::{Client, View};
 use covenant_proto::v1::StateFilter;
-use tokio::task::{JoinSet, LocalSet};
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
+use serde_json::json;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::callers::{self, Counts};
 use super::checker::{self, Verdict};
 use super::history::{Asked, Ends, LogSize, Said, When};
 use super::inject::inject;
-use super::load::{self, Counts, Load};
 use super::nodes::{ASK_TIMEOUT, Kept, Nodes};
 use super::plan::{self, Fault, Kind, Scope};
-use super::report::{Injections, Met, Report};
+use super::summary::{self, Summary};
 use crate::binary::scratch;
-use crate::offline;
+use crate::cluster::PATIENCE;
+use crate::offline::{Log, disk_bytes};
 use crate::postgres::connect;
+use crate::report::{Format, progress};
 use crate::snapshot::{LedgerReader, Snapshot, transactions};
 use crate::wait::wait_until;
 
 /// How long everything may take to end once every fault is mended (L1, L2, L3).
 pub const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long the answer to one id may take when nothing is broken any more.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// How many ids are asked for at a time.
 const ASKING: usize = 32;
@@ -36,209 +40,224 @@ const ASKING: usize = 32;
 /// The most ids of a run: the lists that are read at its end have a bound.
 pub const MAX_ASKED: u64 = 900_000;
 
-/// What a run is asked to do.
-#[derive(Clone, Debug)]
+/// Run transfers through faults and check that nothing was lost, made or left.
+#[derive(Parser, Clone)]
+#[command(after_help = "\
+Without a fault flag all kinds are injected. --disk-full needs root and loop devices; --clock needs a C compiler.
+
+With --namespaces the coordinator, each ledger and the callers are hosts of their own, in network namespaces, and --cut cuts
+hosts from each other: one host from all (unplug), or what one host sends to another is lost and the other's packets arrive
+(lose_up to the coordinator's host, lose_down from it); each for less than TCP repeats, and for longer than the keep-alive
+of a session. A cut met something if the kernel counted packets that it lost. All packets are lost or none, and none comes
+late, twice or in another order. Needs root and iproute2; nothing is left on the machine, however the run ends.
+
+Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
+but a kind of fault or a claim met nothing; 70 not carried through.")]
 pub struct Options {
-    /// The seed of the plan and of what callers ask for.
+    /// The seed of the plan of faults and of what callers ask for.
+    #[arg(long, default_value_t = 7)]
     pub seed: u64,
-    /// How long the load lasts.
-    pub duration: Duration,
-    /// The ledgers; at least 2.
+    /// How long the load lasts, e.g. 60s or 30m; at least 1s.
+    #[arg(long, default_value = "60s", value_parser = duration)]
+    duration: Duration,
+    /// The ledgers.
+    #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(2..=16))]
     pub participants: usize,
-    /// What they are kept in, over and over from the first on.
-    pub kept: Vec<Kept>,
-    /// The kinds of faults.
-    pub kinds: Vec<Kind>,
-    /// Whether each process is a host of its own, and cuts are made between hosts. The run must have a network of its own
-    /// for that ([`super::private::enter`]).
+    /// What the ledgers are kept in, over and over from the first on.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "sled")]
+    ledgers: Vec<Kept>,
+    /// Kill processes: all kinds of them, or those named.
+    #[arg(long, value_enum, value_delimiter = ',', num_args = 0.., require_equals = false)]
+    kill: Option<Vec<Victim>>,
+    /// Stop processes for a while.
+    #[arg(long)]
+    pause: bool,
+    /// Cut connections.
+    #[arg(long)]
+    cut: bool,
+    /// Fill disks.
+    #[arg(long)]
+    disk_full: bool,
+    /// Step wall clocks.
+    #[arg(long)]
+    clock: bool,
+    /// Make each process a host of its own; cuts are between hosts then.
+    #[arg(long)]
     pub namespaces: bool,
     /// The callers.
+    #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1_000))]
     pub callers: usize,
     /// The ids per second of all callers, at most.
+    #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub rate: u64,
-    /// The command that repeats it.
-    pub command: String,
+    /// How to print the report.
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
 }
 
-/// Where a run is, for who watches.
-pub type Progress<'a> = &'a (dyn Fn(&str) + Sync);
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Victim {
+    Coordinator,
+    Participant,
+    Database,
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    let seconds = |unit, factor| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor);
+    match seconds('s', 1).or_else(|| seconds('m', 60)) {
+        Some(seconds @ 1..=86_400) => Ok(Duration::from_secs(seconds)),
+        _ => Err("give 1s to 86400s, written like 60s or 30m".to_owned()),
+    }
+}
+
+impl Options {
+    /// The kinds of faults to inject.
+    pub fn kinds(&self) -> Vec<Kind> {
+        let killed = |victim| {
+            self.kill
+                .as_ref()
+                .is_some_and(|named| named.is_empty() || named.contains(&victim))
+        };
+        let has_database = self.ledgers.contains(&Kept::Postgres);
+        let possible = Kind::ALL
+            .into_iter()
+            .filter(|kind| has_database || *kind != Kind::KillDatabase);
+        let chosen: Vec<Kind> = possible
+            .clone()
+            .filter(|kind| match kind {
+                Kind::KillCoordinator => killed(Victim::Coordinator),
+                Kind::KillParticipant => killed(Victim::Participant),
+                Kind::KillDatabase => killed(Victim::Database),
+                Kind::Pause => self.pause,
+                Kind::Cut => self.cut,
+                Kind::DiskFull => self.disk_full,
+                Kind::Clock => self.clock,
+            })
+            .collect();
+        if chosen.is_empty() {
+            return possible.collect();
+        }
+        chosen
+    }
+
+    /// The command that repeats the run.
+    fn command() -> String {
+        let words: Vec<String> = std::env::args().skip(1).collect();
+        let profile = if cfg!(debug_assertions) { "" } else { "--release " };
+        format!(
+            "cargo run {profile}-p covenant-tests --bin chaos -- {}",
+            words.join(" ")
+        )
+    }
+}
 
 /// Runs it to its end. If a claim does not hold, the directory is kept and named in the report.
-///
-/// # Errors
-/// If it could not be carried through; where its directory is stands in the error.
-pub async fn run(options: &Options, progress: Progress<'_>) -> Result<Report> {
-    ensure!(options.participants >= 2, "a transfer needs 2 participants");
+pub async fn run(options: &Options) -> Result<Summary> {
+    let kills_database = options.kill.iter().flatten().any(|who| *who == Victim::Database);
+    ensure!(
+        !kills_database || options.ledgers.contains(&Kept::Postgres),
+        "--kill database needs a ledger that is kept in one: --ledgers sled,postgres"
+    );
     let most = options.rate.saturating_mul(options.duration.as_secs());
     ensure!(
         most <= MAX_ASKED,
         "--rate times --duration is {most} ids; the bound is {MAX_ASKED}: give a lower --rate"
     );
-    let directory = scratch()?;
-    // Faults wait on conditions, whose futures stay on one thread.
-    let run = LocalSet::new()
-        .run_until(carry_through(options, directory.path(), progress))
-        .await;
-    match run {
-        Ok((mut report, history)) => {
-            if report.verdict() == Verdict::Violated {
-                let kept = directory.keep();
-                std::fs::write(kept.join("history.json"), serde_json::to_vec(&history)?)?;
-                report.kept = Some(kept);
-            }
-            Ok(report)
-        }
-        Err(error) => {
-            let kept = directory.keep();
-            Err(error.context(format!(
-                "the run was not carried through; its directory is {}; again: {}",
-                kept.display(),
-                options.command
-            )))
-        }
+    let directory = scratch()?.keep();
+    let summary = carry_through(options, &directory).await;
+    let summary =
+        summary.with_context(|| format!("kept in {}; again: {}", directory.display(), Options::command()))?;
+    if summary.verdict() != Verdict::Violated {
+        std::fs::remove_dir_all(directory)?;
     }
+    Ok(summary)
 }
 
-async fn carry_through(
-    options: &Options,
-    directory: &Path,
-    progress: Progress<'_>,
-) -> Result<(Report, Vec<Asked>)> {
-    let with_disks = options.kinds.contains(&Kind::DiskFull);
+async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     progress("starting");
-    let kept: Vec<Kept> = options
-        .kept
-        .iter()
-        .copied()
-        .cycle()
-        .take(options.participants)
-        .collect();
+    let (kinds, participants) = (options.kinds(), options.participants);
+    let kept = Vec::from_iter(options.ledgers.iter().copied().cycle().take(participants));
+    let with_disks = kinds.contains(&Kind::DiskFull);
     let nodes = Nodes::start(directory, &kept, with_disks, options.namespaces).await?;
-    let nodes = Arc::new(nodes);
     let scope = Scope {
         seed: options.seed,
         duration_ms: u64::try_from(options.duration.as_millis())?,
-        participants: options.participants,
-        databases: (0..kept.len())
-            .filter(|number| kept[*number] == Kept::Postgres)
-            .collect(),
+        participants,
+        databases: (0..participants).filter(|n| kept[*n] == Kept::Postgres).collect(),
         caller_lines: nodes.lines.caller_lines(),
         as_hosts: options.namespaces,
-        kinds: options.kinds.clone(),
+        kinds,
     };
     let faults = plan::plan(&scope);
-    let began = Instant::now();
-    let counts = Arc::<Counts>::default();
-    let callers = callers(options, &nodes, began + options.duration, &counts)?;
-    let injecting = inject_all(&nodes, &counts, &faults, began);
-    let (met, mut history) = watched(options, began, &counts, progress, injecting, callers).await?;
+    let (met, mut history) = load_and_inject(options, &nodes, &faults).await?;
 
     progress("mending");
     let mended_ms = mend(&nodes).await?;
     progress(&format!("asking for {} ids", history.len()));
-    ask_all(&nodes.client, &mut history, When::Mended).await?;
+    ask_all(&nodes.client, &mut history, When::Mended).await;
     quiet(&nodes).await?;
     progress("killing and starting everything once more");
     nodes.kill_and_start_all().await?;
     quiet(&nodes).await?;
-    ask_all(&nodes.client, &mut history, When::Restarted).await?;
+    ask_all(&nodes.client, &mut history, When::Restarted).await;
     progress("looking at what is left");
     let ends = ends(&nodes, directory, history.len()).await?;
-    let report = Report {
-        seed: options.seed,
-        duration_ms: scope.duration_ms,
-        participants: options.participants,
-        callers: options.callers,
-        command: options.command.clone(),
-        injected: Injections::count(&options.kinds, &met, &nodes).await?,
-        load: super::report::Told::count(&history),
-        mended_ms,
-        logs: ends.logs.clone(),
-        checks: checker::check(&history, options.participants, &ends),
-        plan: faults,
-        kept: None,
+    let mut summary = Summary {
+        checks: checker::check(&history, participants, &ends),
+        kinds: scope.kinds,
+        figures: json!({
+            "seed": options.seed,
+            "duration_ms": scope.duration_ms,
+            "participants": participants,
+            "callers": options.callers,
+            "command": Options::command(),
+            "injected": summary::injected(&faults, &met, &nodes).await?,
+            "load": summary::load(&history),
+            "mended_ms": mended_ms,
+            "logs": ends.logs,
+            "kept": null,
+        }),
+        faults: faults.into_iter().zip(met).collect(),
     };
-    Ok((report, history))
+    if summary.verdict() == Verdict::Violated {
+        std::fs::write(directory.join("history.json"), serde_json::to_vec(&history)?)?;
+        summary.figures["kept"] = json!(directory);
+    }
+    Ok(summary)
 }
 
-fn callers(
+/// Runs the callers and the faults. Returns whether each fault hit anything, and what the callers were told.
+async fn load_and_inject(
     options: &Options,
     nodes: &Nodes,
-    until: Instant,
-    counts: &Arc<Counts>,
-) -> Result<JoinSet<Vec<Asked>>> {
-    let load = Load {
-        seed: options.seed,
-        callers: options.callers,
-        rate: options.rate,
-        participants: options.participants,
-        until,
-    };
-    let clients = (nodes.lines.of_callers().iter())
-        .map(|url| Client::new(url))
-        .collect::<Result<Vec<_>, _>>()?;
-    let mut callers = JoinSet::new();
-    for caller in 0..options.callers {
-        let client = clients[caller % clients.len()].clone();
-        callers.spawn(load::call(load, caller, client, Arc::clone(counts)));
-    }
-    Ok(callers)
-}
-
-/// Waits for the callers and the faults, and says how far it is.
-async fn watched(
-    options: &Options,
-    began: Instant,
-    counts: &Counts,
-    progress: Progress<'_>,
-    mut injecting: JoinSet<Result<Met>>,
-    mut callers: JoinSet<Vec<Asked>>,
-) -> Result<(Vec<Met>, Vec<Asked>)> {
-    let (mut injected, mut history) = (Vec::new(), Vec::new());
-    let mut second = tokio::time::interval(Duration::from_secs(1));
-    loop {
-        tokio::select! {
-            Some(fault) = injecting.join_next() => injected.push(fault??),
-            Some(asked) = callers.join_next() => history.extend(asked?),
-            _ = second.tick() => {
-                let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
-                progress(&format!(
-                    "{} of {} s: {} faults over; {} sent, {} committed, {} aborted, {} calls without an answer",
-                    began.elapsed().as_secs(),
-                    options.duration.as_secs(),
-                    injected.len(),
-                    load(&counts.asked),
-                    load(&counts.committed),
-                    load(&counts.aborted),
-                    load(&counts.open),
-                ));
-            }
-            else => return Ok((injected, history)),
-        }
-        if injecting.is_empty() && callers.is_empty() {
-            return Ok((injected, history));
-        }
-    }
-}
-
-fn inject_all(
-    nodes: &Arc<Nodes>,
-    counts: &Arc<Counts>,
     faults: &[Fault],
-    began: Instant,
-) -> JoinSet<Result<Met>> {
-    let mut injecting = JoinSet::new();
-    for fault in faults {
-        let (nodes, counts, fault) = (Arc::clone(nodes), Arc::clone(counts), *fault);
-        injecting.spawn_local(async move {
-            tokio::time::sleep_until(began + Duration::from_millis(fault.at_ms)).await;
-            let met = inject(&nodes, &counts, fault)
-                .await
-                .with_context(|| format!("injecting {fault:?}"))?;
-            Ok(Met { fault, met })
-        });
+) -> Result<(Vec<bool>, Vec<Asked>)> {
+    let (began, counts) = (Instant::now(), Arc::<Counts>::default());
+    let clients = nodes.lines.of_callers().into_iter().map(|url| Client::new(&url));
+    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+    let (mut callers, until) = (JoinSet::new(), began + options.duration);
+    for (caller, client) in (0..options.callers).zip(clients.into_iter().cycle()) {
+        let calls = callers::call(options.clone(), until, caller, client, counts.clone());
+        callers.spawn(calls);
     }
-    injecting
+    let injecting = try_join_all(faults.iter().map(async |fault| {
+        tokio::time::sleep_until(began + Duration::from_millis(fault.at_ms)).await;
+        let met = inject(nodes, &counts, *fault).await;
+        met.with_context(|| format!("injecting {fault:?}"))
+    }));
+    let mut all = std::pin::pin!(async { Ok((injecting.await?, callers.join_all().await.concat())) });
+    loop {
+        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        let [sent, committed, aborted, open] =
+            [&counts.asked, &counts.committed, &counts.aborted, &counts.open].map(load);
+        let (now, end) = (began.elapsed().as_secs(), options.duration.as_secs());
+        progress(&format!(
+            "{now} of {end} s: {sent} sent, {committed} committed, {aborted} aborted, {open} unanswered"
+        ));
+        if let Ok(ended) = tokio::time::timeout(Duration::from_secs(1), &mut all).await {
+            return ended;
+        }
+    }
 }
 
 /// Makes sure that every process runs and waits until everything has ended: the milliseconds that took.
@@ -270,12 +289,7 @@ async fn open(client: &Client) -> Result<Vec<View>> {
 async fn quiet(nodes: &Nodes) -> Result<()> {
     wait_until("everything to end", QUIET_TIMEOUT, async || {
         let open = open(&nodes.client).await?;
-        ensure!(
-            open.is_empty(),
-            "{} transactions are open, the first {:?}",
-            open.len(),
-            open[0]
-        );
+        ensure!(open.is_empty(), "{} are open: {:?}", open.len(), open[0]);
         for node in &nodes.participants {
             let holds = LedgerReader::new(&node.name, &node.url())?.holds().await?;
             ensure!(holds.is_empty(), "{} holds {holds:?}", node.name);
@@ -290,31 +304,17 @@ async fn quiet(nodes: &Nodes) -> Result<()> {
     .await
 }
 
-/// Asks for every id; one that was never run is sent once more.
-async fn ask_all(client: &Client, history: &mut Vec<Asked>, when: When) -> Result<()> {
-    let mut waiting = std::mem::take(history).into_iter();
-    let mut asking = JoinSet::new();
-    loop {
-        while asking.len() < ASKING {
-            let Some(asked) = waiting.next() else { break };
-            asking.spawn(ask_again(client.clone(), asked, when));
+/// Asks for every id; one that has no outcome is sent once more.
+async fn ask_all(client: &Client, history: &mut [Asked], when: When) {
+    let ask = async |asked: &mut Asked| {
+        let said = Said::of(&client.get(&asked.id, Some(asked.created), PATIENCE).await);
+        asked.answered(when, said.clone());
+        if !said.is_final() {
+            let said = Said::of(&client.execute(&asked.transaction(), PATIENCE).await);
+            asked.answered(when, said);
         }
-        match asking.join_next().await {
-            Some(asked) => history.push(asked?),
-            None => return Ok(()),
-        }
-    }
-}
-
-async fn ask_again(client: Client, mut asked: Asked, when: When) -> Asked {
-    let said = Said::of(&client.get(&asked.id, Some(asked.created), PATIENCE).await);
-    let is_final = said.is_final();
-    asked.answered(when, said);
-    if !is_final {
-        let said = Said::of(&client.execute(&asked.transaction(), PATIENCE).await);
-        asked.answered(when, said);
-    }
-    asked
+    };
+    stream::iter(history).for_each_concurrent(ASKING, ask).await;
 }
 
 /// What is left, and then the stop.
@@ -342,11 +342,14 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
         let role = entries.map_or("coordinator", |_| "ledger");
         logs.push(LogSize {
             process: node.name.clone(),
-            bytes: bytes_in(node.data_dir())?,
+            bytes: disk_bytes(node.data_dir())?,
             kept: entries.map_or(ids, |ledger| ledger.entries.len()) as u64,
             replayed: match node.kept {
-                Kept::Python => offline::pages_to_replay(node.data_dir())?,
-                Kept::Sled | Kept::Postgres => offline::records_to_replay(node.data_dir(), role)?,
+                // Pages of SQLite's own log, which a clean stop removes.
+                Kept::Python => {
+                    (node.data_dir().join("ledger.db-wal").metadata()).map_or(0, |log| log.len() / 4096)
+                }
+                _ => Log::read(node.data_dir(), role)?.records.len() as u64,
             },
             starts: life.lives as u64,
         });
@@ -370,19 +373,6 @@ async fn left_in(name: &str, url: &str) -> Result<Option<String>> {
         (!is_clean)
             .then(|| format!("{name} left {prepared} transactions prepared and {announced} announced")),
     )
-}
-
-fn bytes_in(directory: &Path) -> Result<u64> {
-    let mut bytes = 0;
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        bytes += if entry.file_type()?.is_dir() {
-            bytes_in(&entry.path())?
-        } else {
-            entry.metadata()?.len()
-        };
-    }
-    Ok(bytes)
 }
 
 /// The processes that were started on a directory.

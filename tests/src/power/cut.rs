@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use super::disk::{Disk, Node};
-use super::tear::{self, Dice, Survival};
-use super::trace::{Change, Event};
+use super::disk_model::{Disk, Node};
+use super::events::{Change, Event};
+use super::tear::{self, Survival};
 use crate::binary::scratch;
+use crate::chaos::dice::Dice;
 
 /// How many events of a process count as its start: what opening a log does to it, and the first force.
 const START_EVENTS: usize = 150;
@@ -43,7 +43,6 @@ pub struct Moments {
 
 impl Moments {
     /// Of these events, with the times of the answers.
-    #[must_use]
     pub fn of(events: &[Event], answers_ns: impl IntoIterator<Item = u64>) -> Self {
         let mut starts: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
         let mut sync_ends = Vec::new();
@@ -84,9 +83,8 @@ impl Moments {
 }
 
 /// The point of this number.
-#[must_use]
 pub fn point(seed: u64, number: usize, nodes: &[&str], moments: &Moments, events: usize) -> Point {
-    let mut dice = Dice::new(seed.wrapping_mul(0x0100_0000_01B3) ^ number as u64);
+    let mut dice = Dice::seeded(seed.wrapping_mul(0x0100_0000_01B3) ^ number as u64);
     let event = moments.choose(events, &mut dice);
     let alike = Survival::any(&mut dice);
     let alone = dice.below(nodes.len());
@@ -110,9 +108,8 @@ pub fn point(seed: u64, number: usize, nodes: &[&str], moments: &Moments, events
 }
 
 /// The point of this number for one node alone, at one of these events.
-#[must_use]
 pub fn point_of(seed: u64, number: usize, node: &str, events: &[usize]) -> Point {
-    let mut dice = Dice::new(seed.wrapping_mul(0x0100_0000_01B3) ^ number as u64);
+    let mut dice = Dice::seeded(seed.wrapping_mul(0x0100_0000_01B3) ^ number as u64);
     let event = events.get(dice.below(events.len())).copied().unwrap_or(0);
     let survival = HashMap::from([(node.to_owned(), Survival::any(&mut dice))]);
     Point {
@@ -174,29 +171,18 @@ impl Cuts<'_> {
     ) -> Result<Report> {
         let mut points: Vec<&Point> = self.points.iter().collect();
         points.sort_by_key(|point| point.event);
-        let (report, done) = (Mutex::new(Report::default()), AtomicUsize::new(0));
+        let (mut report, done) = (Report::default(), AtomicUsize::new(0));
+        let count = &|| progress(done.fetch_add(1, Ordering::Relaxed) + 1);
         std::thread::scope(|scope| {
-            let workers: Vec<_> = (0..self.jobs)
-                .map(|worker| {
-                    let points = points.iter().copied().skip(worker).step_by(self.jobs);
-                    let (report, done) = (&report, &done);
-                    scope.spawn(move || -> Result<()> {
-                        let found = self.work(points, judge, &|| {
-                            progress(done.fetch_add(1, Ordering::Relaxed) + 1)
-                        })?;
-                        report.lock().unwrap_or_else(PoisonError::into_inner).add(found);
-                        Ok(())
-                    })
-                })
-                .collect();
-            for worker in workers {
-                worker
-                    .join()
-                    .map_err(|_| anyhow::anyhow!("a worker panicked"))??;
+            let spawn = |worker| {
+                let points = points.iter().copied().skip(worker).step_by(self.jobs);
+                scope.spawn(move || self.work(points, judge, count))
+            };
+            for worker in Vec::from_iter((0..self.jobs).map(spawn)) {
+                report.add(worker.join().expect("no worker panics")?);
             }
             anyhow::Ok(())
         })?;
-        let mut report = report.into_inner().unwrap_or_else(PoisonError::into_inner);
         report.failures.sort();
         Ok(report)
     }
@@ -244,9 +230,6 @@ impl Cuts<'_> {
 }
 
 /// The disk after this event.
-///
-/// # Errors
-/// If the events do not fit together.
 pub fn disk_at(base: &Disk, events: &[Event], event: usize) -> Result<Disk> {
     let mut disk = base.clone();
     for event in &events[..=event] {
@@ -257,9 +240,6 @@ pub fn disk_at(base: &Disk, events: &[Event], event: usize) -> Result<Disk> {
 
 impl Point {
     /// Builds its image in a directory that is there or can be made.
-    ///
-    /// # Errors
-    /// If the events do not fit together, or what the operating system says.
     pub fn image(&self, base: &Disk, events: &[Event], into: &Path) -> Result<()> {
         let disk = disk_at(base, events, self.event)?;
         tear::write(&disk, &self.survival, &mut self.dice.clone(), into)

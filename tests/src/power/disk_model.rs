@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
-use super::trace::{Change, Event};
+use super::events::{Change, Event};
 
 /// Number of a file or a directory, never used twice.
 pub type Id = usize;
@@ -86,18 +86,24 @@ pub fn rename<'a>(names: &mut BTreeMap<String, Id>, namings: impl IntoIterator<I
     }
 }
 
+/// `Vec::resize` with zeros, without its loop over single bytes, which is slow in a debug build.
+pub fn resize(content: &mut Vec<u8>, length: usize) {
+    content.truncate(length);
+    content.append(&mut vec![0; length - content.len()]);
+}
+
 /// Makes one change of a file's content.
 pub fn apply(content: &mut Vec<u8>, change: &Change) {
     match change {
         Change::Written { offset, bytes } => {
             let end = offset + bytes.len();
             if content.len() < end {
-                content.resize(end, 0);
+                resize(content, end);
             }
             content[*offset..end].copy_from_slice(bytes);
         }
-        Change::Length(length) => content.resize(*length, 0),
-        Change::Extended(length) => content.resize(content.len().max(*length), 0),
+        Change::Length(length) => resize(content, *length),
+        Change::Extended(length) => resize(content, content.len().max(*length)),
         Change::Hole { offset, bytes } => {
             let end = content.len().min(offset + bytes);
             let start = end.min(*offset);
@@ -119,9 +125,6 @@ impl Default for Disk {
 
 impl Disk {
     /// A disk on which everything that is below `path` is durable.
-    ///
-    /// # Errors
-    /// If it cannot be read.
     pub fn of(path: &Path) -> Result<Self> {
         let mut disk = Self::default();
         disk.take(path, ROOT)?;
@@ -153,7 +156,6 @@ impl Disk {
     }
 
     /// A file or directory.
-    #[must_use]
     pub fn node(&self, id: Id) -> &Node {
         &self.nodes[id]
     }
@@ -179,19 +181,13 @@ impl Disk {
 
     /// The directory above a path, and the last name of it.
     fn above(&self, path: &Path) -> Result<(Id, String)> {
-        let mut parts: Vec<String> = path
-            .iter()
-            .map(|part| part.to_string_lossy().into_owned())
-            .collect();
-        let name = parts.pop().context("the root has no name")?;
+        let name = path.file_name().context("the root has no name")?;
         let mut id = ROOT;
-        for part in parts {
-            let names = &self.directory(id)?.now;
-            id = *names
-                .get(&part)
-                .with_context(|| format!("{} is in no directory", path.display()))?;
+        for part in path.parent().into_iter().flatten() {
+            let found = self.directory(id)?.now.get(&*part.to_string_lossy());
+            id = *found.with_context(|| format!("{} is in no directory", path.display()))?;
         }
-        Ok((id, name))
+        Ok((id, name.to_string_lossy().into()))
     }
 
     fn by_number(&self, event: &Event) -> Result<Id> {

@@ -9,41 +9,22 @@ use anyhow::{Context, Result, bail, ensure};
 
 const HEADER_BYTES: usize = 40;
 
-/// One thing that was done to a file or a directory. Files are named by inode number, as the machine had it.
+/// One thing that was done to a file or a directory. Files are named by inode number, and paths are below the root.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum Change {
     /// A file or a directory was opened, or made by opening it.
-    Opened {
-        /// Its path below the root.
-        path: PathBuf,
-        /// Whether this made it.
-        made: bool,
-    },
+    Opened { path: PathBuf, made: bool },
     /// Bytes were written.
-    Written {
-        /// Where.
-        offset: usize,
-        /// They.
-        bytes: Vec<u8>,
-    },
+    Written { offset: usize, bytes: Vec<u8> },
     /// The length was set.
     Length(usize),
     /// A hole was punched.
-    Hole {
-        /// Where.
-        offset: usize,
-        /// How long it is.
-        bytes: usize,
-    },
+    Hole { offset: usize, bytes: usize },
     /// The length became at least this.
     Extended(usize),
     /// A name was changed.
-    Renamed {
-        /// The old path below the root.
-        from: PathBuf,
-        /// The new one.
-        to: PathBuf,
-    },
+    Renamed { from: PathBuf, to: PathBuf },
     /// A name was removed.
     Removed(PathBuf),
     /// A directory was made.
@@ -68,16 +49,12 @@ pub struct Event {
 }
 
 /// The time on the clock of the traces.
-#[must_use]
 pub fn now_ns() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
 
 /// Reads all traces in a directory; `root` is what the processes were told is theirs, without symbolic links.
-///
-/// # Errors
-/// If a trace is not one of the shim's.
 pub fn read(traces: &Path, root: &Path) -> Result<Vec<Event>> {
     let mut events = Vec::new();
     for entry in std::fs::read_dir(traces)? {

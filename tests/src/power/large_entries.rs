@@ -8,15 +8,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use covenant_journal::{Journal, Options};
+use anyhow::{Context, Result, ensure};
+use covenant_journal::Options;
 
 use super::cut::{Cuts, Moments, Point, Report, point};
-use super::disk::Disk;
+use super::disk_model::Disk;
+use super::events::now_ns;
 use super::shim::{Fdatasync, Shim};
-use super::tear::Dice;
-use super::trace::now_ns;
 use crate::binary::{example, scratch};
+use crate::chaos::dice::Dice;
+use crate::offline::Log;
 
 /// The journal's directory below the root.
 const NODE: &str = "journal";
@@ -81,7 +82,7 @@ fn store(shim: &Shim, root: &Path, seed: u64, entries: usize, stored: Stored) ->
         .context("the example `store` did not start")?;
     let mut ask = child.stdin.take().context("it has a stdin")?;
     let mut answers = BufReader::new(child.stdout.take().context("it has a stdout")?).lines();
-    let (mut dice, mut told) = (Dice::new(seed), Vec::new());
+    let (mut dice, mut told) = (Dice::seeded(seed), Vec::new());
     for number in 0..entries {
         let bytes = RECORD_BYTES.0 + dice.below(RECORD_BYTES.1);
         writeln!(ask, "{bytes}")?;
@@ -102,23 +103,12 @@ fn check(image: &Path, told: u64, stored: Stored) -> Result<()> {
     if stored == Stored::Whole {
         options.open_timeout = OPEN_TIMEOUT;
     }
-    let opened = Journal::open(&image.join(NODE), options).context("it does not open")?;
-    opened
-        .refuse_lost_tail()
-        .context("no cut alone loses what was forced")?;
     let mut last = 0;
-    for replayed in opened.replay {
-        let envelope = replayed?
-            .record
-            .map_err(|damaged| anyhow!("record {} is damaged: {}", last + 1, damaged.why))?;
+    for record in Log::read_with(&image.join(NODE), options)?.records {
         last += 1;
-        ensure!(
-            envelope.payload.iter().all(|byte| *byte == last as u8),
-            "record {last} is another one"
-        );
+        let is_right = record.payload == vec![last as u8; record.payload.len()];
+        ensure!(is_right, "record {last} is another one");
     }
-    drop(opened.archive);
-    opened.journal.close()?;
     ensure!(
         last >= told,
         "record {told} was told to be durable, and the log ends at {last}"

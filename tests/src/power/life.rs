@@ -13,10 +13,10 @@ use anyhow::{Context, Result, anyhow, ensure};
 use covenant_journal::{Journal, Options};
 use tempfile::TempDir;
 
+use super::events::now_ns;
 use super::shim::{Fdatasync, Shim};
-use super::tear::Dice;
-use super::trace::now_ns;
 use crate::binary::scratch;
+use crate::chaos::dice::Dice;
 
 /// The journal's directory below the root.
 pub(super) const NODE: &str = "journal";

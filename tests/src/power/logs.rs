@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use covenant_codec::ids::from_xid;
-use covenant_journal::{Journal, Options};
 use covenant_proto::log::v1::{
     CoordinatorRecordKind, LedgerEntry, LedgerPosition, LedgerPrepared, LedgerRecordKind, OutcomeRecord,
     StoredVote,
 };
 use prost::Message;
 
-use crate::checks::Told;
+use crate::checks::{Caller, Told};
 use crate::cluster::{LEDGER_A, LEDGER_B};
+use crate::offline::Log;
 
 type XidBytes = Vec<u8>;
 
@@ -47,43 +47,6 @@ struct LedgerLog {
     position: u64,
 }
 
-struct Record {
-    kind: i32,
-    xid: XidBytes,
-    id: String,
-    payload: Vec<u8>,
-}
-
-/// All records and archive items of a log, and the LSN of its last record.
-fn read(data_dir: &Path, role: &str) -> Result<(Vec<Record>, Vec<Vec<u8>>, u64)> {
-    // With the bound of a server's start: what is longer hangs for a server, too.
-    let opened = Journal::open(data_dir, Options::new(role)).context("it does not open")?;
-    opened
-        .refuse_lost_tail()
-        .context("no cut alone loses what was forced")?;
-    let mut records = Vec::new();
-    for replayed in opened.replay {
-        let envelope = replayed?
-            .record
-            .map_err(|damaged| anyhow!("a record is damaged: {}", damaged.why))?;
-        records.push(Record {
-            kind: envelope.head.kind.into(),
-            xid: envelope.head.xid.map(|xid| xid.to_vec()).unwrap_or_default(),
-            id: envelope.head.transaction_id.map(String::from).unwrap_or_default(),
-            payload: envelope.payload,
-        });
-    }
-    let start = opened.archive.start();
-    let mut items = Vec::new();
-    for item in opened.archive.scan(start) {
-        items.push(item?.1);
-    }
-    drop(opened.archive);
-    let last_lsn = opened.journal.durable_lsn();
-    opened.journal.close()?;
-    Ok((records, items, last_lsn))
-}
-
 fn decision(id: String, outcome: OutcomeRecord) -> Decision {
     let yes = |branch: &covenant_proto::log::v1::StoredBranch| branch.vote() == StoredVote::Yes;
     Decision {
@@ -100,29 +63,22 @@ fn decision(id: String, outcome: OutcomeRecord) -> Decision {
 
 impl CoordinatorLog {
     fn read(data_dir: &Path) -> Result<Self> {
-        let (records, items, last_lsn) = read(data_dir, "coordinator")?;
+        let stored = Log::read(data_dir, "coordinator")?;
         let mut log = Self {
-            last_lsn,
+            last_lsn: stored.last_lsn,
             ..Self::default()
         };
-        for record in records {
-            let kind = CoordinatorRecordKind::try_from(record.kind);
-            if kind == Ok(CoordinatorRecordKind::End) {
-                log.ended.insert(record.xid);
-                continue;
+        for record in stored.records {
+            match CoordinatorRecordKind::try_from(record.kind) {
+                Ok(CoordinatorRecordKind::End) => log.ended.extend([record.xid]),
+                Ok(CoordinatorRecordKind::Commit | CoordinatorRecordKind::Abort) => {
+                    let outcome = OutcomeRecord::decode(&record.payload[..])?;
+                    log.add(record.xid, decision(record.id, outcome))?;
+                }
+                _ => {}
             }
-            if !matches!(
-                kind,
-                Ok(CoordinatorRecordKind::Commit | CoordinatorRecordKind::Abort)
-            ) {
-                continue;
-            }
-            log.add(
-                record.xid,
-                decision(record.id, OutcomeRecord::decode(&record.payload[..])?),
-            )?;
         }
-        for item in items {
+        for item in stored.archive {
             let outcome = OutcomeRecord::decode(&item[..])?;
             let xid = outcome.xid.context("an archived outcome has an xid")?;
             let xid = from_xid(xid);
@@ -148,9 +104,9 @@ impl CoordinatorLog {
 
 impl LedgerLog {
     fn read(data_dir: &Path) -> Result<Self> {
-        let (records, items, _) = read(data_dir, "ledger")?;
+        let stored = Log::read(data_dir, "ledger")?;
         let mut log = Self::default();
-        for record in records {
+        for record in stored.records {
             match LedgerRecordKind::try_from(record.kind) {
                 Ok(LedgerRecordKind::Prepared) => {
                     let prepared = LedgerPrepared::decode(&record.payload[..])?;
@@ -170,7 +126,7 @@ impl LedgerLog {
                 Ok(_) | Err(_) => {}
             }
         }
-        for item in items {
+        for item in stored.archive {
             let entry = LedgerEntry::decode(&item[..])?;
             if !entry.xid.is_empty() {
                 log.committed.insert(entry.xid);
@@ -185,20 +141,8 @@ impl LedgerLog {
     }
 }
 
-/// What a caller was told of a transfer between the two ledgers, by the time of a cut.
-#[derive(Clone, Debug)]
-pub struct Promise {
-    /// The transaction's id.
-    pub id: String,
-    /// What it was told.
-    pub told: Told,
-}
-
 /// Opens the three logs of an image and judges them together.
-///
-/// # Errors
-/// The first thing that does not hold.
-pub fn check<'a>(image: &Path, promises: impl IntoIterator<Item = &'a Promise>) -> Result<()> {
+pub fn check(image: &Path, callers: &[Caller]) -> Result<()> {
     let coordinator = CoordinatorLog::read(&image.join("c1")).context("the coordinator's log")?;
     let ledger =
         |name: &str| LedgerLog::read(&image.join(name)).with_context(|| format!("the log of {name}"));
@@ -211,22 +155,15 @@ pub fn check<'a>(image: &Path, promises: impl IntoIterator<Item = &'a Promise>) 
     for decision in coordinator.decisions.values() {
         by_id.entry(&decision.id).or_default().push(decision);
     }
-    for promise in promises {
-        let known = by_id.get(promise.id.as_str()).map_or(&[][..], Vec::as_slice);
+    for caller in callers {
+        let known = by_id.get(caller.id.as_str()).map_or(&[][..], Vec::as_slice);
         let commits = known.iter().filter(|decision| decision.committed).count();
-        match promise.told {
-            Told::Committed => ensure!(
-                commits == 1,
-                "S11: the caller of {} was told COMMITTED, and the log has {commits} COMMIT of it",
-                promise.id
-            ),
-            Told::Aborted => ensure!(
-                commits == 0 && !known.is_empty(),
-                "S11: the caller of {} was told ABORTED, and the log has {known:?}",
-                promise.id
-            ),
-            Told::Nothing => ensure!(commits <= 1, "S15: {} has {commits} COMMIT", promise.id),
-        }
+        let agrees = match caller.told {
+            Told::Committed => commits == 1,
+            Told::Aborted => commits == 0 && !known.is_empty(),
+            Told::Nothing => commits <= 1,
+        };
+        ensure!(agrees, "S11: {caller:?}, and the log has {known:?}");
     }
     Ok(())
 }

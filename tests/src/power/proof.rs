@@ -6,33 +6,61 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+use clap::builder::RangedU64ValueParser;
 use covenant_participant::config::DIAL_CAP_MS;
 use covenant_rules::Limits;
 use serde::Serialize;
 
 use super::cut::{Cuts, Moments, Point, Report, point};
-use super::disk::Disk;
-use super::logs::{self, Promise};
-use super::recording::{Load, NODES, Recording, small_checkpoints};
+use super::disk_model::Disk;
+use super::events::{Change, Event};
+use super::logs;
+use super::recording::{NODES, Recording};
 use super::shim::{Fdatasync, Shim};
-use super::trace::{Change, Event};
-use crate::checks::Caller;
-use crate::cluster::Plan;
-use crate::{Transfer, Who};
+use crate::Transfer;
+use crate::report::{Format, counted, progress};
 
-/// How much is checked.
-#[derive(Clone, Debug)]
-pub struct Extent {
-    /// What is recorded.
-    pub load: Load,
-    /// Images whose logs are opened.
+/// What is recorded and how much of it is checked.
+#[derive(Parser)]
+#[command(about = "Cut the power of a cluster under load and check what is left")]
+pub struct Options {
+    /// Tests let it lie, to show that the proof can fail.
+    #[arg(skip = Fdatasync::Works)]
+    pub fdatasync: Fdatasync,
+    /// Of the load and of every point.
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Images whose three logs are opened and judged.
+    #[arg(long, default_value_t = 3_000, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     pub points: usize,
-    /// Images on which the three servers are started.
-    pub starts: usize,
-    /// Images of each of these starts.
+    /// Images on which the three servers are started; a 30th of the points if not given.
+    #[arg(long)]
+    pub starts: Option<usize>,
+    /// Images of the power going again, for each of these starts.
+    #[arg(long, default_value_t = 10)]
     pub points_of_a_start: usize,
-    /// Threads.
+    /// Transfers in the load.
+    #[arg(long, default_value_t = 2_000, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    pub transfers: usize,
+    /// Callers at a time.
+    #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    pub callers: usize,
+    /// How often a node is cut off or stopped during the load, and started again.
+    #[arg(long, default_value_t = 24)]
+    pub outages: usize,
+    /// Threads that build and open images.
+    #[arg(long, default_value_t = 2, value_parser = RangedU64ValueParser::<usize>::new().range(1..=64))]
     pub jobs: usize,
+    /// Replays one point of a recording that was kept.
+    #[arg(long, requires = "point")]
+    pub recording: Option<PathBuf>,
+    /// The point to replay.
+    #[arg(long, requires = "recording")]
+    pub point: Option<usize>,
+    /// How to print the verdict.
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
 }
 
 /// What came of it.
@@ -60,7 +88,6 @@ pub struct Verdict {
 
 impl Verdict {
     /// Whether all held.
-    #[must_use]
     pub fn holds(&self) -> bool {
         [&self.logs, &self.servers, &self.again]
             .iter()
@@ -68,55 +95,46 @@ impl Verdict {
     }
 }
 
-fn promises(recording: &Recording, point: &Point) -> Vec<Promise> {
-    let told = recording.told_by(point.event);
-    told.iter().map(super::recording::Answer::promise).collect()
-}
-
-/// Records a load and checks it. `progress` hears what is done and how much of it.
+/// Records a load and checks it.
 ///
 /// # Errors
 /// If the recording fails, or images cannot be built. What is wrong with an image stands in the verdict.
-pub async fn prove(extent: &Extent, progress: &(impl Fn(&str, usize, usize) + Sync)) -> Result<Verdict> {
-    progress("recording", 0, extent.load.transfers);
-    let (recording, run) = Recording::of(&extent.load).await.context("recording")?;
-    let mut verdict = judge(extent, &recording, progress).await?;
-    if !verdict.holds() {
-        verdict.recording = Some(run.keep());
-    }
+pub async fn prove(options: &Options) -> Result<Verdict> {
+    progress("recording");
+    let shim = Shim::compile()?;
+    let recording = Recording::of(options, &shim).await.context("recording")?;
+    let mut verdict = judge(options, &recording).await?;
+    verdict.recording = (!verdict.holds()).then(|| shim.keep());
     Ok(verdict)
 }
 
-async fn judge(
-    extent: &Extent,
-    recording: &Recording,
-    progress: &(impl Fn(&str, usize, usize) + Sync),
-) -> Result<Verdict> {
+async fn judge(options: &Options, recording: &Recording) -> Result<Verdict> {
+    let starts = options.starts.unwrap_or(options.points / 30);
     let moments = moments(recording);
-    let (seed, events) = (extent.load.seed, recording.events.len());
-    let points = (0..extent.points).map(|number| point(seed, number, &NODES, &moments, events));
+    let (seed, events) = (options.seed, recording.events.len());
+    let points = (0..options.points).map(|number| point(seed, number, &NODES, &moments, events));
     let cuts = Cuts {
         base: &Disk::default(),
         events: &recording.events,
         points: points.collect(),
-        jobs: extent.jobs,
+        jobs: options.jobs,
     };
     let logs = tokio::task::block_in_place(|| {
         cuts.run(
-            &|image, point| logs::check(image, &promises(recording, point)),
-            &|done| progress("images with their logs opened", done, extent.points),
+            &|image, point| logs::check(image, recording.told_by(point.event)),
+            &|done| counted("images with their logs opened", done, options.points),
         )
     })?;
     let (mut servers, mut again) = (Report::default(), Report::default());
-    for start in 0..extent.starts {
-        let number = extent.points + start;
+    for start in 0..starts {
+        let number = options.points + start;
         let point = point(seed, number, &NODES, &moments, events);
         servers.images += 1;
-        match started(recording, &point, seed, extent.points_of_a_start, extent.jobs).await {
+        match started(recording, &point, options).await {
             Ok(more) => again.add(more),
             Err(error) => servers.failures.push((number, format!("{error:#}"))),
         }
-        progress("images with their servers started", start + 1, extent.starts);
+        counted("images with their servers started", start + 1, starts);
     }
     let is_sync = |event: &&Event| matches!(event.change, Change::SyncEnded(_));
     let is_snapshot = |event: &&Event| match &event.change {
@@ -127,7 +145,7 @@ async fn judge(
     };
     let processes = recording.events.iter().map(|event| event.process);
     Ok(Verdict {
-        transfers: recording.answers.len(),
+        transfers: recording.callers.len(),
         events,
         syncs: recording.events.iter().filter(is_sync).count(),
         processes: processes.collect::<BTreeSet<u32>>().len(),
@@ -140,24 +158,19 @@ async fn judge(
 }
 
 fn moments(recording: &Recording) -> Moments {
-    Moments::of(
-        &recording.events,
-        recording.answers.iter().map(|answer| answer.time_ns),
-    )
+    Moments::of(&recording.events, recording.told_ns.iter().copied())
 }
 
 /// One point of a recording that was kept, once more: its logs, its servers, and cuts of their start, which is a new one.
-///
-/// # Errors
-/// What does not hold.
-pub async fn replay(recording: &Path, seed: u64, number: usize, points_of_a_start: usize) -> Result<()> {
+pub async fn replay(recording: &Path, number: usize, options: &Options) -> Result<()> {
+    let seed = options.seed;
     let recording = Recording::load(recording)?;
     let point = point(seed, number, &NODES, &moments(&recording), recording.events.len());
     let place = crate::binary::scratch()?;
     let image = place.path().join("image");
     point.image(&Disk::default(), &recording.events, &image)?;
-    logs::check(&image, &promises(&recording, &point)).with_context(|| format!("{point:?}"))?;
-    let again = started(&recording, &point, seed, points_of_a_start, 1).await?;
+    logs::check(&image, recording.told_by(point.event)).with_context(|| format!("{point:?}"))?;
+    let again = started(&recording, &point, options).await?;
     match again.failures.into_iter().next() {
         Some((_, why)) => bail!("{why}"),
         None => Ok(()),
@@ -165,25 +178,20 @@ pub async fn replay(recording: &Path, seed: u64, number: usize, points_of_a_star
 }
 
 /// The real servers on an image: they open, end what is open and hold what was told; and then the power goes again.
-async fn started(
-    recording: &Recording,
-    point: &Point,
-    seed: u64,
-    points_of_a_start: usize,
-    jobs: usize,
-) -> Result<Report> {
-    let (base, again, promises) = start(recording, point).await?;
+async fn started(recording: &Recording, point: &Point, options: &Options) -> Result<Report> {
+    let (base, again) = start(recording, point).await?;
+    let (seed, callers) = (options.seed, recording.told_by(point.event));
     let nested = Moments::of(&again, []);
-    let points = (0..points_of_a_start)
+    let points = (0..options.points_of_a_start)
         .map(|number| super::cut::point(seed ^ point.number as u64, number, &NODES, &nested, again.len()));
     let cuts = Cuts {
         base: &base,
         events: &again,
         points: points.collect(),
-        jobs,
+        jobs: options.jobs,
     };
     let mut report =
-        tokio::task::block_in_place(|| cuts.run(&|image, _| logs::check(image, &promises), &|_| {}))
+        tokio::task::block_in_place(|| cuts.run(&|image, _| logs::check(image, callers), &|_| {}))
             .with_context(|| format!("the start on {point:?}"))?;
     // A failure is replayed by the point whose start was cut.
     for (number, why) in &mut report.failures {
@@ -199,40 +207,20 @@ fn end_timeout() -> Duration {
     Duration::from_millis(DIAL_CAP_MS + Limits::default().retry_cap_ms)
 }
 
-type Started = (Disk, Vec<Event>, Vec<Promise>);
-
-async fn start(recording: &Recording, point: &Point) -> Result<Started> {
+async fn start(recording: &Recording, point: &Point) -> Result<(Disk, Vec<Event>)> {
     let shim = Shim::compile()?;
-    let mut plan = Plan::new()?;
-    let root = plan.directory().canonicalize()?;
+    let (plan, root) = shim.cluster(Fdatasync::Works)?;
     point.image(&Disk::default(), &recording.events, &root)?;
     let base = Disk::of(&root)?;
-    for who in [Who::Coordinator, Who::LedgerA, Who::LedgerB] {
-        plan = plan.with(who, |launch| small_checkpoints(who, launch));
-    }
-    plan.coordinator = shim.under(&root, plan.coordinator, Fdatasync::Works)?;
-    plan.ledger_a = shim.under(&root, plan.ledger_a, Fdatasync::Works)?;
-    plan.ledger_b = shim.under(&root, plan.ledger_b, Fdatasync::Works)?;
-    let told = recording.told_by(point.event);
-    let callers: Vec<Caller> = told.iter().map(super::recording::Answer::caller).collect();
-    let promises = promises(recording, point);
+    let callers = recording.told_by(point.event);
     let mut cluster = plan.start().await?;
     cluster.quiet(end_timeout()).await.context("after the start")?;
-    cluster.check(&callers).await?;
-    let after = Transfer {
-        timeout: Duration::from_secs(10),
-        ..Transfer::new(format!("after-{}", point.number), 1)
-    };
-    cluster
-        .commits(&after)
-        .await
-        .context("a transfer after the cut")?;
-    cluster.check(&callers).await?;
-    for who in [Who::LedgerA, Who::LedgerB, Who::Coordinator] {
-        cluster.server(who).stop_cleanly().await?;
-    }
+    cluster.check(callers).await?;
+    cluster.commits(&Transfer::new("after the cut", 1)).await?;
+    cluster.check(callers).await?;
+    cluster.stop().await?;
     let again = shim.events(&root)?;
     ensure!(!again.is_empty(), "nothing was recorded of the start");
-    logs::check(&root, &promises).context("after the servers had stopped")?;
-    Ok((base, again, promises))
+    logs::check(&root, callers).context("after the servers had stopped")?;
+    Ok((base, again))
 }

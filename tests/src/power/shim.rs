@@ -3,16 +3,16 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use tempfile::TempDir;
 
-use super::trace::{self, Event};
+use super::events::{self, Event};
 use crate::binary::{repository, scratch};
-use crate::os_package::require;
-use crate::server::{Launch, Server};
+use crate::cluster::Plan;
+use crate::program;
+use crate::server::Server;
 use crate::wait::wait_until;
 
 /// How long a change that is under way may take.
@@ -35,41 +35,26 @@ pub struct Shim {
 
 impl Shim {
     /// Compiles it.
-    ///
-    /// # Errors
-    /// If there is no gcc, or what it says.
     pub fn compile() -> Result<Self> {
-        require("gcc")?;
         let directory = scratch()?;
         let library = directory.path().join("shim.so");
-        let output = Command::new("gcc")
-            .args([
-                "-O2", "-Wall", "-Wextra", "-Werror", "-fPIC", "-shared", "-pthread", "-o",
-            ])
-            .arg(&library)
-            .arg(repository().join("tests/power/shim.c"))
-            .output()
-            .context("gcc did not start")?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "gcc: {said}");
+        let gcc = program("gcc -O2 -Wall -Wextra -Werror -fPIC -shared -pthread tests/power/shim.c -o");
+        gcc.arg(&library).dir(repository()).output()?;
         fs::create_dir(directory.path().join("traces"))?;
         Ok(Self { library, directory })
     }
 
     /// Where the traces are.
-    #[must_use]
     pub fn traces(&self) -> PathBuf {
         self.directory.path().join("traces")
     }
 
     /// Where all of it is.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
     /// Leaves everything where it is, and says where.
-    #[must_use]
     pub fn keep(self) -> PathBuf {
         self.directory.keep()
     }
@@ -80,9 +65,6 @@ impl Shim {
     }
 
     /// The environment of a process whose data directory is below `root`.
-    ///
-    /// # Errors
-    /// What the operating system says.
     pub fn variables(
         &self,
         root: &Path,
@@ -104,21 +86,20 @@ impl Shim {
         Ok(variables)
     }
 
-    /// A server under it.
-    ///
-    /// # Errors
-    /// As [`Shim::variables`].
-    pub fn under(&self, root: &Path, launch: Launch, fdatasync: Fdatasync) -> Result<Launch> {
-        let variables = self.variables(root, launch.data_dir(), fdatasync)?;
-        Ok(variables
-            .into_iter()
-            .fold(launch, |launch, (name, value)| launch.variable(name, value)))
+    /// A cluster under the shim, and its root. It writes checkpoints so often that many fall into a short run.
+    pub fn cluster(&self, fdatasync: Fdatasync) -> Result<(Plan, PathBuf)> {
+        let mut plan = Plan::new()?;
+        let root = plan.directory().canonicalize()?;
+        for launch in [&mut plan.coordinator, &mut plan.ledger_a, &mut plan.ledger_b] {
+            *launch = launch.clone().checkpoint_after(200);
+            for (name, value) in self.variables(&root, launch.data_dir(), fdatasync)? {
+                *launch = launch.clone().variable(name, value);
+            }
+        }
+        Ok((plan, root))
     }
 
     /// Kills a server between two changes of its files, so that its trace says exactly what was done.
-    ///
-    /// # Errors
-    /// If a change does not end, or it cannot be killed.
     pub async fn kill(&self, server: &mut Server) -> Result<()> {
         let path = self.gate(server.launch().data_dir());
         let gate = fs::OpenOptions::new().read(true).write(true).open(&path)?;
@@ -136,10 +117,7 @@ impl Shim {
     }
 
     /// Everything that was recorded so far.
-    ///
-    /// # Errors
-    /// As [`trace::read`].
     pub fn events(&self, root: &Path) -> Result<Vec<Event>> {
-        trace::read(&self.traces(), root)
+        events::read(&self.traces(), root)
     }
 }

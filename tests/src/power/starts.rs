@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::cut::{Cuts, Point, Report, disk_at, point_of};
-use super::disk::Disk;
+use super::disk_model::Disk;
+use super::events::{Change, Event};
 use super::life::{History, Life, Lived, NODE, Place};
-use super::tear::{Dice, Survival};
-use super::trace::{Change, Event};
+use super::tear::Survival;
 use crate::binary::example;
+use crate::chaos::dice::Dice;
 
 /// Records of a life that is not killed.
 const RECORDS_OF_A_LIFE: usize = 60;
@@ -157,13 +158,10 @@ impl LeftOut {
 
 impl Lives {
     /// Records so many lives, and so many starts on what was left of them.
-    ///
-    /// # Errors
-    /// If the recording fails: then a life did not start, or lost something.
     pub fn record(seed: u64, lives: usize, again: usize) -> Result<Self> {
         let program = example("life")?;
         let place = Place::new(&program)?;
-        let (mut dice, mut history, mut ran) = (Dice::new(seed), History::default(), Vec::new());
+        let (mut dice, mut history, mut ran) = (Dice::seeded(seed), History::default(), Vec::new());
         for number in 0..lives {
             let killed_after = match dice.below(3) {
                 _ if number == 0 => None,
@@ -272,7 +270,7 @@ fn start_again(program: &Path, lives: &Recorded, seed: u64, number: usize) -> Re
         records: RECORDS_AGAIN,
         killed_after: None,
     };
-    let ran = history.live(&place, &life, &mut Dice::new(seed))?;
+    let ran = history.live(&place, &life, &mut Dice::seeded(seed))?;
     // What a start did not sync may go as long as nobody syncs it: all of this short life counts as its start.
     let all = Lived {
         started_ns: u64::MAX,

@@ -13,42 +13,12 @@ use std::path::Path;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::disk::{Disk, File, Id, Node, ROOT, rename};
-use super::trace::Change;
+use super::disk_model::{Disk, File, Id, Node, ROOT, rename, resize};
+use super::events::Change;
+use crate::chaos::dice::Dice;
 
 const SECTOR_BYTES: usize = 512;
 const PAGE_BYTES: usize = 4096;
-
-/// Seeded numbers (SplitMix64): the same seed gives the same image.
-#[derive(Clone, Debug)]
-pub struct Dice(u64);
-
-impl Dice {
-    /// For this seed.
-    #[must_use]
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A number below `bound`, 0 if that is 0.
-    pub fn below(&mut self, bound: usize) -> usize {
-        // The bias of a remainder is far below what any of this could show.
-        (self.next() % (bound.max(1) as u64)) as usize
-    }
-
-    /// True so often in a hundred.
-    pub fn percent(&mut self, chance: usize) -> bool {
-        self.below(100) < chance
-    }
-}
 
 /// Which of the unsynced changes survive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
@@ -87,7 +57,7 @@ impl Survival {
 
     /// One of them; the torn ones more often.
     pub fn any(dice: &mut Dice) -> Self {
-        if dice.percent(40) {
+        if dice.chance(40) {
             return [Self::Sectors, Self::Pages][dice.below(2)];
         }
         Self::ALL[dice.below(Self::ALL.len())]
@@ -135,7 +105,6 @@ struct Unit {
 }
 
 /// The content of a file after the cut.
-#[must_use]
 pub fn tear(file: &File, survival: Survival, dice: &mut Dice) -> Vec<u8> {
     let mut content = file.durable.clone();
     let changes = &file.pending;
@@ -160,7 +129,7 @@ pub fn tear(file: &File, survival: Survival, dice: &mut Dice) -> Vec<u8> {
     };
     let mut fates = fates(changes, longest, unit);
     let kept_length = choose(&mut fates, changes, longest, unit, survival, dice);
-    content.resize(longest, 0);
+    resize(&mut content, longest);
     for change in changes {
         let range = touched(change, longest);
         for number in units(&range, unit) {
@@ -242,7 +211,7 @@ fn choose(
         Survival::Sectors | Survival::Pages => {
             let chance = [10, 50, 90][dice.below(3)];
             for fate in fates.values_mut() {
-                fate.survive = if dice.percent(chance) {
+                fate.survive = if dice.chance(chance) {
                     fate.touched
                 } else {
                     dice.below(fate.touched)
@@ -254,9 +223,6 @@ fn choose(
 }
 
 /// Makes the image of a disk in a new directory: each top directory, a node's, by its own choice.
-///
-/// # Errors
-/// What the operating system says.
 pub fn write(disk: &Disk, nodes: &HashMap<String, Survival>, dice: &mut Dice, into: &Path) -> Result<()> {
     fs::create_dir_all(into)?;
     let Node::Directory(root) = disk.node(ROOT) else {
@@ -266,8 +232,8 @@ pub fn write(disk: &Disk, nodes: &HashMap<String, Survival>, dice: &mut Dice, in
     let mut names = root.durable.clone();
     for naming in &root.pending {
         let of_this = match naming {
-            super::disk::Naming::Made(name, _) | super::disk::Naming::Removed(name) => name,
-            super::disk::Naming::Renamed(from, _) => from,
+            super::disk_model::Naming::Made(name, _) | super::disk_model::Naming::Removed(name) => name,
+            super::disk_model::Naming::Renamed(from, _) => from,
         };
         let survival = nodes.get(of_this).copied().unwrap_or(Survival::All);
         if prefix(survival, 1, dice) == 1 {
@@ -301,21 +267,10 @@ fn write_node(disk: &Disk, id: Id, survival: Survival, dice: &mut Dice, path: &P
 fn write_file(content: &[u8], path: &Path) -> Result<()> {
     let file = fs::File::create_new(path)?;
     file.set_len(content.len() as u64)?;
-    let is_zero = |page: &[u8]| page.iter().all(|byte| *byte == 0);
-    let mut run: Option<usize> = None;
     for (number, page) in content.chunks(PAGE_BYTES).enumerate() {
-        let start = number * PAGE_BYTES;
-        match (run, is_zero(page)) {
-            (None, false) => run = Some(start),
-            (Some(from), true) => {
-                file.write_all_at(&content[from..start], from as u64)?;
-                run = None;
-            }
-            (Some(_), false) | (None, true) => {}
+        if *page != [0; PAGE_BYTES][..page.len()] {
+            file.write_all_at(page, (number * PAGE_BYTES) as u64)?;
         }
-    }
-    if let Some(from) = run {
-        file.write_all_at(&content[from..], from as u64)?;
     }
     Ok(())
 }
@@ -342,7 +297,7 @@ mod tests {
     fn what_was_synced_and_not_touched_again_survives_every_cut() {
         let file = file(vec![1; 8192], vec![written(4096, 2, 4096), written(8192, 3, 100)]);
         for (seed, survival) in (0..200).flat_map(|seed| Survival::ALL.map(|survival| (seed, survival))) {
-            let content = tear(&file, survival, &mut Dice::new(seed));
+            let content = tear(&file, survival, &mut Dice::seeded(seed));
             assert!(content.len() >= 8192 && content[..4096] == vec![1; 4096]);
             assert!(content[4096..8192].iter().all(|byte| [1, 2].contains(byte)));
         }
@@ -361,11 +316,11 @@ mod tests {
         ];
         let mut now = vec![1; 20];
         for change in &changes {
-            super::super::disk::apply(&mut now, change);
+            super::super::disk_model::apply(&mut now, change);
         }
         let file = file(vec![1; 20], changes);
-        assert_eq!(tear(&file, Survival::All, &mut Dice::new(1)), now);
-        assert_eq!(tear(&file, Survival::None, &mut Dice::new(1)), vec![1; 20]);
+        assert_eq!(tear(&file, Survival::All, &mut Dice::seeded(1)), now);
+        assert_eq!(tear(&file, Survival::None, &mut Dice::seeded(1)), vec![1; 20]);
     }
 
     #[test]
@@ -373,7 +328,7 @@ mod tests {
         let file = file(vec![0; 4096], vec![written(0, 1, 4096), written(0, 2, 4096)]);
         let mut mixed = false;
         for seed in 0..100 {
-            let content = tear(&file, Survival::Sectors, &mut Dice::new(seed));
+            let content = tear(&file, Survival::Sectors, &mut Dice::seeded(seed));
             for sector in content.chunks(SECTOR_BYTES) {
                 assert!(sector.iter().all(|byte| *byte == sector[0]));
             }

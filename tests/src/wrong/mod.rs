@@ -138,7 +138,6 @@ pub enum Fault {
 
 impl Fault {
     /// The rule that it breaks, as `covenant conformance` names it.
-    #[must_use]
     pub fn rule(self) -> &'static str {
         match self {
             Self::VotesBelowTheFloor | Self::LetsTheFloorFall => "P1",
@@ -205,16 +204,12 @@ pub struct Args {
 
 impl Args {
     /// Whether it is to join, and not to print.
-    #[must_use]
     pub fn joins(&self) -> bool {
         self.coordinator.is_some()
     }
 }
 
 /// Runs until it is killed, or prints how much was added.
-///
-/// # Errors
-/// What the disk says, and a coordinator that breaks the protocol.
 #[allow(clippy::print_stdout, reason = "what it prints is its answer")]
 pub async fn run(args: Args) -> Result<()> {
     if let (Some(xid), Some(decision)) = (&args.resolve, &args.decision) {

@@ -245,20 +245,20 @@ async fn messages_that_are_never_finished_are_held_up_to_a_bound_and_no_further(
         let url = cluster.coordinator.url();
         let address = url.trim_start_matches("http://");
         let mut unfinished = Vec::new();
-        let mut held = 0;
         for (path, claimed) in [
             ("/covenant.v1.TransactionService/Execute", 4_000_000),
             ("/covenant.v1.TransactionService/ExecuteMany", 4_000_000),
             ("/covenant.v1.ParticipantService/Join", 1_000_000),
         ] {
-            let mut calls = PartialCalls::begin(address, path, UNFINISHED_CALLS, claimed).await?;
-            // The server may end all of them.
-            held += calls.send_up_to(usize::try_from(claimed)? - 1).await.unwrap_or(0);
-            unfinished.push(calls);
+            unfinished.push(PartialCalls::begin(address, path, UNFINISHED_CALLS, claimed).await?);
         }
-        ensure!(held > 0, "nothing was taken at all");
-        ensure!(held <= MAX_UNFINISHED_BYTES);
-        Ok(())
+        // The ends of refused calls may still be on their way.
+        eventually(async || {
+            let held: usize = unfinished.iter_mut().map(PartialCalls::held).sum();
+            ensure!((1..=MAX_UNFINISHED_BYTES).contains(&held), "{held} bytes");
+            Ok(())
+        })
+        .await
     })
     .await
 }

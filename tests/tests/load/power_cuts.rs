@@ -5,49 +5,31 @@
 //! `cargo run --release -p covenant-tests --bin power-cut`.
 
 use anyhow::{Result, ensure};
-use covenant_tests::power::entries::{self, Stored};
-use covenant_tests::power::proof::{Extent, Verdict, prove};
-use covenant_tests::power::recording::Load;
+use clap::Parser;
+use covenant_tests::power::large_entries::{self, Stored};
+use covenant_tests::power::proof::{Options, prove};
 use covenant_tests::power::shim::Fdatasync;
 use covenant_tests::power::starts::{LeftOut, Lives};
 
-fn extent(seed: u64, fdatasync: Fdatasync) -> Extent {
-    Extent {
-        load: Load {
-            seed,
-            transfers: 250,
-            callers: 8,
-            outages: 4,
-            fdatasync,
-        },
-        points: 150,
-        starts: 0,
-        points_of_a_start: 0,
-        jobs: 2,
-    }
+fn short(flags: &str) -> Options {
+    let line = format!("power-cut --transfers 250 --callers 8 --outages 4 {flags}");
+    Options::parse_from(line.split(' '))
 }
 
-fn shown(verdict: &Verdict) -> String {
-    let reports = [&verdict.logs, &verdict.servers, &verdict.again];
-    let failures = reports.iter().flat_map(|report| &report.failures);
-    let lines: Vec<String> = failures
-        .take(10)
-        .map(|(number, why)| format!("point {number}: {why}"))
-        .collect();
-    format!("recording {:?}\n{}", verdict.recording, lines.join("\n"))
+#[test]
+fn a_run_that_would_check_nothing_is_a_usage_error() {
+    for nothing in ["--points", "--transfers", "--callers"] {
+        assert!(Options::try_parse_from(["power-cut", nothing, "0"]).is_err());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_anybody_was_told_survives_every_loss_of_power_and_one_more_while_starting() -> Result<()> {
-    let extent = Extent {
-        starts: 3,
-        points_of_a_start: 20,
-        ..extent(11, Fdatasync::Works)
-    };
-    let verdict = prove(&extent, &|_, _, _| {}).await?;
-    ensure!(verdict.holds(), "{}", shown(&verdict));
+    let options = short("--seed 11 --points 100 --starts 2 --points-of-a-start 20");
+    let verdict = prove(&options).await?;
+    ensure!(verdict.holds(), "{verdict:?}");
     ensure!(
-        verdict.logs.lossy * 2 > extent.points && verdict.again.in_a_start > 0,
+        verdict.logs.lossy * 2 > options.points && verdict.again.in_a_start > 0,
         "too little was lost to show anything: {verdict:?}"
     );
     Ok(())
@@ -55,15 +37,16 @@ async fn what_anybody_was_told_survives_every_loss_of_power_and_one_more_while_s
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_fdatasync_the_same_proof_fails() -> Result<()> {
-    let verdict = prove(&extent(12, Fdatasync::Lies), &|_, _, _| {}).await?;
+    let mut options = short("--seed 12 --points 100 --starts 0");
+    options.fdatasync = Fdatasync::Lies;
+    let verdict = prove(&options).await?;
     let failed = verdict.logs.failures.len();
     ensure!(failed * 4 > verdict.logs.images, "only {failed} images failed");
     // Not only logs that do not open: what somebody was told is gone.
     let lost = |why: &String| why.contains("S11") || why.contains("S2") || why.contains("S5");
     ensure!(
         verdict.logs.failures.iter().any(|(_, why)| lost(why)),
-        "{}",
-        shown(&verdict)
+        "{verdict:?}"
     );
     if let Some(recording) = verdict.recording {
         std::fs::remove_dir_all(recording)?;
@@ -74,9 +57,9 @@ async fn without_fdatasync_the_same_proof_fails() -> Result<()> {
 #[test]
 fn entries_stored_unchunked_do_not_survive_and_chunks_do() -> Result<()> {
     let (entries, points) = (150, 60);
-    let chunked = entries::cut(13, entries, points, 2, Stored::Chunked)?;
+    let chunked = large_entries::cut(13, entries, points, 2, Stored::Chunked)?;
     ensure!(chunked.failures.is_empty(), "{:?}", chunked.failures);
-    let whole = entries::cut(13, entries, points, 2, Stored::Whole)?;
+    let whole = large_entries::cut(13, entries, points, 2, Stored::Whole)?;
     let failed = whole.failures.len();
     ensure!(failed * 2 > whole.images, "only {failed} images failed");
     // Not only the refusal of a file in `blobs/`: where that file is lost, records are.

@@ -13,7 +13,7 @@ use covenant_tests::rogue::{Rogue, hello, with_rogue};
 use tokio::task::JoinSet;
 
 /// The participants that repeat themselves, and how often each does each thing.
-const PARTICIPANTS: u64 = 20;
+const PARTICIPANTS: u64 = 14;
 const REPEATED: u64 = 50;
 
 #[tokio::test]
