@@ -1,4 +1,4 @@
-//! A stream of calls that is played by a test: it sends whatever the test wants, and reads when the test wants.
+//! An `ExecuteMany` stream that a test drives frame by frame.
 
 use anyhow::{Context, Result, ensure};
 use covenant_client::{Transaction, to_timestamp};

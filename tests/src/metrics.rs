@@ -1,4 +1,4 @@
-//! What a server shows to those who watch it: its pages, and the samples of its metrics.
+//! Fetches a server's monitoring pages and parses its metrics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A coordinator's log from before the test: outcomes of earlier hours, for what only their age brings about.
+//! Writes a coordinator's log with outcomes from hours ago, for tests of retention.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,6 +1,5 @@
 //! A PostgreSQL server for tests, real and on the disk of the target directory.
 
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use anyhow::{Context, Result};
@@ -9,7 +8,6 @@ use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
 use crate::binary::scratch;
-use crate::os_package;
 
 /// What is not PostgreSQL's default: branches are prepared, deadlocks are found before a lock is waited for too long, what is
 /// committed without a force is not forced by chance, and a start after a crash syncs the file system and not each file.
@@ -22,18 +20,9 @@ pub const SETTINGS: &[&str] = &[
     "shared_buffers=32MB",
 ];
 
-/// PostgreSQL's programs. On Debian, as root, its package is installed if they are not there.
-///
-/// # Errors
-/// The line to run, where this may not install it.
+/// PostgreSQL's programs.
 pub fn installed() -> Result<Installed> {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _installing = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Ok(installed) = Installed::find() {
-        return Ok(installed);
-    }
-    os_package::require_at(Path::new("/usr/lib/postgresql/15/bin/postgres"), "postgresql-15")?;
-    Ok(Installed::find()?)
+    Installed::find().context("run tests/install-packages")
 }
 
 /// A server with the directory of its data.

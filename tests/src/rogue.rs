@@ -1,4 +1,4 @@
-//! A participant that is played by a test and says whatever the test wants.
+//! A participant session that a test drives message by message, within the protocol or against it.
 
 use std::collections::VecDeque;
 

@@ -352,17 +352,9 @@ impl Server {
 
     /// SIGTERM; it must exit with 0, having said one line on stdout in its life.
     pub async fn stop_cleanly(&mut self) -> Result<()> {
-        let status = self.stop().await?;
-        ensure!(
-            status.success(),
-            "it ended with {status}; {}",
-            self.process.tail()
-        );
-        let lines = self.process.stdout();
-        ensure!(
-            lines.len() == 1,
-            "a server says one line on stdout, this one said {lines:?}"
-        );
+        self.process.terminate()?;
+        let ran = self.process.finished(STOP_TIMEOUT).await?.exits(0)?;
+        ensure!(ran.stdout.lines().count() == 1, "more than one line: {ran}");
         Ok(())
     }
 

@@ -1,6 +1,6 @@
-//! Everything that can be seen of a cluster from outside: what the coordinator lists, and what the ledgers show.
+//! Reads all that a cluster shows: the coordinator's transactions and the ledgers' accounts, entries and holds.
 //!
-//! A picture is taken call by call, not at one instant: judge balances only when the cluster is quiet.
+//! A snapshot takes several calls, so judge balances only when the cluster is quiet.
 
 use std::time::Duration;
 

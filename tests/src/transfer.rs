@@ -1,4 +1,4 @@
-//! A transfer of money as the tests ask for it, and the operations of its branches.
+//! Builds the transactions that tests send: transfers, and branches that only check a balance.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,11 +3,8 @@
 //! A difference of two runs is counted, so that the start of the process is not in it. Ratios hold everywhere; the pinned
 //! count holds for x86-64 only, because other processors have other instructions.
 
-use std::path::Path;
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
-use covenant_tests::os_package;
+use covenant_tests::program;
 
 /// Both sides of one committed transaction of two branches, on x86-64, in the profile of the tests.
 ///
@@ -26,16 +23,10 @@ const MAX_IN_DOUBT_GROWTH: f64 = 1.15;
 
 /// The instructions of one run.
 fn run(transactions: u64, branches: u64, in_doubt: u64) -> Result<f64> {
-    let output = Command::new("valgrind")
-        .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
-        .arg(Path::new(env!("CARGO_BIN_EXE_machine-steps")))
-        .args(["--transactions", &transactions.to_string()])
-        .args(["--branches", &branches.to_string()])
-        .args(["--in-doubt", &in_doubt.to_string()])
-        .output()
-        .context("valgrind did not start")?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "{}: {said}", output.status);
+    let valgrind = program("valgrind --tool=callgrind --callgrind-out-file=/dev/null");
+    let flags = format!("--transactions {transactions} --branches {branches} --in-doubt {in_doubt}");
+    let steps = valgrind.arg(env!("CARGO_BIN_EXE_machine-steps")).words(flags);
+    let said = steps.output()?.stderr;
     let collected = said.lines().find_map(|line| line.split_once("Collected : "));
     let (_, collected) = collected.with_context(|| format!("valgrind counted nothing: {said}"))?;
     Ok(collected.trim().parse()?)
@@ -49,7 +40,6 @@ fn per_transaction(transactions: u64, branches: u64, in_doubt: u64) -> Result<f6
 
 #[test]
 fn a_transaction_costs_what_it_did_and_grows_neither_with_branches_nor_with_doubts() -> Result<()> {
-    os_package::require("valgrind")?;
     let two = per_transaction(500, 2, 0)?;
     let sixty_four = per_transaction(50, 64, 0)?;
     let in_doubt = per_transaction(500, 2, 2_000)?;

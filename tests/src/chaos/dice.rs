@@ -1,4 +1,4 @@
-//! Numbers that look random and follow from a seed alone (splitmix64), so that a seed names a plan.
+//! Seeded random numbers (splitmix64) for chaos and power cuts. A seed keeps its meaning across versions.
 
 /// A stream of numbers.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! What callers asked for and everything that they were told, and what was left at the end.
+//! The record of a chaos run: each request with all its answers, and the final state.
 
 use covenant_client::{Outcome, Transaction, UnixMillis, Wait};
 use covenant_proto::ledger::v1::{Direction, Operation};

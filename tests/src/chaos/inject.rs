@@ -1,4 +1,4 @@
-//! The faults of a plan, each carried out and ended.
+//! Injects one fault of a plan and ends it.
 
 use std::time::Duration;
 

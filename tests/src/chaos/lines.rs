@@ -1,4 +1,4 @@
-//! The lines to the coordinator: through proxies of one machine, or between hosts.
+//! The connections to the coordinator that chaos can cut: through proxies, or between network namespaces.
 
 use std::path::Path;
 

@@ -1,5 +1,4 @@
-//! The processes under test, each with its clock, its disk if it has one, and the record of its lives; and the lines
-//! between them.
+//! Starts, kills and restarts the servers of a chaos run, and records each unexpected exit.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Where a run has mounts, and a network if it wants one, of its own: they go with its last process, however that ends.
+//! Restarts the program in private mount and network namespaces, which vanish with its last process.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;

@@ -1,6 +1,4 @@
-//! One life of a journal above the recorder: what was asked of it and told by it, and whether an image holds that.
-//!
-//! The program is the journal's example `life`.
+//! Runs the journal's example `life` once under the recorder, and checks images against what it reported durable.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Lines, Write};

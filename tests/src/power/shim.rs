@@ -1,4 +1,4 @@
-//! Servers under the shim: it is compiled, preloaded into them, and a node can be cut off between two of its changes.
+//! Compiles the library that records file operations, and preloads it into servers.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

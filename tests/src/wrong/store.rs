@@ -1,4 +1,4 @@
-//! What the participant knows and writes, and what it does at starts and joinings.
+//! The state of the faulty participant: what it stores, and what it does when it starts and joins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -275,11 +275,7 @@ fn wire_types_stop_at_the_doors_and_only_the_journal_knows_sled() -> Result<()> 
 #[test]
 fn nothing_is_left_for_later_and_no_test_is_switched_off() -> Result<()> {
     // Put together here, so that this file does not find itself.
-    let notes = [
-        ["TO", "DO"].concat(),
-        ["FIX", "ME"].concat(),
-        ["X", "XX"].concat(),
-    ];
+    let notes = ["TO DO", "FIX ME", "X XX"].map(|note| note.replace(' ', ""));
     let ignored = ["#[", "ignore"].concat();
     let extensions = [
         ".rs",
@@ -294,13 +290,8 @@ fn nothing_is_left_for_later_and_no_test_is_switched_off() -> Result<()> {
         for (number, line) in source.text.lines().enumerate() {
             let mut words = line.split(|c: char| !c.is_alphanumeric());
             let note = words.find(|word| notes.iter().any(|note| note == word));
-            assert!(note.is_none(), "{}:{} has a {note:?}", source.name, number + 1);
-            assert!(
-                !line.contains(&ignored),
-                "{}:{} switches a test off",
-                source.name,
-                number + 1
-            );
+            let is_clean = note.is_none() && !line.contains(&ignored);
+            assert!(is_clean, "{}:{}: {line}", source.name, number + 1);
         }
     }
     Ok(())
@@ -309,15 +300,7 @@ fn nothing_is_left_for_later_and_no_test_is_switched_off() -> Result<()> {
 #[test]
 fn unwrap_is_for_tests() -> Result<()> {
     for source in sources(&[".rs"])?.iter().filter(|source| !source.is_test()) {
-        for (number, line) in source.shipped().lines().enumerate() {
-            let unwraps = line.contains(".unwrap()");
-            assert!(
-                !unwraps,
-                "{} unwraps, in line {} of its shipped part: {line}",
-                source.name,
-                number + 1
-            );
-        }
+        assert!(!source.shipped().contains(".unwrap()"), "{}", source.name);
     }
     Ok(())
 }

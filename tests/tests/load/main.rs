@@ -20,6 +20,9 @@ async fn withstands(abuse: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<(
 
 /// Runs bad input beside honest transfers. They all commit, no process panics or outgrows its bound, and the books add up.
 async fn withstands_on(plan: Plan, abuse: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
+    // Each of these can keep two processors busy.
+    static AT_ONCE: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+    let _turn = AT_ONCE.acquire().await?;
     // A checkpoint would drop records that are checked at the end.
     let mut cluster = plan.set("log.checkpoint_records", 10_000_000).start().await?;
     let honest = Load::start(&cluster, 1, PATIENCE, Duration::from_millis(5));
