@@ -19,6 +19,9 @@ const MAX_UNREAD_BYTES: usize = 16 * 1024 * 1024;
 /// What an answer takes on the wire beside its branches: an id, an xid, times, a reason with its detail.
 const BARE_ANSWER_BYTES: usize = 2_048;
 
+/// What an error takes beside its message and its details.
+const BARE_ERROR_BYTES: usize = 64;
+
 /// What a branch takes beside its participant's name and its reason.
 const BARE_BRANCH_BYTES: usize = 128;
 
@@ -28,7 +31,10 @@ pub(crate) type CallResult = Result<Reported, Status>;
 pub(crate) fn most_bytes(answer: &CallResult) -> usize {
     let branches = match answer {
         Ok(reported) => reported.view.branches.iter(),
-        Err(status) => return BARE_ANSWER_BYTES + status.message().len() + status.details().len(),
+        Err(status) => {
+            let bytes = BARE_ERROR_BYTES + status.message().len() + status.details().len();
+            return bytes.max(BARE_ANSWER_BYTES);
+        }
     };
     let bytes = branches.map(|branch| {
         let reason = branch.reason.as_ref();
@@ -178,7 +184,7 @@ mod tests {
 
     fn sized(bytes: usize) -> CallResult {
         Err(Status::internal(
-            "x".repeat(bytes.saturating_sub(BARE_ANSWER_BYTES)),
+            "x".repeat(bytes.saturating_sub(BARE_ERROR_BYTES)),
         ))
     }
 

@@ -1,4 +1,4 @@
-//! Finished outcomes: on disk in the journal's archive, found by the caller's id and by attempt.
+//! Keeps finished outcomes in the journal's archive, and finds them by the caller's id and by attempt.
 //!
 //! The disk holds what checkpoints wrote; outcomes finished since the last one wait in memory and are in the
 //! log. Memory: 16 to 27 bytes an outcome for the two indexes, and [`Waiting`] outcomes encoded. An id
@@ -118,11 +118,7 @@ impl OutcomeArchive {
                 self.attempts.insert(seen.xid, index);
                 Ok(())
             }
-            Err(why) => self.quarantine(&DamagedItem {
-                index,
-                shows: shown(None, None, None),
-                why: why.to_string(),
-            }),
+            Err(why) => self.quarantine_item(index, None, why),
         }
     }
 
@@ -131,13 +127,12 @@ impl OutcomeArchive {
         let JournalError::ArchiveDamaged { first, last, why } = error else {
             return Err(error.into());
         };
-        (first..=last).try_for_each(|index| {
-            self.quarantine(&DamagedItem {
-                index,
-                shows: shown(None, None, None),
-                why: why.to_owned(),
-            })
-        })
+        (first..=last).try_for_each(|index| self.quarantine_item(index, None, why))
+    }
+
+    fn quarantine_item(&mut self, index: u64, bytes: Option<&[u8]>, why: impl ToString) -> Result<(), Error> {
+        let (shows, why) = (shown(bytes, None, None), why.to_string());
+        self.quarantine(&DamagedItem { index, shows, why })
     }
 
     /// An item does not decode: it is noted once, and stays until the items around it expire.
@@ -164,13 +159,10 @@ impl OutcomeArchive {
 
     /// Takes a finished outcome.
     pub(crate) fn add(&mut self, outcome: &Outcome) {
-        self.index(outcome.xid, outcome.transaction_id.as_str(), self.end());
+        let index = self.end();
+        self.ids.insert(outcome.transaction_id.as_str().as_bytes(), index);
+        self.attempts.insert(outcome.xid, index);
         self.waiting.push_back(encode_outcome(outcome));
-    }
-
-    fn index(&mut self, xid: Xid, transaction_id: &str, index: u64) {
-        self.ids.insert(transaction_id.as_bytes(), index);
-        self.attempts.insert(xid, index);
     }
 
     /// The item with this number.
@@ -289,11 +281,7 @@ impl OutcomeArchive {
             match decode_outcome(&bytes) {
                 Ok(outcome) if outcome.retained_by() < self.expire_before => self.forget(index, &outcome),
                 Ok(_) => return Ok(false),
-                Err(why) => self.quarantine(&DamagedItem {
-                    index,
-                    shows: shown(Some(&bytes), None, None),
-                    why: why.to_string(),
-                })?,
+                Err(why) => self.quarantine_item(index, Some(&bytes), why)?,
             }
         }
         Ok(looked_at == EXPIRE_SLICE)

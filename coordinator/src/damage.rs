@@ -1,4 +1,4 @@
-//! Archived items that do not decode: quarantined where they are (section 2).
+//! Tracks archived outcomes that do not decode (section 2).
 //!
 //! They stay in the archive, shown and counted, until the items around them expire; their bytes are not copied. What
 //! each still shows goes to the machine, which answers UNKNOWN for it (R3, Q5).
@@ -14,7 +14,6 @@ use crate::Error;
 /// The most log records, and the most archived outcomes, that may be quarantined; beyond it the directory is given up.
 pub(crate) const MAX_QUARANTINED: usize = 10_000;
 
-/// See the module's documentation.
 #[derive(Default)]
 pub(crate) struct Damage {
     items: BTreeMap<u64, Quarantined>,

@@ -14,8 +14,14 @@ const MAX_LABELLED_PARTICIPANTS: usize = 100;
 
 #[derive(Clone)]
 pub(crate) struct Monitor {
-    pub(crate) handle: Handle,
-    pub(crate) store: String,
+    handle: Handle,
+    store: String,
+}
+
+impl Monitor {
+    pub(crate) fn new(handle: Handle, store: String) -> Self {
+        Self { handle, store }
+    }
 }
 
 impl Monitored for Monitor {

@@ -183,21 +183,14 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use covenant_rules::{Incarnation, Lineage, TransactionId, Xid};
+    use covenant_rules::{TransactionId, Xid};
     use tokio_stream::StreamExt;
 
-    fn prepare_xid(seq: u64) -> Xid {
-        Xid {
-            lineage: Lineage(1),
-            incarnation: Incarnation { counter: 1, bits: 2 },
-            seq,
-        }
-    }
-
-    fn prepare(seq: u64, size: usize) -> ToParticipant {
+    /// With the longest xid and id.
+    fn prepare(size: usize) -> ToParticipant {
         ToParticipant::Prepare {
-            xid: prepare_xid(seq),
-            transaction_id: TransactionId::new("T").unwrap(),
+            xid: Xid::from_bytes(&[0xff; 40]),
+            transaction_id: TransactionId::new(&"T".repeat(covenant_rules::MAX_ID_BYTES)).unwrap(),
             operation: Arc::from(vec![0_u8; size]),
             trace: covenant_rules::Trace::default(),
         }
@@ -213,11 +206,7 @@ mod tests {
         let mut stream = outbox.stream();
         let mut frame = tokio_test::task::spawn(stream.next());
         tokio_test::assert_pending!(frame.poll());
-        assert!(
-            outbox
-                .push(&mut vec![prepare(1, 10), prepare(2, 10)], FLOOR, 5)
-                .is_ok()
-        );
+        assert!(outbox.push(&mut vec![prepare(10), prepare(10)], FLOOR, 5).is_ok());
         assert!(frame.is_woken());
         let frame = tokio_test::assert_ready!(frame.poll()).unwrap().unwrap();
         assert_eq!((frame.messages.len(), frame.position), (2, 5));
@@ -227,7 +216,7 @@ mod tests {
     #[tokio::test]
     async fn frames_stay_below_their_bound_and_only_the_last_carries_the_floor() {
         let outbox = Outbox::new(MAX_BYTES);
-        let mut messages: Vec<_> = (0..100).map(|seq| prepare(seq, 32 * 1024)).collect();
+        let mut messages = vec![prepare(32 * 1024); 100];
         assert!(outbox.push(&mut messages, FLOOR, 5).is_ok());
         let mut stream = outbox.stream();
         let mut got = 0;
@@ -244,10 +233,7 @@ mod tests {
     async fn a_session_that_does_not_drain_is_to_be_cut() {
         let outbox = Outbox::new(MAX_BYTES);
         let mut within = 0;
-        while outbox
-            .push(&mut vec![prepare(within, 32 * 1024)], FLOOR, 5)
-            .is_ok()
-        {
+        while outbox.push(&mut vec![prepare(32 * 1024)], FLOOR, 5).is_ok() {
             within += 1;
             assert!(within < 10_000, "no bound");
         }
@@ -261,10 +247,10 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_is_gone_ended_nothing_and_nothing_waits_for_it() {
         let outbox = Outbox::new(MAX_BYTES);
-        assert!(outbox.push(&mut vec![prepare(1, 10)], FLOOR, 5).is_ok());
+        assert!(outbox.push(&mut vec![prepare(10)], FLOOR, 5).is_ok());
         drop(outbox.stream());
         assert!(!outbox.has_ended(), "what came over it is still to be heard");
-        let mut messages = vec![prepare(2, 10)];
+        let mut messages = vec![prepare(10)];
         assert!(
             outbox.push(&mut messages, FLOOR, 6).is_ok(),
             "its reader says when it is over"
@@ -277,29 +263,18 @@ mod tests {
 
     #[test]
     fn all_that_is_due_on_joining_fits() {
-        let longest = TransactionId::new(&"T".repeat(covenant_rules::MAX_ID_BYTES)).unwrap();
-        let due = |operation: usize| ToParticipant::Prepare {
-            xid: Xid {
-                lineage: Lineage(u128::MAX),
-                incarnation: Incarnation {
-                    counter: u64::MAX,
-                    bits: u64::MAX,
-                },
-                seq: u64::MAX,
-            },
-            transaction_id: longest.clone(),
-            operation: Arc::from(vec![0; operation]),
-            trace: covenant_rules::Trace::default(),
-        };
-        assert!(frame::to_participant_bytes(&due(0)) <= MAX_BARE_MESSAGE_BYTES + MAX_TRACE_BYTES);
+        assert!(frame::to_participant_bytes(&prepare(0)) <= MAX_BARE_MESSAGE_BYTES + MAX_TRACE_BYTES);
         let limits = Limits {
             max_in_progress_per_participant: 400,
             max_in_progress_bytes: 400 * covenant_codec::MAX_OPERATION_BYTES,
             ..Limits::DEFAULT
         };
         let outbox = Outbox::new(max_outbox_bytes(&limits));
-        let mut messages = vec![due(covenant_codec::MAX_OPERATION_BYTES); 400];
-        messages.extend(vec![ToParticipant::Forget(prepare_xid(1)); limits.max_heuristics]);
+        let mut messages = vec![prepare(covenant_codec::MAX_OPERATION_BYTES); 400];
+        messages.extend(vec![
+            ToParticipant::Forget(Xid::from_bytes(&[0xff; 40]));
+            limits.max_heuristics
+        ]);
         assert!(outbox.push(&mut messages, FLOOR, 5).is_ok());
         let margin = outbox.max_bytes - outbox.queue.lock().bytes;
         assert!(

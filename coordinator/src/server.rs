@@ -121,10 +121,7 @@ pub async fn serve_reporting(
     let (handle, inputs) = driver::channel();
     let mut phase = handle.phase.clone();
     // Both listeners answer at once: during the replay they say "recovering". The set ends its task when it is dropped.
-    let monitor = Monitor {
-        handle: handle.clone(),
-        store: config.store(),
-    };
+    let monitor = Monitor::new(handle.clone(), config.store());
     let _monitor = JoinSet::from_iter(metrics.map(|listener| covenant_monitor::serve(listener, monitor)));
     let (stop, stopped) = oneshot::channel::<()>();
     let backups = covenant_backup::Source::default();
@@ -136,11 +133,7 @@ pub async fn serve_reporting(
         () = wait_for_room(&config, &inputs.phase) => {}
         () = &mut shutdown => return Ok(Vec::new()),
     }
-    let mut recovered = {
-        let (config, crash) = (config.clone(), crash.clone());
-        tokio::task::spawn_blocking(move || recovery::recover(&config, &crash)).await??
-    };
-    log_start(&recovered);
+    let mut recovered = recover(config.clone(), crash.clone()).await?;
     let journal = recovered.journal.clone();
     let about = Ready {
         listen,
@@ -154,10 +147,8 @@ pub async fn serve_reporting(
         start_ms: 0,
     };
     let effects = std::mem::take(&mut recovered.effects);
-    let exporter = match config.collector()? {
-        Some(endpoint) => Some(Exporter::start(endpoint, "covenant", &config.name)?),
-        None => None,
-    };
+    let export = |endpoint| Exporter::start(endpoint, "covenant", &config.name);
+    let exporter = config.collector()?.map(export).transpose()?;
     let spans = exporter.as_ref().map(Exporter::spans);
     let (drain, draining) = oneshot::channel();
     let driver = Driver::new(&config, recovered, crash, inputs, spans);
@@ -222,7 +213,8 @@ async fn retain(handle: Handle, mut config: Config, mut retention: watch::Receiv
     }
 }
 
-fn log_start(recovered: &recovery::Recovered) {
+async fn recover(config: Config, crash: Crash) -> Result<recovery::Recovered, Error> {
+    let recovered = tokio::task::spawn_blocking(move || recovery::recover(&config, &crash)).await??;
     tracing::info!(
         replayed = recovered.replayed,
         checkpoint = recovered.checkpoint,
@@ -242,4 +234,5 @@ fn log_start(recovered: &recovery::Recovered) {
              of this coordinator runs, then run `covenant coordinator clear-suspect` (RUNBOOK.md, SUSPECT)"
         );
     }
+    Ok(recovered)
 }

@@ -1,4 +1,4 @@
-//! Which archived item an attempt is: an index by xid, in memory.
+//! An index in memory from an attempt (xid) to its item in the archive.
 //!
 //! Attempts of one start are numbered one after the other and finish nearly in that order, so their items stand in
 //! pages of neighbours, at about 6 bytes an attempt. A page exists while one of its attempts does: a transaction that
@@ -24,7 +24,6 @@ struct Page {
     items: [u32; PAGE_ATTEMPTS as usize],
 }
 
-/// See the module's documentation.
 #[derive(Default)]
 pub(crate) struct Attempts {
     starts: BTreeMap<Start, Pages>,

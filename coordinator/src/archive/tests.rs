@@ -2,15 +2,22 @@
 
 use super::*;
 use covenant_journal::{Batch, Checkpoint, Image, Journal, Key, MemoryImage, Options, Records, Space};
-use covenant_rules::{AbortReason, Fingerprint, Incarnation, Lineage};
+use covenant_rules::{AbortReason, Fingerprint};
+
+fn xid(seq: u64) -> Xid {
+    Xid {
+        seq,
+        ..Xid::from_bytes(&[1; 40])
+    }
+}
+
+fn seq_of(found: Result<Found, Error>) -> u64 {
+    found.unwrap().outcome.unwrap().xid.seq
+}
 
 fn outcome(seq: u64, id: &str, decided: u64, committed: bool) -> Arc<Outcome> {
     Arc::new(Outcome {
-        xid: Xid {
-            lineage: Lineage(1),
-            incarnation: Incarnation { counter: 1, bits: 5 },
-            seq,
-        },
+        xid: xid(seq),
         transaction_id: TransactionId::new(id).unwrap(),
         fingerprint: Some(Fingerprint([7; 16])),
         created: decided,
@@ -65,10 +72,7 @@ async fn an_outcome_is_found_before_and_after_its_checkpoint_and_after_a_restart
             assert_eq!(archive.by_xid(by_id.xid).unwrap().outcome, Some(by_id));
         }
         assert_eq!(archive.by_id(&id("T301")).unwrap(), Found::default());
-        assert_eq!(
-            archive.by_xid(outcome(301, "x", 0, true).xid).unwrap(),
-            Found::default()
-        );
+        assert_eq!(archive.by_xid(xid(301)).unwrap(), Found::default());
     };
     check(&archive);
     checkpoint(&journal, &mut archive).await;
@@ -86,16 +90,8 @@ async fn a_commit_stands_before_an_abort_of_the_same_id() {
     let (_journal, mut archive, _) = open(&MemoryImage::new());
     archive.add(&outcome(2, "T", 5, true));
     archive.add(&outcome(1, "T", 6, false));
-    assert_eq!(archive.by_id(&id("T")).unwrap().outcome.unwrap().xid.seq, 2);
-    assert_eq!(
-        archive
-            .by_xid(outcome(1, "T", 6, false).xid)
-            .unwrap()
-            .outcome
-            .unwrap()
-            .aborted,
-        Some(AbortReason::Deadline)
-    );
+    assert_eq!(seq_of(archive.by_id(&id("T"))), 2);
+    assert_eq!(seq_of(archive.by_xid(xid(1))), 1);
 }
 
 #[tokio::test]
@@ -116,26 +112,8 @@ async fn expired_outcomes_go_in_slices_and_the_rest_stays() {
     assert_eq!(archive.ids.len(), 2);
     assert_eq!(archive.by_id(&id("T1")).unwrap(), Found::default());
     for seq in [count - 1, count] {
-        assert_eq!(
-            archive
-                .by_id(&id(&format!("T{seq}")))
-                .unwrap()
-                .outcome
-                .unwrap()
-                .xid
-                .seq,
-            seq
-        );
-        assert_eq!(
-            archive
-                .by_xid(outcome(seq, "T", 0, true).xid)
-                .unwrap()
-                .outcome
-                .unwrap()
-                .xid
-                .seq,
-            seq
-        );
+        assert_eq!(seq_of(archive.by_id(&id(&format!("T{seq}")))), seq);
+        assert_eq!(seq_of(archive.by_xid(xid(seq))), seq);
     }
     checkpoint(&journal, &mut archive).await;
     assert_eq!(journal.archive().start(), count - 2);
@@ -146,16 +124,9 @@ const DAMAGED: &[u8] = &[0xff; 9];
 /// A journal whose archive holds these items.
 async fn holding(items: Vec<Vec<u8>>) -> MemoryImage {
     let image = MemoryImage::new();
-    let opened = Journal::open_image(Arc::new(image.clone()), Options::new("test")).unwrap();
-    let mut checkpoints = opened.journal.checkpoints();
-    let checkpoint = Checkpoint {
-        archive: items,
-        ..Checkpoint::default()
-    };
-    opened.journal.checkpoint(checkpoint).unwrap();
-    let done = checkpoints.wait_for(|status| status.running.is_none()).await;
-    done.unwrap();
-    drop(opened);
+    let (journal, mut archive, _) = open(&image);
+    archive.waiting = items.into();
+    checkpoint(&journal, &mut archive).await;
     image
 }
 
@@ -177,15 +148,15 @@ async fn an_item_that_does_not_decode_is_quarantined_and_the_rest_is_served() {
     let items = vec![stored(1, "T1", 1_000), DAMAGED.to_vec(), shown_only(3, "T3")];
     let image = holding(items).await;
     let (_journal, archive, archived) = open(&image);
-    assert_eq!(archive.by_id(&id("T1")).unwrap().outcome.unwrap().xid.seq, 1);
+    assert_eq!(seq_of(archive.by_id(&id("T1"))), 1);
     assert_eq!(archived.last_decided, 2_000);
     assert_eq!(archive.damage().len(), 1, "one shows nothing, from the start on");
     let found = archive.by_id(&id("T3")).unwrap();
     assert_eq!(found.outcome, None);
     let shows = &found.damaged[0].shows;
     assert_eq!(shows.transaction_id, Some(id("T3")));
-    assert_eq!(shows.xid, Some(outcome(3, "T3", 0, true).xid));
-    assert_eq!(archive.by_xid(outcome(3, "T3", 0, true).xid).unwrap(), found);
+    assert_eq!(shows.xid, Some(xid(3)));
+    assert_eq!(archive.by_xid(xid(3)).unwrap(), found);
     assert_eq!(archive.by_id(&id("T4")).unwrap(), Found::default());
 }
 
@@ -237,8 +208,8 @@ async fn a_block_that_is_damaged_on_disk_is_quarantined_too() {
     let mut batch = Batch::new();
     batch.put(Space::Archive, blocks[0], DAMAGED);
     image.apply(&batch).unwrap();
-    let found = live.by_xid(outcome(2, "T2", 0, true).xid).unwrap();
-    assert_eq!(found.damaged[0].shows.xid, Some(outcome(2, "T2", 0, true).xid));
+    let found = live.by_xid(xid(2)).unwrap();
+    assert_eq!(found.damaged[0].shows.xid, Some(xid(2)));
     drop((_journal, live));
     let (_journal, archive, _) = open(&image);
     assert_eq!(archive.damage().len(), 2);

@@ -1,141 +1,15 @@
-//! What operators may do: one table of state and order.
+//! Decides whether an operator's order is allowed in the present state.
 //!
-//! [`judge`] is the whole of it, without a wildcard. Whatever it refuses comes with the reason and with what to do
-//! instead. COMMIT of the undecided and ABORT of the decided are not refused: there is no such order.
+//! [`judge`] is the whole table (PROTOCOL.md, section 12). Each refusal gives the reason and what to do instead. No order
+//! commits an undecided transaction or aborts a committed one.
+
+mod states;
 
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 
-/// Where a transaction stands, for an order about it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum TransactionAt {
-    /// It is finished, or never ran here.
-    NotRunning,
-    /// Votes are awaited.
-    Preparing,
-    /// COMMIT is being forced.
-    Deciding,
-    /// ABORT is being forced.
-    Aborting,
-    /// COMMIT is durable and on its way.
-    Committing,
-    /// The same, and an operator paused it.
-    Paused,
-}
-
-/// Where the heuristic of a branch stands at its coordinator.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum HeuristicAt {
-    /// There is none.
-    Nothing,
-    /// The transaction is not decided yet, so nobody can know whether it is damage.
-    Undecided,
-    /// It agrees with the decision; the coordinator forgets it by itself.
-    Harmless,
-    /// It differs from the decision, or that is not known.
-    Damage,
-    /// The branch's state was lost.
-    Hazard,
-    /// It may be forgotten already; its participant has not acknowledged that.
-    Forgetting,
-}
-
-/// What stored bytes that do not decode stand in the way of, for one attempt.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum RecordAt {
-    /// Nothing: its participants are answered.
-    Legible,
-    /// Its decision, perhaps: its participants are told UNKNOWN.
-    Quarantined,
-    /// An operator decided it.
-    Decided,
-}
-
-/// Whether the end of the log is there.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum LogAt {
-    /// As far as anybody knows.
-    Whole,
-    /// It was lost (section 5).
-    Suspect,
-}
-
-/// Whether new work is let in: by the coordinator, or for one participant.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum DoorAt {
-    /// No participant of that name ever joined.
-    Unknown,
-    /// It is.
-    Open,
-    /// An operator drains it.
-    Drained,
-}
-
-/// Who holds a participant's name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum NameAt {
-    /// Nobody ever did, or it was retired.
-    Unknown,
-    /// A participant with a session.
-    Joined,
-    /// A participant that is away.
-    Away,
-}
-
-/// Whether outcomes are kept as the order says.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum KeptAt {
-    /// They are.
-    Same,
-    /// They are kept otherwise.
-    Other,
-}
-
-/// Whether a record that does not decode and shows no attempt waits for an operator.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum NamelessAt {
-    /// There is none, or an operator dismissed it.
-    Nothing,
-    /// One does.
-    Waiting,
-}
-
-/// Where a branch stands at its participant, and what the coordinator answers about it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum BranchAt {
-    /// No such branch is known here.
-    Unknown,
-    /// It is not PREPARED: nothing waits for a decision.
-    NotPrepared,
-    /// Another attempt of its transaction is prepared or has its effect here; only for COMMIT.
-    OtherAttempt,
-    /// PREPARED, and the coordinator answers COMMIT.
-    ToldCommit,
-    /// PREPARED, and the coordinator answers ABORT.
-    ToldAbort,
-    /// PREPARED, and the coordinator answers PENDING.
-    ToldPending,
-    /// PREPARED, and the coordinator answers UNKNOWN.
-    ToldUnknown,
-    /// PREPARED, and the coordinator does not answer.
-    Silence,
-}
-
-/// Where a branch that was decided by hand stands at its participant, for an order to forget it there.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum ByHandAt {
-    /// No such branch is known here.
-    Unknown,
-    /// Nobody decided it by hand, or it is forgotten already.
-    NotByHand,
-    /// No coordinator is joined: the one that will say FORGET may come back.
-    Away,
-    /// The coordinator that is joined has the log of the attempt: it says FORGET.
-    Home,
-    /// The coordinator that is joined has another log, and can never say FORGET.
-    Foreign,
-}
+pub use states::*;
 
 /// An order, and the state of what it is about: one cell of the table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -235,9 +109,18 @@ const fn deny(code: &'static str, why: &'static str, instead: &'static str) -> R
 pub const fn judge(case: Case) -> Result<(), Denial> {
     match case {
         Case::Abort(at) => abort(at),
-        Case::Retry(at) => retry(at),
-        Case::Pause(at) => pause(at),
-        Case::Resume(at) => resume(at),
+        Case::Retry(TransactionAt::Paused) => deny(
+            "PAUSED",
+            "an operator paused it",
+            "resume it: that sends COMMIT at once",
+        ),
+        Case::Pause(TransactionAt::Paused) => {
+            deny("PAUSED", "it is paused already", "resume it when that is over")
+        }
+        Case::Resume(TransactionAt::Committing) => {
+            deny("NOT_PAUSED", "it is not paused", "retry sends COMMIT at once")
+        }
+        Case::Retry(at) | Case::Pause(at) | Case::Resume(at) => delivery(at),
         Case::Forget(at) => forget(at),
         Case::Decide(RecordAt::Quarantined) | Case::ClearSuspect(LogAt::Suspect) => Ok(()),
         Case::Decide(RecordAt::Legible) => deny(
@@ -274,8 +157,8 @@ pub const fn judge(case: Case) -> Result<(), Denial> {
         ),
         Case::Dismiss(NamelessAt::Nothing) => deny(
             "NOTHING_TO_DISMISS",
-            "no record that shows no attempt waits for anybody",
-            "decide those that show one: each is an attempt of its own",
+            "there is no damaged record without an attempt to dismiss",
+            "decide each record that names an attempt",
         ),
         Case::Retire(NameAt::Joined) => deny(
             "PARTICIPANT_JOINED",
@@ -310,51 +193,14 @@ const fn abort(at: TransactionAt) -> Result<(), Denial> {
     }
 }
 
-const fn retry(at: TransactionAt) -> Result<(), Denial> {
-    match at {
-        TransactionAt::Committing => Ok(()),
-        TransactionAt::Paused => deny(
-            "PAUSED",
-            "an operator paused it",
-            "resume it: that sends COMMIT at once",
-        ),
-        TransactionAt::NotRunning
-        | TransactionAt::Preparing
-        | TransactionAt::Deciding
-        | TransactionAt::Aborting => no_delivery(at),
-    }
-}
-
-const fn pause(at: TransactionAt) -> Result<(), Denial> {
-    match at {
-        TransactionAt::Committing => Ok(()),
-        TransactionAt::Paused => deny("PAUSED", "it is paused already", "resume it when that is over"),
-        TransactionAt::NotRunning
-        | TransactionAt::Preparing
-        | TransactionAt::Deciding
-        | TransactionAt::Aborting => no_delivery(at),
-    }
-}
-
-const fn resume(at: TransactionAt) -> Result<(), Denial> {
-    match at {
-        TransactionAt::Paused => Ok(()),
-        TransactionAt::Committing => deny("NOT_PAUSED", "it is not paused", "retry sends COMMIT at once"),
-        TransactionAt::NotRunning
-        | TransactionAt::Preparing
-        | TransactionAt::Deciding
-        | TransactionAt::Aborting => no_delivery(at),
-    }
-}
-
 const NOT_RUNNING: Result<(), Denial> = deny(
     "NOT_RUNNING",
     "it is finished, or never ran here",
     "look at what became of it",
 );
 
-/// Why no COMMIT is on its way that could be repeated or held back.
-const fn no_delivery(at: TransactionAt) -> Result<(), Denial> {
+/// Only a COMMIT that is being delivered can be repeated or held back.
+const fn delivery(at: TransactionAt) -> Result<(), Denial> {
     match at {
         TransactionAt::NotRunning => NOT_RUNNING,
         TransactionAt::Preparing => deny(
