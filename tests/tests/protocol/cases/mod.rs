@@ -254,7 +254,7 @@ async fn starting_again_and_again_takes_no_disk() -> Result<()> {
 #[tokio::test]
 async fn a_stop_with_a_branch_in_doubt_ends_in_time_and_the_next_start_goes_on() -> Result<()> {
     let (mut cluster, callers, open) = committing(5).await?;
-    cluster.coordinator.stop_cleanly().await?;
+    ensure!(cluster.coordinator.stop().await?.code() == Some(8));
     cluster.coordinator.restart().await?;
     ensure!(in_state(&cluster, StateFilter::Committing).await? == open);
     cluster.ledger_a.stop_cleanly().await?;
