@@ -12,7 +12,6 @@ mod commands;
 mod init;
 mod logging;
 mod order;
-mod own_process;
 mod participant_client;
 mod server_kind;
 mod servers;
@@ -23,7 +22,7 @@ use std::io;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use covenant_kit::{exit, ledger_client, output, parse, progress, temp_dir};
+use covenant_kit::{exit, ledger_client, output, parse, progress};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::exit::{Exit, Failure};

@@ -6,10 +6,13 @@ use anyhow::Result;
 
 use super::{imports, sources};
 
-const ROOTS: [&str; 3] = [
+const ROOTS: [&str; 6] = [
     "coordinator/cli/src/",
     "coordinator/cli/src/commands/",
     "coordinator/cli/kit/src/",
+    "coordinator/loadtest/src/",
+    "coordinator/reconcile/src/",
+    "participant/conformance/src/",
 ];
 
 #[test]

@@ -180,6 +180,15 @@ impl From<Error> for Failure {
     }
 }
 
+impl From<covenant_postgres_server::Error> for Failure {
+    fn from(error: covenant_postgres_server::Error) -> Self {
+        if matches!(error, covenant_postgres_server::Error::NotInstalled(_)) {
+            return Failure::new(Exit::WrongState, "NO_POSTGRES", error.to_string());
+        }
+        Failure::internal("POSTGRES", error.to_string())
+    }
+}
+
 fn refused(refusal: &Refusal) -> Exit {
     match &refusal.kind {
         RefusalKind::InvalidArgument => Exit::Usage,

@@ -103,11 +103,15 @@ pub async fn entries_page(
     ask(link, patience, Service::list_entries, request).await
 }
 
-/// Opens an account, unless it is there.
-pub async fn open_account(link: &Link, request: OpenAccountRequest) -> Result<Account, Error> {
-    // Opening again changes nothing, so it may be asked for again.
-    let opened = ask(link, READ_PATIENCE, Service::open_account, request).await?;
-    Ok(opened.account.unwrap_or_default())
+/// Opens an account unless it exists, so the call is safe to repeat.
+pub async fn open_account(link: &Link, account: String, currency: &str, amount: i64) -> Result<(), Error> {
+    let request = OpenAccountRequest {
+        account,
+        currency: currency.to_owned(),
+        opening_amount: amount,
+    };
+    ask(link, READ_PATIENCE, Service::open_account, request).await?;
+    Ok(())
 }
 
 /// One page of what operators ordered at the ledger, from this number on.

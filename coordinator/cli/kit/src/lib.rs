@@ -1,8 +1,10 @@
 //! What the `covenant` command and its libraries (bench, conformance, reconcile) share.
 
+pub mod child;
 pub mod exit;
 pub mod ledger_client;
 pub mod object;
+pub mod operation;
 pub mod output;
 pub mod parse;
 pub mod progress;

@@ -1,7 +1,8 @@
-//! Where processes that this command starts keep their logs: a new directory on a disk.
+//! Makes a temporary directory on a disk.
 //!
-//! The servers refuse a file system in memory, because nothing on it is durable; on many machines `/tmp` is one.
+//! Servers refuse a file system in memory, and on many machines `/tmp` is one.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -13,14 +14,9 @@ const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Makes a directory in the first candidate that is on a disk and can be written.
 pub fn make(prefix: &str) -> Result<TempDir, Failure> {
-    let current = std::env::current_dir().ok();
-    let candidates = [
-        Some(std::env::temp_dir()),
-        Some(PathBuf::from("/var/tmp")),
-        current,
-    ];
+    let usual = [std::env::temp_dir(), PathBuf::from("/var/tmp")];
     let mut met = Vec::new();
-    for candidate in candidates.into_iter().flatten() {
+    for candidate in usual.into_iter().chain(std::env::current_dir()) {
         if is_in_memory(&candidate) {
             met.push(format!("{} is in memory", candidate.display()));
             continue;
@@ -34,6 +30,14 @@ pub fn make(prefix: &str) -> Result<TempDir, Failure> {
     Err(Failure::new(Exit::WrongState, "NO_PLACE", why))
 }
 
+/// The same, but other users may enter it: PostgreSQL runs as a user of its own.
+pub fn make_shared(prefix: &str) -> Result<TempDir, Failure> {
+    let directory = make(prefix)?;
+    let opened = std::fs::set_permissions(&directory, PermissionsExt::from_mode(0o755));
+    opened.map_err(|error| Failure::internal("DIRECTORY", error.to_string()))?;
+    Ok(directory)
+}
+
 /// A path that cannot be asked is left for the attempt to write to it.
 fn is_in_memory(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|status| IN_MEMORY.contains(&status.f_type))
@@ -42,15 +46,6 @@ fn is_in_memory(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_directory_is_made_and_goes_away() {
-        let directory = make("covenant-test-").unwrap();
-        let path = directory.path().to_owned();
-        assert!(path.is_dir());
-        drop(directory);
-        assert!(!path.exists());
-    }
 
     #[test]
     fn memory_is_no_disk() {

@@ -112,12 +112,9 @@ pub(crate) enum Command {
     Bench(Box<bench::Args>),
     /// Check that a participant keeps the rules of the protocol.
     Conformance(Box<conformance::Args>),
-    /// Part of the load of `covenant bench`.
+    /// A child process of `covenant bench`: callers, or a server of the floor.
     #[command(hide = true)]
-    BenchCaller(bench::caller::Args),
-    /// A reference of `covenant bench --compare`.
-    #[command(hide = true)]
-    BenchFloor(bench::compare::floor::Args),
+    BenchChild(bench::ChildArgs),
 }
 
 /// Reads the command line, or exits with a usage message. Also returns the format in which to report a failure.
@@ -157,8 +154,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Demo(args) => demo::run(args).await,
         Command::Bench(args) => bench::run(*args).await,
         Command::Conformance(args) => conformance::run(*args).await,
-        Command::BenchFloor(args) => bench::compare::floor::run(args).await,
-        Command::BenchCaller(args) => bench::caller::run(args).await,
+        Command::BenchChild(args) => bench::run_child(args).await,
     };
     match result {
         Ok(exit) => exit,

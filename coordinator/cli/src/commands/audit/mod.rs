@@ -178,7 +178,7 @@ async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
     }
     args.output
         .one(&report, |_| vec![Table::of(chain::REPORT, [&report], false)])?;
-    Ok(if report.intact { Exit::Done } else { Exit::Negative })
+    Ok(Exit::done_if(report.intact))
 }
 
 /// Reads an export line by line.

@@ -7,21 +7,19 @@
 //!
 //! It shows process crashes only: what a power cut does to unsynced bytes cannot be shown from inside one machine.
 
-mod child;
+mod cluster;
 mod holds;
-mod kind;
-mod money;
+mod ledger_kind;
 mod story;
 mod timeline;
-mod world;
 
 use crate::exit::{Exit, Failure};
+use crate::order::unless_stopped;
 use crate::output::Output;
 use crate::servers::Stop;
-use kind::Kind;
-use story::Story;
+use cluster::Cluster;
+use ledger_kind::Kind;
 use timeline::Timeline;
-use world::World;
 
 /// Watch transfers survive crashes: three processes on this machine, about ten seconds.
 #[derive(clap::Args)]
@@ -50,32 +48,16 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    let output = args.output;
     let stop = Stop::on_signal()?;
-    let mut timeline = Timeline::new(output);
-    // Dropped at the end of this function, panics included: the processes are killed and the directory is removed.
-    let mut world = None;
-    let told = tokio::select! {
-        told = tell(&mut world, &mut timeline, &args) => told,
-        () = stop.wait() => Err(Failure::new(Exit::Negative, "INTERRUPTED", "the demo was interrupted")),
-    };
-    if let (Err(_), Some(world)) = (&told, &world) {
-        timeline.talk(&world.log_tails());
+    let mut timeline = Timeline::new(args.output);
+    // Dropping it kills the processes and removes the directory.
+    let mut cluster = Cluster::new(args.keep)?;
+    let interrupted = Failure::new(Exit::Negative, "INTERRUPTED", "the demo was interrupted");
+    let story = story::tell(&mut cluster, &mut timeline, args.ledgers);
+    let ended = unless_stopped(stop, story).await.unwrap_or(Err(interrupted));
+    if ended.is_err() {
+        cluster.show_logs();
     }
-    let kept = match world.take() {
-        Some(world) if args.keep && told.is_ok() => Some(world.keep()),
-        Some(_) | None => None,
-    };
-    timeline.end(told, kept)
-}
-
-/// Starts the three processes, tells the story, and returns what was held.
-async fn tell(
-    place: &mut Option<World>,
-    timeline: &mut Timeline,
-    args: &Args,
-) -> Result<Vec<holds::Span>, Failure> {
-    let world = place.insert(World::new(args.ledgers, args.keep)?);
-    world.start(timeline).await?;
-    Story::new(world, timeline).tell().await
+    let kept = (args.keep && ended.is_ok()).then(|| cluster.keep());
+    timeline.end(ended, kept)
 }

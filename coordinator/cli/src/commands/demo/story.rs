@@ -1,432 +1,375 @@
-//! The story: six steps, each with what must be true after it.
+//! The demo's six steps, each with the checks that must hold after it.
 
+use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use covenant_client::{
-    Branch, Error, Outcome, Refusal, RefusalKind, Transaction, UnixMillis, Wait, from_timestamp, unix_now, v1,
+    Branch, Client, Error, Outcome, RefusalKind, Transaction, UnixMillis, Wait, from_timestamp, unix_now, v1,
 };
+use covenant_kit::child::poll;
+use covenant_kit::progress::Progress;
+use covenant_kit::{READ_PATIENCE, ledger_client, operation};
+use covenant_proto::ledger::v1::Account;
 
-use super::holds::{Hold, Span};
-use super::money::Money;
-use super::timeline::Timeline;
-use super::world::{OPENING, Side, World};
-use crate::commands::transfer;
+use super::cluster::Cluster;
+use super::cluster::Node::{self, Coordinator, LedgerA, LedgerB};
+use super::holds::{Hold, Outage};
+use super::ledger_kind::Kind;
+use super::timeline::{Part, Timeline};
 use crate::exit::Failure;
-use crate::parse::AccountPath;
 use crate::view::millis;
 
-/// What an ordinary transfer of the story moves: 1,000 baht, in minor units.
-const AMOUNT: i64 = 100_000;
+const ACCOUNTS: [(Node, &str); 2] = [(LedgerA, "alice"), (LedgerB, "bob")];
 
-/// More than alice will ever have, in minor units.
+/// In minor units: what alice starts with, what a transfer moves, and an overdraft.
+const OPENING: i64 = 500_000;
+const AMOUNT: i64 = 100_000;
 const TOO_MUCH: i64 = 9_999_900;
 
-/// The deadline of the story's transactions, in milliseconds.
+/// The deadline of each transaction.
 const DEADLINE_MS: u64 = 3_000;
 
-/// The patience of a caller who is not meant to be disappointed, in milliseconds.
-const PATIENCE_MS: u64 = 10_000;
+/// The longest wait for an answer or a condition.
+const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The patience of a caller whose coordinator dies, in milliseconds.
-const SHORT_PATIENCE_MS: u64 = 800;
+/// The patience of a caller whose coordinator dies.
+const SHORT_PATIENCE: Duration = Duration::from_millis(800);
 
-/// The longest wait for a condition, in milliseconds.
-const WAIT_MS: u64 = 10_000;
+/// The signal with which a crash point ends a process.
+const SIGABRT: i32 = 6;
 
-/// Who tells it, to whom, and what was seen to be held.
-pub(super) struct Story<'a> {
-    world: &'a mut World,
+type Result<T = ()> = std::result::Result<T, Failure>;
+
+struct Story<'a> {
+    cluster: &'a mut Cluster,
     timeline: &'a mut Timeline,
     holds: Vec<Hold>,
+    outages: Vec<Outage>,
 }
 
-impl<'a> Story<'a> {
-    pub(super) fn new(world: &'a mut World, timeline: &'a mut Timeline) -> Self {
-        Self {
-            world,
-            timeline,
-            holds: Vec::new(),
-        }
+/// Starts the processes, runs all steps, and returns how long each hold lasted.
+pub(super) async fn tell(
+    cluster: &mut Cluster,
+    timeline: &mut Timeline,
+    [a, b]: [Kind; 2],
+) -> Result<Vec<Part>> {
+    let alice = format!("alice={OPENING}:THB");
+    cluster.add_ledger(LedgerA, a, &alice).await?;
+    cluster.add_ledger(LedgerB, b, "bob=0:THB").await?;
+    cluster
+        .start(Coordinator, Some("c.commit.sent_some:T100"))
+        .await?;
+    cluster.start(LedgerA, None).await?;
+    cluster.start(LedgerB, Some("p.decision.received:T300")).await?;
+    let mut story = Story {
+        cluster,
+        timeline,
+        holds: Vec::new(),
+        outages: Vec::new(),
+    };
+    let (opening, a, b) = (baht(OPENING), a.name(), b.name());
+    story.note(&format!(
+        "alice has {opening} at ledger-a ({a}), bob has 0.00 THB at ledger-b ({b}); a coordinator and the two \
+         ledgers run as three processes, each with its own forced log"
+    ));
+    story.ordinary().await?;
+    story.overdraft().await?;
+    story.coordinator_dies_after_commit().await?;
+    story.coordinator_dies_before_decision().await?;
+    story.ledger_dies_after_yes().await?;
+    story.adds_up().await?;
+    story.report_holds().await
+}
+
+impl Story<'_> {
+    async fn ordinary(&mut self) -> Result {
+        let title = format!("An ordinary transfer: {} from alice to bob", baht(AMOUNT));
+        self.timeline.step(&title);
+        let word = self.send(&transfer("T1", AMOUNT), AMOUNT).await?.word();
+        let text = format!("T1: both ledgers voted YES, and the caller is told {word}");
+        self.check(&text, word == "COMMITTED");
+        self.settled(1).await
     }
 
-    /// Tells all of it; how long each hold was held.
-    pub(super) async fn tell(mut self) -> Result<Vec<Span>, Failure> {
-        let (opening, nothing) = (Money(OPENING), Money(0));
-        let [a, b] = self.world.kinds;
-        let beginning = format!(
-            "alice has {opening} at ledger-a ({a}), bob has {nothing} at ledger-b ({b}); a coordinator and the two \
-             ledgers run as three processes, each with its own forced log"
-        );
-        self.timeline.tell(&beginning);
-        self.ordinary().await?;
-        self.overdraft().await?;
-        self.coordinator_dies_after_commit().await?;
-        self.coordinator_dies_before_decision().await?;
-        self.ledger_dies_after_yes().await?;
-        self.adds_up().await?;
-        self.add_committed_holds().await?;
-        self.holds.sort_by_key(|hold| hold.from);
-        Ok(self
-            .holds
-            .iter()
-            .map(|hold| Span::new(hold, &self.world.outages))
-            .collect())
+    async fn overdraft(&mut self) -> Result {
+        let title = format!("An overdraft: {} from alice to bob", baht(TOO_MUCH));
+        self.timeline.step(&title);
+        let outcome = self.send(&transfer("T2", TOO_MUCH), TOO_MUCH).await?;
+        let why = outcome.view().and_then(|view| view.reason.clone());
+        let (word, why) = (outcome.word(), why.unwrap_or_default());
+        let text = format!("T2: {word} ({} by {})", why.code, why.participant);
+        self.check(&text, word == "ABORTED" && why.code == "INSUFFICIENT_FUNDS");
+        self.settled(1).await
     }
 
-    async fn ordinary(&mut self) -> Result<(), Failure> {
-        self.timeline.step(
-            "a",
-            &format!("An ordinary transfer: {} from alice to bob", Money(AMOUNT)),
-        );
-        let outcome = self.send("T1", unix_now(), AMOUNT, PATIENCE_MS).await?;
-        let told = format!(
-            "T1: both ledgers voted YES, and the caller is told {}",
-            outcome.word()
-        );
-        self.timeline
-            .check(&told, matches!(outcome, Outcome::Committed(_)));
-        self.settled(OPENING - AMOUNT, AMOUNT).await
-    }
-
-    async fn overdraft(&mut self) -> Result<(), Failure> {
-        self.timeline.step(
-            "b",
-            &format!("An overdraft: {} from alice to bob", Money(TOO_MUCH)),
-        );
-        let outcome = self.send("T2", unix_now(), TOO_MUCH, PATIENCE_MS).await?;
-        let reason = outcome
-            .view()
-            .and_then(|view| view.reason.clone())
-            .unwrap_or_default();
-        let told = format!(
-            "T2: {} ({} by {})",
-            outcome.word(),
-            reason.code,
-            reason.participant
-        );
-        let expected = matches!(outcome, Outcome::Aborted(_)) && reason.code == "INSUFFICIENT_FUNDS";
-        self.timeline.check(&told, expected);
-        self.settled(OPENING - AMOUNT, AMOUNT).await
-    }
-
-    async fn coordinator_dies_after_commit(&mut self) -> Result<(), Failure> {
+    async fn coordinator_dies_after_commit(&mut self) -> Result {
         let title = "The coordinator dies: COMMIT of T100 is forced, ledger-a has heard it, ledger-b has not";
-        self.timeline.step("c", title);
-        let created = unix_now();
-        let died = self.unanswered("T100", created).await?;
-        let settled = Self::is(OPENING - 2 * AMOUNT, 0, 0);
-        self.account_becomes(Side::A, "alice paid: ledger-a knows the decision", settled)
-            .await?;
-        let bob = self.world.account(Side::B).await?;
-        let in_doubt = Self::is(AMOUNT, 0, AMOUNT)(&bob);
-        self.timeline.check(
-            "ledger-b is in doubt: it holds the credit and decides nothing alone",
-            in_doubt,
-        );
-        self.coordinator_comes_back(died, true).await?;
-        self.settled(OPENING - 2 * AMOUNT, 2 * AMOUNT).await?;
-        let seen = self.get("T100", created).await?;
-        self.timeline.check(
-            &format!("tx get T100 says {}", seen.word()),
-            matches!(seen, Outcome::Committed(_)),
-        );
-        let again = self.send("T100", created, AMOUNT, PATIENCE_MS).await?;
-        let told = format!("T100 is sent again: {}, and nothing moves", again.word());
-        self.timeline.check(&told, matches!(again, Outcome::Committed(_)));
-        self.settled(OPENING - 2 * AMOUNT, 2 * AMOUNT).await?;
-        let other = self.execute("T100", created, 2 * AMOUNT, PATIENCE_MS).await;
-        let (told, refused) = match &other {
-            Err(Error::Refused(refusal @ Refusal { kind, .. })) => {
-                (refusal.reason.clone(), *kind == RefusalKind::AlreadyExists)
-            }
+        self.timeline.step(title);
+        let mut t100 = transfer("T100", AMOUNT);
+        let died = self.send_into_crash(&t100).await?;
+        let text = "alice paid: ledger-a knows the decision";
+        self.becomes(LedgerA, OPENING - 2 * AMOUNT, text).await?;
+        let text = "ledger-b is in doubt: it holds the credit and decides nothing alone";
+        self.check(text, self.balance(LedgerB).await? == (AMOUNT, 0, AMOUNT));
+        self.restart_coordinator(died, Some("c.votes.all:T200")).await?;
+        self.settled(2).await?;
+        let word = self.get(&t100).await?.word();
+        self.check(&format!("tx get T100 says {word}"), word == "COMMITTED");
+        let word = self.send(&t100, AMOUNT).await?.word();
+        let text = format!("T100 is sent again: {word}, and nothing moves");
+        self.check(&text, word == "COMMITTED");
+        self.settled(2).await?;
+        t100.branches = transfer("T100", 2 * AMOUNT).branches;
+        let (told, refused) = match self.client()?.execute(&t100, PATIENCE).await {
+            Err(Error::Refused(refusal)) => (refusal.reason, refusal.kind == RefusalKind::AlreadyExists),
             Err(error) => (error.to_string(), false),
             Ok(outcome) => (outcome.word().to_owned(), false),
         };
-        self.timeline
-            .check(&format!("T100 with another amount is refused ({told})"), refused);
-        self.settled(OPENING - 2 * AMOUNT, 2 * AMOUNT).await
+        self.check(&format!("T100 with another amount is refused ({told})"), refused);
+        self.settled(2).await
     }
 
-    async fn coordinator_dies_before_decision(&mut self) -> Result<(), Failure> {
-        self.timeline.step(
-            "d",
-            "The coordinator dies: all votes of T200 are in, and nothing is decided",
-        );
-        let created = unix_now();
-        let died = self.unanswered("T200", created).await?;
-        let held = self.held("T200").await?;
-        self.timeline
-            .check("both ledgers voted YES and hold", held.len() == 2);
-        let mut is_still_held = true;
-        let deadline = created + DEADLINE_MS;
-        self.timeline
-            .tell("the deadline of T200 passes, and nobody answers the ledgers' questions");
-        while unix_now() < deadline {
-            is_still_held &= self.held("T200").await?.len() == 2;
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        self.timeline
-            .check("both ledgers still hold: neither decides alone", is_still_held);
-        self.coordinator_comes_back(died, false).await?;
-        self.aborted_by_presumption("T200", &held).await?;
-        self.settled(OPENING - 2 * AMOUNT, 2 * AMOUNT).await?;
-        let seen = self.get("T200", created).await?;
-        let told = format!("tx get T200 says {}: it left no record", seen.word());
-        self.timeline.check(&told, matches!(seen, Outcome::NotFound(_)));
-        let again = self.send("T200", created, AMOUNT, PATIENCE_MS).await?;
-        let told = format!("T200 is sent again, the same id and content: {}", again.word());
-        self.timeline.check(&told, matches!(again, Outcome::Committed(_)));
-        self.settled(OPENING - 3 * AMOUNT, 3 * AMOUNT).await
-    }
-
-    async fn ledger_dies_after_yes(&mut self) -> Result<(), Failure> {
-        self.timeline.step(
-            "e",
-            "ledger-b dies after its YES to T300, before it has taken the decision",
-        );
-        let outcome = self.decide("T300", unix_now()).await?;
-        let told = format!("T300: both voted YES, and the caller is told {}", outcome.word());
-        self.timeline
-            .check(&told, matches!(outcome, Outcome::Committed(_)));
-        let (died, aborted) = self.world.ledger_b_died(self.timeline).await?;
-        self.timeline.check("ledger-b is dead", aborted);
-        let paid = Self::is(OPENING - 4 * AMOUNT, 0, 0);
-        self.account_becomes(Side::A, "alice paid; bob's side waits for ledger-b", paid)
-            .await?;
-        let ready = self.world.restart_ledger_b(self.timeline, died).await?;
-        let in_doubt = ready["in_doubt"].as_u64() == Some(1);
-        let back = "ledger-b is back from its log, in doubt about T300, with its hold";
-        self.timeline.check(back, in_doubt);
-        self.settled(OPENING - 4 * AMOUNT, 4 * AMOUNT).await
-    }
-
-    async fn adds_up(&mut self) -> Result<(), Failure> {
-        self.timeline.step("f", "The money adds up");
-        let (alice, bob) = (
-            self.world.account(Side::A).await?,
-            self.world.account(Side::B).await?,
-        );
-        let sum = alice.posted + bob.posted;
-        let (left, right) = (Money(alice.posted), Money(bob.posted));
-        let text = format!("alice has {left}, bob has {right}: together {}", Money(sum));
-        self.timeline.check(&text, sum == OPENING);
-        for side in Side::BOTH {
-            let sum: i64 = self
-                .world
-                .accounts(side, true)
-                .await?
-                .iter()
-                .map(|account| account.posted)
-                .sum();
-            let text = format!(
-                "{}: all accounts, its own included, sum up to {sum}",
-                side.ledger()
-            );
-            self.timeline.check(&text, sum == 0);
-            let holds = self.world.holds(side).await?.len();
-            self.timeline
-                .check(&format!("{}: {holds} holds are left", side.ledger()), holds == 0);
-        }
-        let patience = Duration::from_millis(PATIENCE_MS);
-        let open = self
-            .world
-            .client()?
-            .list(v1::StateFilter::InDoubt, 0, "", patience)
-            .await?;
-        let count = open.transactions.len();
-        self.timeline
-            .check(&format!("{count} transactions are in doubt"), count == 0);
-        Ok(())
-    }
-
-    /// Sends a transfer whose coordinator dies on it; when that was.
-    async fn unanswered(&mut self, id: &str, created: UnixMillis) -> Result<UnixMillis, Failure> {
-        self.timeline
-            .tell(&format!("{id} is sent: alice pays bob {}", Money(AMOUNT)));
-        let client = self.world.client()?;
-        let transaction = Self::transaction(id, created, AMOUNT, Wait::Completed);
-        let patience = Duration::from_millis(SHORT_PATIENCE_MS);
-        let (told, death) = tokio::join!(
-            client.execute(&transaction, patience),
-            self.world.coordinator_died(self.timeline)
-        );
-        let (told, (died, aborted)) = (told?, death?);
-        self.timeline.check("the coordinator is dead", aborted);
-        let text = format!(
-            "{id}: the caller is told {}, neither success nor failure",
-            told.word()
-        );
-        self.timeline.check(&text, matches!(told, Outcome::Unknown(_)));
-        Ok(died)
-    }
-
-    async fn coordinator_comes_back(&mut self, died: UnixMillis, dies_again: bool) -> Result<(), Failure> {
-        let ready = self
-            .world
-            .restart_coordinator(self.timeline, died, dies_again)
-            .await?;
-        let (start, replayed) = (&ready["start_ms"], &ready["replayed"]);
-        let text = format!(
-            "the coordinator is back: it replayed {replayed} records, served after {start} ms, and both ledgers have \
-             joined again"
-        );
-        self.timeline.tell(&text);
-        Ok(())
-    }
-
-    /// Waits until the ledgers have let go, and notes how long they held.
-    async fn aborted_by_presumption(&mut self, id: &str, held: &[(Side, UnixMillis)]) -> Result<(), Failure> {
-        for (side, from) in held {
-            let what = format!("{} to abort {id}", side.ledger());
-            let world = &*self.world;
-            let probe = async || Ok(world.holds(*side).await?.is_empty().then(unix_now));
-            let to = self.timeline.until(&what, WAIT_MS, probe).await?;
-            let (from, ledger) = (*from, side.ledger());
-            let transaction_id = id.to_owned();
+    async fn coordinator_dies_before_decision(&mut self) -> Result {
+        let title = "The coordinator dies: all votes of T200 are in, and nothing is decided";
+        self.timeline.step(title);
+        let t200 = transfer("T200", AMOUNT);
+        let died = self.send_into_crash(&t200).await?;
+        let holders = self.holders("T200").await?;
+        self.check("both ledgers voted YES and hold", holders.len() == 2);
+        self.note("the deadline of T200 passes, and nobody answers the ledgers' questions");
+        let left = Duration::from_millis((t200.created + DEADLINE_MS).saturating_sub(unix_now()));
+        let let_go = async || Ok((self.holders("T200").await?.len() != 2).then_some(()));
+        let still_hold = poll(left, let_go).await?.is_none();
+        self.check("both ledgers still hold: neither decides alone", still_hold);
+        self.restart_coordinator(died, None).await?;
+        for (ledger, since) in holders {
+            let link = self.cluster.link(ledger)?;
+            let is_free = async || Ok(ledger_client::holds(&link).await?.items.is_empty().then(unix_now));
+            let time = since..wait_for(&format!("{} to abort T200", ledger.name()), is_free).await?;
             self.holds.push(Hold {
-                transaction_id,
+                id: t200.id.clone(),
                 ledger,
                 ended: "ABORTED",
-                from,
-                to,
+                time,
             });
         }
         let text = "the ledgers asked, heard ABORT by presumption (no record: not committed), and let go";
-        self.timeline.check(text, true);
+        self.check(text, true);
+        self.settled(2).await?;
+        let word = self.get(&t200).await?.word();
+        let text = format!("tx get T200 says {word}: it left no record");
+        self.check(&text, word == "NOT_FOUND");
+        let word = self.send(&t200, AMOUNT).await?.word();
+        let text = format!("T200 is sent again, the same id and content: {word}");
+        self.check(&text, word == "COMMITTED");
+        self.settled(3).await
+    }
+
+    async fn ledger_dies_after_yes(&mut self) -> Result {
+        let title = "ledger-b dies after its YES to T300, before it has taken the decision";
+        self.timeline.step(title);
+        let mut t300 = transfer("T300", AMOUNT);
+        t300.wait = Wait::Decided;
+        let word = self.send(&t300, AMOUNT).await?.word();
+        let text = format!("T300: both voted YES, and the caller is told {word}");
+        self.check(&text, word == "COMMITTED");
+        let died = self.death(LedgerB, "ledger-b is dead").await?;
+        let text = "alice paid; bob's side waits for ledger-b";
+        self.becomes(LedgerA, OPENING - 4 * AMOUNT, text).await?;
+        self.cluster.start(LedgerB, None).await?;
+        self.rejoined(LedgerB, LedgerB, died).await?;
+        let in_doubt = self.cluster.process(LedgerB).ready["in_doubt"] == 1;
+        let text = "ledger-b is back from its log, in doubt about T300, with its hold";
+        self.check(text, in_doubt);
+        self.settled(4).await
+    }
+
+    async fn adds_up(&mut self) -> Result {
+        self.timeline.step("The money adds up");
+        let (a, b) = (self.balance(LedgerA).await?.0, self.balance(LedgerB).await?.0);
+        let [alice, bob, both] = [a, b, a + b].map(baht);
+        let text = format!("alice has {alice}, bob has {bob}: together {both}");
+        self.check(&text, a + b == OPENING);
+        for (ledger, _) in ACCOUNTS {
+            let (name, link) = (ledger.name(), self.cluster.link(ledger)?);
+            let accounts = ledger_client::accounts(&link, true).await?.items;
+            let sum: i64 = accounts.iter().map(|account| account.posted).sum();
+            let text = format!("{name}: all accounts, its own included, sum up to {sum}");
+            self.check(&text, sum == 0);
+            let holds = ledger_client::holds(&link).await?.items.len();
+            self.check(&format!("{name}: {holds} holds are left"), holds == 0);
+        }
+        let client = self.client()?;
+        let page = client.list(v1::StateFilter::InDoubt, 0, "", PATIENCE).await?;
+        let count = page.transactions.len();
+        self.check(&format!("{count} transactions are in doubt"), count == 0);
         Ok(())
     }
 
-    /// Who holds for this transaction, and since when.
-    async fn held(&self, id: &str) -> Result<Vec<(Side, UnixMillis)>, Failure> {
-        let mut held = Vec::new();
-        for side in Side::BOTH {
-            let holds = self.world.holds(side).await?;
-            let own = holds.iter().find(|hold| {
-                hold.transaction_id == id && hold.account == side.account() && hold.amount == AMOUNT
-            });
-            if let Some(since) = own.and_then(|hold| from_timestamp(hold.since.as_ref()?)) {
-                held.push((side, since));
-            }
-        }
-        Ok(held)
-    }
-
-    /// Waits until alice and bob have exactly this, and nothing is held.
-    async fn settled(&mut self, alice: i64, bob: i64) -> Result<(), Failure> {
-        for (side, posted) in [(Side::A, alice), (Side::B, bob)] {
-            let text = format!("{} has {}, and nothing is held", side.account(), Money(posted));
-            self.account_becomes(side, &text, Self::is(posted, 0, 0)).await?;
-        }
-        Ok(())
-    }
-
-    /// Waits until the story's account of one ledger is as it should be.
-    async fn account_becomes(
-        &mut self,
-        side: Side,
-        text: &str,
-        is_so: impl Fn(&covenant_proto::ledger::v1::Account) -> bool,
-    ) -> Result<(), Failure> {
-        let world = &*self.world;
-        let probe = async || Ok(is_so(&world.account(side).await?).then_some(()));
-        self.timeline.until(text, WAIT_MS, probe).await?;
-        self.timeline.check(text, true);
-        Ok(())
-    }
-
-    fn is(posted: i64, debit: i64, credit: i64) -> impl Fn(&covenant_proto::ledger::v1::Account) -> bool {
-        move |account| {
-            (account.posted, account.pending_debit, account.pending_credit) == (posted, debit, credit)
-        }
-    }
-
-    /// Sends a transfer from alice to bob and waits until both have done it.
-    async fn send(
-        &mut self,
-        id: &str,
-        created: UnixMillis,
-        amount: i64,
-        patience_ms: u64,
-    ) -> Result<Outcome, Failure> {
-        self.timeline
-            .tell(&format!("{id} is sent: alice pays bob {}", Money(amount)));
-        Ok(self.execute(id, created, amount, patience_ms).await?)
-    }
-
-    async fn execute(
-        &self,
-        id: &str,
-        created: UnixMillis,
-        amount: i64,
-        patience_ms: u64,
-    ) -> Result<Outcome, Error> {
-        let transaction = Self::transaction(id, created, amount, Wait::Completed);
-        let client = self.world.client().map_err(|failure| Error::Endpoint {
-            endpoint: failure.code,
-            why: failure.message,
-        })?;
-        client
-            .execute(&transaction, Duration::from_millis(patience_ms))
-            .await
-    }
-
-    /// Sends a transfer from alice to bob and waits for its decision only.
-    async fn decide(&mut self, id: &str, created: UnixMillis) -> Result<Outcome, Failure> {
-        self.timeline
-            .tell(&format!("{id} is sent: alice pays bob {}", Money(AMOUNT)));
-        let transaction = Self::transaction(id, created, AMOUNT, Wait::Decided);
-        Ok(self
-            .world
-            .client()?
-            .execute(&transaction, Duration::from_millis(PATIENCE_MS))
-            .await?)
-    }
-
-    async fn get(&self, id: &str, created: UnixMillis) -> Result<Outcome, Failure> {
-        Ok(self
-            .world
-            .client()?
-            .get(id, Some(created), Duration::from_millis(PATIENCE_MS))
-            .await?)
-    }
-
-    fn transaction(id: &str, created: UnixMillis, amount: i64, wait: Wait) -> Transaction {
-        let path = |side: Side| AccountPath {
-            participant: side.ledger().to_owned(),
-            account: side.account().to_owned(),
-        };
-        let branches: Vec<Branch> = transfer::branches(&path(Side::A), &path(Side::B), amount, "THB");
-        Transaction {
-            id: id.to_owned(),
-            created,
-            branches,
-            timeout: Some(Duration::from_millis(DEADLINE_MS)),
-            wait,
-            trace: None,
-        }
-    }
-
-    /// Adds the holds that ended in an entry.
-    async fn add_committed_holds(&mut self) -> Result<(), Failure> {
-        for side in Side::BOTH {
-            for entry in self.world.entries(side).await? {
-                let times = entry
-                    .posted_at
-                    .as_ref()
-                    .and_then(from_timestamp)
-                    .zip(entry.held_for.as_ref());
-                let Some((to, held_for)) = times else { continue };
-                let (from, ledger) = (to.saturating_sub(millis(held_for)), side.ledger());
-                let transaction_id = entry.transaction_id;
-                self.holds.push(Hold {
-                    transaction_id,
+    async fn report_holds(mut self) -> Result<Vec<Part>> {
+        for (ledger, account) in ACCOUNTS {
+            let link = self.cluster.link(ledger)?;
+            for entry in ledger_client::entries(&link, account).await?.items {
+                let end = entry.posted_at.as_ref().and_then(from_timestamp);
+                self.holds.extend(end.zip(entry.held_for).map(|(end, held)| Hold {
+                    id: entry.transaction_id,
                     ledger,
                     ended: "COMMITTED",
-                    from,
-                    to,
-                });
+                    time: end.saturating_sub(millis(&held))..end,
+                }));
             }
         }
+        self.holds.sort_by_key(|hold| hold.time.start);
+        Ok(self.holds.iter().map(|hold| hold.report(&self.outages)).collect())
+    }
+
+    fn note(&mut self, text: &str) {
+        self.timeline.event(text, None);
+    }
+
+    fn check(&mut self, text: &str, held: bool) {
+        self.timeline.event(text, Some(held));
+    }
+
+    fn client(&self) -> Result<Client> {
+        self.cluster.link(Coordinator).map(Client::with_link)
+    }
+
+    async fn send(&mut self, sent: &Transaction, amount: i64) -> Result<Outcome> {
+        self.note(&format!("{} is sent: alice pays bob {}", sent.id, baht(amount)));
+        Ok(self.client()?.execute(sent, PATIENCE).await?)
+    }
+
+    async fn get(&self, sent: &Transaction) -> Result<Outcome> {
+        Ok(self.client()?.get(&sent.id, Some(sent.created), PATIENCE).await?)
+    }
+
+    /// Sends a transfer at which the coordinator crashes, and returns the time of its death.
+    async fn send_into_crash(&mut self, sent: &Transaction) -> Result<UnixMillis> {
+        let (id, client) = (&sent.id, self.client()?);
+        self.note(&format!("{id} is sent: alice pays bob {}", baht(AMOUNT)));
+        let death = self.death(Coordinator, "the coordinator is dead");
+        let (outcome, died) = tokio::join!(client.execute(sent, SHORT_PATIENCE), death);
+        let (word, died) = (outcome?.word(), died?);
+        let text = format!("{id}: the caller is told {word}, neither success nor failure");
+        self.check(&text, word == "UNKNOWN");
+        Ok(died)
+    }
+
+    async fn death(&mut self, node: Node, text: &str) -> Result<UnixMillis> {
+        let ended = async || Ok(self.cluster.process(node).ended());
+        let status = wait_for(&format!("the death of {}", node.name()), ended).await?;
+        self.check(text, status.signal() == Some(SIGABRT));
+        Ok(unix_now())
+    }
+
+    async fn restart_coordinator(&mut self, died: UnixMillis, crash_at: Option<&str>) -> Result {
+        self.cluster.start(Coordinator, crash_at).await?;
+        self.rejoined(LedgerA, Coordinator, died).await?;
+        self.rejoined(LedgerB, Coordinator, died).await?;
+        let ready = self.cluster.process(Coordinator).ready.clone();
+        self.note(&format!(
+            "the coordinator is back: it replayed {} records, served after {} ms, and both ledgers have joined again",
+            ready["replayed"], ready["start_ms"]
+        ));
         Ok(())
+    }
+
+    /// Waits until a ledger has joined after a crash, and notes the outage.
+    async fn rejoined(&mut self, ledger: Node, dead: Node, died: UnixMillis) -> Result {
+        let operators = self.client()?.operators();
+        let joined = async || {
+            let found = operators.participant(ledger.name(), READ_PATIENCE).await?;
+            let since = found.and_then(|one| from_timestamp(&one.joined_since?).filter(|_| one.joined));
+            Ok(since.filter(|since| *since >= died))
+        };
+        let time = died..wait_for(&format!("{} to join again", ledger.name()), joined).await?;
+        self.outages.push(Outage { ledger, dead, time });
+        Ok(())
+    }
+
+    /// The ledgers that hold money for this transaction, and since when.
+    async fn holders(&self, id: &str) -> Result<Vec<(Node, UnixMillis)>> {
+        let mut holders = Vec::new();
+        for (ledger, account) in ACCOUNTS {
+            let mut holds = ledger_client::holds(&self.cluster.link(ledger)?).await?.items;
+            holds.retain(|one| one.transaction_id == id && one.account == account && one.amount == AMOUNT);
+            let since = holds.first().and_then(|hold| from_timestamp(&hold.since?));
+            holders.extend(since.map(|since| (ledger, since)));
+        }
+        Ok(holders)
+    }
+
+    /// Posted, pending debit and pending credit of a ledger's only customer.
+    async fn balance(&self, ledger: Node) -> Result<(i64, i64, i64)> {
+        let accounts = ledger_client::accounts(&self.cluster.link(ledger)?, false).await?;
+        let amounts = |one: &Account| (one.posted, one.pending_debit, one.pending_credit);
+        let missing = || Failure::internal("ACCOUNT", format!("{} has no account", ledger.name()));
+        accounts.items.first().map(amounts).ok_or_else(missing)
+    }
+
+    /// Waits until that customer has this balance, and nothing is held.
+    async fn becomes(&mut self, ledger: Node, posted: i64, text: &str) -> Result {
+        let is_so = async || Ok((self.balance(ledger).await? == (posted, 0, 0)).then_some(()));
+        wait_for(text, is_so).await?;
+        self.check(text, true);
+        Ok(())
+    }
+
+    /// Waits until both accounts show exactly this many transfers.
+    async fn settled(&mut self, transfers: i64) -> Result {
+        let moved = transfers * AMOUNT;
+        for ((ledger, account), posted) in ACCOUNTS.into_iter().zip([OPENING - moved, moved]) {
+            let text = format!("{account} has {}, and nothing is held", baht(posted));
+            self.becomes(ledger, posted, &text).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A transfer from alice to bob that is answered when both ledgers have done it.
+fn transfer(id: &str, amount: i64) -> Transaction {
+    let branch = |(ledger, account): (Node, &str), amount| {
+        Branch::new(ledger.name(), operation::post(&[(account, amount)], "THB"))
+    };
+    Transaction {
+        id: id.to_owned(),
+        created: unix_now(),
+        branches: vec![branch(ACCOUNTS[0], -amount), branch(ACCOUNTS[1], amount)],
+        timeout: Some(Duration::from_millis(DEADLINE_MS)),
+        wait: Wait::Completed,
+        trace: None,
+    }
+}
+
+/// Polls until `probe` finds something. Its errors are retried, because a server may be restarting.
+async fn wait_for<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
+    let (progress, mut last) = (Progress::default(), String::new());
+    progress.show(&format!("waiting: {what}"));
+    let tolerant = async || {
+        let remember = |failure: Failure| last = format!("; last error: {}", failure.message);
+        Ok(probe().await.map_err(remember).unwrap_or(None))
+    };
+    let found = poll(PATIENCE, tolerant).await?;
+    let why = format!("waited {PATIENCE:?} in vain for: {what}{last}");
+    found.ok_or_else(|| Failure::internal("DEADLINE", why))
+}
+
+/// Formats minor units as `1,000.00 THB`.
+fn baht(minor: i64) -> String {
+    let mut whole = (minor / 100).abs().to_string();
+    for at in (1..whole.len().saturating_sub(2)).rev().step_by(3) {
+        whole.insert(at, ',');
+    }
+    let sign = if minor < 0 { "-" } else { "" };
+    format!("{sign}{whole}.{:02} THB", (minor % 100).abs())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn thousands_are_grouped_and_minor_units_are_two_digits() {
+        let shown = [5, -99_999, 123_456_789].map(super::baht);
+        assert_eq!(shown, ["0.05 THB", "-999.99 THB", "1,234,567.89 THB"]);
     }
 }

@@ -1,0 +1,108 @@
+//! `covenant bench` and the hidden command of its child processes. The work is done by `covenant-loadtest`.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use covenant_client::{Client, Link};
+use covenant_loadtest::Options;
+
+use crate::args::READ_PATIENCE;
+use crate::exit::{Exit, Failure};
+use crate::order::unless_stopped;
+use crate::output::{Output, say};
+use crate::participant_client::check_name;
+use crate::servers::{Stop, StopArgs};
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+Without --rate each caller sends its next transfer when it has the answer to its last (closed loop). With --rate transfers
+start at that rate whatever becomes of them (open loop), and latencies count from when each was meant to start.
+
+With --endpoint nobody else may move money at these ledgers meanwhile: the sums are compared. The accounts that it opens there,
+named bench-0, bench-1 and so on, stay with their large balances: use ledgers that you can throw away.
+
+Exit codes: 0 measured, and the money adds up; 1 it does not add up, nothing was decided, or interrupted; 2 an argument is wrong;
+4 a server was not reached; 6 there is no directory on a disk; 7 a server was gone after the load; 70 it could not be carried through.
+
+Examples:
+  covenant bench
+  covenant bench --concurrency 256 --duration 30s -o json
+  covenant bench --rate 2000 --aborts 5 --read-only 20
+  covenant bench --accounts 1                                  one hot account on each side
+  covenant bench --compare -o json                             needs PostgreSQL 15 or later on this machine
+  covenant bench --endpoint http://127.0.0.1:7400 --ledger ledger-a=http://127.0.0.1:7410 \\
+                 --ledger ledger-b=http://127.0.0.1:7411")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    options: Options,
+    /// Measure 1, 64, 256 and 1,024 transfers at a time beside three references in the same run: the floor (the same messages and
+    /// forced bytes without protocol), the floor over a bare file, and PostgreSQL's two-phase commit.
+    #[arg(long, conflicts_with_all = ["endpoint", "rate", "concurrency", "branches", "aborts", "read_only"])]
+    compare: bool,
+    /// Also write the result of --compare as an SVG plot.
+    #[arg(long, value_name = "FILE", requires = "compare")]
+    plot: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct ChildArgs {
+    /// What to do, as JSON.
+    job: String,
+    /// A name that no other process of the bench has.
+    #[arg(long)]
+    run: String,
+    #[command(flatten)]
+    stop: StopArgs,
+}
+
+pub(crate) async fn run_child(args: ChildArgs) -> Result<Exit, Failure> {
+    let work = covenant_loadtest::run_child(&args.run, &args.job);
+    unless_stopped(args.stop.start()?, work).await.transpose()?;
+    Ok(Exit::Done)
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    args.options.check()?;
+    let ended = if args.compare {
+        unless_stopped(Stop::on_signal()?, compare(args)).await
+    } else {
+        unless_stopped(Stop::on_signal()?, measure(args)).await
+    };
+    ended.ok_or_else(|| Failure::new(Exit::Negative, "INTERRUPTED", "the bench was interrupted"))?
+}
+
+async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
+    // Wrong addresses must be found before any money moves.
+    if let Some(endpoint) = &options.endpoint {
+        Client::new(endpoint)?.figures(READ_PATIENCE).await?;
+    }
+    for ledger in &options.ledger {
+        check_name(&Link::new(&ledger.url)?, &ledger.name, &ledger.url).await?;
+    }
+    let report = covenant_loadtest::measure(&options).await?;
+    output.one(&report, |_| report.tables())?;
+    if report.decided() == 0 {
+        say("covenant: nothing was decided, so nothing was measured; the reasons are counted above");
+    } else if !report.adds_up() && options.endpoint.is_some() {
+        say("covenant: did anybody else move money there meanwhile?");
+    }
+    Ok(Exit::done_if(report.decided() > 0 && report.adds_up()))
+}
+
+async fn compare(args: Args) -> Result<Exit, Failure> {
+    let shown = args.plot.clone().unwrap_or_default().display().to_string();
+    let unwritable = |error| Failure::usage("PLOT", format!("--plot {shown} cannot be written: {error}"));
+    if let Some(path) = &args.plot {
+        // Fail before the minutes of measuring, but keep the old plot until there is a new one.
+        let opened = File::options().append(true).create(true).open(path);
+        opened.map_err(unwritable)?;
+    }
+    let compared = covenant_loadtest::compare(&args.options).await?;
+    if let Some(path) = &args.plot {
+        std::fs::write(path, compared.plot()).map_err(unwritable)?;
+    }
+    args.output.one(&compared, |_| compared.tables())?;
+    Ok(Exit::Done)
+}

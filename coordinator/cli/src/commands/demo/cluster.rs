@@ -1,0 +1,143 @@
+//! Starts, restarts and finally kills or keeps the demo's three processes.
+
+use std::process::Command;
+
+use covenant_client::Link;
+use covenant_kit::child::{self, Child, START_TIMEOUT};
+use covenant_kit::object::Object;
+use covenant_kit::temp_dir;
+use covenant_postgres_server::Server;
+use tempfile::TempDir;
+
+use super::ledger_kind::Kind;
+use crate::exit::Failure;
+use crate::output::say;
+use crate::parse::quoted;
+
+/// The processes, in the order of their first start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Node {
+    Coordinator,
+    LedgerA,
+    LedgerB,
+}
+
+impl Node {
+    pub(super) fn name(self) -> &'static str {
+        ["coordinator", "ledger-a", "ledger-b"][self as usize]
+    }
+}
+
+/// Fields are dropped in order: the processes end before their directory is removed.
+pub(super) struct Cluster {
+    /// By [`Node`]: the process and its address.
+    running: Vec<(Child, String)>,
+    /// By [`Node`]: the arguments that every start has.
+    commands: Vec<Command>,
+    databases: Vec<Server>,
+    directory: TempDir,
+    keep: bool,
+}
+
+impl Cluster {
+    pub(super) fn new(keep: bool) -> Result<Self, Failure> {
+        let directory = temp_dir::make_shared("covenant-demo-")?;
+        let mut serve = child::covenant(&["serve", "--name", "demo", "--data-dir"])?;
+        serve.arg(directory.path().join("coordinator"));
+        Ok(Self {
+            running: Vec::new(),
+            commands: vec![serve],
+            databases: Vec::new(),
+            directory,
+            keep,
+        })
+    }
+
+    /// Installs what a ledger needs. `open` is its account, as `--open` takes it.
+    pub(super) async fn add_ledger(&mut self, node: Node, kind: Kind, open: &str) -> Result<(), Failure> {
+        let data = self.directory.path().join(node.name());
+        let mut command = kind.program(&data, &mut self.databases).await?;
+        command.args(["--name", node.name(), "--open", open]);
+        self.commands.push(command);
+        Ok(())
+    }
+
+    /// Starts a process, on its old port if it ran before, and waits until it is ready.
+    pub(super) async fn start(&mut self, node: Node, crash_at: Option<&str>) -> Result<(), Failure> {
+        let (usual, before) = (&self.commands[node as usize], self.running.get(node as usize));
+        let listen = before.map_or("127.0.0.1:0", |(_, url)| url.trim_start_matches("http://"));
+        let mut command = child::command(usual.get_program(), &[]);
+        command.args(usual.get_args()).args(["--listen", listen]);
+        command.args(crash_at.iter().flat_map(|point| ["--crash-at", point]));
+        command.args((!self.keep).then_some("--stop-with-stdin"));
+        if node != Node::Coordinator {
+            command.args(["--coordinator", &self.running[0].1]);
+        }
+        let log = self.directory.path().join(format!("{}.log", node.name()));
+        let mut child = Child::spawn(&mut command, &log)?;
+        let url = child.url(START_TIMEOUT).await?;
+        match self.running.get_mut(node as usize) {
+            Some((old, _)) => *old = child,
+            None => self.running.push((child, url)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn process(&mut self, node: Node) -> &mut Child {
+        &mut self.running[node as usize].0
+    }
+
+    pub(super) fn link(&self, node: Node) -> Result<Link, Failure> {
+        Ok(Link::new(&self.running[node as usize].1)?)
+    }
+
+    pub(super) fn show_logs(&self) {
+        self.running.iter().for_each(|(child, _)| say(&child.log_tail()));
+    }
+
+    /// Leaves everything running. Returns what is left, for programs and for people.
+    pub(super) fn keep(self) -> (Object, String) {
+        let directory = self.directory.keep().display().to_string();
+        let (mut left, mut sockets) = (Vec::new(), Vec::new());
+        let nodes = [Node::Coordinator, Node::LedgerA, Node::LedgerB];
+        for (node, (child, url)) in nodes.into_iter().zip(self.running) {
+            left.push((node.name(), url, child.id()));
+            std::mem::forget(child);
+        }
+        for database in self.databases {
+            let url = database.url("postgres");
+            if let Ok((id, socket)) = database.leave() {
+                sockets.push(socket.display().to_string());
+                left.push(("postgres", url, id));
+            }
+        }
+        let [endpoint, a, b] = nodes.map(|node| &left[node as usize].1);
+        let ids = Vec::from_iter(left.iter().map(|(.., id)| id.to_string())).join(" ");
+        let paths = [&directory].into_iter().chain(&sockets);
+        let paths = Vec::from_iter(paths.map(|path| quoted(path))).join(" ");
+        let text = format!(
+            "
+The three processes run on. Talk to them:
+  export COVENANT_ENDPOINT={endpoint}
+  covenant tx list
+  covenant participant list
+  covenant accounts --ledger {a}
+  covenant entries --ledger {b} --account bob
+  covenant transfer --from ledger-b/bob --to ledger-a/alice --amount 100000
+End them and remove their data:
+  kill {ids} && sleep 1 && rm -r {paths}
+  unset COVENANT_ENDPOINT"
+        );
+        let process = |(name, url, id)| {
+            Object::default()
+                .with("name", name)
+                .with("url", url)
+                .with("process_id", id)
+        };
+        let kept = Object::default()
+            .with("directory", directory)
+            .with("sockets", sockets)
+            .with_list("processes", left.into_iter().map(process));
+        (kept, text)
+    }
+}

@@ -1,0 +1,59 @@
+//! `covenant reconcile`. The work is done by `covenant-reconcile`.
+
+use covenant_reconcile::{Ledger, reconcile};
+
+use crate::args::{EndpointArgs, talking};
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, say};
+use crate::parse::{self, NamedUrl};
+use crate::participant_client;
+
+/// Compare what ledgers did and hold with what their coordinator decided.
+#[derive(clap::Args)]
+#[command(after_help = "\
+It may run at any time, also under load, and changes nothing; schedule it. Each difference comes with the commands that settle
+it, and is gone once they have run: a correction is a transfer whose id follows from the difference, so it is made only once.
+Correct under no other id: nobody could see that it is done, and it would be done again. Whatever commits under that id settles it.
+@clearing stands for what came from another ledger, or should have gone there.
+
+  EFFECT_MISSING      it was committed, and the ledger has not done it (put in yourself what stands in capitals, as ACCOUNT)
+  EFFECT_NOT_DECIDED  the ledger did it, and nobody decided that
+  AMOUNTS_DIFFER      what the ledgers did does not add up to 0; name them all
+  HOLD_LEFT           the ledger holds money for a transaction that is over
+
+Only what the coordinator still retains is compared (retention, 7 days by default): run it more often than that. What a damaged
+log has lost is compared between the ledgers, if more than one is named. Damage that nobody forgot is shown for longer, but with the
+entries to look at in the place of a transfer: whether that was made is past retention.
+
+Exit codes: 0 no difference; 1 there is one; 2 a ledger has another name; 4 one of the servers was not reached.
+
+Examples:
+  covenant reconcile --ledger ledger-a=http://127.0.0.1:7410 --ledger ledger-b=http://127.0.0.1:7411
+  covenant reconcile --ledger ledger-a=http://127.0.0.1:7410 --ledger ledger-b=http://127.0.0.1:7411 -o json")]
+pub(crate) struct Args {
+    /// A ledger by the name under which it joins, and its address, as NAME=http://HOST:PORT; repeat it for each. What one lacks,
+    /// the others say.
+    #[arg(long = "ledger", value_name = "NAME=URL", required = true, value_parser = parse::named_url)]
+    ledgers: Vec<NamedUrl>,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    let mut ledgers = Vec::new();
+    for NamedUrl { name, url } in args.ledgers {
+        let link = talking(&url)?;
+        // Under a wrong name every effect would be a difference.
+        participant_client::check_name(&link, &name, &url).await?;
+        ledgers.push(Ledger { name, link });
+    }
+    let report = reconcile(args.endpoint.client()?, &ledgers, args.endpoint.to_option()).await?;
+    args.output.one(&report, |_| report.tables())?;
+    if !args.output.is_for_programs() {
+        let next = report.differences.iter().flat_map(|one| &one.next);
+        next.for_each(|next| say(&format!("next: {next}")));
+    }
+    Ok(Exit::done_if(report.differences.is_empty()))
+}

@@ -1,0 +1,34 @@
+//! Puts a load of transfers on real processes and reports what it cost: the library behind `covenant bench`.
+//!
+//! Coordinator, ledgers and callers are child processes of the `covenant` executable, with every log forced. Figures are the
+//! difference between the servers' counters before and after the load. At the end the money must add up.
+//!
+//! The callers share the machine with the servers, so the rates are lower than those of servers alone.
+
+mod callers;
+mod compare;
+mod floor;
+mod options;
+mod pace;
+mod plot;
+mod postgres;
+mod report;
+mod servers;
+mod tally;
+mod workload;
+
+use covenant_kit::exit::Failure;
+
+pub use compare::{Comparison, compare};
+pub use options::Options;
+pub use report::{Report, measure};
+
+/// Does the job of a child process, which the bench starts as `covenant bench-child --run NAME JOB`.
+pub async fn run_child(name: &str, job: &str) -> Result<(), Failure> {
+    if let Ok(job) = serde_json::from_str(job) {
+        return callers::run_job(name, job).await;
+    }
+    let job = serde_json::from_str(job).map_err(|error| Failure::usage("CHILD", error.to_string()))?;
+    let ended = floor::serve(name, job).await;
+    ended.map_err(|error| Failure::internal("FLOOR", format!("{error:#}")))
+}

@@ -1,0 +1,123 @@
+//! Measures PostgreSQL's own two-phase commit: two databases of one temporary server, with one branch in each.
+//!
+//! PostgreSQL gets every advantage: a Unix socket, no coordinator and no coordinator log, no look-up of earlier ids, both
+//! branches at once, prepared statements, and two round trips per branch. No two clients use the same account, so none waits
+//! for a lock.
+
+use std::time::{Duration, Instant};
+
+use covenant_kit::exit::Failure;
+use covenant_kit::temp_dir;
+use covenant_postgres_server::{Installed, Server};
+use tokio::task::JoinSet;
+use tokio_postgres::{Client, Error, NoTls};
+
+use crate::options::Options;
+use crate::tally::Tally;
+
+/// The numbers of clients that are tried; the best counts.
+const CLIENTS: [u32; 5] = [1, 8, 16, 32, 64];
+
+/// What is not PostgreSQL's default: two branches of every client are prepared at a time, and the pages stay in memory.
+const SETTINGS: [&str; 5] = [
+    "max_prepared_transactions=300",
+    "max_connections=300",
+    "shared_buffers=256MB",
+    "fsync=on",
+    "synchronous_commit=on",
+];
+
+const DATABASES: [&str; 2] = ["ledger_0", "ledger_1"];
+
+/// The fill factor leaves room on each page, so that an update need not touch the index.
+const TABLES: &str = "
+    CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint NOT NULL) WITH (fillfactor = 50);
+    CREATE TABLE entries (transfer bigint NOT NULL, account bigint NOT NULL, amount bigint NOT NULL)";
+
+/// Prepared in SQL, so that a whole branch is one message with one reply. The driver's own prepared statements would add a
+/// Sync, and so a write by the server, after each statement.
+const STATEMENTS: &str = "
+    PREPARE post AS UPDATE accounts SET balance = balance + $2 WHERE id = $1;
+    PREPARE note AS INSERT INTO entries (transfer, account, amount) VALUES ($1, $2, $3)";
+
+/// Returns a tally for each number of clients.
+pub(crate) async fn measure(installed: &Installed, options: &Options) -> Result<Vec<(u32, Tally)>, Failure> {
+    let failed = |error: Error| Failure::internal("POSTGRES", format!("PostgreSQL: {error:?}"));
+    let directory = temp_dir::make_shared("covenant-bench-")?;
+    let server = Server::make(installed, &directory.path().join("data"), &SETTINGS)?;
+    let accounts = options.load.accounts;
+    let databases = create(&server, accounts.max(1_000)).await.map_err(failed)?;
+    let mut tallies = Vec::new();
+    for clients in CLIENTS {
+        let run = |time| run(&server, clients, (accounts / clients).max(1).into(), time);
+        run(options.warm_up).await.map_err(failed)?;
+        tallies.push((clients, run(options.load.duration).await.map_err(failed)?));
+    }
+    let mut sum = 0;
+    for database in databases {
+        let row = database.query_one("SELECT sum(balance)::bigint FROM accounts", &[]);
+        sum += row.await.map_err(failed)?.get::<_, i64>(0);
+    }
+    if sum != 0 {
+        let why = format!("the accounts of PostgreSQL add up to {sum}, not 0");
+        return Err(Failure::internal("MONEY", why));
+    }
+    Ok(tallies)
+}
+
+async fn connect(server: &Server, database: &str, setup: &str) -> Result<Client, Error> {
+    let (client, connection) = tokio_postgres::connect(&server.url(database), NoTls).await?;
+    tokio::spawn(connection);
+    client.batch_execute(setup).await?;
+    Ok(client)
+}
+
+async fn create(server: &Server, accounts: u32) -> Result<Vec<Client>, Error> {
+    let fill = format!("{TABLES}; INSERT INTO accounts SELECT generate_series(0, {accounts} - 1), 0");
+    let mut databases = Vec::new();
+    for name in DATABASES {
+        connect(server, "postgres", &format!("CREATE DATABASE {name}")).await?;
+        let database = connect(server, name, &fill).await?;
+        database.batch_execute("VACUUM ANALYZE accounts").await?;
+        databases.push(database);
+    }
+    Ok(databases)
+}
+
+async fn run(server: &Server, clients: u32, accounts_each: u64, time: Duration) -> Result<Tally, Error> {
+    let mut pairs = Vec::new();
+    for _ in 0..clients {
+        let [from, to] = DATABASES.map(|name| connect(server, name, STATEMENTS));
+        pairs.push(([from.await?, to.await?], Tally::default()));
+    }
+    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    for (client, (pair, mut tally)) in (0..).zip(pairs) {
+        tasks.spawn(async move {
+            while began.elapsed() < time {
+                let (start, number) = (Instant::now(), tally.outcomes.committed);
+                transfer(&pair, number, client * accounts_each + number % accounts_each).await?;
+                tally.latencies.record(start.elapsed());
+                tally.outcomes.committed += 1;
+            }
+            tally.seconds = began.elapsed().as_secs_f64();
+            Ok::<_, Error>(tally)
+        });
+    }
+    let mut tallies = tasks.join_all().await.into_iter();
+    tallies.try_fold(Tally::default(), |sum, tally| Ok(sum.merge(tally?)))
+}
+
+/// Prepares both branches at once, then commits both at once.
+async fn transfer([from, to]: &[Client; 2], number: u64, account: u64) -> Result<(), Error> {
+    let prepare = |amount| {
+        format!(
+            "BEGIN; EXECUTE post({account}, {amount}); EXECUTE note({number}, {account}, {amount}); \
+             PREPARE TRANSACTION '{account}/{amount}'"
+        )
+    };
+    let commit = |amount| format!("COMMIT PREPARED '{account}/{amount}'");
+    for [debit, credit] in [[-1, 1].map(prepare), [-1, 1].map(commit)] {
+        tokio::try_join!(from.batch_execute(&debit), to.batch_execute(&credit))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,166 @@
+//! Starts the servers of a bench, or takes running ones, and reads their counters and balances.
+
+use std::time::Duration;
+
+use covenant_client::{Client, Link};
+use covenant_kit::child::{self, Child, START_TIMEOUT, poll};
+use covenant_kit::exit::Failure;
+use covenant_kit::parse::NamedUrl;
+use covenant_kit::{READ_PATIENCE, ledger_client, temp_dir};
+use covenant_monitor::ProcessFigures;
+use covenant_proto::ledger::v1::Account;
+use covenant_proto::v1::LogFigures;
+use futures_util::stream::{StreamExt, TryStreamExt, iter};
+use serde::Serialize;
+use tempfile::TempDir;
+
+use crate::options::Options;
+use crate::workload::{CURRENCY, account};
+
+/// The longest wait for a ledger's branches to end after the load.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The opening balance of each account, in minor units.
+const OPENING: i64 = 1_000_000_000_000;
+
+const OPENINGS_AT_A_TIME: usize = 64;
+
+pub(crate) struct Servers {
+    /// The coordinator, then the ledgers.
+    pub(crate) all: Vec<NamedUrl>,
+    /// Their processes, if they were started here. They are dropped before the directory.
+    pub(crate) children: Vec<Child>,
+    directory: TempDir,
+}
+
+/// The counters of all servers, in the order of [`Servers::all`].
+pub(crate) struct Snapshot {
+    pub(crate) logs: Vec<LogFigures>,
+    pub(crate) processes: Vec<Option<ProcessFigures>>,
+    /// Between coordinator and ledgers, both ways.
+    pub(crate) messages: u64,
+}
+
+/// The sums of one ledger's accounts, in minor units.
+#[derive(Clone, Copy)]
+pub(crate) struct Money {
+    pub(crate) customers: i128,
+    /// Including the ledger's own accounts.
+    pub(crate) all: i128,
+}
+
+impl Servers {
+    pub(crate) fn empty() -> Result<Self, Failure> {
+        Ok(Self {
+            all: Vec::new(),
+            children: Vec::new(),
+            directory: temp_dir::make("covenant-bench-")?,
+        })
+    }
+
+    /// The servers that the options name, or else new ones.
+    pub(crate) async fn of(options: &Options) -> Result<Self, Failure> {
+        let mut servers = Self::empty()?;
+        if let Some(url) = options.endpoint.clone() {
+            let name = "coordinator".to_owned();
+            servers.all = [&[NamedUrl { name, url }], &options.ledger[..]].concat();
+            return Ok(servers);
+        }
+        let url = servers.start("coordinator", &["serve"]).await?;
+        for name in (0..options.branches).map(|number| format!("ledger-{number}")) {
+            let arguments = ["ledger", "--name", &name, "--coordinator", &url];
+            servers.start(&name, &arguments).await?;
+        }
+        let client = Client::new(&url)?;
+        let have_joined = async || {
+            let page = client.participants(0, "", READ_PATIENCE).await?;
+            let joined = page.participants.iter().filter(|one| one.joined).count();
+            Ok((joined == usize::from(options.branches)).then_some(()))
+        };
+        let late = Failure::internal("START", format!("a ledger did not join within {START_TIMEOUT:?}"));
+        poll(START_TIMEOUT, have_joined).await?.ok_or(late)?;
+        Ok(servers)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).display().to_string()
+    }
+
+    fn spawn(&self, name: &str, arguments: &[&str]) -> Result<Child, Failure> {
+        let log = self.path(name) + ".log";
+        Child::spawn(child::covenant(arguments)?.arg("--stop-with-stdin"), log.as_ref())
+    }
+
+    pub(crate) fn spawn_job(&self, name: &str, job: &impl Serialize) -> Result<Child, Failure> {
+        let job = serde_json::json!(job).to_string();
+        self.spawn(name, &["bench-child", "--run", name, &job])
+    }
+
+    async fn start(&mut self, name: &str, arguments: &[&str]) -> Result<String, Failure> {
+        let more = ["--data-dir", &self.path(name), "--listen", "127.0.0.1:0"];
+        let child = self.spawn(name, &[arguments, &more].concat())?;
+        self.add(name, child).await
+    }
+
+    /// Waits until a server is ready, and returns its address.
+    pub(crate) async fn add(&mut self, name: &str, mut child: Child) -> Result<String, Failure> {
+        let (name, url) = (name.to_owned(), child.url(START_TIMEOUT).await?);
+        self.children.push(child);
+        self.all.push(NamedUrl {
+            name,
+            url: url.clone(),
+        });
+        Ok(url)
+    }
+
+    pub(crate) fn ledgers(&self) -> &[NamedUrl] {
+        &self.all[1..]
+    }
+
+    pub(crate) async fn open_accounts(&self, accounts: u32) -> Result<(), Failure> {
+        for ledger in self.ledgers() {
+            let link = Link::new(&ledger.url)?;
+            let open = |number| ledger_client::open_account(&link, account(number), CURRENCY, OPENING);
+            let all = iter(0..accounts as usize).map(Ok);
+            all.try_for_each_concurrent(OPENINGS_AT_A_TIME, open).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, Failure> {
+        let figures = Client::new(&self.all[0].url)?.figures(READ_PATIENCE).await?;
+        let mut logs = vec![figures.log.unwrap_or_default()];
+        for ledger in self.ledgers() {
+            logs.push(ledger_client::log_figures(&Link::new(&ledger.url)?).await?);
+        }
+        let process = |at: usize| ProcessFigures::of(self.children.get(at)?.id());
+        Ok(Snapshot {
+            processes: (0..logs.len()).map(process).collect(),
+            logs,
+            messages: figures.messages_sent + figures.messages_received,
+        })
+    }
+
+    /// The money of each ledger, once it holds nothing.
+    pub(crate) async fn money(&self) -> Result<Vec<Money>, Failure> {
+        let mut sums = Vec::new();
+        for NamedUrl { name, url } in self.ledgers() {
+            let link = Link::new(url)?;
+            let quiet = async || {
+                let accounts = ledger_client::accounts(&link, true).await?.items;
+                let is_free = |one: &Account| one.pending_debit == 0 && one.pending_credit == 0;
+                Ok(accounts.iter().all(is_free).then_some(accounts))
+            };
+            let why = format!("{name} still holds money after {QUIET_TIMEOUT:?}");
+            let accounts = poll(QUIET_TIMEOUT, quiet).await?;
+            let accounts = accounts.ok_or_else(|| Failure::internal("NOT_QUIET", why))?;
+            let all = accounts.iter().filter(|one| one.currency == CURRENCY);
+            let customers = all.clone().filter(|one| !one.account.starts_with('@'));
+            sums.push(Money {
+                customers: customers.map(|one| i128::from(one.posted)).sum(),
+                all: all.map(|one| i128::from(one.posted)).sum(),
+            });
+        }
+        Ok(sums)
+    }
+}

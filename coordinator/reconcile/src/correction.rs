@@ -1,0 +1,124 @@
+//! Finds out which differences have been corrected already, and picks the transaction id for the others.
+//!
+//! An id without a record is free only as long as its outcome cannot be past retention. Behind that the first try may have been
+//! aborted and a later one have committed, and a ledger refuses no id but the one that it has done.
+
+use std::collections::BTreeSet;
+
+use covenant_client::Error;
+use covenant_client::View;
+use covenant_client::v1::Outcome;
+
+use crate::difference::Difference;
+use crate::judge;
+
+/// The most tries of one correction: whoever aborted so many has another trouble.
+const MAX_CORRECTIONS: u32 = 16;
+
+/// How a difference is settled.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Remedy {
+    /// By one transaction with this id.
+    Correct(String),
+    /// It may be settled: only the ledger's entries say whether they have an id that begins with this one.
+    Look(String),
+    /// Without a transaction.
+    ByItself,
+}
+
+/// Those that no correction has settled. `done` are the corrections that a ledger has, whatever the coordinator knows of them;
+/// `known` says what it does know of such ids.
+pub(crate) async fn unsettled(
+    mut found: Vec<Difference>,
+    done: &BTreeSet<String>,
+    known: impl AsyncFn(Vec<String>) -> Result<Vec<View>, Error>,
+) -> Result<Vec<(Difference, Remedy)>, Error> {
+    let mut unsettled = Vec::new();
+    for number in 1..=MAX_CORRECTIONS {
+        let ids: Vec<Option<String>> = found.iter().map(|one| one.correction(number)).collect();
+        let mut known = known(ids.iter().flatten().cloned().collect()).await?.into_iter();
+        let mut later = Vec::new();
+        for (one, id) in found.into_iter().zip(ids) {
+            let Some((id, known)) = id.and_then(|id| Some((id, known.next()?))) else {
+                unsettled.push((one, Remedy::ByItself));
+                continue;
+            };
+            let (outcome, is_last) = (known.outcome(), number == MAX_CORRECTIONS);
+            let may_have_expired = judge::may_have_expired(one.since, &known);
+            let mut later_ids = (number + 1..=MAX_CORRECTIONS).filter_map(|number| one.correction(number));
+            let is_done_later = !done.is_empty() && later_ids.any(|id| done.contains(&id));
+            match outcome {
+                Outcome::Committed => {}
+                // Its id is used up.
+                Outcome::Aborted if !is_last => later.push(one),
+                _ if done.contains(&id) => {}
+                _ if is_done_later || (may_have_expired && !is_last) => later.push(one),
+                _ if may_have_expired => {
+                    let first = one.correction(1).unwrap_or(id);
+                    unsettled.push((one, Remedy::Look(first)));
+                }
+                _ => unsettled.push((one, Remedy::Correct(id))),
+            }
+        }
+        found = later;
+        if found.is_empty() {
+            break;
+        }
+    }
+    Ok(unsettled)
+}
+
+#[cfg(test)]
+mod tests {
+    use covenant_client::to_timestamp;
+
+    use super::*;
+
+    const RETAINED: u64 = 1_796_076_000_000;
+
+    /// What is proposed for ledger b, which lacks its part of T, when the coordinator knows these corrections.
+    async fn way(decided: u64, known: &[(&str, Outcome)], done: &[&str]) -> Option<Remedy> {
+        let missing =
+            Difference::missing("b", ("T", None), None, &[], false).since(Some(&to_timestamp(decided)));
+        let view = |id: String| View {
+            outcome: known
+                .iter()
+                .find(|(known, _)| *known == id)
+                .map_or(Outcome::NotFound, |(_, outcome)| *outcome)
+                .into(),
+            retained_since: Some(to_timestamp(RETAINED)),
+            ..View::default()
+        };
+        let known = async |ids: Vec<String>| Ok(ids.into_iter().map(view).collect());
+        let done = done.iter().map(|id| (*id).to_owned()).collect();
+        let mut unsettled = unsettled(vec![missing], &done, known).await.ok()?;
+        unsettled.pop().map(|(_, way)| way)
+    }
+
+    #[tokio::test]
+    async fn no_correction_is_proposed_that_may_have_been_made_before() {
+        let (first, second) = ("correction:b:T", "correction:b:T:2");
+        let (aborted, committed) = (Outcome::Aborted, Outcome::Committed);
+        let correct = |id: &str| Some(Remedy::Correct(id.to_owned()));
+        let look = Some(Remedy::Look(first.to_owned()));
+        for (decided, known, done, expected) in [
+            (RETAINED, &[][..], &[][..], correct(first)),
+            (RETAINED, &[(first, aborted)], &[], correct(second)),
+            (RETAINED, &[(first, aborted), (second, committed)], &[], None),
+            // The first try has expired, and then the second one, too.
+            (RETAINED - 1, &[(second, committed)], &[], None),
+            (RETAINED - 1, &[(second, aborted)], &[], look),
+            (RETAINED - 1, &[], &[], Some(Remedy::Look(first.to_owned()))),
+            // The coordinator has lost its record, and the ledger has the money.
+            (RETAINED, &[(first, Outcome::Unknown)], &[first], None),
+            (RETAINED, &[(first, Outcome::Unknown)], &[second], None),
+            (RETAINED, &[(first, Outcome::Unknown)], &[], correct(first)),
+        ] {
+            assert_eq!(
+                way(decided, known, done).await,
+                expected,
+                "{decided} {known:?} {done:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,454 @@
+//! Pages through the ledgers and the coordinator and collects the differences. It keeps one page of each in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use covenant_client::v1::{self, ListTransactionsRequest, Outcome};
+use covenant_client::{Client, Error, Link, Operators, UnixMillis, View, from_timestamp, unix_now};
+use covenant_codec::ids;
+use covenant_kit::READ_PATIENCE;
+use covenant_kit::ledger_client;
+use covenant_kit::progress::Progress;
+use covenant_kit::table::{Column, Table, column};
+use covenant_proto::ledger::v1::{Attempt, Effect, Hold, Movement};
+use covenant_rules::Xid;
+use serde::Serialize;
+
+use crate::correction::{self, Remedy};
+use crate::difference::{Difference, is_correction};
+use crate::judge::{self, CLOCKS_MS, Owed, Verdict};
+
+/// How many items a page has.
+const PAGE_SIZE: u32 = 1_000;
+
+/// How many transactions or attempts one call looks up.
+const LOOKED_UP: usize = 256;
+
+/// The most differences that are shown: with more, nobody settles them one by one.
+const MAX_DIFFERENCES: usize = 1_000;
+
+/// A hold is looked at when it is so old, in milliseconds: its deadline has passed, and its participant was told since.
+const OLD_HOLD_MS: u64 = 2 * CLOCKS_MS;
+
+const DIFFERENCES: &[Column] = &[
+    column("DIFFERENCE", "kind"),
+    column("TRANSACTION", "transaction_id"),
+    column("PARTICIPANT", "participant"),
+    column("DETAIL", "detail"),
+];
+
+/// A ledger to compare.
+pub struct Ledger {
+    /// The name under which it joins.
+    pub name: String,
+    /// Its own address.
+    pub link: Link,
+}
+
+/// What was found.
+#[derive(Default, Serialize)]
+pub struct Report {
+    /// Empty if the books agree with the decisions.
+    pub differences: Vec<Difference>,
+    /// There are more of them than are shown, and the rest was not looked at.
+    is_cut: bool,
+    /// Committed transactions that were looked for at the ledgers.
+    transactions: u64,
+    /// Effects at ledgers whose decision was looked for.
+    effects: u64,
+    /// Old holds at ledgers whose transaction was looked for.
+    holds: u64,
+    /// Effects of which the coordinator cannot say anything, or not yet.
+    untold: u64,
+}
+
+impl Report {
+    /// The report for people.
+    pub fn tables(&self) -> Vec<Table> {
+        let mut table = Table::new(&["COMPARED", "COUNT"]).right(&[1]);
+        for (what, count) in [
+            ("committed transactions", self.transactions),
+            ("effects at ledgers", self.effects),
+            ("old holds at ledgers", self.holds),
+            ("not to be told", self.untold),
+        ] {
+            table.row(vec![what.to_owned(), count.to_string()]);
+        }
+        vec![Table::of(DIFFERENCES, &self.differences, false), table]
+    }
+}
+
+/// By ledger and transaction: a ledger does each once, whichever attempt it was (P2).
+#[derive(Default)]
+struct Done {
+    effects: BTreeMap<(usize, String), Effect>,
+    withheld: BTreeMap<(usize, String), Effect>,
+}
+
+impl Done {
+    /// What this ledger did for these attempts, and what it would have done.
+    async fn look_up(&mut self, ledgers: &[Ledger], at: usize, attempts: &[Attempt]) -> Result<(), Error> {
+        for attempts in attempts.chunks(LOOKED_UP) {
+            let link = &ledgers[at].link;
+            let page = ledger_client::effects_page(link, attempts.to_vec(), 0, String::new()).await?;
+            let by_id = |one: Effect| ((at, one.transaction_id.clone()), one);
+            self.effects.extend(page.effects.into_iter().map(by_id));
+            self.withheld.extend(page.withheld.into_iter().map(by_id));
+        }
+        Ok(())
+    }
+}
+
+struct Scan<'a> {
+    client: Client,
+    operators: Operators,
+    ledgers: &'a [Ledger],
+    /// The option that names the coordinator in a command.
+    endpoint: String,
+    /// The coordinator's log; what others decided it cannot know.
+    home: Option<v1::Lineage>,
+    /// Branches that were decided by hand or lost and are not forgotten; at most the coordinator's `max_heuristics`.
+    damage: BTreeSet<(Xid, String)>,
+    /// The ids of the corrections that ledgers have done; people make them, so they are few.
+    corrected: BTreeSet<String>,
+    report: Report,
+    progress: Progress,
+}
+
+/// Compares these ledgers with the coordinator. `endpoint` is the `--endpoint` option for the commands that it proposes.
+pub async fn reconcile(client: Client, ledgers: &[Ledger], endpoint: String) -> Result<Report, Error> {
+    let operators = client.operators();
+    let home = operators.status(READ_PATIENCE, READ_PATIENCE).await?.lineage;
+    let heuristics = operators.all_heuristics(READ_PATIENCE).await?.into_iter();
+    let damage = heuristics.filter(|one| one.damage != Some(false));
+    let damage = damage.filter_map(|one| Some((ids::from_xid(one.xid?), one.participant)));
+    let mut scan = Scan {
+        client,
+        operators,
+        ledgers,
+        endpoint,
+        home,
+        damage: damage.collect(),
+        corrected: BTreeSet::new(),
+        report: Report::default(),
+        progress: Progress::default(),
+    };
+    let mut found = Vec::new();
+    for at in 0..ledgers.len() {
+        scan.effects(at, &mut found).await?;
+    }
+    // Only now have all corrections been seen.
+    scan.add(found).await?;
+    for ledger in ledgers {
+        scan.holds(ledger).await?;
+    }
+    scan.transactions().await?;
+    Ok(scan.report)
+}
+
+impl Scan<'_> {
+    fn show(&self) {
+        let (effects, transactions) = (self.report.effects, self.report.transactions);
+        self.progress.show(&format!(
+            "{effects} effects and {transactions} transactions compared"
+        ));
+    }
+
+    /// What the coordinator knows of each of these ids.
+    async fn known(&self, ids: impl Iterator<Item = &String>) -> Result<Vec<View>, Error> {
+        let ids: Vec<String> = ids.cloned().collect();
+        let mut known = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(LOOKED_UP) {
+            known.extend(self.operators.find(ids.to_vec(), READ_PATIENCE).await?);
+        }
+        Ok(known)
+    }
+
+    /// Keeps those that no correction has settled, and says how each is.
+    async fn add(&mut self, found: Vec<Difference>) -> Result<(), Error> {
+        let known = async |ids: Vec<String>| self.known(ids.iter()).await;
+        let unsettled = correction::unsettled(found, &self.corrected, known).await?;
+        for (mut one, way) in unsettled {
+            let participant = one.participant.clone().unwrap_or_default();
+            match way {
+                Remedy::Correct(id) => one.settle_by(id, &self.endpoint),
+                Remedy::Look(id) => {
+                    let ledger = self.ledgers.iter().find(|ledger| ledger.name == participant);
+                    one.look_first(&id, ledger.map(|ledger| ledger.link.endpoint()));
+                }
+                Remedy::ByItself => {}
+            }
+            if self.is_damage(one.attempt, &participant) {
+                one.then_forget(&self.endpoint);
+            }
+            self.report.differences.push(one);
+        }
+        if self.report.differences.len() > MAX_DIFFERENCES {
+            self.report.differences.truncate(MAX_DIFFERENCES);
+            self.report.is_cut = true;
+        }
+        Ok(())
+    }
+
+    /// Each effect of a ledger was decided; those that were not are `found`.
+    async fn effects(&mut self, at: usize, found: &mut Vec<Difference>) -> Result<(), Error> {
+        let mut token = String::new();
+        while !self.report.is_cut {
+            let ledger = &self.ledgers[at];
+            let page = ledger_client::effects_page(&ledger.link, Vec::new(), PAGE_SIZE, token).await?;
+            let ids = page.effects.iter().map(|effect| &effect.transaction_id);
+            self.corrected.extend(ids.filter(|id| is_correction(id)).cloned());
+            let known = self.known(page.effects.iter().map(|effect| &effect.transaction_id));
+            let (mut lost, mut told) = (Vec::new(), 0);
+            for (effect, known) in page.effects.iter().zip(known.await?) {
+                let is_damage = self.is_damage(effect.xid, &ledger.name);
+                match judge::effect(effect, &ledger.name, self.home, &known) {
+                    // Of some it has no record, and knows nevertheless that they are wrong.
+                    Verdict::Expired if !is_damage => continue,
+                    Verdict::Decided => {}
+                    Verdict::Untold => self.report.untold += 1,
+                    Verdict::Lost => lost.push(effect),
+                    Verdict::Contradicted => found.push(Difference::contradicted(&ledger.name, effect)),
+                    Verdict::Expired | Verdict::NotDecided => {
+                        found.push(Difference::not_decided(&ledger.name, effect))
+                    }
+                }
+                told += 1;
+            }
+            self.report.effects += told;
+            self.show();
+            self.report.untold += lost.len() as u64;
+            found.extend(one_sided(self.ledgers, at, &lost).await?);
+            if found.len() > MAX_DIFFERENCES {
+                self.add(std::mem::take(found)).await?;
+            }
+            token = page.next_page_token;
+            // They come newest first: behind a whole page that expired is nothing that has not.
+            if token.is_empty() || (told == 0 && !page.effects.is_empty()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Each old hold of a ledger belongs to a transaction that is not over.
+    async fn holds(&mut self, ledger: &Ledger) -> Result<(), Error> {
+        if !self.is_steady(ledger).await? {
+            return Ok(());
+        }
+        let mut token = String::new();
+        let mut last = None;
+        while !self.report.is_cut {
+            let page = ledger_client::holds_page(&ledger.link, PAGE_SIZE, token).await?;
+            let is_old = |hold: &&Hold| {
+                let since = hold.since.as_ref().and_then(from_timestamp);
+                since.is_some_and(|since| since + OLD_HOLD_MS < unix_now())
+            };
+            let mut holds: Vec<&Hold> = page.holds.iter().filter(is_old).collect();
+            // A branch holds on several accounts.
+            holds.dedup_by_key(|hold| hold.xid);
+            let known = self.known(holds.iter().map(|hold| &hold.transaction_id)).await?;
+            let mut found = Vec::new();
+            for (hold, known) in holds.iter().zip(known) {
+                if hold.xid != last && !judge::is_held_for_a_reason(hold.xid, &known) {
+                    let (name, url) = (&ledger.name, ledger.link.endpoint());
+                    found.push(Difference::held(name, url, &hold.transaction_id, hold.xid));
+                }
+                last = hold.xid;
+            }
+            self.report.holds += holds.len() as u64;
+            self.add(found).await?;
+            token = page.next_page_token;
+            if token.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the ledger and its coordinator know each other for long enough to have spoken of every old hold.
+    async fn is_steady(&self, ledger: &Ledger) -> Result<bool, Error> {
+        let is_old = |time: Option<UnixMillis>| time.is_some_and(|time| time + CLOCKS_MS < unix_now());
+        let status = self.operators.status(READ_PATIENCE, READ_PATIENCE).await?;
+        let participant = self.operators.participant(&ledger.name, READ_PATIENCE).await?;
+        let joined = participant.and_then(|participant| participant.joined_since);
+        let is_joined_lately = joined.is_some_and(|joined| !is_old(from_timestamp(&joined)));
+        Ok(is_old(status.started.as_ref().and_then(from_timestamp)) && !is_joined_lately)
+    }
+
+    /// Each committed transaction is done where it was acknowledged, and adds up.
+    async fn transactions(&mut self) -> Result<(), Error> {
+        let mut request = ListTransactionsRequest {
+            page_size: PAGE_SIZE,
+            ..ListTransactionsRequest::default()
+        };
+        while !self.report.is_cut {
+            let page = self.client.search(&request, READ_PATIENCE).await?;
+            let is_committed = |view: &&View| view.outcome() == Outcome::Committed;
+            let committed: Vec<&View> = page.transactions.iter().filter(is_committed).collect();
+            let done = self.done(&committed).await?;
+            let of = |view: &&View| {
+                let found = self.differences(view, &done).into_iter();
+                let found = found.map(|one| one.since(view.decided.as_ref()));
+                found.collect::<Vec<_>>()
+            };
+            let found = committed.iter().flat_map(of).collect();
+            self.report.transactions += committed.len() as u64;
+            self.show();
+            self.add(found).await?;
+            request.page_token = page.next_page_token;
+            if request.page_token.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// What these transactions did and, where somebody aborted them by hand, did not do.
+    async fn done(&self, committed: &[&View]) -> Result<Done, Error> {
+        let mut done = Done::default();
+        for (at, ledger) in self.ledgers.iter().enumerate() {
+            let is_owed = |view: &&&View| {
+                let mut branches = view.branches.iter();
+                branches.any(|one| one.participant == ledger.name && judge::owed(one) == Owed::Effect)
+            };
+            let attempt = |view: &&View| Attempt {
+                xid: view.xid,
+                transaction_id: view.transaction_id.clone(),
+            };
+            let attempts: Vec<Attempt> = committed.iter().filter(is_owed).map(attempt).collect();
+            done.look_up(self.ledgers, at, &attempts).await?;
+        }
+        Ok(done)
+    }
+
+    fn differences(&self, view: &View, done: &Done) -> Vec<Difference> {
+        let (mut moved, mut missing, mut parts, mut is_whole) = (Vec::new(), Vec::new(), 0, true);
+        for branch in &view.branches {
+            let at = self.ledgers.iter().position(|one| one.name == branch.participant);
+            match (judge::owed(branch), at) {
+                (Owed::Nothing, _) => {}
+                (Owed::Effect, Some(at)) => {
+                    let part = (at, view.transaction_id.clone());
+                    match done.effects.get(&part) {
+                        Some(effect) => moved.extend(effect.movements.iter().cloned()),
+                        None => missing.push((&self.ledgers[at].name, done.withheld.get(&part))),
+                    }
+                    parts += 1;
+                }
+                (Owed::NotYet, _) | (Owed::Effect, None) => is_whole = false,
+            }
+        }
+        let id = &view.transaction_id;
+        if !missing.is_empty() {
+            let missing = missing.into_iter().map(|(ledger, withheld)| {
+                Difference::missing(ledger, (id, view.xid), withheld, &moved, is_whole)
+            });
+            return missing.collect();
+        }
+        // One ledger alone may have its other side outside of all of them, and a correction makes up for another transaction.
+        if is_whole && parts > 1 && !is_correction(id) && !judge::net_amounts(&moved).is_empty() {
+            return vec![Difference::amounts(id, view.xid, &moved)];
+        }
+        Vec::new()
+    }
+
+    fn is_damage(&self, xid: Option<v1::Xid>, ledger: &str) -> bool {
+        xid.is_some_and(|xid| self.damage.contains(&(ids::from_xid(xid), ledger.to_owned())))
+    }
+}
+
+/// Checks effects whose decision the coordinator has lost: each must have its other side at another ledger.
+async fn one_sided(ledgers: &[Ledger], at: usize, lost: &[&Effect]) -> Result<Vec<Difference>, Error> {
+    // A correction has one side by its nature, and undoing it would bring back what it mended.
+    let lost = lost.iter().copied();
+    let lost: Vec<&Effect> = lost.filter(|one| !is_correction(&one.transaction_id)).collect();
+    // One ledger alone cannot say what another one did.
+    if lost.is_empty() || ledgers.len() == 1 {
+        return Ok(Vec::new());
+    }
+    // First who still holds: whoever does not any more has its effect by now, or never will.
+    let held = held(ledgers).await?;
+    let mut done = Done::default();
+    let attempt = |effect: &&Effect| Attempt {
+        xid: effect.xid,
+        transaction_id: effect.transaction_id.clone(),
+    };
+    let attempts: Vec<Attempt> = lost.iter().map(attempt).collect();
+    for of in 0..ledgers.len() {
+        done.look_up(ledgers, of, &attempts).await?;
+    }
+    let mut halves = Vec::new();
+    for effect in lost {
+        let Some(xid) = effect.xid.map(ids::from_xid) else {
+            continue;
+        };
+        let (all, part) = (0..ledgers.len(), |of| (of, effect.transaction_id.clone()));
+        let did: Vec<usize> = all
+            .clone()
+            .filter(|of| done.effects.contains_key(&part(*of)))
+            .collect();
+        let moved: Vec<Movement> = did
+            .iter()
+            .flat_map(|of| done.effects[&part(*of)].movements.iter().cloned())
+            .collect();
+        // It is told once, at the first ledger that did it.
+        if held.contains(&xid) || did.first() != Some(&at) || judge::net_amounts(&moved).is_empty() {
+            continue;
+        }
+        let (id, names) = (&effect.transaction_id, |of: &usize| &*ledgers[*of].name);
+        // Another attempt may have done there what this one was kept from.
+        let lacking = all.filter(|of| !did.contains(of));
+        let withheld = lacking.filter_map(|of| Some((of, done.withheld.get(&part(of))?)));
+        let missing = withheld.map(|(of, withheld)| {
+            let one = Difference::missing(names(&of), (id, effect.xid), Some(withheld), &moved, false);
+            one.since(effect.prepared_at.as_ref())
+        });
+        let missing: Vec<Difference> = missing.collect();
+        if missing.is_empty() {
+            let names: Vec<&str> = did.iter().map(names).collect();
+            let half = Difference::half(id, effect.xid, &names, &moved);
+            halves.push(half.since(effect.prepared_at.as_ref()));
+        }
+        halves.extend(missing);
+    }
+    Ok(halves)
+}
+
+/// The attempts for which any ledger holds something.
+async fn held(ledgers: &[Ledger]) -> Result<BTreeSet<Xid>, Error> {
+    let mut held = BTreeSet::new();
+    for ledger in ledgers {
+        let mut token = String::new();
+        loop {
+            let page = ledger_client::holds_page(&ledger.link, PAGE_SIZE, token).await?;
+            held.extend(page.holds.iter().filter_map(|hold| hold.xid).map(ids::from_xid));
+            token = page.next_page_token;
+            if token.is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(held)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_other_side_is_looked_for_with_one_ledger_or_for_a_correction() {
+        // This socket never answers, so any call to a ledger would fail.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let ledgers = ["a", "b"].map(|name| Ledger {
+            name: name.to_owned(),
+            link: Link::new(&format!("http://{}", silent.local_addr().unwrap())).unwrap(),
+        });
+        for (ledgers, id) in [(&ledgers[..1], "T"), (&ledgers, "correction:a:T")] {
+            let lost = Effect {
+                transaction_id: id.to_owned(),
+                ..Effect::default()
+            };
+            assert!(one_sided(ledgers, 0, &[&lost]).await.unwrap().is_empty());
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Brings the participant to a clean state before each rule and after the run.
+
+use std::collections::BTreeSet;
+
+use covenant_rules::{Decision, ToParticipant, Xid};
+
+use crate::runner::{Checked, Coordinator, Runner, broken};
+use crate::samples::Sample;
+use crate::transcript::{ACK, INQUIRY, NO, Received, Who};
+
+/// The most unfinished branches that a message names.
+const MAX_NAMED: usize = 10;
+
+/// How often a participant is started to see that nothing is in doubt. ABORTED is lazy, so a kill may bring back what was
+/// aborted before it; what is forced in between takes it along.
+const MAX_LOOKS: usize = 5;
+
+impl Runner {
+    /// A new rule begins: the participant runs, is in a session, and owes nothing.
+    pub(crate) async fn begin(&mut self) -> Checked {
+        self.transcript.take();
+        self.unseen.clear();
+        self.aside.clear();
+        self.over.clear();
+        self.first_seq = self.next_seq;
+        if let Some(status) = self.process.ended() {
+            self.note(Who::Runner, "starts it again", &status.to_string());
+            self.respawn()?;
+        }
+        if !self.is_at_home() {
+            self.join().await?;
+        }
+        // ABORTED is lazy, so a kill may have brought back what was aborted before it: that is asked, and answered, first.
+        self.fence().await
+    }
+
+    /// After a script that ended early: what it left open is aborted.
+    pub(crate) async fn abort_leftovers(&mut self) -> Checked {
+        let open: Vec<ToParticipant> = self
+            .attempts
+            .iter()
+            .filter(|(xid, decision)| {
+                let is_committed = **decision == Some(Decision::Commit);
+                xid.lineage == self.home.lineage && xid.seq >= self.first_seq && !is_committed
+            })
+            .map(|(xid, _)| ToParticipant::Abort(*xid))
+            .collect();
+        self.begin().await?;
+        self.send(&open).await?;
+        self.fence().await
+    }
+
+    /// Commits one `--yes`, or returns the NO that it got.
+    pub(crate) async fn try_commit(&mut self) -> Checked<Option<Received>> {
+        let (branch, vote) = self.vote_on(Sample::Yes).await?;
+        if vote.is(NO) {
+            return Ok(Some(vote));
+        }
+        self.commit_expecting(&branch, ACK).await?;
+        Ok(None)
+    }
+
+    /// Ends every attempt of this run.
+    pub(crate) async fn leave_nothing(&mut self) -> Checked {
+        // The first attempt is a --no, and without its vote no other one began.
+        if self.next_seq <= 2 {
+            return Ok(());
+        }
+        for decision in self.attempts.values_mut() {
+            decision.get_or_insert(Decision::Abort);
+        }
+        let mut left = BTreeSet::new();
+        for _ in 0..MAX_LOOKS {
+            self.over.clear();
+            self.restart().await?;
+            left = self.unfinished().await?;
+            if left.is_empty() {
+                return Ok(());
+            }
+            // Only the coordinator that began an attempt may say how it ended: one after the other is played again.
+            let away = left.iter().filter(|xid| xid.lineage != self.home.lineage);
+            for (lineage, incarnation) in BTreeSet::from_iter(away.map(|xid| (xid.lineage, xid.incarnation)))
+            {
+                let other = Coordinator { lineage, incarnation };
+                self.join_as(other, &[], None).await?;
+                self.fence().await?;
+            }
+            self.join().await?;
+            // One that commits nothing any more is looked at again all the same.
+            let _ = self.try_commit().await;
+        }
+        let named = Vec::from_iter(left.iter().take(MAX_NAMED).map(Xid::to_string)).join(", ");
+        broken(format!("it still asks about {} branches: {named}", left.len()))
+    }
+
+    /// What the participant asks about or reports of this run; the questions are answered on the way.
+    async fn unfinished(&mut self) -> Checked<BTreeSet<Xid>> {
+        self.fence().await?;
+        let (mut left, mut forget) = (BTreeSet::new(), Vec::new());
+        for reply in &self.aside {
+            if self.attempts.contains_key(&reply.xid) && (reply.is(INQUIRY) || reply.is_report()) {
+                left.insert(reply.xid);
+                forget.extend(reply.is_report().then_some(ToParticipant::Forget(reply.xid)));
+            }
+        }
+        if !forget.is_empty() {
+            self.send(&forget).await?;
+        }
+        Ok(left)
+    }
+}

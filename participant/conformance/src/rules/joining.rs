@@ -1,0 +1,135 @@
+//! Sections 6 and 8: floors and sessions.
+
+use covenant_rules::Floor;
+use covenant_rules::ToParticipant::Abort;
+
+use crate::runner::{Checked, Coordinator, Runner, broken};
+use crate::samples::Sample;
+use crate::transcript::{ACK, INQUIRY, YES};
+
+/// A coordinator that recovers sends it away; it comes again, and says that this is another dial of the same start.
+pub(crate) async fn hello(runner: &mut Runner) -> Checked {
+    let mut before = runner.last_hello()?;
+    for is_welcome in [false, true] {
+        let now = if is_welcome {
+            runner.join().await?
+        } else {
+            runner.turn_away().await?
+        };
+        if (now.lineage, now.incarnation) != (before.lineage, before.incarnation) {
+            return broken("it did not restart, and came with another lineage or incarnation");
+        }
+        if now.connection <= before.connection {
+            return broken(format!(
+                "connection {} came after {}; expected a higher one",
+                now.connection, before.connection
+            ));
+        }
+        before = now;
+    }
+    Ok(())
+}
+
+/// The position of the coordinator that was seen last may be lower than an earlier one, if its log was put back: the
+/// highest is what tells. PREPARED stores it.
+pub(crate) async fn positions(runner: &mut Runner) -> Checked {
+    let lineage = runner.home.lineage;
+    runner.position += 1_000;
+    runner.fence().await?;
+    let highest = runner.position;
+    runner.position -= 500;
+    let branch = runner.prepared(Sample::Yes).await?;
+    for is_crash in [false, true] {
+        if is_crash {
+            runner.crash()?;
+        }
+        let hello = runner.join().await?;
+        let said = hello.positions.iter().find(|seen| seen.lineage == lineage);
+        let said = said.map_or(0, |seen| seen.position);
+        if said != highest {
+            return broken(format!(
+                "its Hello says position {said} of this coordinator; expected {highest}, the highest that it was told"
+            ));
+        }
+    }
+    runner.position = highest;
+    runner.abort(&branch).await
+}
+
+/// Who joins without what it acknowledged was restored from a backup, and the coordinator refuses it. The floor that lets
+/// the branch be forgotten takes its place.
+pub(crate) async fn promised(runner: &mut Runner) -> Checked {
+    let branch = runner.prepared(Sample::Yes).await?;
+    runner.commit_expecting(&branch, ACK).await?;
+    let above = branch.floor_above();
+    for floor in [None, Some(above)] {
+        runner.send_with_floor(&[], floor).await?;
+        runner.fence().await?;
+        let hello = runner.restart().await?;
+        let mut said = hello.positions.iter();
+        let said = said.find(|seen| seen.lineage == runner.home.lineage);
+        let said = said.map_or(Floor::default(), |seen| seen.promised);
+        if said < above {
+            return broken(format!(
+                "its Hello says that it promised nothing from {}/{} on, and it acknowledged {}",
+                said.counter, said.seq, branch.xid
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The session ends while a branch is prepared.
+pub(crate) async fn ended_session(runner: &mut Runner) -> Checked {
+    let branch = runner.holding().await?;
+    runner.join().await?;
+    runner.expect_held().await?;
+    runner.expect(&branch, INQUIRY).await?;
+    runner.abort(&branch).await
+}
+
+/// The last frame of a session is a PREPARE, the first of the next one its ABORT. Taken the other way round, the branch
+/// would be prepared for ever after its end.
+pub(crate) async fn replaced(runner: &mut Runner) -> Checked {
+    let branch = runner.branch(Sample::Yes)?;
+    runner.prepare(&branch).await?;
+    runner.join_as(runner.home, &[Abort(branch.xid)], None).await?;
+    runner.expect_over(&branch).await?;
+    let next = runner.again(&branch);
+    runner.prepare_expecting(&next, YES).await?;
+    runner.abort(&next).await
+}
+
+/// No coordinator sends ABORT before PREPARE. Taken in order, the first asks nothing, and the second gets its vote.
+pub(crate) async fn order(runner: &mut Runner) -> Checked {
+    let branch = runner.branch(Sample::Yes)?;
+    runner.send(&[Abort(branch.xid), branch.prepare()]).await?;
+    runner.expect(&branch, YES).await?;
+    runner.commit_expecting(&branch, ACK).await
+}
+
+/// Tombstones go when the floor passes them; a branch in doubt never does.
+pub(crate) async fn floor(runner: &mut Runner) -> Checked {
+    let branch = runner.holding().await?;
+    runner.send_with_floor(&[], Some(branch.floor_above())).await?;
+    runner.expect_held().await?;
+    runner.expect_new_inquiry(&branch).await?;
+    runner.abort(&branch).await
+}
+
+/// Another coordinator is far ahead with its attempts. That says nothing of the usual one's.
+pub(crate) async fn floor_of_another(runner: &mut Runner) -> Checked {
+    let another = Coordinator {
+        lineage: covenant_rules::Lineage(!runner.home.lineage.0),
+        ..runner.home
+    };
+    let far_ahead = Floor {
+        counter: another.incarnation.counter + 100,
+        seq: 1,
+    };
+    runner.join_as(another, &[], Some(far_ahead)).await?;
+    runner.fence().await?;
+    runner.join().await?;
+    let branch = runner.prepared(Sample::Yes).await?;
+    runner.abort(&branch).await
+}

@@ -1,0 +1,449 @@
+//! The scripted coordinator: it sends messages, ends sessions and kills the participant as a rule's script says.
+//!
+//! Inquiries that a script does not wait for are answered as PROTOCOL.md requires. Every wait is bounded by `--patience`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use covenant_codec::{MAX_FRAME_BYTES, PROTOCOL_VERSION, frame, ids};
+use covenant_kit::child::{Child, poll};
+use covenant_kit::exit::Failure;
+use covenant_proto::v1::{JoinResponse, ParticipantMessage};
+use covenant_rules::{Decision, Floor, Hello, Incarnation, Lineage, Lsn, ToParticipant, TransactionId, Xid};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use crate::Options;
+use crate::delta::Delta;
+use crate::listener::{self, Session};
+use crate::samples::{Sample, Samples};
+use crate::transcript::{self, INQUIRY, Received, Transcript, Who};
+
+/// The most messages that are kept for a later question; a participant that says more is wrong.
+const MAX_ASIDE: usize = 1_000;
+
+/// Why a script ended early.
+#[derive(Clone, Debug)]
+pub(crate) enum Halt {
+    /// The participant did not do what the rule asks.
+    Broken(String),
+    /// It cannot be told here.
+    NotTested(String),
+}
+
+/// What a step of a script gives.
+pub(crate) type Checked<T = ()> = Result<T, Halt>;
+
+/// Ends a script whose rule does not hold.
+pub(crate) fn broken<T>(why: impl Into<String>) -> Checked<T> {
+    Err(Halt::Broken(why.into()))
+}
+
+/// An attempt at the participant.
+#[derive(Clone, Debug)]
+pub(crate) struct Branch {
+    pub(crate) xid: Xid,
+    pub(crate) transaction_id: TransactionId,
+    pub(crate) operation: Arc<[u8]>,
+}
+
+/// One start of a coordinator.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Coordinator {
+    pub(crate) lineage: Lineage,
+    pub(crate) incarnation: Incarnation,
+}
+
+/// The state of a run.
+pub(crate) struct Runner {
+    pub(crate) options: Options,
+    pub(crate) samples: Samples,
+    pub(crate) process: Child,
+    command: Command,
+    log: PathBuf,
+    /// The address that the participant joins.
+    url: String,
+    /// Sessions that have no answer yet.
+    dialled: mpsc::Receiver<Session>,
+    /// The rest of the last frame.
+    unread: VecDeque<ParticipantMessage>,
+    /// Begins every transaction id, so that two runs never share one.
+    pub(crate) run: String,
+    /// Its usual identity.
+    pub(crate) home: Coordinator,
+    /// Its identity in the present session.
+    pub(crate) present: Coordinator,
+    session: Option<Session>,
+    hello: Option<Hello>,
+    pub(crate) next_seq: u64,
+    pub(crate) position: Lsn,
+    /// Every attempt that was made, and its decision.
+    pub(crate) attempts: BTreeMap<Xid, Option<Decision>>,
+    /// Messages that no script has waited for yet.
+    pub(crate) aside: VecDeque<Received>,
+    /// Attempts whose decision was said in the present session: it needs no second telling.
+    told: BTreeSet<Xid>,
+    /// The first attempt of the present rule.
+    pub(crate) first_seq: u64,
+    /// Attempts of which nothing may be heard any more.
+    pub(crate) over: BTreeSet<Xid>,
+    pub(crate) transcript: Transcript,
+    /// What the present rule asks and cannot be seen here.
+    pub(crate) unseen: BTreeSet<&'static str>,
+    /// A remark for the report of the present rule.
+    pub(crate) noted: Option<String>,
+    /// What one COMMIT of `--yes` changes; `None` before the first.
+    pub(crate) step: Option<Option<Delta>>,
+}
+
+impl Runner {
+    /// Starts the participant, without waiting for it.
+    pub(crate) fn start(options: Options, listener: TcpListener, log: &Path) -> Result<Self, Failure> {
+        let run = format!("conformance-{:08x}", uuid::Uuid::new_v4().as_fields().0);
+        let url = listener.local_addr().map(|address| format!("http://{address}"));
+        let url = url.map_err(|error| Failure::internal("LISTEN", error.to_string()))?;
+        let mut command = Command::new("sh");
+        command.args(["-c", &options.command.replace("{coordinator}", &url)]);
+        // Not the first start, so that an earlier one can be played too.
+        let home = Coordinator {
+            lineage: Lineage(uuid::Uuid::new_v4().as_u128()),
+            incarnation: Incarnation {
+                counter: 5,
+                bits: uuid::Uuid::new_v4().as_u64_pair().1,
+            },
+        };
+        Ok(Self {
+            samples: Samples::new(&options, &run)?,
+            process: Child::spawn(&mut command, log)?,
+            options,
+            command,
+            log: log.to_owned(),
+            url,
+            dialled: listener::accept(listener),
+            unread: VecDeque::new(),
+            run,
+            home,
+            present: home,
+            session: None,
+            hello: None,
+            next_seq: 1,
+            first_seq: 1,
+            position: 1,
+            attempts: BTreeMap::new(),
+            aside: VecDeque::new(),
+            told: BTreeSet::new(),
+            over: BTreeSet::new(),
+            transcript: Transcript::new(),
+            unseen: BTreeSet::new(),
+            noted: None,
+            step: None,
+        })
+    }
+
+    /// A new transaction with this operation.
+    pub(crate) fn branch(&mut self, sample: Sample) -> Checked<Branch> {
+        let Some(operation) = self.samples.operation(sample) else {
+            return Err(Halt::NotTested(format!("no --{} is given", sample.name())));
+        };
+        let name = format!("{}-{}-{}", self.run, self.next_seq, sample.name());
+        let transaction_id = TransactionId::new(&name).map_err(|error| Halt::Broken(error.to_string()))?;
+        Ok(Branch {
+            xid: self.next_xid(),
+            transaction_id,
+            operation,
+        })
+    }
+
+    /// Another attempt of the same transaction.
+    pub(crate) fn again(&mut self, branch: &Branch) -> Branch {
+        Branch {
+            xid: self.next_xid(),
+            ..branch.clone()
+        }
+    }
+
+    fn next_xid(&mut self) -> Xid {
+        let xid = Xid {
+            lineage: self.present.lineage,
+            incarnation: self.present.incarnation,
+            seq: self.next_seq,
+        };
+        self.next_seq += 1;
+        self.attempts.insert(xid, None);
+        xid
+    }
+
+    /// Adds a line about no particular attempt to the transcript.
+    pub(crate) fn note(&mut self, who: Who, says: &str, detail: &str) {
+        self.transcript.add(who, says, None, detail);
+    }
+
+    pub(crate) async fn prepare(&mut self, branch: &Branch) -> Checked {
+        self.send(&[branch.prepare()]).await
+    }
+
+    pub(crate) async fn commit(&mut self, branch: &Branch) -> Checked {
+        self.send(&[ToParticipant::Commit(branch.xid)]).await
+    }
+
+    pub(crate) async fn abort(&mut self, branch: &Branch) -> Checked {
+        self.send(&[ToParticipant::Abort(branch.xid)]).await
+    }
+
+    /// Sends one frame with these messages.
+    pub(crate) async fn send(&mut self, messages: &[ToParticipant]) -> Checked {
+        self.send_with_floor(messages, None).await
+    }
+
+    /// Sends one frame with a floor, which applies after its messages.
+    pub(crate) async fn send_with_floor(
+        &mut self,
+        messages: &[ToParticipant],
+        floor: Option<Floor>,
+    ) -> Checked {
+        self.position += 1;
+        let frame = self.frame(messages, floor);
+        let until = Instant::now() + self.options.patience;
+        let Some(session) = &self.session else {
+            return broken("there is no session to send in");
+        };
+        match timeout_at(until, session.out.send(Ok(frame))).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => broken(self.lost("took no more frames")),
+            Err(_) => broken(format!("it takes no frames since {:?}", self.options.patience)),
+        }
+    }
+
+    fn frame(&mut self, messages: &[ToParticipant], floor: Option<Floor>) -> JoinResponse {
+        for message in messages {
+            let (xid, word, detail) = transcript::to_participant(message);
+            self.transcript.add(Who::Coordinator, word, Some(xid), &detail);
+            let decision = match message {
+                ToParticipant::Commit(_) => Decision::Commit,
+                ToParticipant::Abort(_) => Decision::Abort,
+                _ => continue,
+            };
+            // The first one stands: a script may say the contrary afterwards to see that nothing changes.
+            self.attempts.entry(xid).or_default().get_or_insert(decision);
+            self.told.insert(xid);
+        }
+        if let Some(floor) = floor {
+            let detail = format!("{}/{}", floor.counter, floor.seq);
+            self.note(Who::Coordinator, "FLOOR", &detail);
+        }
+        JoinResponse {
+            welcome: None,
+            messages: messages.iter().map(frame::to_participant).collect(),
+            floor: floor.map(ids::floor),
+            position: self.position,
+        }
+    }
+
+    /// The next message, whatever it is about.
+    pub(crate) async fn receive(&mut self, until: Instant, what: &str) -> Checked<Received> {
+        let patience = self.options.patience;
+        loop {
+            let Some(session) = &mut self.session else {
+                return broken(format!("there is no session; expected {what}"));
+            };
+            if let Some(message) = self.unread.pop_front() {
+                let Some(xid) = message.xid.map(ids::from_xid) else {
+                    return broken("a message without an xid came");
+                };
+                let reply = Received::new(xid, frame::from_participant(message));
+                self.transcript
+                    .add(Who::Participant, reply.kind, Some(xid), &reply.detail);
+                return Ok(reply);
+            }
+            match timeout_at(until, session.frames.message()).await {
+                Ok(Ok(Some(frame))) if frame.hello.is_some() => {
+                    return broken("it said Hello twice in one session");
+                }
+                Ok(Ok(Some(frame))) => self.unread.extend(frame.messages),
+                Ok(Ok(None)) => return broken(self.lost(&format!("ended the session; expected {what}"))),
+                Ok(Err(status)) => {
+                    let why = format!("broke the session off ({}); expected {what}", status.message());
+                    return broken(self.lost(&why));
+                }
+                Err(_) => return broken(format!("nothing came within {patience:?}; expected {what}")),
+            }
+        }
+    }
+
+    /// Keeps what was not asked for, and answers an inquiry that has its answer (section 5).
+    pub(crate) async fn set_aside(&mut self, reply: Received) -> Checked {
+        if self.aside.len() == MAX_ASIDE {
+            return broken(format!("it sent {MAX_ASIDE} unexpected messages (MAX_ASIDE)"));
+        }
+        let answer = self.answer(reply.xid).filter(|_| reply.is(INQUIRY));
+        self.aside.push_back(reply);
+        match answer {
+            Some(answer) => self.send(&[answer]).await,
+            None => Ok(()),
+        }
+    }
+
+    fn answer(&self, xid: Xid) -> Option<ToParticipant> {
+        let is_mine = xid.lineage == self.present.lineage && xid.incarnation <= self.present.incarnation;
+        match self.attempts.get(&xid).filter(|_| is_mine) {
+            Some(Some(_)) if self.told.contains(&xid) => None,
+            Some(Some(Decision::Commit)) => Some(ToParticipant::Commit(xid)),
+            Some(Some(Decision::Abort)) => Some(ToParticipant::Abort(xid)),
+            // The script decides what to say.
+            Some(None) => None,
+            None => Some(ToParticipant::Unknown(xid)),
+        }
+    }
+
+    /// SIGKILL, and the same command again; it has not joined yet.
+    pub(crate) fn crash(&mut self) -> Checked {
+        self.note(Who::Runner, "kill -9, and start again", "");
+        self.process.kill();
+        self.respawn()
+    }
+
+    /// Starts the participant again after its process has ended.
+    pub(crate) fn respawn(&mut self) -> Checked {
+        self.session = None;
+        while self.dialled.try_recv().is_ok() {}
+        let spawned = Child::spawn(&mut self.command, &self.log);
+        self.process = spawned.map_err(|failure| Halt::Broken(failure.message))?;
+        Ok(())
+    }
+
+    /// Kills the participant, starts it again and welcomes it.
+    pub(crate) async fn restart(&mut self) -> Checked<Hello> {
+        self.crash()?;
+        self.join().await
+    }
+
+    /// Waits for the participant and welcomes it.
+    pub(crate) async fn join(&mut self) -> Checked<Hello> {
+        self.join_as(self.home, &[], None).await
+    }
+
+    /// The same as another coordinator or another start of it, with messages and a floor in the frame of the Welcome.
+    pub(crate) async fn join_as(
+        &mut self,
+        who: Coordinator,
+        messages: &[ToParticipant],
+        floor: Option<Floor>,
+    ) -> Checked<Hello> {
+        let (hello, session) = self.hello().await?;
+        self.present = who;
+        // Section 8: the frames of the session before it are dropped.
+        self.aside.clear();
+        self.told.clear();
+        let welcome = frame::Welcome {
+            version: PROTOCOL_VERSION,
+            lineage: who.lineage,
+            incarnation: who.incarnation,
+            max_frame_bytes: MAX_FRAME_BYTES as u32,
+        };
+        let detail = format!(
+            "as lineage {}, incarnation {}",
+            who.lineage, who.incarnation.counter
+        );
+        self.note(Who::Coordinator, "WELCOME", &detail);
+        let first = JoinResponse {
+            welcome: Some(frame::welcome(&welcome)),
+            ..self.frame(messages, floor)
+        };
+        if session.out.send(Ok(first)).await.is_err() {
+            return broken("it gave the session up before the Welcome");
+        }
+        self.session = Some(session);
+        self.unread.clear();
+        Ok(hello)
+    }
+
+    /// Refuses the next session, as a coordinator that recovers: come again.
+    pub(crate) async fn turn_away(&mut self) -> Checked<Hello> {
+        let (hello, session) = self.hello().await?;
+        self.note(Who::Coordinator, "UNAVAILABLE", "come again");
+        // It may have given up; it must come again all the same.
+        let _ = session
+            .out
+            .send(Err(Status::unavailable("recovering; come again")))
+            .await;
+        Ok(hello)
+    }
+
+    /// Ends the session, and waits for the Hello of the next one.
+    async fn hello(&mut self) -> Checked<(Hello, Session)> {
+        if self.session.take().is_some() {
+            self.note(Who::Coordinator, "ends the session", "");
+        }
+        let until = Instant::now() + self.options.patience;
+        let probe = async || {
+            // The participant has given up all but its newest session.
+            let newest = std::iter::from_fn(|| self.dialled.try_recv().ok()).last();
+            Ok(newest.map(Ok).or_else(|| self.process.ended().map(Err)))
+        };
+        let mut session = match poll(self.options.patience, probe).await {
+            Ok(Some(Ok(session))) => session,
+            Ok(Some(Err(status))) => return broken(format!("its process ended before it joined: {status}")),
+            Ok(None) | Err(_) => {
+                let (url, patience) = (&self.url, self.options.patience);
+                let way = "its command gets that address by {coordinator}";
+                return broken(format!("it did not join {url} within {patience:?}; {way}"));
+            }
+        };
+        let first = match timeout_at(until, session.frames.message()).await {
+            Ok(Ok(Some(first))) => first,
+            Ok(Ok(None)) | Err(_) => return broken("it dialled and said no Hello"),
+            Ok(Err(status)) => return broken(format!("it dialled and broke off: {}", status.message())),
+        };
+        let Some(hello) = &first.hello else {
+            return broken("the first frame of its session has no Hello");
+        };
+        if !first.messages.is_empty() {
+            return broken("the first frame of its session carries more than Hello");
+        }
+        let (hello, _) =
+            frame::from_hello(hello).map_err(|error| Halt::Broken(format!("its Hello: {error}")))?;
+        self.note(Who::Participant, "HELLO", &transcript::hello(&hello));
+        self.hello = Some(hello.clone());
+        Ok((hello, session))
+    }
+
+    /// The last Hello.
+    pub(crate) fn last_hello(&self) -> Checked<Hello> {
+        self.hello.clone().map_or_else(|| broken("it never joined"), Ok)
+    }
+
+    /// Whether a session is up with the coordinator that is usually played.
+    pub(crate) fn is_at_home(&self) -> bool {
+        self.session.is_some() && self.present == self.home
+    }
+
+    /// The session is gone; says how, and how the process ended if it did.
+    fn lost(&mut self, how: &str) -> String {
+        self.session = None;
+        match self.process.ended() {
+            Some(status) => format!("the participant {how}; its process ended: {status}"),
+            None => format!("the participant {how}"),
+        }
+    }
+}
+
+impl Branch {
+    /// Its PREPARE.
+    pub(crate) fn prepare(&self) -> ToParticipant {
+        ToParticipant::Prepare {
+            xid: self.xid,
+            transaction_id: self.transaction_id.clone(),
+            operation: Arc::clone(&self.operation),
+            trace: covenant_rules::Trace::default(),
+        }
+    }
+
+    /// The floor above it.
+    pub(crate) fn floor_above(&self) -> Floor {
+        Floor::above(self.xid)
+    }
+}
