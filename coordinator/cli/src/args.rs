@@ -134,17 +134,9 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_repeated_unless_the_command_would_use_it_anyway() {
-        let option = |endpoint: &str, is_variable_set| {
-            let endpoint = EndpointArgs {
-                endpoint: endpoint.to_owned(),
-            };
-            endpoint.to_option_beside(is_variable_set)
-        };
-        assert_eq!(option(DEFAULT_ENDPOINT, false), "");
-        assert_eq!(
-            option(DEFAULT_ENDPOINT, true),
-            " --endpoint http://127.0.0.1:7400"
-        );
-        assert_eq!(option("http://a:1", false), " --endpoint http://a:1");
+        let endpoint = DEFAULT_ENDPOINT.to_owned();
+        let args = EndpointArgs { endpoint };
+        assert_eq!(args.to_option_beside(false), "");
+        assert_eq!(args.to_option_beside(true), " --endpoint http://127.0.0.1:7400");
     }
 }

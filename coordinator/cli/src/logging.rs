@@ -1,4 +1,4 @@
-//! The log of a server: on stderr, as text for people or one JSON object per line for programs.
+//! Sets up a server's diagnostic messages on stderr, as text for people or one JSON object per line for programs.
 //!
 //! `COVENANT_LOG` filters it in the manner of `tracing` (`info`, `debug`, `covenant_coordinator=debug,info`). Commands that
 //! only call a server have no log.
@@ -11,7 +11,7 @@ use tracing_subscriber::EnvFilter;
 use crate::exit::Failure;
 
 /// The variable that filters the log.
-pub(crate) const FILTER_VARIABLE: &str = "COVENANT_LOG";
+const FILTER_VARIABLE: &str = "COVENANT_LOG";
 
 /// What is logged if that variable is not set.
 const DEFAULT_FILTER: &str = "info";

@@ -1,11 +1,7 @@
-//! The `covenant` command: the servers, and everything that talks to them.
+//! The `covenant` command: the two servers, and the tools for callers and operators.
 //!
-//! `covenant serve` is a coordinator, `covenant ledger` a demo participant; the other commands are callers and
-//! operators. Data goes to stdout in the format of `--output`, talk to stderr, and the exit code says which kind of
-//! answer it was ([`exit::Exit`]). Each noun has a file or a folder in `commands`, each verb a file in it.
-//!
-//! It leaves out what belongs to the crates behind it: retries and UNKNOWN (covenant-client), the protocol
-//! (covenant-coordinator, covenant-participant), balances (covenant-ledger).
+//! Each command has a module in `commands`. Data goes to stdout in the format of `--output`, messages go to stderr, and the
+//! exit code is an [`exit::Exit`].
 
 mod args;
 mod commands;

@@ -1,4 +1,4 @@
-//! Which kind of server answers at an address that does not have the call that was made.
+//! Finds out which kind of server listens at a wrong address, to give a better error message.
 //!
 //! It asks for one item of a list of each kind and reads nothing of the answers. What neither kind answers stays without
 //! a name: it may be another gRPC service, or Covenant of another version.

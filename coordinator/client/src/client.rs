@@ -1,4 +1,4 @@
-//! The calls.
+//! Runs, looks up, aborts, lists and watches transactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-use crate::calls::Calls;
+use crate::call_stream::Calls;
 use crate::error::is_wrong_server;
 use crate::link::{Ended, bounded};
 use crate::{
@@ -22,6 +22,8 @@ use crate::{
 };
 
 /// A caller of one coordinator. Cheap to clone; clones share the connection, and one stream for what they execute.
+///
+/// Lists, watches and figures fail as [`Link::ask`] does, after at most `patience`.
 #[derive(Clone)]
 pub struct Client {
     link: Link,
@@ -72,10 +74,7 @@ impl Client {
     pub async fn execute(&self, transaction: &Transaction, patience: Duration) -> Result<Outcome, Error> {
         bounds::check(transaction)?;
         let last_look = Duration::from_millis(LAST_LOOK_MS).min(patience / 8);
-        let call = |channel, until| {
-            let service = transactions(channel);
-            self.calls.execute(service, transaction.to_request(), until)
-        };
+        let call = |to, until| self.calls.execute(service(to), transaction.to_request(), until);
         let why = match self
             .link
             .persist(patience.saturating_sub(last_look), call)
@@ -99,10 +98,7 @@ impl Client {
                     wait: covenant_proto::v1::Wait::Decided.into(),
                     ..transaction.to_request()
                 };
-                let call = |channel, until| {
-                    let service = transactions(channel);
-                    self.calls.execute(service, decided.clone(), until)
-                };
+                let call = |to, until| self.calls.execute(service(to), decided.clone(), until);
                 Ok(match self.link.persist(last_look / 2, call).await {
                     Ok(Ended::Answer(answer)) => Outcome::from_answer(answer),
                     Ok(Ended::Open(why)) => Outcome::unknown(why, None),
@@ -135,7 +131,7 @@ impl Client {
             created: created.map(to_timestamp),
         };
         let call = async |channel, until| {
-            let answer = transactions(channel)
+            let answer = service(channel)
                 .get_transaction(bounded(request.clone(), until))
                 .await?;
             Ok(answer.into_inner().transaction)
@@ -166,7 +162,7 @@ impl Client {
             created: created.map(to_timestamp),
         };
         let call = async |channel, until| {
-            let answer = transactions(channel)
+            let answer = service(channel)
                 .abort_transaction(bounded(request.clone(), until))
                 .await?;
             Ok(answer.into_inner().transaction)
@@ -175,10 +171,6 @@ impl Client {
     }
 
     /// Lists what is known, one page of at most `page_size` (0: 100, at most 1000).
-    ///
-    /// # Errors
-    /// [`Error::NeverSent`], [`Error::Refused`], [`Error::WrongServer`] and [`Error::Unanswered`], after at most
-    /// `patience`.
     pub async fn list(
         &self,
         state: StateFilter,
@@ -197,16 +189,13 @@ impl Client {
 
     /// Lists what fits every filter of the request, one page. There may be fewer than asked for, or none, and still a next
     /// page.
-    ///
-    /// # Errors
-    /// As [`Client::list`].
     pub async fn search(
         &self,
         request: &ListTransactionsRequest,
         patience: Duration,
     ) -> Result<TransactionPage, Error> {
         let call = async |channel, until| {
-            transactions(channel)
+            service(channel)
                 .list_transactions(bounded(request.clone(), until))
                 .await
         };
@@ -218,10 +207,6 @@ impl Client {
     }
 
     /// Watches one transaction, its present state first, or all of them from now on.
-    ///
-    /// # Errors
-    /// [`Error::NeverSent`], [`Error::Refused`], [`Error::WrongServer`] and [`Error::Unanswered`], after at most
-    /// `patience`.
     pub async fn watch(&self, id: Option<&str>, patience: Duration) -> Result<Watch, Error> {
         id.map_or(Ok(()), bounds::check_id)?;
         let request = WatchTransactionsRequest {
@@ -229,7 +214,7 @@ impl Client {
         };
         // No deadline goes with it: a watch lasts as long as it is read.
         let call = async |channel, _: Instant| {
-            transactions(channel)
+            service(channel)
                 .watch_transactions(Request::new(request.clone()))
                 .await
         };
@@ -241,10 +226,6 @@ impl Client {
     }
 
     /// Lists every participant that ever joined, one page of at most `page_size` (0: 100, at most 1000).
-    ///
-    /// # Errors
-    /// [`Error::NeverSent`], [`Error::Refused`], [`Error::WrongServer`] and [`Error::Unanswered`], after at most
-    /// `patience`.
     pub async fn participants(
         &self,
         page_size: u32,
@@ -257,10 +238,6 @@ impl Client {
     }
 
     /// Asks what the coordinator did since its start.
-    ///
-    /// # Errors
-    /// [`Error::NeverSent`], [`Error::Refused`], [`Error::WrongServer`] and [`Error::Unanswered`], after at most
-    /// `patience`.
     pub async fn figures(&self, patience: Duration) -> Result<GetFiguresResponse, Error> {
         self.operators().figures(patience).await
     }
@@ -294,7 +271,7 @@ impl Watch {
     }
 }
 
-fn transactions(channel: Channel) -> TransactionServiceClient<Channel> {
+fn service(channel: Channel) -> TransactionServiceClient<Channel> {
     TransactionServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 

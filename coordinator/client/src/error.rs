@@ -1,4 +1,4 @@
-//! What surely ran nothing: an unusable address, a coordinator that was never reached, a refusal.
+//! The errors of calls that surely ran nothing: an unusable address, a coordinator that was never reached, a refusal.
 //!
 //! [`Refusal`] is an answer that carries Covenant's ErrorInfo. Only such an answer may be believed to have run nothing
 //! (section 7); a bare gRPC code may come from a proxy, a half-closed connection or the client's own stack.
@@ -195,45 +195,4 @@ pub(crate) fn root(status: &Status) -> String {
 
 fn chain(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(status), |cause| cause.source())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use tonic_types::ErrorDetails;
-
-    fn status(code: Code, domain: &str, metadata: &[(&str, &str)]) -> Status {
-        let metadata: std::collections::HashMap<String, String> = metadata
-            .iter()
-            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-            .collect();
-        Status::with_error_details(
-            code,
-            "words",
-            ErrorDetails::with_error_info("REASON", domain, metadata),
-        )
-    }
-
-    #[test]
-    fn only_covenants_own_error_info_is_a_refusal() {
-        assert!(Refusal::from_status(&Status::unavailable("proxy")).is_none());
-        assert!(Refusal::from_status(&status(Code::InvalidArgument, "example.com", &[])).is_none());
-        let refusal = Refusal::from_status(&status(Code::AlreadyExists, "covenant", &[])).unwrap();
-        assert_eq!(
-            (refusal.kind, refusal.reason.as_str()),
-            (RefusalKind::AlreadyExists, "REASON")
-        );
-    }
-
-    #[test]
-    fn a_reached_bound_brings_its_name_and_value() {
-        let metadata = [("bound", "max_in_progress"), ("value", "20000")];
-        let refusal = Refusal::from_status(&status(Code::ResourceExhausted, "covenant", &metadata)).unwrap();
-        let expected = RefusalKind::ResourceExhausted {
-            bound: "max_in_progress".into(),
-            value: "20000".into(),
-        };
-        assert_eq!(refusal.kind, expected);
-        assert!(refusal.is_transient());
-    }
 }

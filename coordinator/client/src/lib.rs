@@ -34,7 +34,7 @@
 //! ```
 
 mod bounds;
-mod calls;
+mod call_stream;
 mod client;
 mod error;
 mod link;

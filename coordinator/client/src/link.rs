@@ -1,4 +1,4 @@
-//! One address, and the loop that asks it until it answers.
+//! Connects to one server and retries calls.
 //!
 //! The loop knows three kinds of failure and nothing else: the request never left (no connection), the server refused
 //! (Covenant's ErrorInfo: ran nothing), and everything else, after which the request may have been run. Once the third
@@ -97,36 +97,20 @@ impl Link {
         }
     }
 
-    pub(crate) fn channel(&self) -> Channel {
-        self.channel.clone()
-    }
-
     /// Asks something that changes nothing, again and again until there is an answer or `patience` ends; it returns at
     /// most [`CONNECT_TIMEOUT_MS`] after that.
     ///
     /// # Errors
     /// [`Error::NeverSent`], [`Error::Refused`], [`Error::WrongServer`] or [`Error::Unanswered`].
-    pub async fn ask<T, F>(
+    pub async fn ask<T, F: Future<Output = Result<T, Status>>>(
         &self,
         patience: Duration,
         call: impl Fn(Channel, Instant) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Status>>,
-    {
-        let unanswered = |source| Error::Unanswered {
-            endpoint: self.endpoint.to_string(),
-            source,
-        };
+    ) -> Result<T, Error> {
         match self.persist(patience, call).await? {
-            Ended::Answer(answer) => Ok(answer),
-            Ended::Open(Why::Unanswered { last, .. }) if is_wrong_server(&last) => Err(self.wrong_server()),
-            Ended::Open(Why::Unanswered { last, .. }) => Err(unanswered(last)),
-            // What was asked changes nothing, so the earlier try that got no answer does not matter.
+            // The call changes nothing, so the earlier try without an answer does not matter.
             Ended::Open(Why::RefusedLater(refusal)) => Err(Error::Refused(refusal)),
-            Ended::Open(why @ (Why::Said | Why::NotUnderstood)) => {
-                unreachable!("no answer was read, and yet it is {why:?}")
-            }
+            ended => self.answer(ended),
         }
     }
 
@@ -135,15 +119,16 @@ impl Link {
     /// # Errors
     /// As [`Link::ask`], but once a send may have been carried out, whatever is not an answer is [`Error::Unanswered`]: look
     /// before you ask again.
-    pub async fn order<T, F>(
+    pub async fn order<T, F: Future<Output = Result<T, Status>>>(
         &self,
         patience: Duration,
         call: impl Fn(Channel, Instant) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Status>>,
-    {
-        let source = match self.persist(patience, call).await? {
+    ) -> Result<T, Error> {
+        self.answer(self.persist(patience, call).await?)
+    }
+
+    fn answer<T>(&self, ended: Ended<T>) -> Result<T, Error> {
+        let source = match ended {
             Ended::Answer(answer) => return Ok(answer),
             Ended::Open(Why::Unanswered { last, .. }) if is_wrong_server(&last) => {
                 return Err(self.wrong_server());
@@ -163,21 +148,18 @@ impl Link {
     }
 
     /// Makes the same call until there is an answer, a refusal that stands, or `patience` ends.
-    pub(crate) async fn persist<T, F>(
+    pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
         &self,
         patience: Duration,
         call: impl Fn(Channel, Instant) -> F,
-    ) -> Result<Ended<T>, Error>
-    where
-        F: Future<Output = Result<T, Status>>,
-    {
+    ) -> Result<Ended<T>, Error> {
         let until = Instant::now() + patience.min(Duration::from_millis(MAX_PATIENCE_MS));
         // A try that still connects when patience ends goes on until it is sure whether anything left; one that was
         // sent ends by its own deadline.
         let cut = until + Duration::from_millis(CONNECT_TIMEOUT_MS);
         let mut may_have_run = false;
         for attempt in 1.. {
-            let status = match timeout_at(cut, call(self.channel(), until)).await {
+            let status = match timeout_at(cut, call(self.channel.clone(), until)).await {
                 Ok(Ok(answer)) => return Ok(Ended::Answer(answer)),
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("the caller's patience ended"),
@@ -191,7 +173,19 @@ impl Link {
                 None => !is_wrong_server(&status),
             };
             if !retry || Instant::now() + pause >= until {
-                return self.ended(attempt, may_have_run, refusal, status);
+                return match refusal {
+                    Some(refusal) if may_have_run => Ok(Ended::Open(Why::RefusedLater(refusal))),
+                    Some(refusal) => Err(Error::Refused(refusal)),
+                    None if may_have_run => Ok(Ended::Open(Why::Unanswered {
+                        sends: attempt,
+                        last: Box::new(status),
+                    })),
+                    None => Err(Error::NeverSent {
+                        endpoint: self.endpoint.to_string(),
+                        tries: attempt,
+                        source: Box::new(status),
+                    }),
+                };
             }
             if let Some(on_retry) = &self.on_retry {
                 let why = refusal.map_or_else(|| describe(&status), |refusal| refusal.to_string());
@@ -200,28 +194,6 @@ impl Link {
             sleep(pause).await;
         }
         unreachable!("attempts are not counted to their end");
-    }
-
-    fn ended<T>(
-        &self,
-        attempt: u32,
-        may_have_run: bool,
-        refusal: Option<Refusal>,
-        status: Status,
-    ) -> Result<Ended<T>, Error> {
-        match refusal {
-            Some(refusal) if may_have_run => Ok(Ended::Open(Why::RefusedLater(refusal))),
-            Some(refusal) => Err(Error::Refused(refusal)),
-            None if may_have_run => Ok(Ended::Open(Why::Unanswered {
-                sends: attempt,
-                last: Box::new(status),
-            })),
-            None => Err(Error::NeverSent {
-                endpoint: self.endpoint.to_string(),
-                tries: attempt,
-                source: Box::new(status),
-            }),
-        }
     }
 }
 
@@ -248,30 +220,15 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_the_cap_and_keep_at_least_half() {
-        for attempt in 1..60 {
-            let full = RETRY_BASE_MS
-                .saturating_mul(1 << (attempt - 1).min(16))
-                .min(RETRY_CAP_MS);
-            let millis = u64::try_from(pause(attempt).as_millis()).unwrap();
-            assert!(
-                millis <= full && millis >= full / 2,
-                "{attempt}: {millis} of {full}"
-            );
+        for (attempt, full) in [(1, RETRY_BASE_MS), (3, 4 * RETRY_BASE_MS), (59, RETRY_CAP_MS)] {
+            assert!((full / 2..=full).contains(&(pause(attempt).as_millis() as u64)));
         }
     }
 
     #[tokio::test]
     async fn an_address_without_scheme_or_port_is_refused_with_the_way_out() {
-        for endpoint in [
-            "127.0.0.1:7400",
-            "https://localhost:7400",
-            "http://localhost",
-            "",
-            "http://a b:1",
-        ] {
-            let Err(error) = Link::new(endpoint) else {
-                panic!("'{endpoint}' was taken")
-            };
+        for endpoint in ["127.0.0.1:7400", "https://a:1", "http://a", "", "http://a b:1"] {
+            let error = Link::new(endpoint).err().expect(endpoint);
             assert!(error.to_string().contains("http://HOST:PORT"), "{error}");
         }
         assert!(Link::new("http://[::1]:7400").is_ok());

@@ -72,13 +72,12 @@ impl Outcome {
         let Some(view) = view else {
             return Self::unknown(Why::NotUnderstood, None);
         };
-        let boxed = |view| Box::new(view);
         match v1::Outcome::try_from(view.outcome) {
-            Ok(v1::Outcome::Committed) => Self::Committed(boxed(view)),
-            Ok(v1::Outcome::Aborted) => Self::Aborted(boxed(view)),
-            Ok(v1::Outcome::InProgress) => Self::InProgress(boxed(view)),
-            Ok(v1::Outcome::NotFound) => Self::NotFound(boxed(view)),
-            Ok(v1::Outcome::Expired) => Self::Expired(boxed(view)),
+            Ok(v1::Outcome::Committed) => Self::Committed(view.into()),
+            Ok(v1::Outcome::Aborted) => Self::Aborted(view.into()),
+            Ok(v1::Outcome::InProgress) => Self::InProgress(view.into()),
+            Ok(v1::Outcome::NotFound) => Self::NotFound(view.into()),
+            Ok(v1::Outcome::Expired) => Self::Expired(view.into()),
             Ok(v1::Outcome::Unknown) => Self::unknown(Why::Said, Some(view)),
             Ok(v1::Outcome::Unspecified) | Err(_) => Self::unknown(Why::NotUnderstood, Some(view)),
         }
@@ -144,19 +143,14 @@ impl Unknown {
 impl fmt::Display for Unknown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.why {
-            Why::Said => match self.known.as_ref().and_then(|view| view.reason.as_ref()) {
-                Some(reason) => write!(
-                    f,
-                    "the coordinator says UNKNOWN ({}: {})",
-                    reason.code, reason.detail
-                ),
-                None => match self.known.as_ref().map(|view| view.detail.as_str()) {
-                    Some(detail) if !detail.is_empty() => {
-                        write!(f, "the coordinator says UNKNOWN: {detail}")
-                    }
-                    Some(_) | None => write!(f, "the coordinator says UNKNOWN"),
-                },
-            },
+            Why::Said => {
+                write!(f, "the coordinator says UNKNOWN")?;
+                match self.known.as_ref().map(|view| (&view.reason, &*view.detail)) {
+                    Some((Some(reason), _)) => write!(f, " ({}: {})", reason.code, reason.detail),
+                    Some((None, "")) | None => Ok(()),
+                    Some((None, detail)) => write!(f, ": {detail}"),
+                }
+            }
             Why::Unanswered { sends, last } => {
                 write!(f, "no answer to {sends} send(s), the last met {}", describe(last))
             }
@@ -192,26 +186,13 @@ mod tests {
     }
 
     #[test]
-    fn every_word_of_the_wire_has_its_own_value_and_nonsense_is_unknown() {
-        let of = |outcome: i32| {
-            let view = View {
-                outcome,
-                ..View::default()
-            };
-            Outcome::from_answer(Some(view)).word()
+    fn an_answer_without_a_known_outcome_is_unknown() {
+        let view = |outcome| View {
+            outcome,
+            ..View::default()
         };
-        for (outcome, word) in [
-            (v1::Outcome::Committed, "COMMITTED"),
-            (v1::Outcome::Aborted, "ABORTED"),
-            (v1::Outcome::InProgress, "IN_PROGRESS"),
-            (v1::Outcome::Unknown, "UNKNOWN"),
-            (v1::Outcome::NotFound, "NOT_FOUND"),
-            (v1::Outcome::Expired, "EXPIRED"),
-            (v1::Outcome::Unspecified, "UNKNOWN"),
-        ] {
-            assert_eq!(of(outcome.into()), word);
+        for answer in [None, Some(view(0)), Some(view(77))] {
+            assert_eq!(Outcome::from_answer(answer).word(), "UNKNOWN");
         }
-        assert_eq!(of(77), "UNKNOWN");
-        assert_eq!(Outcome::from_answer(None).word(), "UNKNOWN");
     }
 }

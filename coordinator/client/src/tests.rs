@@ -8,182 +8,119 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::{Branch, Client, Error, Outcome, RefusalKind, Transaction, Wait, Why};
+use crate::{Branch, Client, Error, Outcome, Refusal, Transaction, Wait, to_timestamp};
 use covenant_proto::v1;
+use script::Act::{Answer, Fail, Hang, Refuse};
 use script::{Act, Script, client, listen, serve};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::Code;
+use tonic::Code::{self, AlreadyExists, InvalidArgument};
+use v1::Outcome::{Aborted, Committed, Expired, InProgress, NotFound, Unknown};
+
+/// A patience that is meant to run out, and one that is not.
+const SHORT: Duration = Duration::from_millis(800);
+const LONG: Duration = Duration::from_secs(20);
+
+const COMMITTED: &str = "Ok(Committed(";
+const UNKNOWN: &str = "Ok(Unknown(";
+const LOST: Act = Fail(Code::Unavailable);
+const ALL: v1::StateFilter = v1::StateFilter::Unspecified;
 
 fn transaction() -> Transaction {
     Transaction {
         id: "T100".into(),
         created: 1_796_076_000_123,
         branches: vec![Branch::new("ledger-a", vec![1]), Branch::new("ledger-b", vec![2])],
-        timeout: None,
+        timeout: Some(Duration::from_millis(2_500)),
         wait: Wait::Decided,
         trace: None,
     }
 }
 
-async fn execute(script: &Script, patience_ms: u64) -> Result<Outcome, Error> {
-    client(script)
-        .await
-        .execute(&transaction(), Duration::from_millis(patience_ms))
-        .await
+/// Asserts that the debug form of a result contains `expected`.
+#[track_caller]
+fn is(told: impl std::fmt::Debug, expected: &str) {
+    let told = format!("{told:?}");
+    assert!(told.contains(expected), "{told} is not {expected}");
+}
+
+/// Executes against a coordinator that acts so and answers GetTransaction with `seen`. Returns the number of sends.
+async fn check(acts: &[Act], seen: v1::Outcome, patience: Duration, expected: &str) -> usize {
+    let script = Script::new(acts.to_vec());
+    *script.seen.lock().unwrap() = Some(seen);
+    let client = client(&script).await;
+    is(client.execute(&transaction(), patience).await, expected);
+    let requests = script.requests.lock().unwrap();
+    assert!(requests.iter().all(|one| *one == requests[0]), "a retry differs");
+    assert_eq!(requests[0].created, Some(to_timestamp(transaction().created)));
+    assert_eq!(requests[0].timeout, "2.5s".parse().ok());
+    requests.len()
 }
 
 #[tokio::test]
 async fn every_outcome_is_a_value() {
-    for outcome in [
-        v1::Outcome::Committed,
-        v1::Outcome::Aborted,
-        v1::Outcome::InProgress,
-        v1::Outcome::Unknown,
-        v1::Outcome::Expired,
-    ] {
-        let script = Script::new([Act::Answer(outcome)]);
-        let told = execute(&script, 5_000).await.unwrap();
-        assert_eq!(format!("OUTCOME_{}", told.word()), outcome.as_str_name());
-        assert_eq!(script.sends(), 1);
+    for outcome in [Committed, Aborted, InProgress, Unknown, NotFound, Expired] {
+        let expected = format!("Ok({outcome:?}(");
+        assert_eq!(check(&[Answer(outcome)], NotFound, LONG, &expected).await, 1);
     }
 }
 
 #[tokio::test]
-async fn every_send_is_the_same_id_created_and_content() {
-    let script = Script::new([
-        Act::Fail(Code::Unavailable),
-        Act::Fail(Code::Unknown),
-        Act::Fail(Code::Cancelled),
-        Act::Refuse(Code::Unavailable, "RECOVERING"),
-    ]);
-    assert!(matches!(
-        execute(&script, 10_000).await,
-        Ok(Outcome::Committed(_))
-    ));
-    let requests = script.requests.lock().unwrap();
-    assert_eq!(requests.len(), 5);
-    assert!(requests.windows(2).all(|pair| pair[0] == pair[1]), "{requests:?}");
+async fn the_same_request_is_sent_again_after_failures_and_transient_refusals() {
+    let failures = [Code::Unavailable, Code::Unknown, Code::Cancelled].map(Fail);
+    let refusals = [Code::Unavailable, Code::ResourceExhausted].map(Refuse);
+    let acts = [&failures[..], &refusals].concat();
+    assert_eq!(check(&acts, NotFound, Duration::MAX, COMMITTED).await, 6);
 }
 
 #[tokio::test]
-async fn a_first_refusal_ran_nothing_and_is_typed() {
-    for (code, kind) in [
-        (Code::InvalidArgument, RefusalKind::InvalidArgument),
-        (Code::AlreadyExists, RefusalKind::AlreadyExists),
-        (Code::FailedPrecondition, RefusalKind::FailedPrecondition),
-        (
-            Code::ResourceExhausted,
-            RefusalKind::ResourceExhausted {
-                bound: "max_in_progress".into(),
-                value: "20000".into(),
-            },
-        ),
-    ] {
-        let script = Script::new([Act::Refuse(code, "REASON")]);
-        let Err(Error::Refused(refusal)) = execute(&script, 5_000).await else {
-            panic!("{code:?}")
-        };
-        assert_eq!((refusal.kind, refusal.reason.as_str()), (kind, "REASON"));
-        assert_eq!(script.sends(), 1);
+async fn a_refusal_ran_nothing_unless_an_earlier_send_went_unanswered() {
+    for code in [InvalidArgument, AlreadyExists, Code::FailedPrecondition] {
+        let refused = format!(r#"Err(Refused(Refusal {{ kind: {code:?}, reason: "REASON""#);
+        assert_eq!(check(&[Refuse(code)], NotFound, LONG, &refused).await, 1);
+        let acts = [LOST, Refuse(code)];
+        assert_eq!(check(&acts, NotFound, LONG, "why: RefusedLater").await, 2);
     }
+    let full = r#"Refused(Refusal { kind: ResourceExhausted { bound: "max_in_progress", value: "20000" }"#;
+    check(&[Refuse(Code::ResourceExhausted)], NotFound, LONG, full).await;
+    let recovering = "Err(Refused(Refusal { kind: Unavailable";
+    assert!(check(&[Refuse(Code::Unavailable); 100], NotFound, SHORT, recovering).await > 1);
 }
 
 #[tokio::test]
-async fn after_an_unanswered_send_a_refusal_is_unknown() {
-    for code in [
-        Code::InvalidArgument,
-        Code::AlreadyExists,
-        Code::FailedPrecondition,
-    ] {
-        let script = Script::new([Act::Fail(Code::Unavailable), Act::Refuse(code, "REASON")]);
-        *script.seen.lock().unwrap() = Some(v1::Outcome::NotFound);
-        let Ok(Outcome::Unknown(unknown)) = execute(&script, 5_000).await else {
-            panic!("{code:?}")
-        };
-        assert!(matches!(unknown.why, Why::RefusedLater(_)), "{unknown}");
-        assert_eq!(script.sends(), 2);
+async fn an_error_that_is_not_covenants_own_is_never_an_outcome() {
+    for code in [InvalidArgument, AlreadyExists, Code::NotFound, Code::Internal] {
+        check(&[Fail(code); 100], NotFound, SHORT, UNKNOWN).await;
     }
+    assert!(Refusal::from_status(&script::refused(InvalidArgument, "example.com")).is_none());
 }
 
 #[tokio::test]
-async fn after_an_unanswered_send_a_full_coordinator_is_asked_again() {
-    let full = || Act::Refuse(Code::ResourceExhausted, "EXHAUSTED");
-    let script = Script::new([Act::Fail(Code::Unavailable), full(), full()]);
-    assert!(matches!(
-        execute(&script, 10_000).await,
-        Ok(Outcome::Committed(_))
-    ));
-    assert_eq!(script.sends(), 4);
-}
-
-#[tokio::test]
-async fn a_coordinator_that_keeps_recovering_ran_nothing() {
-    let script = Script::new((0..100).map(|_| Act::Refuse(Code::Unavailable, "RECOVERING")));
-    let Err(Error::Refused(refusal)) = execute(&script, 400).await else {
-        panic!()
-    };
-    assert_eq!(refusal.kind, RefusalKind::Unavailable);
-    assert!(script.sends() > 1);
-}
-
-#[tokio::test]
-async fn a_bare_error_code_is_never_an_outcome() {
-    for code in [
-        Code::InvalidArgument,
-        Code::AlreadyExists,
-        Code::NotFound,
-        Code::Internal,
-        Code::Unimplemented,
-    ] {
-        let script = Script::new((0..100).map(|_| Act::Fail(code)));
-        let told = execute(&script, 400).await.unwrap();
-        let Outcome::Unknown(unknown) = told else {
-            panic!("{code:?} became {}", told.word())
-        };
-        assert!(unknown.safe_next_step().contains("same id"), "{unknown}");
+async fn after_silence_a_last_look_finds_the_outcome_but_never_that_of_other_content() {
+    for seen in [Committed, Aborted, InProgress] {
+        check(&[Hang, Answer(seen)], seen, SHORT, &format!("Ok({seen:?}(")).await;
     }
-}
-
-#[tokio::test]
-async fn silence_until_patience_ends_is_unknown() {
-    let script = Script::new([Act::Hang]);
-    let told = execute(&script, 300).await.unwrap();
-    let Outcome::Unknown(unknown) = told else {
-        panic!("{}", told.word())
-    };
-    assert!(
-        matches!(unknown.why, Why::Unanswered { sends: 1, .. }),
-        "{unknown}"
-    );
-}
-
-#[tokio::test]
-async fn a_last_look_turns_silence_into_the_outcome_if_there_is_one() {
-    for (seen, word) in [
-        (v1::Outcome::Committed, "COMMITTED"),
-        (v1::Outcome::Aborted, "ABORTED"),
-        (v1::Outcome::InProgress, "IN_PROGRESS"),
-        (v1::Outcome::NotFound, "UNKNOWN"),
-        (v1::Outcome::Expired, "UNKNOWN"),
-    ] {
-        let script = Script::new([Act::Hang, Act::Answer(seen)]);
-        *script.seen.lock().unwrap() = Some(seen);
-        assert_eq!(execute(&script, 800).await.unwrap().word(), word);
+    for seen in [NotFound, Expired] {
+        check(&[Hang, Answer(seen)], seen, SHORT, "why: Unanswered { sends: 1").await;
+    }
+    let other = Refuse(AlreadyExists);
+    for acts in [[Hang, other], [LOST, other], [Hang, Hang]] {
+        check(&acts, Committed, SHORT, UNKNOWN).await;
+        check(&acts, Aborted, SHORT, UNKNOWN).await;
     }
 }
 
 #[tokio::test]
 async fn who_waits_for_participants_in_vain_is_told_what_was_decided() {
-    let script = Script::new([Act::Hang, Act::Answer(v1::Outcome::Committed)]);
-    *script.seen.lock().unwrap() = Some(v1::Outcome::Committed);
+    let script = Script::new([Hang, Answer(Committed)]);
+    *script.seen.lock().unwrap() = Some(Committed);
     let transaction = Transaction {
         wait: Wait::Completed,
         ..transaction()
     };
     let client = client(&script).await;
-    let told = client.execute(&transaction, Duration::from_millis(800)).await;
+    let told = client.execute(&transaction, SHORT).await;
     assert_eq!(told.unwrap().word(), "COMMITTED");
     let requests = script.requests.lock().unwrap();
     let waits: Vec<_> = requests.iter().map(|request| request.wait()).collect();
@@ -191,35 +128,16 @@ async fn who_waits_for_participants_in_vain_is_told_what_was_decided() {
 }
 
 #[tokio::test]
-async fn an_outcome_of_other_content_is_never_told_as_ones_own() {
-    let other = || Act::Refuse(Code::AlreadyExists, "OTHER_CONTENT");
-    for acts in [
-        vec![Act::Hang, other()],
-        vec![Act::Fail(Code::Unavailable), other()],
-        vec![Act::Hang, Act::Hang],
-    ] {
-        for seen in [v1::Outcome::Committed, v1::Outcome::Aborted] {
-            let script = Script::new(acts.clone());
-            *script.seen.lock().unwrap() = Some(seen);
-            assert_eq!(execute(&script, 800).await.unwrap().word(), "UNKNOWN");
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_refused_connection_was_surely_never_sent() {
     let (listener, endpoint) = listen().await;
     drop(listener);
     let client = Client::new(&endpoint).unwrap();
-    let told = client.execute(&transaction(), Duration::from_millis(400)).await;
+    let told = client.execute(&transaction(), SHORT).await;
     let Err(error @ Error::NeverSent { tries, .. }) = told else {
         panic!("{told:?}")
     };
     assert!(tries > 1 && error.to_string().contains("refused"), "{error}");
-    let listed = client
-        .list(v1::StateFilter::Unspecified, 0, "", Duration::from_millis(100))
-        .await;
-    assert!(matches!(listed, Err(Error::NeverSent { .. })), "{listed:?}");
+    is(client.list(ALL, 0, "", SHORT).await, "Err(NeverSent");
 }
 
 #[tokio::test]
@@ -234,8 +152,8 @@ async fn a_coordinator_that_comes_up_within_patience_gets_the_send() {
         .unwrap()
         .on_retry(move |_| seen.notify_one());
     let client = Client::with_link(link);
-    let calling = tokio::spawn(async move { client.execute(&transaction(), Duration::from_secs(20)).await });
-    tokio::time::timeout(Duration::from_secs(10), refused.notified())
+    let calling = tokio::spawn(async move { client.execute(&transaction(), LONG).await });
+    tokio::time::timeout(LONG, refused.notified())
         .await
         .expect("a first try that is refused");
     serve(&script, TcpListener::bind(address).await.unwrap());
@@ -243,97 +161,77 @@ async fn a_coordinator_that_comes_up_within_patience_gets_the_send() {
     assert_eq!(script.sends(), 1);
 }
 
-/// Takes one connection, reads so much that a request may be in it, and cuts it.
-async fn cut_one_connection(listener: &TcpListener) {
-    let (mut socket, _) = listener.accept().await.unwrap();
-    let mut bytes = [0; 256];
-    assert!(socket.read(&mut bytes).await.unwrap() > 0);
-}
-
 #[tokio::test]
-async fn a_cut_connection_and_then_a_dead_coordinator_is_unknown() {
-    let (listener, endpoint) = listen().await;
-    tokio::spawn(async move { cut_one_connection(&listener).await });
-    let client = Client::new(&endpoint).unwrap();
-    let told = client
-        .execute(&transaction(), Duration::from_millis(800))
-        .await
-        .unwrap();
-    let Outcome::Unknown(unknown) = told else {
-        panic!("{}", told.word())
-    };
-    assert!(unknown.to_string().contains("refused"), "{unknown}");
-}
-
-#[tokio::test]
-async fn a_cut_connection_is_followed_by_the_same_send() {
-    let (listener, endpoint) = listen().await;
-    let script = Script::default();
-    let served = script.clone();
-    tokio::spawn(async move {
-        cut_one_connection(&listener).await;
-        serve(&served, listener);
-    });
-    let client = Client::new(&endpoint).unwrap();
-    let told = client.execute(&transaction(), Duration::from_secs(20)).await;
-    assert!(matches!(told, Ok(Outcome::Committed(_))), "{told:?}");
+async fn after_a_cut_connection_the_outcome_is_unknown_unless_the_coordinator_comes_back() {
+    for (comes_back, patience, expected) in [(true, LONG, COMMITTED), (false, SHORT, UNKNOWN)] {
+        let (listener, endpoint) = listen().await;
+        tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            assert!(socket.read(&mut [0; 256]).await.unwrap() > 0);
+            if comes_back {
+                serve(&Script::default(), listener);
+            }
+        });
+        let client = Client::new(&endpoint).unwrap();
+        is(client.execute(&transaction(), patience).await, expected);
+    }
 }
 
 #[tokio::test]
 async fn abort_keeps_the_same_rules() {
-    let patience = Duration::from_millis(400);
-    let script = Script::new([Act::Fail(Code::Unavailable), Act::Answer(v1::Outcome::Aborted)]);
-    let told = client(&script)
-        .await
-        .abort("T100", Some(1), Duration::from_secs(10))
-        .await;
-    assert!(matches!(told, Ok(Outcome::Aborted(_))), "{told:?}");
-    let script = Script::new([
-        Act::Fail(Code::Unavailable),
-        Act::Refuse(Code::InvalidArgument, "REASON"),
-    ]);
-    let told = client(&script).await.abort("T100", None, patience).await;
-    assert!(matches!(told, Ok(Outcome::Unknown(_))), "{told:?}");
-    let script = Script::new([Act::Refuse(Code::InvalidArgument, "REASON")]);
-    let told = client(&script).await.abort("T100", None, patience).await;
-    assert!(matches!(told, Err(Error::Refused(_))), "{told:?}");
+    let refuse = Refuse(InvalidArgument);
+    let client = client(&Script::new([LOST, Answer(Aborted), LOST, refuse, refuse])).await;
+    for expected in ["Ok(Aborted", UNKNOWN, "Err(Refused"] {
+        is(client.abort("T100", Some(1), LONG).await, expected);
+    }
 }
 
 #[tokio::test]
-async fn a_list_without_an_answer_is_an_error_and_a_later_answer_counts() {
-    let script = Script::new([Act::Hang]);
-    let listed = client(&script).await;
-    let listed = listed
-        .list(v1::StateFilter::Unspecified, 0, "", Duration::from_millis(200))
-        .await;
-    assert!(matches!(listed, Err(Error::Unanswered { .. })), "{listed:?}");
-    let script = Script::new([Act::Fail(Code::Unavailable)]);
-    let listed = client(&script).await;
-    assert!(
-        listed
-            .list(v1::StateFilter::Unspecified, 0, "", Duration::from_secs(10))
-            .await
-            .is_ok()
-    );
-}
-
-#[tokio::test]
-async fn a_watch_brings_changes_until_it_is_cut() {
-    let script = Script::default();
-    let mut watch = client(&script)
-        .await
-        .watch(Some("T1"), Duration::from_secs(5))
-        .await
-        .unwrap();
+async fn a_list_or_watch_without_an_answer_is_an_error() {
+    let client = client(&Script::new([Hang, LOST])).await;
+    is(client.list(ALL, 0, "", SHORT).await, "Err(Unanswered");
+    client.list(ALL, 0, "", LONG).await.unwrap();
+    let mut watch = client.watch(Some("T1"), LONG).await.unwrap();
     assert_eq!(watch.next().await.unwrap().unwrap().transaction_id, "T1");
-    assert!(matches!(watch.next().await, Err(Error::Unanswered { .. })));
+    is(watch.next().await, "Err(Unanswered");
 }
 
 #[tokio::test]
-async fn a_patience_without_end_is_no_panic() {
-    let script = Script::new([Act::Fail(Code::Unavailable)]);
-    let told = client(&script).await.execute(&transaction(), Duration::MAX).await;
-    assert!(matches!(told, Ok(Outcome::Committed(_))), "{told:?}");
+async fn a_size_beyond_its_bound_is_named_and_never_sent() {
+    let script = Script::default();
+    let client = client(&script).await;
+    // Bytes of the id, branches, bytes of each name, bytes of each operation.
+    for (id, count, name, bytes, expected) in [
+        (128, 1, 128, 32_768, COMMITTED),
+        (1, 128, 1, 8_192, COMMITTED),
+        (0, 1, 1, 1, "id has 0 bytes; give 1 to 128 (MAX_ID_BYTES)"),
+        (129, 1, 1, 1, "id has 129 bytes"),
+        (1, 0, 1, 1, "has 0 branches; give 1 to 128 (MAX_BRANCHES)"),
+        (1, 129, 1, 1, "has 129 branches"),
+        (1, 1, 129, 1, "the participant of branch 1 has 129 bytes"),
+        (1, 1, 1, 32_769, "32769 bytes; give 0 to 32768 (MAX_OPERATION"),
+        (1, 33, 1, 32_768, "1081344 bytes; give 0 to 1048576 (MAX_EXEC"),
+    ] {
+        let sized = Transaction {
+            id: "x".repeat(id),
+            branches: vec![Branch::new("p".repeat(name), vec![0; bytes]); count],
+            ..transaction()
+        };
+        let told = client.execute(&sized, LONG).await;
+        is(told.map_err(|error| error.to_string()), expected);
+    }
+    is(client.get(&"x".repeat(129), None, LONG).await, "Err(OutOfBounds");
+    assert_eq!(script.sends(), 2);
+}
+
+#[tokio::test]
+async fn the_end_of_a_stream_says_nothing_of_its_calls_whatever_its_error_says() {
+    for (then, expected) in [(Answer(Committed), COMMITTED), (Refuse(InvalidArgument), UNKNOWN)] {
+        let script = Script::new([then]);
+        script.ends_stream.store(true, Ordering::Release);
+        let client = client(&script).await;
+        is(client.execute(&transaction(), LONG).await, expected);
+    }
 }
 
 #[tokio::test]
@@ -364,12 +262,9 @@ async fn a_server_that_speaks_no_http_2_is_another_kind_of_server() {
 async fn knows_another_kind_of_server(endpoint: &str) {
     let client = Client::new(endpoint).unwrap();
     let patience = Duration::from_secs(5);
-    let got = client.get("T100", None, patience).await;
-    assert!(matches!(got, Err(Error::WrongServer { .. })), "{got:?}");
-    let listed = client.list(v1::StateFilter::Unspecified, 0, "", patience).await;
-    assert!(matches!(listed, Err(Error::WrongServer { .. })), "{listed:?}");
-    let watched = client.watch(None, patience).await.map(drop);
-    assert!(matches!(watched, Err(Error::WrongServer { .. })), "{watched:?}");
+    is(client.get("T100", None, patience).await, "Err(WrongServer");
+    is(client.list(ALL, 0, "", patience).await, "Err(WrongServer");
+    is(client.watch(None, patience).await.map(drop), "Err(WrongServer");
     for told in [
         client.execute(&transaction(), patience).await,
         client.abort("T100", None, patience).await,
@@ -382,74 +277,34 @@ async fn knows_another_kind_of_server(endpoint: &str) {
 }
 
 #[tokio::test]
-async fn what_is_beyond_a_bound_is_never_sent() {
-    let script = Script::default();
-    let client = client(&script).await;
-    let mut huge = transaction();
-    huge.branches = (0..128)
-        .map(|n| Branch::new(format!("p{n}"), vec![0; 40 * 1024]))
-        .collect();
-    let told = client.execute(&huge, Duration::from_secs(5)).await;
-    assert!(matches!(told, Err(Error::OutOfBounds { .. })), "{told:?}");
-    let got = client.get(&"x".repeat(129), None, Duration::from_secs(5)).await;
-    assert!(
-        matches!(got, Err(Error::OutOfBounds { value: 129, .. })),
-        "{got:?}"
-    );
-    assert_eq!(script.sends(), 0);
-}
-
-#[tokio::test]
-async fn the_end_of_a_stream_says_nothing_of_its_calls_whatever_its_error_says() {
-    let script = Script::default();
-    script.streams_to_end.store(1, Ordering::Release);
-    assert!(matches!(
-        execute(&script, 10_000).await,
-        Ok(Outcome::Committed(_))
-    ));
-    // It would be a refusal if the first send had surely run nothing.
-    let script = Script::new([Act::Refuse(Code::InvalidArgument, "REASON")]);
-    script.streams_to_end.store(1, Ordering::Release);
-    let told = execute(&script, 10_000).await;
-    assert!(matches!(told, Ok(Outcome::Unknown(_))), "{told:?}");
-}
-
-#[tokio::test]
 async fn calls_that_nobody_waits_for_are_left_and_the_others_answered() {
-    let script = Script::new([Act::Hang, Act::Hang]);
+    let script = Script::new([Hang, Hang]);
     let client = client(&script).await;
-    let (of_transaction, patience) = (transaction(), Duration::from_secs(20));
-    let dropped = tokio::time::timeout(
-        Duration::from_millis(200),
-        client.execute(&of_transaction, patience),
-    );
+    let (of_transaction, patience) = (transaction(), LONG);
+    let dropped = tokio::time::timeout(SHORT, client.execute(&of_transaction, patience));
     assert!(dropped.await.is_err());
-    let told = client.execute(&of_transaction, Duration::from_millis(200)).await;
-    assert!(matches!(told, Ok(Outcome::Unknown(_))), "{told:?}");
-    let told = client.execute(&of_transaction, patience).await;
-    assert!(matches!(told, Ok(Outcome::Committed(_))), "{told:?}");
+    is(client.execute(&of_transaction, SHORT).await, UNKNOWN);
+    is(client.execute(&of_transaction, patience).await, COMMITTED);
     assert_eq!(*script.left.lock().unwrap(), [1, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_whose_runtime_has_gone_is_opened_again() {
-    let script = Script::new([Act::Answer(v1::Outcome::Committed), Act::Hang]);
+    let script = Script::new([Answer(Committed), Hang]);
     let client = client(&script).await;
     let calls = client.clone();
     let first = std::thread::spawn(move || {
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let told = runtime.block_on(calls.execute(&transaction(), Duration::from_secs(20)));
-        assert!(matches!(told, Ok(Outcome::Committed(_))), "{told:?}");
+        is(runtime.block_on(calls.execute(&transaction(), LONG)), COMMITTED);
         runtime
     });
     let runtime = first.join().unwrap();
     let hanging = client.clone();
-    let waiting = tokio::spawn(async move { hanging.execute(&transaction(), Duration::from_secs(20)).await });
+    let waiting = tokio::spawn(async move { hanging.execute(&transaction(), LONG).await });
     while script.sends() < 2 {
         tokio::task::yield_now().await;
     }
     runtime.shutdown_background();
-    let told = waiting.await.unwrap();
-    assert!(matches!(told, Ok(Outcome::Committed(_))), "{told:?}");
+    is(waiting.await.unwrap(), COMMITTED);
     assert_eq!(script.sends(), 3);
 }

@@ -120,51 +120,8 @@ mod tests {
         for millis in [0, 1, 999, 1_000, 1_796_076_000_123] {
             assert_eq!(from_timestamp(&to_timestamp(millis)), Some(millis));
         }
-        assert_eq!(
-            from_timestamp(&Timestamp {
-                seconds: -1,
-                nanos: 0
-            }),
-            None
-        );
-        assert_eq!(
-            from_timestamp(&Timestamp {
-                seconds: i64::MAX,
-                nanos: 0
-            }),
-            None
-        );
-    }
-
-    #[test]
-    fn every_retry_is_the_same_request() {
-        let transaction = Transaction {
-            id: "T100".into(),
-            created: 1_796_076_000_123,
-            branches: vec![
-                Branch::new("ledger-a", vec![1, 2]),
-                Branch::new("ledger-b", vec![3]),
-            ],
-            timeout: Some(Duration::from_millis(2_500)),
-            wait: Wait::Completed,
-            trace: None,
-        };
-        let request = transaction.to_request();
-        assert_eq!(request, transaction.to_request());
-        assert_eq!(
-            request.created,
-            Some(Timestamp {
-                seconds: 1_796_076_000,
-                nanos: 123_000_000
-            })
-        );
-        assert_eq!(
-            request.timeout,
-            Some(prost_types::Duration {
-                seconds: 2,
-                nanos: 500_000_000
-            })
-        );
-        assert_eq!(request.wait, v1::Wait::Completed as i32);
+        for seconds in [-1, i64::MAX] {
+            assert_eq!(from_timestamp(&Timestamp { seconds, nanos: 0 }), None);
+        }
     }
 }

@@ -26,31 +26,18 @@ impl std::fmt::Display for AccountPath {
     }
 }
 
-/// Reads `ledger-a/alice`.
-pub fn account_path(text: &str) -> Result<AccountPath, String> {
-    let (participant, account) = text
-        .split_once('/')
-        .ok_or("give PARTICIPANT/ACCOUNT, for example ledger-a/alice")?;
+/// Reads `ledger-a/alice`, or `ledger-a/@clearing`.
+pub fn transfer_path(text: &str) -> Result<AccountPath, String> {
+    let way = "give PARTICIPANT/ACCOUNT, for example ledger-a/alice";
+    let (participant, account) = text.split_once('/').ok_or(way)?;
     Name::new(participant).map_err(|why| format!("the participant '{participant}': {why}"))?;
-    AccountName::new(account).map_err(|why| why.to_string())?;
+    if account != CLEARING {
+        AccountName::new(account).map_err(|why| why.to_string())?;
+    }
     Ok(AccountPath {
         participant: participant.to_owned(),
         account: account.to_owned(),
     })
-}
-
-/// Reads an account of a transfer: one of a customer, or what takes the other side at that ledger.
-pub fn transfer_path(text: &str) -> Result<AccountPath, String> {
-    match text.strip_suffix(&format!("/{CLEARING}")) {
-        Some(participant) => {
-            Name::new(participant).map_err(|why| format!("the participant '{participant}': {why}"))?;
-            Ok(AccountPath {
-                participant: participant.to_owned(),
-                account: CLEARING.to_owned(),
-            })
-        }
-        None => account_path(text),
-    }
 }
 
 /// A server by the name that it has, `NAME=http://HOST:PORT`.
@@ -73,7 +60,7 @@ pub fn named_url(text: &str) -> Result<NamedUrl, String> {
     })
 }
 
-/// Reads a `traceparent` of W3C Trace Context. A server ignores one that is none; whoever typed it wants to know.
+/// Reads a `traceparent` of W3C Trace Context. A server would silently ignore an invalid one.
 pub fn traceparent(text: &str) -> Result<TraceContext, String> {
     let example = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let read = trace::parse(text, "").ok_or(format!(
@@ -166,13 +153,8 @@ pub fn duration_text(duration: Duration) -> String {
 
 /// Writes how long ago something was, in its two largest units.
 pub fn age_text(millis: u64) -> String {
-    let seconds = millis / 1_000;
-    match (
-        seconds / 86_400,
-        seconds / 3_600 % 24,
-        seconds / 60 % 60,
-        seconds % 60,
-    ) {
+    let (seconds, hours) = (millis / 1_000, millis / 3_600_000);
+    match (hours / 24, hours % 24, seconds / 60 % 60, seconds % 60) {
         (0, 0, 0, 0) => format!("{millis}ms"),
         (0, 0, 0, seconds) => format!("{seconds}s"),
         (0, 0, minutes, seconds) => format!("{minutes}m{seconds}s"),
@@ -200,113 +182,46 @@ pub fn quoted(word: &str) -> String {
 mod tests {
     use super::*;
 
+    const XID: &str = "018f3c5e-7b1a-7cc3-98c4-dc0c0c07398f/3.00000000000000ff/17";
+
+    fn refuses<T>(read: fn(&str) -> Result<T, String>, hint: &str, bad: &[&str]) {
+        for text in bad.iter().chain(&[""]) {
+            assert!(read(text).err().expect(text).contains(hint), "{text}");
+        }
+    }
+
     #[test]
-    fn an_account_path_is_a_participant_and_an_account_that_a_ledger_may_have() {
-        let path = account_path("ledger-a/alice").unwrap();
-        assert_eq!(
-            (path.participant.as_str(), path.account.as_str()),
-            ("ledger-a", "alice")
-        );
+    fn invalid_values_are_refused() {
         let long = format!("a/{}", "x".repeat(65));
-        for bad in [
-            "alice",
-            "/alice",
-            "ledger-a/",
-            "",
-            "led ger/alice",
-            "a/b/c",
-            "a/b c",
-            "a/@clearing:THB",
-            &long,
-        ] {
-            assert!(account_path(bad).is_err(), "{bad}");
-        }
+        refuses(transfer_path, "", &["b", "/b", "a/", "a a/b", "a/b/c"]);
+        refuses(transfer_path, "", &["a/b c", "a/@clearing:THB", &long]);
+        refuses(duration, "", &["5", "0s", "-1s", "five"]);
+        let bound = "minor units, 1 to 9223372036854775807";
+        refuses(amount, bound, &["0", "-5", "1.50", "1e3", "9223372036854775808"]);
+        refuses(xid, "LINEAGE", &["T1", "a/b/c", &XID[1..], &format!("{XID}/1")]);
+        refuses(time, "RFC 3339", &["now", "2026-11-30", "1969-12-31T23:59:59Z"]);
+        refuses(transaction_id, "", &["é", &"x".repeat(129)]);
     }
 
     #[test]
-    fn durations_need_a_unit_and_are_above_0() {
-        assert_eq!(duration("5s"), Ok(Duration::from_secs(5)));
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("1m 30s"), Ok(Duration::from_secs(90)));
-        for bad in ["", "5", "0s", "-1s", "five"] {
-            assert!(duration(bad).is_err(), "{bad}");
-        }
+    fn values_are_written_as_they_are_read() {
+        assert_eq!(transfer_path("a/alice").unwrap().to_string(), "a/alice");
+        assert_eq!(amount("9223372036854775807"), Ok(i64::MAX));
+        assert_eq!(transaction_id("T 100").unwrap(), "T 100");
+        assert_eq!(ids::from_xid(xid(XID).unwrap()).to_string(), XID);
+        let durations = ["1m 30s", "1500ms", "1500000ns"].map(|text| duration_text(duration(text).unwrap()));
+        assert_eq!(durations, ["90s", "1500ms", "1500000ns"]);
+        let millis = time("2026-11-30T23:31:34.1209+01:00").unwrap();
+        assert_eq!(time_text(millis), "2026-11-30T22:31:34.120Z");
+        let ages = [999, 59_999, 61_000, 7_260_000, 90_000_000].map(age_text);
+        assert_eq!(ages, ["999ms", "59s", "1m1s", "2h1m", "1d1h"]);
     }
 
     #[test]
-    fn an_amount_is_a_whole_number_above_0_and_the_refusal_says_the_bound_and_the_way_out() {
-        assert_eq!(
-            (amount("1"), amount("9223372036854775807")),
-            (Ok(1), Ok(i64::MAX))
-        );
-        for bad in ["0", "-5", "1.50", "", "1e3", "ten", "9223372036854775808"] {
-            let why = amount(bad).unwrap_err();
-            assert!(
-                why.contains("1 to 9223372036854775807") && why.contains("minor units"),
-                "{bad}: {why}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_duration_that_is_written_is_read_as_the_same() {
-        for (span, text) in [
-            (Duration::from_secs(90), "90s"),
-            (Duration::from_millis(1_500), "1500ms"),
-            (Duration::from_micros(1_500), "1500000ns"),
-        ] {
-            assert_eq!(duration_text(span), text);
-            assert_eq!(duration(text), Ok(span));
-        }
-    }
-
-    #[test]
-    fn an_attempt_is_read_as_it_is_shown() {
-        let shown = "018f3c5e-7b1a-7cc3-98c4-dc0c0c07398f/3.00000000000000ff/17";
-        let read = xid(shown).unwrap();
-        assert_eq!(ids::from_xid(read).to_string(), shown);
-        for bad in ["", "T1", "a/b/c", &shown[1..], &format!("{shown}/1")] {
-            assert!(xid(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn an_age_has_its_two_largest_units() {
-        let shown = [999, 59_999, 61_000, 7_260_000, 90_000_000].map(age_text);
-        assert_eq!(shown, ["999ms", "59s", "1m1s", "2h1m", "1d1h"]);
-    }
-
-    #[test]
-    fn a_value_that_begins_with_a_dash_is_no_option() {
+    fn words_and_options_survive_a_shell() {
+        let words = ["T-1:2.3", "it's", "$(x)", ""].map(quoted);
+        assert_eq!(words, ["T-1:2.3", r"'it'\''s'", "'$(x)'", "''"]);
         assert_eq!(option("--from", "a/x y"), "--from 'a/x y'");
         assert_eq!(option("--from", "-a/x"), "--from=-a/x");
-    }
-
-    #[test]
-    fn times_are_rfc_3339_with_milliseconds() {
-        let text = "2026-11-30T22:31:34.120Z";
-        let millis = time(text).unwrap();
-        assert_eq!(time_text(millis), text);
-        assert_eq!(time("2026-11-30T23:31:34.1209+01:00"), Ok(millis));
-        assert_eq!(time_text(0), "1970-01-01T00:00:00.000Z");
-        for bad in ["", "yesterday", "2026-11-30", "1969-12-31T23:59:59Z"] {
-            assert!(time(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn ids_are_bounded_with_the_bound_named() {
-        assert_eq!(transaction_id("T 100"), Ok("T 100".to_owned()));
-        assert!(transaction_id(&"x".repeat(129)).unwrap_err().contains("128"));
-        assert!(transaction_id("é").is_err() && transaction_id("").is_err());
-    }
-
-    #[test]
-    fn quoted_words_survive_a_shell() {
-        assert_eq!(quoted("T100"), "T100");
-        assert_eq!(quoted("2026-11-30T22:31:34.120Z"), "2026-11-30T22:31:34.120Z");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
-        assert_eq!(quoted("$(x)"), "'$(x)'");
-        assert_eq!(quoted(""), "''");
     }
 }

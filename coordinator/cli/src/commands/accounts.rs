@@ -18,7 +18,6 @@ const COLUMNS: &[Column] = &[
     column("CLOSED", "closed"),
 ];
 
-/// Show the accounts of a ledger.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Amounts are in minor units. POSTED is what committed transfers left; PENDING-DEBIT and PENDING-CREDIT are what prepared

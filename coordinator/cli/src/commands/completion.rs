@@ -1,11 +1,10 @@
-//! `covenant completion SHELL`.
+//! `covenant completion`: prints a completion script for a shell.
 
 use clap_complete::Shell;
 
 use crate::exit::{Exit, Failure};
 use crate::output;
 
-/// Print a completion script for a shell.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -19,7 +19,6 @@ const COLUMNS: &[Column] = &[
     column("XID", "xid").wide(),
 ];
 
-/// Show the entries of an account, newest first.
 #[derive(clap::Args)]
 #[command(after_help = "\
 HELD-MS is how long the branch held, from PREPARED to COMMITTED. Amounts are in minor units.

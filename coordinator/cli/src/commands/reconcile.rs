@@ -8,7 +8,6 @@ use crate::output::{Output, say};
 use crate::parse::{self, NamedUrl};
 use crate::participant_client;
 
-/// Compare what ledgers did and hold with what their coordinator decided.
 #[derive(clap::Args)]
 #[command(after_help = "\
 It may run at any time, also under load, and changes nothing; schedule it. Each difference comes with the commands that settle

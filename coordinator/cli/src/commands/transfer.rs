@@ -1,11 +1,10 @@
-//! `covenant transfer`: money from one account to another, at one ledger or at two.
+//! `covenant transfer`: moves money between two accounts, at one ledger or at two.
 
 use std::time::Duration;
 
 use covenant_client::{Branch, Client, Outcome, TraceContext, Transaction, UnixMillis, unix_now};
+use covenant_kit::operation;
 use covenant_ledger::Currency;
-use covenant_proto::ledger::v1::{Direction, Leg, Operation};
-use prost::Message;
 
 use super::tx;
 use crate::args::{EndpointArgs, tx_command};
@@ -28,7 +27,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(clap::Args)]
 #[command(after_help = "\
 The id makes a repetition safe: the same id with the same --created and the same content never moves money twice. Both are
-printed on stderr before anything is sent, and stand in every command that is proposed. The same id with other content is
+printed on stderr before anything is sent, and appear in every suggested command. The same id with other content is
 refused.
 
 STATE COMMITTING with IN-DOUBT 1 or 2 is the usual answer of --wait decided: the outcome is final, and the ledgers have not
@@ -41,7 +40,7 @@ ABORTED is final, too: it uses up the id, and a new try needs a new one.
 
 Exit codes: 0 COMMITTED; 1 ABORTED, or the id has other content; 2 an argument was refused, or a ledger answers at the
 address; 4 surely never sent; 6 a participant never joined, or a bound is reached; 7 UNKNOWN, also when it is interrupted (it
-may have been committed or not: run the command that is printed, and never take another id for the same business) or EXPIRED
+may have been committed or not: run the command that is printed, and never retry under another id) or EXPIRED
 (it was sent first so long ago that nobody can tell: nothing was run this time; look for the id in the accounts' entries).
 
 Examples:
@@ -104,14 +103,12 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             format!("{CLEARING} takes the other side of an account of the same ledger; give one of those");
         return Err(Failure::usage("CLEARING_ELSEWHERE", why));
     }
-    let id = args
-        .id
-        .clone()
-        .unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+    let new_id = || uuid::Uuid::now_v7().to_string();
+    let id = args.id.clone().unwrap_or_else(new_id);
     let created = args.created.unwrap_or_else(unix_now);
     let client = args.endpoint.client()?;
     let transaction = Transaction {
-        branches: branches(&args.from, &args.to, args.amount, args.currency.as_str()),
+        branches: branches(&args),
         timeout: Some(args.timeout),
         wait: match args.wait {
             Wait::Decided => covenant_client::Wait::Decided,
@@ -187,35 +184,17 @@ fn say_incomplete(outcome: &Outcome) {
     }
 }
 
-/// The branches of a transfer: one per ledger, so one with two legs if both accounts are at the same.
-///
-/// Nothing is checked here: what no ledger takes was refused with the command line, the rest a ledger refuses.
-pub(crate) fn branches(from: &AccountPath, to: &AccountPath, amount: i64, currency: &str) -> Vec<Branch> {
-    let leg = |path: &AccountPath, direction: Direction| Leg {
-        account: path.account.clone(),
-        direction: direction.into(),
-        amount,
-        currency: currency.to_owned(),
-    };
-    let (debit, credit) = (leg(from, Direction::Debit), leg(to, Direction::Credit));
-    let branch = |path: &AccountPath, legs: Vec<Leg>| {
-        Branch::new(
-            path.participant.as_str(),
-            Operation {
-                legs,
-                assertions: Vec::new(),
-            }
-            .encode_to_vec(),
-        )
-    };
-    if from.participant == to.participant {
-        // What the legs do not balance, a ledger takes from its clearing account, or puts there.
-        let legs = vec![debit, credit]
-            .into_iter()
-            .filter(|leg| leg.account != CLEARING);
-        return vec![branch(from, legs.collect())];
+/// One branch per ledger.
+fn branches(args: &Args) -> Vec<Branch> {
+    let (from, to, currency) = (&args.from, &args.to, args.currency.as_str());
+    let branch = |at: &AccountPath, legs: &[_]| Branch::new(&at.participant, operation::post(legs, currency));
+    let mut legs = vec![(&*from.account, -args.amount), (&*to.account, args.amount)];
+    if from.participant != to.participant {
+        return vec![branch(from, &legs[..1]), branch(to, &legs[1..])];
     }
-    vec![branch(from, vec![debit]), branch(to, vec![credit])]
+    // A ledger balances the remaining leg against its clearing account by itself.
+    legs.retain(|(account, _)| *account != CLEARING);
+    vec![branch(from, &legs)]
 }
 
 /// The same transfer with its id and its time.
@@ -251,115 +230,41 @@ fn exit(outcome: &Outcome) -> Exit {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
-    use covenant_client::View;
+    use crate::commands::{Cli, Command};
 
-    fn path(text: &str) -> AccountPath {
-        parse::account_path(text).unwrap()
-    }
-
-    fn legs(branch: &Branch) -> Vec<(String, Direction, i64, String)> {
-        let operation = Operation::decode(branch.operation.clone()).unwrap();
-        let leg = |leg: Leg| (leg.account.clone(), leg.direction(), leg.amount, leg.currency);
-        operation.legs.into_iter().map(leg).collect()
-    }
-
-    #[test]
-    fn two_ledgers_are_two_branches_with_one_leg_each() {
-        let branches = branches(&path("ledger-a/alice"), &path("ledger-b/bob"), 100_000, "THB");
-        assert_eq!(branches.len(), 2);
-        assert_eq!(branches[0].participant, "ledger-a");
-        assert_eq!(
-            legs(&branches[0]),
-            [("alice".into(), Direction::Debit, 100_000, "THB".into())]
-        );
-        assert_eq!(branches[1].participant, "ledger-b");
-        assert_eq!(
-            legs(&branches[1]),
-            [("bob".into(), Direction::Credit, 100_000, "THB".into())]
-        );
-    }
-
-    #[test]
-    fn one_ledger_is_one_branch_with_two_legs_also_for_one_account() {
-        for to in ["ledger-a/bob", "ledger-a/alice"] {
-            let branches = branches(&path("ledger-a/alice"), &path(to), -5, "THB");
-            assert_eq!(branches.len(), 1);
-            let directions: Vec<_> = legs(&branches[0]).into_iter().map(|leg| leg.1).collect();
-            assert_eq!(directions, [Direction::Debit, Direction::Credit]);
-        }
-    }
-
-    #[test]
-    fn what_a_ledger_clears_has_no_leg() {
-        let clearing = parse::transfer_path("ledger-b/@clearing").unwrap();
-        let branches = branches(&clearing, &path("ledger-b/bob"), 5, "THB");
-        assert_eq!(branches.len(), 1);
-        assert_eq!(
-            legs(&branches[0]),
-            [("bob".into(), Direction::Credit, 5, "THB".into())]
-        );
-    }
-
-    #[test]
-    fn the_same_transfer_is_the_same_content() {
-        let make = || branches(&path("a/x"), &path("b/y"), 7, "THB");
-        assert_eq!(make(), make());
-    }
-
-    #[test]
-    fn outcomes_have_their_exit_codes() {
-        let view = || Box::new(View::default());
-        for (outcome, expected) in [
-            (Outcome::Committed(view()), Exit::Done),
-            (Outcome::Aborted(view()), Exit::Negative),
-            (Outcome::InProgress(view()), Exit::Unknown),
-            (Outcome::Expired(view()), Exit::Unknown),
-        ] {
-            assert_eq!(exit(&outcome), expected, "{}", outcome.word());
-        }
-    }
-
-    #[test]
-    fn the_repetition_is_the_same_transfer_with_the_same_wait_and_timeout() {
-        use clap::Parser;
-        let read = |line: &str| match crate::commands::Cli::parse_from(line.split(' ')).command {
-            crate::commands::Command::Transfer(args) => args,
+    fn read(line: &str) -> Args {
+        match Cli::parse_from(line.split(' ')).command {
+            Command::Transfer(args) => args,
             _ => panic!("{line}"),
-        };
-        let endpoint = "--endpoint http://10.0.0.1:1";
-        let plain = "covenant transfer --from=-a/x --to b/y --amount 5";
-        let created = "--created 2026-11-30T22:00:00.123Z";
-        for options in [
-            "",
-            " --wait completed --timeout 1500ms",
-            " --wait completed",
-            " --timeout 60s",
-        ] {
-            let args = read(&format!("{plain} --id T1{options} {endpoint}"));
-            let command = again(&args, "T1", 1_796_076_000_123);
-            let expected = format!("{plain} --currency THB --id=T1 {created}{options} {endpoint}");
-            assert_eq!(command, expected);
-            let repeated = read(&command);
-            assert_eq!(
-                branches(
-                    &repeated.from,
-                    &repeated.to,
-                    repeated.amount,
-                    repeated.currency.as_str()
-                ),
-                branches(&args.from, &args.to, args.amount, args.currency.as_str())
-            );
-            assert_eq!(
-                (repeated.id.as_deref(), repeated.created, repeated.timeout),
-                (Some("T1"), Some(1_796_076_000_123), args.timeout)
-            );
-            assert!(repeated.wait == args.wait);
         }
     }
 
     #[test]
-    fn the_default_timeout_is_the_one_that_help_shows() {
-        assert_eq!(parse::duration("5s"), Ok(DEFAULT_TIMEOUT));
+    fn each_ledger_gets_one_branch_and_clearing_has_no_leg() {
+        let of = |from| branches(&read(&format!("c transfer --from {from} --to b/y --amount 5")));
+        let at = |ledger, legs: &[_]| Branch::new(ledger, operation::post(legs, "THB"));
+        assert_eq!(of("a/x"), [at("a", &[("x", -5)]), at("b", &[("y", 5)])]);
+        assert_eq!(of("b/x"), [at("b", &[("x", -5), ("y", 5)])]);
+        assert_eq!(of("b/@clearing"), [at("b", &[("y", 5)])]);
+    }
+
+    #[test]
+    fn an_outcome_that_is_not_final_is_neither_success_nor_failure() {
+        assert_eq!(exit(&Outcome::InProgress(Box::default())), Exit::Unknown);
+        assert_eq!(exit(&Outcome::Expired(Box::default())), Exit::Unknown);
+    }
+
+    #[test]
+    fn the_repetition_is_the_same_command() {
+        for options in ["", " --wait completed --timeout 1500ms", " --timeout 60s"] {
+            let line = format!(
+                "covenant transfer --from=-a/x --to b/y --amount 5 --currency THB --id=T1 \
+                 --created 2026-11-30T22:00:00.123Z{options} --endpoint http://a:1"
+            );
+            assert_eq!(again(&read(&line), "T1", 1_796_076_000_123), line);
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use covenant_proto::v1;
@@ -16,10 +16,10 @@ use tonic_types::{ErrorDetails, StatusExt};
 use crate::Client;
 
 /// What the coordinator does with the next Execute or AbortTransaction; when the script is over it answers COMMITTED.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub(super) enum Act {
     Answer(v1::Outcome),
-    Refuse(Code, &'static str),
+    Refuse(Code),
     Fail(Code),
     Hang,
 }
@@ -31,8 +31,8 @@ pub(super) struct Script {
     pub(super) seen: Arc<Mutex<Option<v1::Outcome>>>,
     /// The numbers that were left on its streams.
     pub(super) left: Arc<Mutex<Vec<u64>>>,
-    /// So many streams end at their first call, by an error with an ErrorInfo.
-    pub(super) streams_to_end: Arc<AtomicUsize>,
+    /// The next stream ends at its first call, by an error with an ErrorInfo.
+    pub(super) ends_stream: Arc<AtomicBool>,
     pub(super) requests: Arc<Mutex<Vec<v1::ExecuteRequest>>>,
 }
 
@@ -44,15 +44,10 @@ impl Script {
     }
 
     async fn act(&self, id: &str) -> Result<Option<v1::Transaction>, Status> {
-        let act = self
-            .acts
-            .lock()
-            .unwrap()
-            .pop_front()
-            .unwrap_or(Act::Answer(v1::Outcome::Committed));
-        match act {
+        let next = self.acts.lock().unwrap().pop_front();
+        match next.unwrap_or(Act::Answer(v1::Outcome::Committed)) {
             Act::Answer(outcome) => Ok(Some(view(id, outcome))),
-            Act::Refuse(code, reason) => Err(refused(code, reason)),
+            Act::Refuse(code) => Err(refused(code, "covenant")),
             Act::Fail(code) => Err(Status::new(code, "failed by script")),
             Act::Hang => std::future::pending().await,
         }
@@ -63,13 +58,10 @@ impl Script {
     }
 }
 
-fn refused(code: Code, reason: &str) -> Status {
+pub(super) fn refused(code: Code, domain: &str) -> Status {
     let metadata = [("bound", "max_in_progress"), ("value", "20000")];
-    let metadata: std::collections::HashMap<String, String> = metadata
-        .iter()
-        .map(|(key, value)| ((*key).into(), (*value).into()))
-        .collect();
-    let details = ErrorDetails::with_error_info(reason, "covenant", metadata);
+    let metadata = metadata.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let details = ErrorDetails::with_error_info("REASON", domain, metadata);
     Status::with_error_details(code, "refused by script", details)
 }
 
@@ -81,6 +73,7 @@ fn view(id: &str, outcome: v1::Outcome) -> v1::Transaction {
     }
 }
 
+type Reply<T> = Result<Response<T>, Status>;
 type Frames = ReceiverStream<Result<v1::ExecuteManyResponse, Status>>;
 
 #[tonic::async_trait]
@@ -89,32 +82,21 @@ impl TransactionService for Script {
     type WatchTransactionsStream =
         Pin<Box<dyn tokio_stream::Stream<Item = Result<v1::WatchTransactionsResponse, Status>> + Send>>;
 
-    async fn execute(
-        &self,
-        request: Request<v1::ExecuteRequest>,
-    ) -> Result<Response<v1::ExecuteResponse>, Status> {
+    async fn execute(&self, request: Request<v1::ExecuteRequest>) -> Reply<v1::ExecuteResponse> {
         let request = request.into_inner();
         self.requests.lock().unwrap().push(request.clone());
         let transaction = self.act(&request.transaction_id).await?;
         Ok(Response::new(v1::ExecuteResponse { transaction }))
     }
 
-    async fn execute_many(
-        &self,
-        request: Request<Streaming<v1::ExecuteManyRequest>>,
-    ) -> Result<Response<Frames>, Status> {
+    async fn execute_many(&self, request: Request<Streaming<v1::ExecuteManyRequest>>) -> Reply<Frames> {
         let (answers, outgoing) = tokio::sync::mpsc::channel(16);
         let (script, mut calls) = (self.clone(), request.into_inner());
         tokio::spawn(async move {
             while let Ok(Some(frame)) = calls.message().await {
                 script.left.lock().unwrap().extend(frame.left);
-                let more = |streams: usize| streams.checked_sub(1);
-                let to_end = &script.streams_to_end;
-                if to_end
-                    .fetch_update(Ordering::AcqRel, Ordering::Acquire, more)
-                    .is_ok()
-                {
-                    let end = refused(Code::ResourceExhausted, "BOUND_REACHED");
+                if script.ends_stream.swap(false, Ordering::AcqRel) {
+                    let end = refused(Code::ResourceExhausted, "covenant");
                     let _ = answers.send(Err(end)).await;
                     return;
                 }
@@ -145,7 +127,7 @@ impl TransactionService for Script {
     async fn get_transaction(
         &self,
         request: Request<v1::GetTransactionRequest>,
-    ) -> Result<Response<v1::GetTransactionResponse>, Status> {
+    ) -> Reply<v1::GetTransactionResponse> {
         let seen = *self.seen.lock().unwrap();
         let Some(outcome) = seen else {
             return std::future::pending().await;
@@ -157,7 +139,7 @@ impl TransactionService for Script {
     async fn list_transactions(
         &self,
         _: Request<v1::ListTransactionsRequest>,
-    ) -> Result<Response<v1::ListTransactionsResponse>, Status> {
+    ) -> Reply<v1::ListTransactionsResponse> {
         self.act("listed").await?;
         Ok(Response::new(v1::ListTransactionsResponse::default()))
     }
@@ -165,7 +147,7 @@ impl TransactionService for Script {
     async fn watch_transactions(
         &self,
         _: Request<v1::WatchTransactionsRequest>,
-    ) -> Result<Response<Self::WatchTransactionsStream>, Status> {
+    ) -> Reply<Self::WatchTransactionsStream> {
         let change = v1::WatchTransactionsResponse {
             transaction: Some(view("T1", v1::Outcome::InProgress)),
         };
@@ -178,7 +160,7 @@ impl TransactionService for Script {
     async fn abort_transaction(
         &self,
         request: Request<v1::AbortTransactionRequest>,
-    ) -> Result<Response<v1::AbortTransactionResponse>, Status> {
+    ) -> Reply<v1::AbortTransactionResponse> {
         let transaction = self.act(&request.into_inner().transaction_id).await?;
         Ok(Response::new(v1::AbortTransactionResponse { transaction }))
     }

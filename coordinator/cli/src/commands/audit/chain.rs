@@ -1,6 +1,5 @@
-//! Whether entries follow from each other, one after the other, in the memory of one.
+//! Verifies the audit's hash chain, one entry at a time.
 
-use covenant_client::v1::AuditEntry;
 use covenant_journal::{ChainHash, chain_hash};
 use covenant_kit::table::{Column, column};
 use prost::Message;
@@ -8,10 +7,10 @@ use serde::Serialize;
 
 use super::entry::{EntryView, hex};
 
-/// What the first entry stands on.
+/// The `previous` hash of the first entry.
 pub(super) const BEGINNING: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
-/// A place in a chain that somebody kept.
+/// The number and hash of an entry, noted at an earlier verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Head {
     number: u64,
@@ -75,26 +74,26 @@ impl Chain {
         self.fault.is_none()
     }
 
-    /// The next entry of a server, whose first one begins the chain.
-    pub(super) fn take(&mut self, entry: &AuditEntry) {
-        let previous = self.last.as_ref().map_or(BEGINNING, |(_, hash)| hash).to_owned();
-        self.check(&EntryView::of(entry, &previous));
-    }
-
-    /// The next line of an export, whose first one may stand anywhere.
-    pub(super) fn take_line(&mut self, line: &str) {
-        match serde_json::from_str::<EntryView>(line) {
+    /// Checks a line of an export, which may begin at any entry. A byte order mark and blank lines are ignored.
+    pub(super) fn take_line(&mut self, number: usize, line: &str) {
+        let line = line.trim_start_matches('\u{feff}').trim();
+        match serde_json::from_str(line) {
             Ok(entry) => self.check(&entry),
-            Err(error) => {
-                let line = self.entries + 1;
+            Err(_) if line.is_empty() => {}
+            Err(_) if line.contains('\0') => {
                 self.fault = Some(format!(
-                    "line {line} is no entry that this version knows: {error}"
-                ));
+                    "line {number} is not UTF-8; if the file is UTF-16, convert it"
+                ))
+            }
+            Err(error) => {
+                self.fault = Some(format!(
+                    "line {number} is no entry that this version knows: {error}"
+                ))
             }
         }
     }
 
-    fn check(&mut self, entry: &EntryView) {
+    pub(super) fn check(&mut self, entry: &EntryView) {
         if self.fault.is_some() {
             return;
         }
@@ -116,10 +115,12 @@ impl Chain {
                 ));
             }
             Some((_, hash)) if *hash != entry.previous => {
-                return Err(format!("entry {number} does not stand on the one before it"));
+                return Err(format!(
+                    "entry {number} does not have the hash of the one before it"
+                ));
             }
             None if number == 0 && entry.previous != BEGINNING => {
-                return Err("entry 0 stands on another one".to_owned());
+                return Err("entry 0 names an entry before it".to_owned());
             }
             Some(_) | None => {}
         }
@@ -183,7 +184,7 @@ fn unhex(text: &str) -> Option<ChainHash> {
 
 #[cfg(test)]
 mod tests {
-    use covenant_client::v1::AuditedOrder;
+    use covenant_client::v1::{AuditEntry, AuditedOrder};
 
     use super::*;
 
@@ -215,7 +216,7 @@ mod tests {
 
     fn verified(lines: &[String], kept: Option<&str>) -> Report {
         let mut chain = Chain::new(kept.map(|kept| head(kept).unwrap()));
-        lines.iter().for_each(|line| chain.take_line(line));
+        (1..).zip(lines).for_each(|(at, line)| chain.take_line(at, line));
         chain.end_of_export()
     }
 
@@ -224,17 +225,12 @@ mod tests {
         let lines = export(5);
         for from in 0..5 {
             let report = verified(&lines[from..], None);
-            assert!(
-                report.intact && report.entries == 5 - from as u64 && report.first == Some(from as u64),
-                "{:?}",
-                report.fault
-            );
+            assert_eq!((report.fault, report.first), (None, Some(from as u64)));
+            assert_eq!(report.entries, 5 - from as u64);
         }
-    }
-
-    #[test]
-    fn an_empty_export_proves_nothing() {
-        assert!(!verified(&[], None).intact);
+        assert!(!verified(&[], None).intact, "an empty export proves nothing");
+        assert!(verified(&[format!("\u{feff}{}\r\n", lines[0]), "\r\n".into()], None).intact);
+        assert!(verified(&["{\0".into()], None).fault.unwrap().contains("UTF-16"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `covenant audit`: what operators ordered, kept for ever in a chain of hashes.
+//! `covenant audit`: lists and verifies the hash-chained record of operators' orders.
 
 mod chain;
 mod entry;
@@ -8,8 +8,8 @@ use std::io::{BufRead, BufReader, Read, stdin};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use covenant_client::Link;
-use covenant_client::v1::{AuditEntry, ListAuditRequest};
+
+use covenant_client::v1::ListAuditRequest;
 
 use crate::args::{EndpointArgs, READ_PATIENCE, talking};
 use crate::exit::{Exit, Failure};
@@ -24,7 +24,6 @@ const PAGE_SIZE: u32 = 500;
 /// The longest line of an export, in bytes: an order that names 128 participants has 20 kB.
 const MAX_LINE_BYTES: u64 = 256 * 1024;
 
-/// What can be done with the audit.
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// List what operators ordered, oldest first: who, what, when, why, before and after.
@@ -35,7 +34,7 @@ pub(crate) enum Verb {
 
 /// Whose audit.
 #[derive(clap::Args, Clone)]
-struct WhoseArgs {
+struct Source {
     /// The audit of this participant, and not that of the coordinator: its own address, as http://HOST:PORT.
     #[arg(long, value_name = "URL")]
     participant_endpoint: Option<String>,
@@ -43,11 +42,10 @@ struct WhoseArgs {
     endpoint: EndpointArgs,
 }
 
-/// List what operators ordered, oldest first: who, what, when, why, before and after.
 #[derive(clap::Args)]
 #[command(after_help = "\
-Each order is kept before it has any effect, and for ever. With -o jsonl the list is an export: `audit verify --file` checks
-one without the server. AFTER is what the order brings; one that time overtook was refused, and changed nothing.
+Each order is recorded before it has any effect, and kept for ever. With -o jsonl the list is an export, which `audit verify
+--file` checks without the server. AFTER is the intended state; if the state had moved on, the order was refused and changed nothing.
 
 Examples:
   covenant audit list
@@ -58,12 +56,11 @@ pub(crate) struct ListArgs {
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
     #[command(flatten)]
-    whose: WhoseArgs,
+    source: Source,
     #[command(flatten)]
     output: Output,
 }
 
-/// Check that no entry was changed, removed or moved.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Every entry has a hash over itself and all before it, so a change anywhere shows. What nothing in the audit can show is that its
@@ -85,7 +82,7 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "NUMBER:HASH", value_parser = chain::head)]
     head: Option<Head>,
     #[command(flatten)]
-    whose: WhoseArgs,
+    source: Source,
     #[command(flatten)]
     output: Output,
 }
@@ -97,59 +94,50 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     }
 }
 
-/// Where pages of entries come from.
-enum Source {
-    Coordinator(covenant_client::Operators),
-    Participant(Link),
-}
-
 impl Source {
-    fn of(args: &WhoseArgs) -> Result<Self, Failure> {
-        Ok(match &args.participant_endpoint {
-            Some(url) => Self::Participant(talking(url)?),
-            None => Self::Coordinator(args.endpoint.client()?.operators()),
-        })
-    }
-
-    /// The entries from this number on; none: there are no more.
-    async fn page(&self, from: u64) -> Result<Vec<AuditEntry>, Failure> {
-        let request = ListAuditRequest {
-            from,
+    /// Passes the entries from number `first` on to `visit`, as long as that returns true.
+    async fn walk(
+        &self,
+        first: u64,
+        mut visit: impl FnMut(EntryView) -> Result<bool, Failure>,
+    ) -> Result<(), Failure> {
+        let ledger = self.participant_endpoint.as_deref().map(talking).transpose()?;
+        let operators = self.endpoint.client().map(|client| client.operators());
+        // One entry earlier, for its hash.
+        let mut request = ListAuditRequest {
+            from: first.saturating_sub(1),
             page_size: PAGE_SIZE,
         };
-        let page = match self {
-            Self::Coordinator(operators) => operators.audit(&request, READ_PATIENCE).await?,
-            Self::Participant(link) => return Ok(ledger_client::audit(link, from, PAGE_SIZE).await?),
-        };
-        Ok(page.entries)
+        let mut previous = chain::BEGINNING.to_owned();
+        loop {
+            let page = match &ledger {
+                Some(link) => ledger_client::audit(link, request.from, PAGE_SIZE).await?,
+                None => operators.clone()?.audit(&request, READ_PATIENCE).await?.entries,
+            };
+            let Some(last) = page.last() else { return Ok(()) };
+            request.from = last.number + 1;
+            for entry in &page {
+                let shown = EntryView::of(entry, &previous);
+                previous.clone_from(&shown.hash);
+                if entry.number >= first && !visit(shown)? {
+                    return Ok(());
+                }
+            }
+        }
     }
 }
 
 async fn list(args: ListArgs) -> Result<Exit, Failure> {
-    let source = Source::of(&args.whose)?;
-    // The entry before the first one has the hash that it stands on.
-    let mut next = args.from.saturating_sub(1);
-    let mut previous = String::from(chain::BEGINNING);
-    let output = args.output;
     let mut all = Vec::new();
-    loop {
-        let page = source.page(next).await?;
-        let Some(last) = page.last() else { break };
-        next = last.number + 1;
-        for entry in &page {
-            let shown = EntryView::of(entry, &previous);
-            previous.clone_from(&shown.hash);
-            if entry.number < args.from {
-                continue;
-            }
-            if !output.is_for_lines() {
-                all.push(shown);
-            } else if output::write(&output::compact(&shown)?)? == Reader::Gone {
-                return Ok(Exit::Done);
-            }
+    let visit = |entry| {
+        if args.output.is_for_lines() {
+            return Ok(output::write(&output::compact(&entry)?)? == Reader::There);
         }
-    }
-    output.rows("entries", entry::COLUMNS, all, "")
+        all.push(entry);
+        Ok(true)
+    };
+    args.source.walk(args.from, visit).await?;
+    args.output.rows("entries", entry::COLUMNS, all, "")
 }
 
 async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
@@ -160,14 +148,11 @@ async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
             chain.end_of_export()
         }
         None => {
-            let source = Source::of(&args.whose)?;
-            let mut next = 0;
-            while chain.is_intact() {
-                let page = source.page(next).await?;
-                let Some(last) = page.last() else { break };
-                next = last.number + 1;
-                page.iter().for_each(|entry| chain.take(entry));
-            }
+            let visit = |entry| {
+                chain.check(&entry);
+                Ok(chain.is_intact())
+            };
+            args.source.walk(0, visit).await?;
             chain.end()
         }
     };
@@ -190,15 +175,13 @@ fn read(file: &Path, chain: &mut Chain) -> Result<(), Failure> {
     } else {
         Box::new(BufReader::new(File::open(file).map_err(unreadable)?))
     };
-    while chain.is_intact() {
-        let mut line = String::new();
-        let read = (&mut reader).take(MAX_LINE_BYTES).read_line(&mut line);
-        match read {
-            Ok(0) => break,
-            // What is no text is no entry: the line says so.
-            Err(error) if error.kind() != std::io::ErrorKind::InvalidData => return Err(unreadable(error)),
-            Ok(_) | Err(_) => chain.take_line(&line),
+    for number in 1.. {
+        let mut line = Vec::new();
+        let read = (&mut reader).take(MAX_LINE_BYTES).read_until(b'\n', &mut line);
+        if read.map_err(unreadable)? == 0 || !chain.is_intact() {
+            break;
         }
+        chain.take_line(number, &String::from_utf8_lossy(&line));
     }
     Ok(())
 }

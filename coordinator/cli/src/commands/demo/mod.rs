@@ -21,7 +21,6 @@ use cluster::Cluster;
 use ledger_kind::Kind;
 use timeline::Timeline;
 
-/// Watch transfers survive crashes: three processes on this machine, about ten seconds.
 #[derive(clap::Args)]
 #[command(after_help = "\
 A coordinator and two ledgers are started on free ports in a temporary directory on a disk (TMPDIR, /var/tmp or the present

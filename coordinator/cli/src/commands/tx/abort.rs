@@ -1,11 +1,11 @@
-//! `covenant tx abort ID`.
+//! `covenant tx abort`: aborts an undecided transaction, as its caller or as an operator.
 
 use std::time::Duration;
 
 use covenant_client::v1::operate_request::Order;
 use covenant_client::{Outcome, UnixMillis};
 
-use super::{show, unless_interrupted};
+use super::outcome::{show, unless_interrupted};
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
 use crate::order::{ConfirmArgs, CoordinatorOrder, OrderArgs};
@@ -13,10 +13,9 @@ use crate::output::Output;
 use crate::parse;
 use crate::servers::Stop;
 
-/// Abort a transaction that is not decided yet.
 #[derive(clap::Args)]
 #[command(after_help = "\
-Without --reason it is what a caller does with an id of its own: nobody is asked or recorded. With --reason it is an operator's
+Without --reason it is a caller's abort of its own transaction: no confirmation, no audit entry. With --reason it is an operator's
 order: recorded with who and why, and refused (6) unless the transaction is there and undecided.
 
 Exit codes: 0 ABORTED; 1 it was COMMITTED before, or you did not agree; 2 a ledger answers at the address; 3 NOT_FOUND or
@@ -33,7 +32,7 @@ pub(crate) struct Args {
     /// The transaction's id.
     #[arg(value_name = "ID", value_parser = parse::transaction_id)]
     id: String,
-    /// The caller's first time for this id (RFC 3339 with milliseconds).
+    /// When this id was first sent (RFC 3339 with milliseconds).
     #[arg(long, value_name = "TIME", value_parser = parse::time)]
     created: Option<UnixMillis>,
     /// How long to go on asking for a definite answer.
@@ -71,14 +70,10 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let outcome = unless_interrupted(Stop::on_signal()?, aborted).await?;
     let output = args.output;
     show(output, &outcome, &args.id, args.created, &args.endpoint, None).await?;
-    Ok(exit(&outcome))
-}
-
-fn exit(outcome: &Outcome) -> Exit {
-    match outcome {
+    Ok(match outcome {
         Outcome::Aborted(_) => Exit::Done,
         Outcome::Committed(_) => Exit::Negative,
         Outcome::NotFound(_) | Outcome::Expired(_) => Exit::NotFound,
         Outcome::InProgress(_) | Outcome::Unknown(_) => Exit::Unknown,
-    }
+    })
 }

@@ -1,4 +1,4 @@
-//! Which transactions: the options of every command that lists some.
+//! The options that select transactions, and paging through the matches.
 
 use std::time::Duration;
 
@@ -30,16 +30,16 @@ pub(crate) enum State {
     Heuristic,
 }
 
-/// Filters; a transaction must fit each that is given. None may be empty, as an unset variable makes it: it would take all.
+/// Filters; a transaction must fit each that is given. An empty one, as from an unset shell variable, is refused.
 #[derive(clap::Args, Clone)]
 pub(crate) struct FilterArgs {
     /// Only those with a branch at this participant.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) participant: Option<String>,
-    /// Only those decided or, without a decision, first asked for at least so long ago, e.g. 5m.
+    /// Only those decided or, without a decision, first asked for at least this long ago, e.g. 5m.
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     older_than: Option<Duration>,
-    /// Only those whose id begins so.
+    /// Only those whose id begins with this.
     #[arg(long, value_name = "PREFIX", value_parser = NonEmptyStringValueParser::new())]
     id_prefix: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The calls of all callers of one client, over one stream of ExecuteMany.
+//! Multiplexes a client's Execute calls over one ExecuteMany stream.
 //!
 //! What waits leaves in one frame. The stream is opened by the first call, and again by the first one after it broke; it
 //! lives on the runtime of the call that opened it, and breaks when that ends. A call whose caller goes away, or loses its

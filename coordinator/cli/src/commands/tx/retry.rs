@@ -1,4 +1,4 @@
-//! `covenant tx retry`, `pause` and `resume`: COMMIT on its way, of one transaction or of all that fit.
+//! `covenant tx retry`, `pause` and `resume`: control the resending of COMMIT, for one transaction or many.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ const COLUMNS: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Without an id it is done to every transaction in COMMITTING that fits the filters, so many a second as --pace says; what
-changed meanwhile is left out, and said.
+Without an id it applies to every transaction in COMMITTING that matches the filters, at the rate of --pace. Transactions
+that changed meanwhile are skipped and reported.
 
-Exit codes: 0 done; 1 you did not agree; 6 it may not be done in the present state, and why; 7 it may have been done.
+Exit codes: 0 done; 1 not confirmed; 6 refused in the present state; 7 it may have been done.
 
 Examples:
   covenant tx retry T100 --reason 'ledger-b is back'

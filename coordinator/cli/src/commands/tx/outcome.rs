@@ -1,0 +1,162 @@
+//! Prints a transaction's outcome, explains it, and suggests the commands that are safe to run next.
+//!
+//! A command is suggested only if it can tell more than the last one did.
+
+use covenant_client::{Error, Outcome, UnixMillis, Unknown, Why, from_timestamp};
+use tonic::Status;
+
+use crate::args::{EndpointArgs, tx_command};
+use crate::exit::Failure;
+use crate::order::unless_stopped;
+use crate::output::{Output, say};
+use crate::parse::{quoted, time_text};
+use crate::server_kind::{self, ServerKind};
+use crate::servers::Stop;
+use crate::view::transaction;
+
+/// Where to look when the coordinator cannot know any more.
+const LOOK_IN_ENTRIES: &str = "Asking or sending again says the same, unless --created was wrong. Safe now: look for the id in the accounts' entries \
+    (covenant entries --ledger URL --account ACCOUNT); if it stands there, it was committed. Do not take another id for \
+    the same business before.";
+
+/// Waits for an answer. After an interrupt the outcome is UNKNOWN, because the coordinator carries on.
+pub(crate) async fn unless_interrupted(
+    stop: Stop,
+    answer: impl Future<Output = Result<Outcome, Error>>,
+) -> Result<Outcome, Error> {
+    unless_stopped(stop, answer).await.unwrap_or_else(|| {
+        let last = Status::cancelled("the command was interrupted before the answer came").into();
+        let why = Why::Unanswered { sends: 1, last };
+        Ok(Outcome::Unknown(Box::new(Unknown { why, known: None })))
+    })
+}
+
+/// Prints an outcome, with advice on stderr. `again` is the command that repeats the request.
+pub(crate) async fn show(
+    output: Output,
+    outcome: &Outcome,
+    id: &str,
+    created: Option<UnixMillis>,
+    endpoint: &EndpointArgs,
+    again: Option<&str>,
+) -> Result<(), Failure> {
+    let (text, next) = match outcome {
+        Outcome::Unknown(unknown) if unknown.is_wrong_server() => {
+            let endpoint = endpoint.endpoint.clone();
+            let kind = server_kind::at(&endpoint).await;
+            // A ledger has no such call, so a single send to one surely ran nothing.
+            if kind == ServerKind::Ledger && matches!(unknown.why, Why::Unanswered { sends: 1, .. }) {
+                return Err(Error::WrongServer { endpoint }.into());
+            }
+            (wrong_address(id, created, &endpoint, kind), Vec::new())
+        }
+        _ => advice(outcome, id, created, endpoint, again),
+    };
+    let mut shown = transaction::of_outcome(outcome, id, created);
+    if let Some(next) = next.first() {
+        shown = shown.with("next", next);
+    }
+    output.one(&shown, |wide| transaction::tables(&shown, wide))?;
+    if !text.is_empty() {
+        say(&format!("covenant: {text}"));
+    }
+    next.iter().for_each(|next| say(&format!("next: {next}")));
+    Ok(())
+}
+
+fn wrong_address(id: &str, created: Option<UnixMillis>, address: &str, kind: ServerKind) -> String {
+    let endpoint = "http://HOST:PORT".to_owned();
+    format!(
+        "the outcome of {} is UNKNOWN: {address} is the wrong address: {kind}. Only a coordinator may say what was run.\n\
+         Safe now: ask at the coordinator's address: {}",
+        quoted(id),
+        tx_command("get", id, created, &EndpointArgs { endpoint })
+    )
+}
+
+/// What an outcome means, and the commands to run next, the safest first.
+fn advice(
+    outcome: &Outcome,
+    id: &str,
+    created: Option<UnixMillis>,
+    endpoint: &EndpointArgs,
+    again: Option<&str>,
+) -> (String, Vec<String>) {
+    let [get, abort] = ["get", "abort"].map(|verb| tx_command(verb, id, created, endpoint));
+    let (id, again, mut next) = (quoted(id), again.map(str::to_owned), Vec::new());
+    let since = outcome
+        .view()
+        .and_then(|one| from_timestamp(&one.retained_since?));
+    let is_too_old = created.is_some() && created < since;
+    let since = since.map_or("an unknown time".to_owned(), time_text);
+    let too_old = format!(
+        "it was first sent {}, and this coordinator remembers from {since} on. It may have been committed or not; \
+         this call ran nothing.\n{LOOK_IN_ENTRIES}",
+        created.map(time_text).unwrap_or_default()
+    );
+    let text = match outcome {
+        Outcome::Committed(_) => String::new(),
+        Outcome::Aborted(_) => format!("ABORTED is final, and {id} is used up: a new try needs a new id"),
+        Outcome::InProgress(_) => {
+            next.extend([get].into_iter().chain(again));
+            format!("transaction {id} is not decided yet")
+        }
+        Outcome::NotFound(_) if created.is_none() => format!(
+            "transaction {id} has no record from {since} on. With --created, the time that the caller printed, more can be said."
+        ),
+        Outcome::NotFound(_) => format!(
+            "transaction {id} is not committed as of now. A send that is still under way may yet commit it; this makes sure \
+             that none does: {abort}"
+        ),
+        Outcome::Expired(_) => format!("transaction {id} is EXPIRED: {too_old}"),
+        Outcome::Unknown(unknown) if is_too_old && matches!(unknown.why, Why::Said) => {
+            format!("the outcome of {id} is UNKNOWN: {too_old}")
+        }
+        Outcome::Unknown(unknown) => {
+            next.push(get);
+            next.extend(again.filter(|_| !matches!(unknown.why, Why::Said)));
+            let safe = unknown.safe_next_step();
+            format!(
+                "the outcome of {id} is UNKNOWN: {unknown}\nIt may have been committed or not. Safe now: {safe}."
+            )
+        }
+    };
+    (text, next)
+}
+
+#[cfg(test)]
+mod tests {
+    use covenant_client::{View, to_timestamp};
+
+    use super::*;
+
+    #[test]
+    fn only_commands_that_can_tell_more_are_suggested() {
+        let endpoint = "http://a:1".to_owned();
+        let endpoint = EndpointArgs { endpoint };
+        let view = |since| View {
+            retained_since: Some(to_timestamp(since)),
+            ..View::default()
+        };
+        let unknown = |why, known| Outcome::Unknown(Box::new(Unknown { why, known }));
+        let get = "covenant tx get --created 1970-01-01T00:00:00.005Z --endpoint http://a:1 -- '-T 1'";
+        for (outcome, words, suggested) in [
+            (Outcome::Committed(view(0).into()), "", 0),
+            (Outcome::Aborted(view(0).into()), "needs a new id", 0),
+            (Outcome::InProgress(view(0).into()), "not decided", 2),
+            (Outcome::NotFound(view(0).into()), "tx abort --created", 0),
+            (Outcome::Expired(view(9).into()), "00:00.009Z on", 0),
+            (unknown(Why::NotUnderstood, None), "same id", 2),
+            (unknown(Why::Said, Some(view(5))), "same id", 1),
+            (unknown(Why::Said, Some(view(9))), "covenant entries", 0),
+        ] {
+            let (text, next) = advice(&outcome, "-T 1", Some(5), &endpoint, Some("again"));
+            assert!(text.contains(words), "{text}");
+            assert_eq!(next, [get, "again"][..suggested], "{text}");
+        }
+        let (text, _) = advice(&Outcome::NotFound(view(0).into()), "T", None, &endpoint, None);
+        assert!(text.contains("With --created"), "{text}");
+        let text = wrong_address("T", None, "there", ServerKind::Ledger);
+        assert!(text.contains("UNKNOWN") && text.ends_with("--endpoint http://HOST:PORT T"));
+    }
+}
