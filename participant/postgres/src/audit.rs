@@ -1,4 +1,4 @@
-//! Who decided a branch by hand: kept for ever, each entry with a hash over itself and the one before it.
+//! Stores decisions by hand in a table whose rows form a hash chain.
 
 use std::time::SystemTime;
 

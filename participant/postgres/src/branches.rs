@@ -1,4 +1,4 @@
-//! One branch on one connection: announced, prepared, ended, settled.
+//! Takes one branch through its four steps in the database.
 //!
 //! 1. *Announced*: a short transaction takes what the branch needs (`Work::hold`) and says in a row what can be seen of it from
 //!    now on. It is committed without a force: it lies before PREPARE TRANSACTION in the one log of the server, whose force
@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::error::OPERATION_FAILED;
 use crate::promises::Promises;
-use crate::sql::{announced, execute, query, signed, xid as stored_xid};
+use crate::sql::{decision, announced, execute, query, signed, xid as stored_xid};
 use crate::{Announced, Answer, Error, Work, audit, gid};
 
 /// Begins a transaction that is not forced by itself.
@@ -162,11 +162,7 @@ impl<W: Work> Branches<W> {
         }
         let is_done = self.end_prepared(connection, xid, what).await?;
         if !is_done {
-            let found = if is_committed(connection, xid).await? {
-                Decision::Commit
-            } else {
-                Decision::Abort
-            };
+            let found = decision(is_committed(connection, xid).await?);
             if found != what {
                 self.record(connection, xid, found).await?;
                 return Ok(found);

@@ -1,4 +1,4 @@
-//! Which commits and aborts are under way, in the order of their calls (RC8).
+//! Tracks the commits and aborts under way, so that a later prepare can wait for them (RC8).
 //!
 //! The database serialises by locks, not by the order in which it is asked. What a branch brings or frees is there when
 //! its call has ended; a `prepare` that came later must not be refused because it was faster.

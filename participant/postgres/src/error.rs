@@ -6,6 +6,8 @@ use covenant_rules::participant::RESOURCE_EXHAUSTED;
 use covenant_rules::{Name, NoReason, Xid};
 use tokio_postgres::error::{Severity, SqlState};
 
+use crate::CONNECT_TIMEOUT_MS;
+
 /// The code of a NO that another transaction of the database caused: the same operation may succeed in a new transaction.
 pub const CONFLICT: &str = "CONFLICT";
 
@@ -16,11 +18,26 @@ pub const OPERATION_FAILED: &str = "OPERATION_FAILED";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The address is none, or no server will ever answer to it so.
+    /// The address does not parse, or no server will ever accept it.
     #[error(
         "the address of PostgreSQL cannot be used; give postgresql://USER@HOST:PORT/DATABASE, a database that is there, and no TLS"
     )]
     Address(#[source] tokio_postgres::Error),
+    /// The user or the password in the URL has an `@` that is not percent-encoded.
+    #[error("the address of PostgreSQL has more than one '@'; in user and password write @ as %40 and % as %25, or put the password in PGPASSWORD as it is")]
+    UnescapedPassword,
+    /// The server, or a pooler before it, does not answer.
+    #[error("PostgreSQL did not answer within {CONNECT_TIMEOUT_MS} ms: the server or its pooler hangs or is overloaded")]
+    Silent,
+    /// No host of the address accepts writes.
+    #[error("PostgreSQL is read-only (a standby, or default_transaction_read_only is on); promote it, or name the primary too: postgresql://USER@HOST1,HOST2/DATABASE")]
+    ReadOnly,
+    /// The address now leads to a database that does not know the start of this process.
+    #[error("the database has no record of start {own} of this participant: it is an older copy, or another database; connect to the server that has all its commits")]
+    OtherCopy {
+        /// The start of this process.
+        own: i64,
+    },
     /// The database did not answer, or answered with an error.
     #[error("PostgreSQL: {}", said(.0))]
     Database(#[from] tokio_postgres::Error),
@@ -32,8 +49,8 @@ pub enum Error {
         /// What would allow it.
         way: String,
     },
-    /// No connection was to be had.
-    #[error("no connection to PostgreSQL")]
+    /// All connections stayed in use for [`CONNECT_TIMEOUT_MS`].
+    #[error("all connections to PostgreSQL are busy")]
     Pool(#[from] deadpool_postgres::PoolError),
     /// A setting of the server would lose what was promised, or refuse to promise.
     #[error("PostgreSQL has {setting} = {found}: {why}; set it to {needed}")]
@@ -136,20 +153,27 @@ pub enum Error {
 pub(crate) fn said(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(error) => format!("{} ({})", error.message(), error.code().code()),
-        None => error.to_string(),
+        None => match error.source() {
+            Some(cause) => format!("{error}: {cause}"),
+            None => error.to_string(),
+        },
     }
 }
 
-/// Whether nobody answered, or the server starts or stops: later it may. Anything else it would say again.
+/// Whether the error may pass: the connection failed (08), the server starts or stops (57P) or is read-only (25006).
 pub(crate) fn is_away(error: &tokio_postgres::Error) -> bool {
     let is_broken = |cause: &(dyn std::error::Error + 'static)| cause.is::<std::io::Error>();
     match error.code() {
-        Some(code) => code.code().starts_with("57P"),
+        Some(code) => ["08", "57P", "25006"].iter().any(|one| code.code().starts_with(one)),
         None => error.is_closed() || error.source().is_some_and(is_broken),
     }
 }
 
 impl Error {
+    pub(crate) fn setting(setting: &'static str, found: &str, why: &'static str, needed: &str) -> Self {
+        Self::Setting { setting, found: found.to_owned(), why, needed: needed.to_owned() }
+    }
+
     pub(crate) fn stored(what: &'static str, found: String) -> Self {
         Self::Stored { what, found }
     }
@@ -159,7 +183,7 @@ impl Error {
     pub fn is_away(&self) -> bool {
         match self {
             Self::Database(error) => is_away(error),
-            Self::Pool(_) => true,
+            Self::Pool(_) | Self::Silent | Self::ReadOnly => true,
             _ => false,
         }
     }
@@ -178,6 +202,10 @@ impl Error {
             return None;
         }
         let code = error.code();
+        // A pooler reports a lost server as a plain ERROR of this class.
+        if code.code().starts_with("08") && error.routine().is_none() {
+            return None;
+        }
         let shown = format!("{} ({})", error.message(), code.code());
         // The first two characters are the class.
         let is_conflict = code.code().starts_with("40")

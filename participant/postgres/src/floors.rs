@@ -1,4 +1,4 @@
-//! Floors, and the rows that may go by them (section 6).
+//! Deletes the rows of finished branches below the coordinator's floor (PROTOCOL.md, section 6).
 //!
 //! A floor comes with about every frame. It is noted in memory, and every so many committed branches one transaction deletes
 //! what lies below it and writes it down.

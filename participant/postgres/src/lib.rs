@@ -31,8 +31,9 @@
 //! # The server
 //!
 //! `max_prepared_transactions` is 0 by default and must be set, to the most transactions that may be in doubt at a time: beyond
-//! it branches are refused. `fsync` and `synchronous_commit` must not be off. A start checks all three. The connection must be
-//! one to the server itself or through a pooler in session mode. One database is one participant.
+//! it branches are refused. `fsync` and `synchronous_commit` must not be off. A start checks all three. One database is one
+//! participant. PostgreSQL 13 to 18 are supported, directly or through PgBouncer in session mode; `participant/README.md` covers
+//! passwords, fail-over and backups.
 //!
 //! A branch in doubt keeps its locks, holds VACUUM back, and outlives every restart: it waits for its coordinator. Never end
 //! one with `COMMIT PREPARED` or `ROLLBACK PREPARED` by hand: each is a guess, and a wrong one is damage. It is found when the
@@ -67,7 +68,9 @@ mod promises;
 mod resource;
 mod rights;
 mod schema;
-mod sessions;
+mod pool;
+mod connect;
+mod password;
 pub mod sql;
 mod start;
 mod work;
@@ -77,7 +80,8 @@ pub use error::{CONFLICT, Error, OPERATION_FAILED};
 pub use floors::FLOOR_ROWS;
 pub use resource::{ANSWER_MS, CONNECTIONS, Options, Postgres};
 pub use schema::Schema;
-pub use sessions::{
-    CONNECT_TIMEOUT_MS, LOCK_TIMEOUT_MS, Lent, SILENCE_MS, START_LOCK_MS, START_WAIT_MS, STATEMENT_TIMEOUT_MS,
+pub use pool::{Lent, START_LOCK_MS};
+pub use connect::{
+    CONNECT_TIMEOUT_MS, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS, STATEMENT_TIMEOUT_MS,
 };
 pub use work::{Announced, Answer, Connection, Work};

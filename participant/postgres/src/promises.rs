@@ -1,4 +1,4 @@
-//! What this process promised, so that an announcement which somebody deletes in the database can be written again.
+//! Keeps prepared branches in memory, to write their row again if somebody deletes it.
 //!
 //! Without its row nobody would know what a branch held: money would stay held for ever, or an end by hand be asked for again
 //! and again. What cannot be mended so is a row that is gone when a participant starts: see [`Error::Stray`](crate::Error).

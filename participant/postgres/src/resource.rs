@@ -1,4 +1,4 @@
-//! The participant's resource: the SDK's contract on a database.
+//! Implements the SDK's `Resource` on a database.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +15,9 @@ use deadpool_postgres::ClientWrapper as Connection;
 use crate::branches::{Branches, COMMIT};
 use crate::endings::Endings;
 use crate::floors::{FLOOR_ROWS, Floors, delete_below};
-use crate::sessions::{self, Lent, Sessions};
-use crate::sql::{lineage, millis, position, query, transaction_id, unsigned, xid as stored_xid};
+use crate::pool::{self, Lent, Pool};
+use crate::connect::{Hosts, check_writable};
+use crate::sql::{decision, lineage, millis, position, query, transaction_id, unsigned, xid as stored_xid};
 use crate::{Error, Work, audit, start};
 
 /// The connections of a participant, unless it is told otherwise; each does one step of one branch at a time.
@@ -52,7 +53,7 @@ pub struct Postgres<W>(Arc<Inner<W>>);
 struct Inner<W> {
     identity: Identity,
     branches: Branches<W>,
-    sessions: Sessions,
+    pool: Pool,
     endings: Endings,
     floors: Floors,
 }
@@ -73,17 +74,20 @@ impl<W: Work> Postgres<W> {
     /// [`Error::NewerSchema`], [`Error::Owner`], [`Error::Stray`]; [`Error::Address`] and [`Error::NotAllowed`] at once, while a
     /// server that does not answer is waited for; what the database says.
     pub async fn open(url: &str, name: &Name, work: W, mut options: Options) -> Result<Self, Error> {
-        options.connections = options.connections.max(sessions::FEWEST);
-        let config = sessions::config(url)?;
-        let started = start::start(&config, name, work, &options).await?;
-        let counter = crate::sql::signed(started.incarnation.counter);
+        options.connections = options.connections.max(pool::FEWEST);
+        let hosts = Hosts::parse(url)?;
+        let connection = hosts.wait_for_server().await?;
+        let started = tokio::select! {
+            started = start::start(&hosts, &connection, name, work, &options) => started?,
+            error = hosts.fall_silent() => return Err(error),
+        };
         Ok(Self(Arc::new(Inner {
             identity: Identity {
                 lineage: started.lineage,
                 incarnation: started.incarnation,
             },
             branches: started.branches,
-            sessions: Sessions::new(config, options.connections, counter, started.first)?,
+            pool: Pool::new(hosts, options.connections, started.incarnation, connection),
             endings: Endings::new(),
             floors: Floors::new(started.rows, options.floor_rows),
         })))
@@ -110,19 +114,20 @@ impl<W: Work> Postgres<W> {
     /// A connection, for reading and for transactions that are no branches.
     ///
     /// # Errors
-    /// [`Error::Pool`].
+    /// [`Error::Pool`], or why no new connection could be opened.
     pub async fn lend(&self) -> Result<Lent, Error> {
-        self.0.sessions.lend().await
+        self.0.pool.lend().await
     }
 
-    /// Whether the database can be asked now, and lets this participant read what it keeps there.
+    /// Whether the database answers now, accepts writes, and lets this participant read its tables.
     ///
     /// # Errors
     /// Why not, within [`ANSWER_MS`].
     pub async fn answers(&self) -> Result<(), String> {
         let asked = async {
             let connection = self.lend().await?;
-            query(&connection, "SELECT FROM covenant.participant", &[]).await?;
+check_writable(&connection).await?;
+query(&connection, "SELECT FROM covenant.participant", &[]).await?;
             connection.give_back();
             Ok(())
         };
@@ -141,7 +146,9 @@ impl<W: Work> Postgres<W> {
     }
 
     async fn prepare_once(&self, branch: &Branch) -> Result<Vote, Error> {
-        let connection = self.0.sessions.lend_to_prepare().await?;
+        // It may wait for a lock that only a commit or an abort frees, so it must leave them a connection.
+let _turn = self.0.pool.preparing.acquire().await;
+let connection = self.lend().await?;
         let vote = self.0.branches.prepare(&connection, branch).await?;
         connection.give_back();
         Ok(vote)
@@ -174,8 +181,7 @@ impl<W: Work> Postgres<W> {
         // An earlier call may have found that somebody was faster.
         let decided = match query(&connection, known, &[&&bytes[..]]).await?.first() {
             None => return Err(Error::UnknownBranch(xid)),
-            Some(row) if row.get(0) => Decision::Commit,
-            Some(_) => Decision::Abort,
+Some(row) => decision(row.get(0)),
         };
         self.0
             .branches
@@ -193,11 +199,7 @@ impl<W: Work> Postgres<W> {
         connection.batch_execute(audit::BEGIN).await?;
         let forgotten = query(&connection, forget, &[&&xid.to_bytes()[..]]).await?;
         if let (Some(row), Some(by)) = (forgotten.first(), by) {
-            let what = if row.get(1) {
-                Decision::Commit
-            } else {
-                Decision::Abort
-            };
+            let what = decision(row.get(1));
             let now = millis(SystemTime::now());
             let order = forgotten_by_hand(now, by, &transaction_id(row.get(0))?, xid, what);
             audit::link(&connection, &order).await?;
@@ -247,8 +249,7 @@ impl<W: Work> Postgres<W> {
             let state = match (row.get::<_, Option<bool>>("by_hand"), row.get("forgotten")) {
                 (None, _) => RecoveredState::Committed,
                 (Some(committed), true) => RecoveredState::Forgotten { committed },
-                (Some(true), false) => RecoveredState::Heuristic(Decision::Commit),
-                (Some(false), false) => RecoveredState::Heuristic(Decision::Abort),
+(Some(committed), false) => RecoveredState::Heuristic(decision(committed)),
             };
             let transaction_id = transaction_id(row.get("transaction_id"))?;
             branches.push(RecoveredBranch {
@@ -351,6 +352,6 @@ impl<W: Work> Resource for Postgres<W> {
     }
 
     async fn ended(&self) -> String {
-        self.0.sessions.superseded().await.to_string()
+        self.0.pool.keep_lock().await.to_string()
     }
 }

@@ -1,32 +1,34 @@
-//! Why a user may not do what a start does, and which GRANT would allow it.
+//! Explains a refused login or a missing privilege, with the GRANT that would cure it.
 
 use deadpool_postgres::ClientWrapper as Connection;
 use tokio_postgres::Config;
 use tokio_postgres::error::SqlState;
 
 use crate::Error;
-use crate::error::said;
+use crate::error::{is_away, said};
 use crate::schema::COVENANT;
 
-/// What a refused connection means: an address that can never work, a user that is not let in, or what the server said.
-pub(crate) fn refused(config: &Config, error: tokio_postgres::Error) -> Error {
-    let Some(code) = error.code() else {
-        // The server answered, or nobody was asked: the address itself is wrong.
-        return Error::Address(error);
-    };
-    let way = if *code == SqlState::INVALID_CATALOG_NAME {
-        return Error::Address(error);
-    } else if *code == SqlState::INSUFFICIENT_PRIVILEGE {
+/// Classifies a failed login. `advice` says where to correct the password.
+pub(crate) fn refused(config: &Config, error: tokio_postgres::Error, advice: String) -> Error {
+    let (code, said) = (error.code().map_or("", SqlState::code), said(&error));
+    // PgBouncer has one code for all its errors, and the driver has none.
+    let says = |words: [&str; 2]| ["08P01", ""].contains(&code) && words.iter().any(|one| said.contains(one));
+    let way = if code.starts_with("28") || says(["authentication failed", "password missing"]) {
+        advice
+    } else if code == SqlState::INSUFFICIENT_PRIVILEGE.code() {
         let user = config.get_user().unwrap_or("USER");
         let database = config.get_dbname().unwrap_or(user);
         format!("run as its owner: GRANT CONNECT ON DATABASE {database} TO {user}")
-    } else if code.code().starts_with("28") {
-        "give a user that the server lets in, with its password".to_owned()
+    } else if code == SqlState::INVALID_CATALOG_NAME.code()
+        || says(["no such", "unsupported startup parameter"])
+        || (code.is_empty() && !is_away(&error))
+    {
+        return Error::Address(error);
     } else {
         return Error::Database(error);
     };
     Error::NotAllowed {
-        said: said(&error),
+        said,
         way,
     }
 }

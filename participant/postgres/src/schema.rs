@@ -1,4 +1,4 @@
-//! Tables that are made and changed by the program that uses them.
+//! Creates and migrates tables.
 
 use deadpool_postgres::ClientWrapper as Connection;
 

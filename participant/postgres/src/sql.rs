@@ -1,10 +1,10 @@
-//! Statements that a connection prepares once, and the values that rows hold.
+//! Runs cached statements and converts column values.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use covenant_participant::Branch;
-use covenant_rules::{Lineage, Lsn, Noted, Trace, TraceContext, TransactionId, UnixMillis, Xid};
+use covenant_rules::{Decision, Lineage, Lsn, Noted, Trace, TraceContext, TransactionId, UnixMillis, Xid};
 use deadpool_postgres::ClientWrapper as Connection;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
@@ -71,6 +71,10 @@ pub(crate) fn signed(number: u64) -> i64 {
 
 pub(crate) fn unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
+}
+
+pub(crate) fn decision(committed: bool) -> Decision {
+ if committed { Decision::Commit } else { Decision::Abort }
 }
 
 pub(crate) fn lineage(stored: Uuid) -> Lineage {

@@ -1,37 +1,35 @@
-//! The start: settings, tables, identity, and what the process before left unfinished.
+//! Starts a participant: checks the server, migrates the tables, and ends what the previous process left unfinished.
 
-use covenant_fault::{CrashPlan, CrashPoint, crash};
-use covenant_rules::{Decision, Incarnation, Lineage, Name, Xid};
+use covenant_fault::{CrashPoint, crash};
+use covenant_rules::{Incarnation, Lineage, Name};
 use deadpool_postgres::ClientWrapper as Connection;
-use tokio_postgres::Config;
 use uuid::Uuid;
 
 use crate::branches::Branches;
 use crate::schema::COVENANT;
-use crate::sessions::First;
-use crate::sql::{query, unsigned, xid};
-use crate::{Error, Options, Work, rights, sessions};
+use crate::connect::{Hosts, value};
+use crate::sql::{decision, query, unsigned, xid};
+use crate::{Error, Options, Work, pool, rights};
 
-/// What a start leaves: who this is, and the connection that was alone and shares the database now.
+/// The result of a start.
 pub(crate) struct Started<W> {
     pub(crate) lineage: Lineage,
     pub(crate) incarnation: Incarnation,
     pub(crate) branches: Branches<W>,
-    pub(crate) first: First,
     /// How many rows of committed branches there are.
     pub(crate) rows: usize,
 }
 
 pub(crate) async fn start<W: Work>(
-    config: &Config,
+    hosts: &Hosts,
+    connection: &Connection,
     name: &Name,
     work: W,
     options: &Options,
 ) -> Result<Started<W>, Error> {
-    let first = sessions::connect_alone(config).await?;
-    let connection = &first.connection;
+    pool::lock_exclusively(hosts, connection).await?;
     check_settings(connection, options.connections).await?;
-    pass(&options.crash, CrashPoint::PStartSynced);
+    if options.crash.hit(CrashPoint::PStartSynced, None) { crash(CrashPoint::PStartSynced); }
     if let Err(error) = migrate(connection, &work).await {
         return Err(rights::explained(connection, error).await);
     }
@@ -42,12 +40,11 @@ pub(crate) async fn start<W: Work>(
     finish(connection, &branches).await?;
     let rows = query(connection, "SELECT count(*) FROM covenant.committed", &[]).await?;
     let rows = rows.first().map_or(0, |row| unsigned(row.get(0)));
-    sessions::share(connection).await?;
+    pool::share_lock(connection).await?;
     Ok(Started {
         lineage,
         incarnation,
         branches,
-        first,
         rows: usize::try_from(rows).unwrap_or(usize::MAX),
     })
 }
@@ -57,47 +54,30 @@ async fn migrate(connection: &Connection, work: &impl Work) -> Result<(), Error>
     work.migrate(connection).await
 }
 
-fn pass(plan: &CrashPlan, point: CrashPoint) {
-    if plan.hit(point, None) {
-        crash(point);
-    }
-}
-
 /// Refuses a server on which a promise is not durable, or none can be given.
 async fn check_settings(connection: &Connection, connections: usize) -> Result<(), Error> {
-    let settings = "SELECT current_setting('fsync'), current_setting('synchronous_commit'), \
-                    current_setting('max_prepared_transactions')";
-    let row = connection.query_one(settings, &[]).await?;
-    let refuse = |setting, at, why, needed: &str| {
-        let (found, needed) = (row.get(at), needed.to_owned());
-        Err(Error::Setting {
-            setting,
-            found,
-            why,
-            needed,
-        })
-    };
-    if row.get::<_, &str>(0) != "on" {
-        let why = "a power cut could take back what was promised";
-        return refuse("fsync", 0, why, "on, and reload the server");
+    let version = value(connection, "SHOW server_version_num").await?;
+    if version.parse().unwrap_or(0) < 130_000 {
+        let (why, needed) = ("it is too old", "130000 or more, by an upgrade to 13 or later");
+        return Err(Error::setting("server_version_num", &version, why, needed));
     }
-    // Any other value waits at least for the server's own disk.
-    if row.get::<_, &str>(1) == "off" {
-        let why = "a crash of the server could take back what was promised";
-        return refuse(
-            "synchronous_commit",
-            1,
-            why,
-            "on, for this user, this database or the server",
-        );
+    // Any other value of synchronous_commit waits at least for the server's own disk.
+    for (setting, needed) in [
+        ("fsync", "on, and reload the server"),
+        ("synchronous_commit", "on, for this user, this database or the server"),
+    ] {
+        if value(connection, &format!("SHOW {setting}")).await? == "off" {
+            let why = "a crash or a power cut could take back what was promised";
+            return Err(Error::setting(setting, "off", why, needed));
+        }
     }
-    let prepared = row.get::<_, &str>(2).parse().unwrap_or(0);
-    if prepared < connections {
+    let found = value(connection, "SHOW max_prepared_transactions").await?;
+    if found.parse().unwrap_or(0) < connections {
         let needed = format!(
             "at least {connections}, better to the most transactions that may be in doubt at a time, and restart the server"
         );
         let why = "each branch in doubt takes one";
-        return refuse("max_prepared_transactions", 2, why, &needed);
+        return Err(Error::setting("max_prepared_transactions", &found, why, &needed));
     }
     Ok(())
 }
@@ -158,19 +138,10 @@ async fn finish<W: Work>(connection: &Connection, branches: &Branches<W>) -> Res
     let by_hand = "SELECT a.xid, h.committed FROM covenant.announced a JOIN covenant.heuristic h USING (xid)";
     for row in query(connection, by_hand, &[]).await? {
         let xid = xid(row.get(0))?;
-        let what = if row.get(1) {
-            Decision::Commit
-        } else {
-            Decision::Abort
-        };
-        branches.end(connection, xid, what).await?;
+        branches.end(connection, xid, decision(row.get(1))).await?;
     }
-    let announced = query(connection, "SELECT xid FROM covenant.announced", &[]).await?;
-    let xids: Vec<Xid> = announced
-        .iter()
-        .map(|row| xid(row.get(0)))
-        .collect::<Result<_, _>>()?;
-    for xid in xids {
+    for row in query(connection, "SELECT xid FROM covenant.announced", &[]).await? {
+        let xid = xid(row.get(0))?;
         branches
             .pass_one_of(CrashPoint::PReplayMid, connection, xid)
             .await?;

@@ -1,4 +1,4 @@
-//! What a program brings: its operations as SQL.
+//! The trait by which a program gives its operations as SQL.
 
 use std::future::Future;
 
@@ -31,8 +31,9 @@ pub struct Announced {
 /// The operations of a participant.
 ///
 /// Only [`perform`](Work::perform) is required. Every method is given a connection with an open transaction, and never
-/// ends that: no `BEGIN`, `COMMIT`, `ROLLBACK`, and nothing that PostgreSQL cannot prepare (temporary tables, `LISTEN`, cursors
-/// `WITH HOLD`). Errors are returned as they come with `?`: a conflict with another transaction then becomes a NO that
+/// ends that: no `BEGIN`, `COMMIT`, `ROLLBACK`, and nothing that PostgreSQL cannot prepare (temporary tables, `LISTEN`, `UNLISTEN`,
+/// `NOTIFY` and `pg_notify` even in a trigger, cursors `WITH HOLD`): that is a NO. Notify in [`release`](Work::release) instead.
+/// Errors are returned as they come with `?`: a conflict with another transaction then becomes a NO that
 /// says so, and a lost connection the same call again. After an error of the database the transaction can do nothing more.
 ///
 /// A prepared branch keeps the rows that it wrote locked until it is decided. Where others must go on meanwhile, write new

@@ -1,4 +1,4 @@
-//! The ledger as outsiders see it.
+//! Answers the ledger's service from the database.
 //!
 //! What a read has seen is durable before it is told: it ends with a commit that the server forces, and with it everything
 //! that was committed before.
@@ -245,10 +245,17 @@ impl Served for PostgresLedger {
         self.0.audit(from, limit).await.map_err(failed)
     }
 
-    /// Those of the whole server, which has one log.
+    /// Those of the whole server, which has one log. PostgreSQL 13 counts neither forces nor records: they are 0.
     async fn figures(&self) -> Result<Figures, Error> {
         let connection = self.begin().await?;
-        let figures = "SELECT wal_sync, wal_records, wal_bytes::bigint FROM pg_stat_wal";
+        let major = "SELECT current_setting('server_version_num')::int / 10000";
+        let major = query(&connection, major, &[]).await?;
+        let figures = match major.first().map_or(0, |row| row.get::<_, i32>(0)) {
+            ..=13 => "SELECT 0::bigint, 0::bigint, (pg_current_wal_lsn() - '0/0')::bigint",
+            14..=17 => "SELECT wal_sync, wal_records, wal_bytes::bigint FROM pg_stat_wal",
+            18.. => "SELECT (SELECT coalesce(sum(fsyncs), 0)::bigint FROM pg_stat_io WHERE object = 'wal'), \
+                 wal_records, wal_bytes::bigint FROM pg_stat_wal",
+        };
         let rows = query(&connection, figures, &[]).await?;
         commit(connection).await?;
         let figure = |at| {

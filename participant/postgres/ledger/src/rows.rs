@@ -1,4 +1,4 @@
-//! Between rows and the rules' accounts.
+//! Loads accounts from their rows and stores them back.
 
 use covenant_ledger::{Account, AccountName, Books, Movements, Posted};
 use covenant_postgres::{Connection, Error, sql};

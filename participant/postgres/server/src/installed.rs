@@ -1,4 +1,4 @@
-//! PostgreSQL's programs, where Debian's packages put them, and whom they run as.
+//! Finds PostgreSQL's programs, and the user to run them as.
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;
@@ -11,7 +11,7 @@ use crate::Error;
 const DEBIAN: &str = "/usr/lib/postgresql";
 
 /// The oldest version that is taken.
-const OLDEST: u32 = 15;
+const OLDEST: u32 = 13;
 
 /// An installed PostgreSQL.
 #[derive(Clone, Debug)]
@@ -24,23 +24,18 @@ pub struct Installed {
 }
 
 impl Installed {
-    /// The newest version on this machine. It refuses to run as root, who therefore runs it as the user postgres.
+    /// The programs in the directory that `PG_BINDIR` names, or else Debian's newest. Root runs them as the user postgres.
     ///
     /// # Errors
     /// [`Error::NotInstalled`].
     pub fn find() -> Result<Self, Error> {
-        let versions =
-            std::fs::read_dir(DEBIAN).map_err(|error| Error::NotInstalled(format!("{DEBIAN}: {error}")))?;
-        let newest = versions
-            .filter_map(|version| version.ok()?.file_name().to_str()?.parse::<u32>().ok())
-            .filter(|version| *version >= OLDEST && programs(*version).join("initdb").is_file())
-            .max()
-            .ok_or_else(|| {
-                Error::NotInstalled(format!("{DEBIAN} has no server of version {OLDEST} or later"))
-            })?;
-        let version = Command::new(programs(newest).join("postgres"))
-            .arg("--version")
-            .output()?;
+        let programs = match std::env::var_os("PG_BINDIR").filter(|named| !named.is_empty()) {
+            Some(named) => std::path::absolute(named)?,
+            None => programs(newest()?),
+        };
+        let server = programs.join("postgres");
+        let version = Command::new(&server).arg("--version").output();
+        let version = version.map_err(|error| Error::NotInstalled(format!("{}: {error}", server.display())))?;
         let run_as = if rustix::process::geteuid().is_root() {
             let user = user("postgres")
                 .ok_or_else(|| Error::NotInstalled("there is no user postgres".to_owned()))?;
@@ -49,7 +44,7 @@ impl Installed {
             None
         };
         Ok(Self {
-            programs: programs(newest),
+            programs,
             version: String::from_utf8_lossy(&version.stdout).trim().to_owned(),
             run_as,
         })
@@ -68,6 +63,15 @@ impl Installed {
         }
         command
     }
+}
+
+fn newest() -> Result<u32, Error> {
+    let versions = std::fs::read_dir(DEBIAN).into_iter().flatten();
+    versions
+        .filter_map(|version| version.ok()?.file_name().to_str()?.parse::<u32>().ok())
+        .filter(|version| *version >= OLDEST && programs(*version).join("initdb").is_file())
+        .max()
+        .ok_or_else(|| Error::NotInstalled(format!("{DEBIAN} has no server of version {OLDEST} or later")))
 }
 
 fn programs(version: u32) -> PathBuf {

@@ -84,7 +84,20 @@ impl Server {
     #[must_use]
     pub fn url_as(&self, user: &str, database: &str) -> String {
         let sockets = self.sockets.path().display();
-        format!("postgresql:///{database}?host={sockets}&user={user}")
+        let port = self.port();
+        format!("postgresql:///{database}?host={sockets}&port={port}&user={user}")
+    }
+
+    /// The port is part of its socket's name.
+    fn port(&self) -> &str {
+        let set = self.settings.iter().find_map(|one| one.strip_prefix("port="));
+        set.unwrap_or("5432")
+    }
+
+    /// The directory of its data.
+    #[must_use]
+    pub fn data(&self) -> &Path {
+        &self.data
     }
 
     /// The address of one of its databases, as its superuser.
@@ -175,7 +188,7 @@ impl Server {
                 .command(program)
                 .arg("--host")
                 .arg(self.sockets.path())
-                .args(["--quiet", "--dbname=postgres", "--username=postgres"])
+.args(["--port", self.port()]).args(["--quiet", "--dbname=postgres", "--username=postgres"])
                 .current_dir(self.sockets.path())
                 .status()?;
             if asked.success() {
@@ -209,7 +222,7 @@ fn spawn(installed: &Installed, data: &Path, sockets: &Path, settings: &[String]
         .arg(data)
         .arg("-k")
         .arg(sockets)
-        .args(["-c", "listen_addresses="])
+        .args(["-c", "listen_addresses=", "-c", "port=5432"])
         .args(settings.iter().flat_map(|setting| ["-c", setting]))
         .current_dir(data)
         // A terminal's Ctrl-C is for this process, which then ends the server.

@@ -1,0 +1,189 @@
+//! Opens one connection to a server that accepts writes, and sets the time-outs of its session.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_postgres::config::Host;
+use tokio_postgres::{Config, NoTls, SimpleQueryMessage};
+
+use crate::{Connection, Error, password, rights};
+
+/// How long a statement waits for a lock that another transaction holds, in milliseconds; then the vote is NO(`CONFLICT`).
+/// This also ends a deadlock across two databases, well before the default deadline of 5 s.
+pub const LOCK_TIMEOUT_MS: u64 = 1_000;
+
+/// How long one statement may take, in milliseconds: the longest deadline of a transaction.
+pub const STATEMENT_TIMEOUT_MS: u64 = 60_000;
+
+/// How long a start waits for a server that is down, silent or read-only, in milliseconds.
+pub const START_WAIT_MS: u64 = 25_000;
+
+/// How long connecting to one host may take, login included, and waiting for a free connection, in milliseconds.
+pub const CONNECT_TIMEOUT_MS: u64 = 5_000;
+
+/// After how many milliseconds without a sign of life either end gives up a TCP connection.
+pub const SILENCE_MS: u64 = 10_000;
+
+/// TCP keep-alive probes begin after this many seconds of silence, and follow once a second.
+const PROBE_AFTER_S: u64 = SILENCE_MS / 2_000;
+
+/// The pause between two attempts to reach the server.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Set after connecting, because PgBouncer refuses start-up `options`. Without the `tcp_` ones the server would keep
+/// the session of a lost host, and its lock, for two hours.
+const SESSION_SETTINGS: [(&str, u64); 8] = [
+    ("lock_timeout", LOCK_TIMEOUT_MS),
+    ("statement_timeout", STATEMENT_TIMEOUT_MS),
+    ("idle_in_transaction_session_timeout", STATEMENT_TIMEOUT_MS),
+    ("client_connection_check_interval", LOCK_TIMEOUT_MS),
+    ("tcp_keepalives_idle", PROBE_AFTER_S),
+    ("tcp_keepalives_interval", 1),
+    ("tcp_keepalives_count", PROBE_AFTER_S),
+    ("tcp_user_timeout", SILENCE_MS),
+];
+
+/// The hosts of an address, in the order in which they are tried. Never empty.
+pub(crate) struct Hosts(Vec<Config>);
+
+impl Hosts {
+    pub(crate) fn parse(url: &str) -> Result<Self, Error> {
+        let parsed = Config::from_str(url);
+        // The parser ends the password at the first '@'. The rest of it must reach neither DNS nor a message.
+        if url.contains("://") && url.matches('@').count() > 1 && !parsed.as_ref().is_ok_and(is_plausible) {
+            return Err(Error::UnescapedPassword);
+        }
+        let given = parsed.map_err(Error::Address)?;
+        let mut hosts = match given.get_hosts().len().max(given.get_hostaddrs().len()) {
+            0 | 1 => vec![given],
+            count => (0..count).map(|index| one_host(&given, index)).collect(),
+        };
+        for host in &mut hosts {
+            // Less than all: a name may have a second IP address.
+            host.connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS / 2))
+                .application_name("covenant")
+                .tcp_user_timeout(Duration::from_millis(SILENCE_MS))
+                .keepalives_idle(Duration::from_secs(PROBE_AFTER_S))
+                .keepalives_interval(Duration::from_secs(1));
+        }
+        Ok(Self(hosts))
+    }
+
+    /// Connects to the first host that accepts writes. Of several errors it returns one that waiting does not cure.
+    pub(crate) async fn connect(&self) -> Result<Connection, Error> {
+        let mut failure = Error::Silent;
+        for host in &self.0 {
+            match bounded(log_in(host.clone())).await {
+                Ok(connection) => return Ok(connection),
+                Err(error) if failure.is_away() => failure = error,
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+
+    /// Connects, and tries again for [`START_WAIT_MS`] while the server is away.
+    pub(crate) async fn wait_for_server(&self) -> Result<Connection, Error> {
+        let until = Instant::now() + Duration::from_millis(START_WAIT_MS);
+        let mut last = None;
+        while let Ok(connected) = timeout_at(until, self.connect()).await {
+            match connected {
+                Err(error) if error.is_away() && Instant::now() < until => {
+                    if last.is_none() {
+                        tracing::warn!("{error}; waiting up to {START_WAIT_MS} ms");
+                    }
+                    last = Some(error);
+                }
+                connected => return connected,
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Err(last.unwrap_or(Error::Silent))
+    }
+
+    /// Completes when the server stops answering. A frozen server enforces none of the session's time-outs.
+    pub(crate) async fn fall_silent(&self) -> Error {
+        loop {
+            sleep(Duration::from_millis(CONNECT_TIMEOUT_MS)).await;
+            if let Err(Error::Silent) = self.connect().await {
+                return Error::Silent;
+            }
+        }
+    }
+}
+
+/// Whether host and database name look like such, and not like the rest of a password.
+fn is_plausible(config: &Config) -> bool {
+    let is_rest = |host: &Host| matches!(host, Host::Tcp(name) if name.contains('@'));
+    let behind_at = config.get_dbname().and_then(|name| name.split_once('@'));
+    !config.get_hosts().iter().any(is_rest) && !behind_at.is_some_and(|(_, rest)| rest.contains(['/', ':']))
+}
+
+/// The driver would wait for ever at a host that accepts the socket and says nothing, so each is tried by itself.
+fn one_host(all: &Config, index: usize) -> Config {
+    let mut one = Config::new();
+    all.get_hosts().get(index).map(|host| match host {
+        Host::Tcp(name) => one.host(name),
+        Host::Unix(path) => one.host_path(path),
+    });
+    all.get_hostaddrs().get(index).map(|ip| one.hostaddr(*ip));
+    let ports = all.get_ports();
+    ports.get(index).or(ports.first()).map(|port| one.port(*port));
+    all.get_user().map(|user| one.user(user));
+    all.get_password().map(|password| one.password(password));
+    all.get_dbname().map(|name| one.dbname(name));
+    all.get_options().map(|options| one.options(options));
+    one.ssl_mode(all.get_ssl_mode())
+        .channel_binding(all.get_channel_binding())
+        .target_session_attrs(all.get_target_session_attrs());
+    one
+}
+
+async fn log_in(mut config: Config) -> Result<Connection, Error> {
+    let advice = password::fill_in(&mut config);
+    let connected = config.connect(NoTls).await;
+    let (client, socket) = connected.map_err(|error| rights::refused(&config, error, advice))?;
+    let task = tokio::spawn(async move {
+        if let Err(error) = socket.await {
+            tracing::warn!(error = %Error::from(error), "a connection ended");
+        }
+    });
+    let connection = Connection::new(client, task);
+    check_writable(&connection).await?;
+    Ok(connection)
+}
+
+/// Sets [`SESSION_SETTINGS`], except those that the address sets or that this version of the server lacks.
+pub(crate) async fn configure(connection: &Connection) -> Result<(), Error> {
+    let values = SESSION_SETTINGS.map(|(name, value)| format!("('{name}', '{value}')"));
+    let set = format!(
+        "SELECT set_config(name, wanted, false) FROM (VALUES {}) AS w (name, wanted) \
+         JOIN pg_settings USING (name) WHERE source <> 'client'",
+        values.join(", ")
+    );
+    Ok(connection.batch_execute(&set).await?)
+}
+
+pub(crate) async fn check_writable(connection: &Connection) -> Result<(), Error> {
+    match &*value(connection, "SHOW transaction_read_only").await? {
+        "off" => Ok(()),
+        _ => Err(Error::ReadOnly),
+    }
+}
+
+/// The first value of a query, as text. It prepares no statement, so it passes any pooler.
+pub(crate) async fn value(connection: &Connection, query: &str) -> Result<String, Error> {
+    let messages = connection.simple_query(query).await?;
+    let first = messages.iter().find_map(|message| match message {
+        SimpleQueryMessage::Row(row) => row.get(0),
+        _ => None,
+    });
+    Ok(first.unwrap_or_default().to_owned())
+}
+
+/// Gives the server [`CONNECT_TIMEOUT_MS`] to answer.
+pub(crate) async fn bounded<T>(asking: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let answered = timeout(Duration::from_millis(CONNECT_TIMEOUT_MS), asking).await;
+    answered.unwrap_or(Err(Error::Silent))
+}

@@ -1,0 +1,177 @@
+//! Pools the connections of a participant, and keeps a second process out of its database.
+//!
+//! Every session holds one advisory lock in shared mode; a start takes it exclusively. So a start waits for the last
+//! session of the previous process, which may still be preparing a branch. Every new session then checks that its process
+//! is still the newest start.
+
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use covenant_rules::Incarnation;
+use deadpool_postgres::{PoolError, TimeoutType};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::connect::{Hosts, RETRY_PAUSE, bounded, check_writable, configure, value};
+use crate::schema::COVENANT;
+use crate::sql::signed;
+use crate::{CONNECT_TIMEOUT_MS, Connection, Error, SILENCE_MS};
+
+/// How long a start waits for the sessions of the previous process, in milliseconds: those of a lost host end sooner.
+pub const START_LOCK_MS: u64 = SILENCE_MS + 5_000;
+
+/// The pause between two attempts to take the lock.
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
+/// One in so many connections is never lent to a call that prepares, so that commits and aborts find one.
+const ENDING_PART: usize = 4;
+
+/// The fewest connections: one to prepare, one to end.
+pub(crate) const FEWEST: usize = 2;
+
+/// The advisory lock of a database's participant: "covn", and 1.
+const LOCK: &str = "1668249198, 1";
+
+/// Makes this connection the only session of the participant.
+pub(crate) async fn lock_exclusively(hosts: &Hosts, connection: &Connection) -> Result<(), Error> {
+    // A pooler in transaction mode gives one client two sessions, or two clients one. The lock would exclude nobody.
+    let session = "SELECT pg_backend_pid()";
+    let other = hosts.connect().await?;
+    let own = value(connection, session).await?;
+    if own != value(connection, session).await? || own == value(&other, session).await? {
+        let why = "the pooler shares sessions between clients, so a second process could not be kept out";
+        return Err(Error::setting("pool_mode", "transaction", why, "session, or connect to the server itself"));
+    }
+    configure(connection).await?;
+    // Waiting in the lock's queue would block the new sessions of a process that is running.
+    let until = Instant::now() + Duration::from_millis(START_LOCK_MS);
+    while value(connection, &format!("SELECT pg_try_advisory_lock({LOCK})")).await? != "t" {
+        if Instant::now() >= until {
+            let schema = COVENANT.name;
+            return Err(Error::InUse { schema });
+        }
+        sleep(LOCK_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Turns the exclusive lock into a shared one, which lets the other sessions of this process in.
+pub(crate) async fn share_lock(connection: &Connection) -> Result<(), Error> {
+    let share = format!("SELECT pg_advisory_lock_shared({LOCK}); SELECT pg_advisory_unlock({LOCK})");
+    Ok(connection.batch_execute(&share).await?)
+}
+
+#[derive(Clone, Default)]
+struct Idle(Arc<Mutex<Vec<Connection>>>);
+
+impl Idle {
+    fn lock(&self) -> MutexGuard<'_, Vec<Connection>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The connections of one start.
+pub(crate) struct Pool {
+    hosts: Hosts,
+    start: Incarnation,
+    idle: Idle,
+    /// A permit for each connection.
+    all: Arc<Semaphore>,
+    /// A permit for each connection that may prepare.
+    pub(crate) preparing: Semaphore,
+    /// Never lent: it holds the lock while the pool is empty.
+    keeper: tokio::sync::Mutex<Connection>,
+}
+
+impl Pool {
+    pub(crate) fn new(hosts: Hosts, size: usize, start: Incarnation, keeper: Connection) -> Self {
+        Self {
+            hosts,
+            start,
+            idle: Idle::default(),
+            all: Arc::new(Semaphore::new(size)),
+            preparing: Semaphore::new(size - size.div_ceil(ENDING_PART)),
+            keeper: keeper.into(),
+        }
+    }
+
+    /// Keeps the lock through restarts and fail-overs. Completes when the database is no longer this process's.
+    pub(crate) async fn keep_lock(&self) -> Error {
+        let mut keeper = self.keeper.lock().await;
+        let mut logged = String::new();
+        loop {
+            sleep(RETRY_PAUSE).await;
+            if bounded(check_writable(&keeper)).await.is_ok() {
+                continue;
+            }
+            self.idle.lock().clear();
+            match self.open().await {
+                Ok(next) => {
+                    tracing::info!("connected to PostgreSQL again");
+                    (*keeper, logged) = (next, String::new());
+                }
+                Err(error @ (Error::Superseded { .. } | Error::OtherCopy { .. })) => return error,
+                Err(error) if error.to_string() == logged => {}
+                Err(error) => {
+                    logged = error.to_string();
+                    tracing::warn!("{logged}; trying again until it works");
+                }
+            }
+        }
+    }
+
+    /// A connection for one call.
+    pub(crate) async fn lend(&self) -> Result<Lent, Error> {
+        let free = Arc::clone(&self.all).acquire_owned();
+        let Ok(Ok(_permit)) = timeout(Duration::from_millis(CONNECT_TIMEOUT_MS), free).await else {
+            return Err(PoolError::Timeout(TimeoutType::Wait).into());
+        };
+        let reused = std::iter::from_fn(|| self.idle.lock().pop()).find(|one| !one.is_closed());
+        let connection = match reused {
+            Some(connection) => connection,
+            // Boxed, or every call would carry the state of a login.
+            None => Box::pin(self.open()).await?,
+        };
+        Ok(Lent { connection, idle: self.idle.clone(), _permit })
+    }
+
+    async fn open(&self) -> Result<Connection, Error> {
+        let connection = self.hosts.connect().await?;
+        let row = bounded(async {
+            configure(&connection).await?;
+            value(&connection, &format!("SELECT pg_advisory_lock_shared({LOCK})")).await?;
+            let newest = "SELECT counter, bits FROM covenant.incarnation ORDER BY counter DESC LIMIT 1";
+            Ok(connection.query_opt(newest, &[]).await?)
+        });
+        let (own, bits) = (signed(self.start.counter), self.start.bits.cast_signed());
+        match row.await?.map(|row| (row.get(0), row.get(1))) {
+            Some(newest) if newest == (own, bits) => Ok(connection),
+            Some((newest, _)) if newest > own => Err(Error::Superseded { newest, own }),
+            _ => Err(Error::OtherCopy { own }),
+        }
+    }
+}
+
+/// A connection that is used again only if it is given back: after an error, or in a call that was given up, nobody knows
+/// whether a transaction is open on it.
+pub struct Lent {
+    connection: Connection,
+    idle: Idle,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Lent {
+    /// Returns it to the pool. No transaction may be open on it.
+    pub fn give_back(self) {
+        self.idle.lock().push(self.connection);
+    }
+}
+
+impl Deref for Lent {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.connection
+    }
+}
