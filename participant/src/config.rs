@@ -46,6 +46,9 @@ pub const STABLE_SESSION_MS: u64 = 1_000;
 /// How often a silent connection is asked for a sign of life (section 8).
 pub const KEEP_ALIVE_INTERVAL_MS: u64 = 2_000;
 
+/// The interval after a server or proxy has complained of too many pings: gRPC's default permits one in five minutes.
+pub const SLOW_KEEP_ALIVE_INTERVAL_MS: u64 = 330_000;
+
 /// How long that sign may take before the session is dead.
 pub const KEEP_ALIVE_TIMEOUT_MS: u64 = 3_000;
 

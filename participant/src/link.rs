@@ -17,7 +17,7 @@ use tokio::time::Sleep;
 use tonic::transport::Endpoint;
 
 use crate::Error;
-use crate::config::{DIAL_BASE_MS, DIAL_CAP_MS, STABLE_SESSION_MS};
+use crate::config::{DIAL_BASE_MS, DIAL_CAP_MS, SLOW_KEEP_ALIVE_INTERVAL_MS, STABLE_SESSION_MS};
 use crate::session::{self, Session};
 
 const DIAL_BACKOFF: Backoff = Backoff {
@@ -143,6 +143,12 @@ impl Link {
         self.failures = self.failures.saturating_add(1);
         self.state = State::Pausing(Box::pin(tokio::time::sleep(Duration::from_millis(pause_ms))));
         let reason: Arc<str> = Arc::from(error.report());
+        // The debug data of gRPC's GOAWAY frame.
+        if reason.contains("too_many_pings") {
+            let slow = Duration::from_millis(SLOW_KEEP_ALIVE_INTERVAL_MS);
+            self.endpoint = self.endpoint.clone().http2_keep_alive_interval(slow);
+            tracing::warn!("the server or a proxy refuses frequent pings; pinging every {slow:?} from now on, so a dead connection is found later");
+        }
         if self.told.as_ref() == Some(&reason) {
             return None;
         }

@@ -69,7 +69,8 @@ impl Link {
             .tcp_nodelay(true)
             .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_INTERVAL_MS))
             .keep_alive_timeout(Duration::from_millis(KEEP_ALIVE_TIMEOUT_MS))
-            .keep_alive_while_idle(true)
+            // A gRPC server with default settings closes a connection that pings between calls.
+            .keep_alive_while_idle(false)
             .connect_lazy();
         Ok(Self {
             endpoint: Arc::from(endpoint),

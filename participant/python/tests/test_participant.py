@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import queue
+import sqlite3
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
@@ -14,7 +16,7 @@ from covenant.v1 import participant_pb2 as pb
 from covenant.v1 import participant_pb2_grpc
 from test_sqlite import Tally, branch
 
-from covenant_participant import Decision, No, Operator, Participant, Refused, wire
+from covenant_participant import Decision, Floor, No, Operator, Participant, Refused, sqlite, wire
 from covenant_participant.machine import Say
 
 LINEAGE = UUID(int=7)
@@ -199,3 +201,31 @@ def test_a_code_that_is_none_is_said_in_the_detail_and_texts_are_cut() -> None:
     frames = list(wire.frames(many, 1000))
     assert len(frames) > 1 and all(frame.ByteSize() <= 1000 for frame in frames)
     assert [message.xid.seq for frame in frames for message in frame.messages] == list(range(100))
+
+
+def test_a_busy_database_delays_the_start_and_a_commit_and_ends_nothing(
+    coordinator: Coordinator, tally: Tally, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def unlock_when_logged(words: str) -> None:
+        until = time.monotonic() + WAIT_S
+        while words not in caplog.text:
+            assert time.monotonic() < until, caplog.text
+            time.sleep(0.01)
+        other.execute("ROLLBACK")
+
+    monkeypatch.setattr(sqlite, "BUSY_TIMEOUT_S", 0.3)
+    other = sqlite3.connect(tally.path, isolation_level=None)
+    other.executescript("PRAGMA journal_mode=WAL; CREATE TABLE other (x); BEGIN IMMEDIATE")
+    starting = coordinator.pool.submit(Participant, "tally", coordinator.url, tally)
+    unlock_when_logged("waiting for a transaction")
+    with starting.result(WAIT_S):
+        _, session = coordinator.joined()
+        session.send("prepare", 1)
+        assert session.next() == ("VOTE_KIND_YES", 1)
+        other.execute("BEGIN IMMEDIATE")
+        tally.floor(LINEAGE, Floor(1, 1), [branch(2).xid] * sqlite.FLOOR_TOMBSTONES)
+        session.send("commit", 1)
+        unlock_when_logged("STORE_BUSY")
+        while (said := session.next()) == ("inquiry", 1):
+            pass
+        assert said == ("ack", 1) and tally.sums() == (0, 1)

@@ -191,3 +191,15 @@ for seq in range(1, 1000):
     assert done.returncode == -6 and "cannot be made durable" in done.stderr, done.stderr
     told = done.stdout.count("YES")
     assert 0 < told <= len(Tally(path).start("tally").branches)
+
+
+@pytest.mark.parametrize(
+    ("minor", "patch", "warns"),
+    [(40, 1, True), (44, 6, False), (45, 0, True), (50, 6, True), (50, 7, False), (51, 2, True), (51, 3, False)],
+)
+def test_a_version_with_the_wal_reset_bug_gets_a_warning(
+    path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, minor: int, patch: int, warns: bool
+) -> None:
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, minor, patch))
+    Tally(path).start("tally")
+    assert ("WAL-reset" in caplog.text) == warns

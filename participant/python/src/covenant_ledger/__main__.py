@@ -18,7 +18,7 @@ from covenant.ledger.v1 import ledger_pb2_grpc
 from covenant.v1 import participant_admin_pb2_grpc
 
 from covenant_participant import Participant, StoreError
-from covenant_participant.admin import AdminService
+from covenant_participant.admin import SERVER_OPTIONS, AdminService
 
 from .ledger import MAX_AMOUNT, Ledger, Problem
 from .service import LedgerService
@@ -100,7 +100,7 @@ def run(args: argparse.Namespace) -> None:
 
     stop = stop_signal(args.stop_with_stdin)
     ledger = Ledger(database(args.data_dir), args.open)
-    server = grpc.server(ThreadPoolExecutor(MAX_CALLS), options=[("grpc.so_reuseport", 0)])
+    server = grpc.server(ThreadPoolExecutor(MAX_CALLS), options=[*SERVER_OPTIONS, ("grpc.so_reuseport", 0)])
     ledger_pb2_grpc.add_LedgerServiceServicer_to_server(LedgerService(ledger), server)
     port = server.add_insecure_port(args.listen)
     with Participant(args.name, args.coordinator, ledger, passing) as participant:

@@ -16,7 +16,7 @@ from covenant.v1 import types_pb2 as types
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from covenant_participant import Xid, wire
+from covenant_participant import Busy, Xid, wire
 from covenant_participant.admin import refuse
 
 from .ledger import Balance, Ledger, Problem, close_account, get_balance, open_account
@@ -44,6 +44,8 @@ def _refusing(call: Call) -> Call:
             return call(self, request, context)
         except Problem as problem:
             refuse(context, problem.code, problem.reason, problem.message)
+        except Busy as busy:
+            context.abort(grpc.StatusCode.UNAVAILABLE, str(busy))
 
     return wrapped  # type: ignore[return-value]
 

@@ -4,7 +4,7 @@ Subclass `SqliteResource` (or `Resource`, for another store) and give it to `Par
 """
 
 from .participant import Participant, Refused
-from .resource import Resource
+from .resource import Busy, Resource
 from .sqlite import SqliteResource, StoreError
 from .values import (
     DUPLICATE_TRANSACTION,
@@ -25,6 +25,7 @@ from .values import (
 __all__ = [
     "DUPLICATE_TRANSACTION",
     "Branch",
+    "Busy",
     "Decision",
     "Floor",
     "Incarnation",

@@ -34,6 +34,8 @@ MAX_ACTOR_BYTES = 256
 """The longest name of who decides."""
 MAX_REASON_BYTES = 1_024
 """The longest reason."""
+SERVER_OPTIONS = [("grpc.http2.min_ping_interval_without_data_ms", 1_000), ("grpc.keepalive_permit_without_calls", 1)]
+"""For `grpc.server(options=...)`. The `covenant` command pings while it waits, more often than gRPC's default permits."""
 
 _BRINGS = {
     Decision.COMMIT: "the branch has its effect, and releases what it held; if the decision was ABORT, that is damage",

@@ -23,8 +23,8 @@ from covenant.v1 import participant_pb2 as pb
 from . import wire
 from .consulting import Question, Questions
 from .machine import Alarm, Call, Heard, Machine, RaiseFloor, Say, pause_ms
-from .resource import Resource
-from .session import Session
+from .resource import Busy, Resource
+from .session import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Session
 from .values import Decision, No, OpenBranch, Operator, Refusal, State, Vote, Xid
 
 MAX_INPUTS = 256
@@ -35,6 +35,8 @@ DIAL_CAP_MS = 1_000
 """The longest pause between two dials; a session that lasted so long was a success."""
 WELCOME_TIMEOUT_MS = 5_000
 """How long dialling and joining may take together."""
+BUSY_PAUSE_MS = 200
+"""The least time between two attempts to make a call at a store that is busy."""
 LINGER_S = 0.5
 """How long a participant that leaves waits for what it said to leave, too."""
 MAX_ALARM_LINES = 20
@@ -83,6 +85,7 @@ class Participant:
         self._inputs: queue.Queue[tuple[Session | None, Any]] = queue.Queue(MAX_INPUTS)
         self._session: Session | None = None
         self._longest_frame = 0
+        self._keep_alive_ms = KEEP_ALIVE_MS
         self._session_since = self._dial_at = 0
         self._connection = self._failures = 0
         self._again: list[tuple[int, int, Call]] = []
@@ -244,7 +247,7 @@ class Participant:
         recovered = self.recovered
         hello = wire.hello(self.name, recovered.lineage, recovered.incarnation, self._connection, self._machine.seen)
         self._session_since = now
-        self._session = Session(self._target, hello, self._inputs)
+        self._session = Session(self._target, hello, self._inputs, self._keep_alive_ms)
 
     def _from_session(self, what: pb.JoinResponse | str) -> None:
         now = self._now()
@@ -283,6 +286,13 @@ class Participant:
         self._joined.clear()
         self._machine.session_ended()
         self._unconfirmed_aborts.clear()
+        if re.search("too.many.pings", why, re.IGNORECASE):
+            self._keep_alive_ms = SLOW_KEEP_ALIVE_MS
+            log.warning(
+                "the server or a proxy refuses frequent pings; pinging every %d s from now on, "
+                "so a dead connection is found later",
+                SLOW_KEEP_ALIVE_MS // 1000,
+            )
         # A coordinator that refuses for an hour is one line, not thousands.
         if why != self._away:
             log.warning("away from the coordinator, dialling until it takes us: %s", why)
@@ -306,8 +316,13 @@ class Participant:
                 else:
                     self._alarm(now, effect)
             if calls:
-                with self._resource.batch():
-                    answers = [(call, self._call(now, call, failures.get(call, 0))) for call in calls]
+                try:
+                    with self._resource.batch():
+                        answers = [(call, self._call(now, call, failures.get(call, 0))) for call in calls]
+                except Busy as busy:
+                    self._alarm(now, Alarm(code="STORE_BUSY", xid=None, detail=f"{busy}; {len(calls)} calls wait for it"))
+                    self._again += [(now + BUSY_PAUSE_MS, failures.get(call, 0), call) for call in calls]
+                    break
                 # What was answered is durable now, and not before.
                 for call, answer in answers:
                     if not isinstance(answer, Exception) or isinstance(answer, No):

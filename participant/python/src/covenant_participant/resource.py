@@ -10,6 +10,10 @@ from uuid import UUID
 from .values import Branch, Decision, Floor, Operator, Recovered, Vote, Xid
 
 
+class Busy(Exception):
+    """Raised on entering `batch`: somebody else has locked the store. Nothing was done, and the calls come again."""
+
+
 class Resource(ABC):
     """Something that can prepare, commit and abort its share of a transaction.
 

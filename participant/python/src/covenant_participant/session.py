@@ -19,15 +19,15 @@ from .wire import MAX_FRAME_BYTES
 
 KEEP_ALIVE_MS = 2_000
 """How often a silent connection is asked for a sign of life."""
+SLOW_KEEP_ALIVE_MS = 330_000
+"""The interval after a server or proxy has complained of too many pings: gRPC's default permits one in five minutes."""
 KEEP_ALIVE_TIMEOUT_MS = 3_000
 """How long that sign may take before the session is dead."""
 MAX_WAITING_FRAMES = 1_024
 """The frames that may wait for a coordinator that takes none; past it the session is cut, and joined again."""
 
 _OPTIONS = [
-    ("grpc.keepalive_time_ms", KEEP_ALIVE_MS),
     ("grpc.keepalive_timeout_ms", KEEP_ALIVE_TIMEOUT_MS),
-    ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.max_receive_message_length", MAX_FRAME_BYTES),
     # A session is one connection: another one must not share it, nor outlive it.
@@ -39,10 +39,16 @@ _OPTIONS = [
 class Session:
     """A session that is dialled, up, or over."""
 
-    def __init__(self, target: str, hello: pb.Hello, inputs: queue.Queue[tuple[Session | None, Any]]) -> None:
+    def __init__(
+        self,
+        target: str,
+        hello: pb.Hello,
+        inputs: queue.Queue[tuple[Session | None, Any]],
+        keep_alive_ms: int = KEEP_ALIVE_MS,
+    ) -> None:
         """Begins to dial `target`, HOST:PORT; `inputs` gets frames, and at the end why it ended."""
         self._inputs = inputs
-        self._channel = grpc.insecure_channel(target, options=_OPTIONS)
+        self._channel = grpc.insecure_channel(target, options=[*_OPTIONS, ("grpc.keepalive_time_ms", keep_alive_ms)])
         self._outgoing: queue.SimpleQueue[pb.JoinRequest | None] = queue.SimpleQueue()
         self._outgoing.put(pb.JoinRequest(hello=hello, confirms_aborts=True))
         self._thread = threading.Thread(target=self._run, name="covenant-session", daemon=True)

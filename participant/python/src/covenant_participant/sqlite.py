@@ -22,7 +22,7 @@ from pathlib import Path
 from uuid import UUID, uuid4
 
 from . import wire
-from .resource import Resource
+from .resource import Busy, Resource
 from .values import (
     DUPLICATE_TRANSACTION,
     Branch,
@@ -40,6 +40,10 @@ from .values import (
 
 FLOOR_TOMBSTONES = 256
 """How many ended branches make a floor worth a record."""
+BUSY_TIMEOUT_S = 5.0
+"""How long one attempt waits for the lock of another connection."""
+START_ATTEMPTS = 12
+"""How many such attempts a start makes."""
 
 log = logging.getLogger(__name__)
 
@@ -64,6 +68,10 @@ class StoreError(Exception):
     """The database cannot be used; the message says why and the way out."""
 
 
+class _Locked(Busy, sqlite3.OperationalError):
+    """SQLITE_BUSY at the beginning of a transaction."""
+
+
 class SqliteResource(Resource):
     """Write `create`, `hold`, `apply` and `release`; all four get the connection, within a transaction that is not theirs.
 
@@ -78,6 +86,7 @@ class SqliteResource(Resource):
         self._lock = threading.RLock()
         self._floors: dict[UUID, Floor] = {}
         self._ended: list[Xid] = []
+        self._was_busy = False
         self.forces = 0
         """How many transactions changed something since the start: each was forced."""
 
@@ -102,9 +111,17 @@ class SqliteResource(Resource):
 
     @contextmanager
     def batch(self) -> Iterator[sqlite3.Connection]:
-        """A transaction; durable when it ends. For changes of your own, too, from any thread."""
+        """A transaction; durable when it ends. For changes of your own, too, from any thread. Raises `Busy`."""
         with self._lock:
-            self._db.execute("BEGIN IMMEDIATE")
+            try:
+                self._db.execute("BEGIN IMMEDIATE")
+            except sqlite3.OperationalError as error:
+                # Python 3.10 does not give the error's code.
+                if "locked" not in str(error):
+                    raise
+                self._was_busy = True
+                raise _Locked(f"{self.path} is in use: {error} by another connection; end its transaction") from error
+            self._was_busy = False
             before = self._db.total_changes
             try:
                 yield self._db
@@ -140,9 +157,10 @@ class SqliteResource(Resource):
         """Opens the database, replays it, and makes a new incarnation durable."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
         _refuse_memory(self.path.parent)
+        _warn_of_wal_reset(self.path)
         self._lock_file = _lock(self.path)
         try:
-            self._db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
+            self._db = sqlite3.connect(self.path, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False)
             self._db.execute("PRAGMA journal_mode=WAL")
             self._db.execute("PRAGMA synchronous=FULL")
             self._settle()
@@ -164,9 +182,12 @@ class SqliteResource(Resource):
         After a process died the page cache may hold a commit that no sync covered. Whoever acted on it would break a promise
         if the power went next. A checkpoint writes all that SQLite's log holds once more, into the database, and syncs that.
         """
-        busy, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-        if busy:
-            raise StoreError(f"{self.path} is in use: another process reads it; end that one first")
+        for _ in range(START_ATTEMPTS):
+            busy, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            if not busy:
+                return
+            log.warning("waiting for a transaction of another connection on %s", self.path)
+        raise StoreError(f"{self.path} is in use: another connection has a transaction open; end that one first")
 
     def prepare(self, branch: Branch) -> Vote:
         """P2, P4, P5, P6."""
@@ -259,8 +280,12 @@ class SqliteResource(Resource):
         """Notes the floor; a record for each would be too many."""
         self._floors[lineage] = floor
         self._ended.extend(ended)
-        if len(self._ended) < FLOOR_TOMBSTONES:
+        if len(self._ended) < FLOOR_TOMBSTONES or self._was_busy:
             return
+        with suppress(Busy):
+            self._record_floors()
+
+    def _record_floors(self) -> None:
         with self.batch() as db:
             for of, (counter, seq) in self._floors.items():
                 db.execute(
@@ -358,6 +383,18 @@ def _sync_directory(path: Path) -> None:
         os.fsync(directory)
     finally:
         os.close(directory)
+
+
+def _warn_of_wal_reset(path: Path) -> None:
+    """See https://sqlite.org/wal.html#walresetbug. It takes a second connection that writes, and this class has only one."""
+    version = sqlite3.sqlite_version_info
+    if not (version >= (3, 51, 3) or (3, 50, 7) <= version < (3, 51) or (3, 44, 6) <= version < (3, 45)):
+        log.warning(
+            "SQLite %s has the WAL-reset bug, which can lose commits if another connection writes or checkpoints %s; "
+            "write only through batch() and open it read-only elsewhere, or upgrade to 3.51.3, 3.50.7 or 3.44.6",
+            sqlite3.sqlite_version,
+            path,
+        )
 
 
 def _refuse_memory(directory: Path) -> None:
