@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use covenant_coordinator::Config;
-use covenant_trace::{OFF, is_endpoint};
 use toml::{Table, Value};
 
 use crate::exit::Failure;
@@ -19,9 +18,6 @@ const PREFIX: &str = "COVENANT_";
 
 /// Variables, without the prefix, that are options of commands rather than configuration keys.
 const OPTIONS: &[&str] = &["ACTOR", "CONFIG", "ENDPOINT", "LEDGER", "LOG", "LOG_FORMAT"];
-
-/// OpenTelemetry's variable for the collector of traces. `COVENANT_OTLP_ENDPOINT` overrides it.
-pub(crate) const COLLECTOR: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 /// Where the configuration of a coordinator comes from.
 #[derive(clap::Args, Clone, Default)]
@@ -60,8 +56,8 @@ impl ConfigArgs {
         if let Some(path) = &self.config {
             settings.read_file(path)?;
         }
-        if let Some(endpoint) = variables.get(COLLECTOR).filter(|text| is_collector(text)) {
-            settings.set("otlp_endpoint", endpoint, format!("environment {COLLECTOR}"))?;
+        if let Some((variable, endpoint)) = covenant_trace::Variables::new(variables.clone()).endpoint() {
+            settings.set("otlp_endpoint", &endpoint, format!("environment {variable}"))?;
         }
         for (variable, text) in variables {
             if let Some(name) = variable.strip_prefix(PREFIX).filter(|name| is_key(name)) {
@@ -205,20 +201,6 @@ fn is_key(name: &str) -> bool {
     !(OPTIONS.contains(&name) || name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST"))
 }
 
-/// Whether this program can send to what [`COLLECTOR`] names. If not, it warns and goes on without: platforms set that
-/// variable for every container, and other programs may speak TLS.
-pub(crate) fn is_collector(text: &str) -> bool {
-    let is_one = text == OFF || is_endpoint(text);
-    // By OpenTelemetry's rules an empty one is not set.
-    if !is_one && !text.is_empty() {
-        tracing::warn!(
-            "{COLLECTOR} is '{text}', which is no address of an OTLP/gRPC collector without TLS, and is left out; \
-             --otlp-endpoint names another one, or {OFF}"
-        );
-    }
-    is_one
-}
-
 /// Every value that is not a table, by its dotted key.
 fn leaves(table: Table, prefix: &str) -> Vec<(String, Value)> {
     let below = |(key, value)| match value {
@@ -299,7 +281,7 @@ mod tests {
         ] {
             let settings = load(
                 b"otlp_endpoint = 'http://file:1'",
-                &format!("{COLLECTOR}={value}"),
+                &format!("OTEL_EXPORTER_OTLP_ENDPOINT={value}"),
             );
             assert_eq!(settings.unwrap().config.otlp_endpoint, expected, "{value}");
         }

@@ -1,30 +1,30 @@
-//! The queue of spans, and the task that sends them.
+//! Queues spans and sends them in batches, with retries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::Uri;
-use opentelemetry::KeyValue;
-use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig};
-use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
-use tokio::sync::{mpsc, oneshot};
+use opentelemetry_otlp::ExporterBuildError;
+use opentelemetry_sdk::trace::SpanData;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::Span;
+use crate::client::{Client, Export};
+use crate::{Span, Variables, new_span_id};
 
-/// The most spans that wait for the collector: a few MiB.
+/// The most spans that wait for the collector, by default: a few MiB.
 pub const MAX_QUEUED: usize = 8_192;
 
-/// The most spans that are sent together.
+/// The most spans that are sent together, by default.
 pub const MAX_BATCH: usize = 512;
 
-/// How long a span waits at most for others to be sent with it.
+/// How long a span waits at most for others to be sent with it, by default.
 pub const PERIOD: Duration = Duration::from_millis(500);
 
-/// At most one line of the log about a collector that is away is written in so long.
-const LINE_PERIOD: Duration = Duration::from_secs(600);
+/// The pause before the first retry of a batch; it doubles up to the maximum.
+const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// In the place of a collector's address: there is none.
 pub const OFF: &str = "off";
@@ -74,7 +74,7 @@ pub struct Spans {
 }
 
 impl Spans {
-    /// Takes a span, or drops it while [`MAX_QUEUED`] wait. Never waits itself.
+    /// Takes a span, or drops it if the queue is full. Never waits itself.
     pub fn add(&self, span: Span) {
         if self.queue.try_send(span.0).is_err() {
             self.counts.dropped.fetch_add(1, Ordering::Relaxed);
@@ -101,46 +101,32 @@ pub fn is_endpoint(text: &str) -> bool {
 #[derive(Debug)]
 pub struct Exporter {
     spans: Spans,
-    end: oneshot::Sender<()>,
+    end: watch::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Exporter {
     /// Begins to send to the collector at `endpoint`, in a task of the present tokio runtime; `service` and `instance` are
-    /// under what the spans are found there. It does not wait for the collector, which may come later.
+    /// the names of its spans there, unless [`Variables`] give others. It does not wait for the collector, which may come later.
     ///
     /// # Errors
     /// [`Error`] for an address that is none.
     pub fn start(endpoint: &str, service: &str, instance: &str) -> Result<Self, Error> {
-        let refused = |source| Error {
-            endpoint: endpoint.to_owned(),
-            source,
-        };
-        if !is_endpoint(endpoint) {
-            return Err(refused(None));
-        }
-        let builder = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
-        let mut exporter = builder.build().map_err(|error| refused(Some(error)))?;
-        let resource = Resource::builder()
-            .with_service_name(service.to_owned())
-            .with_attributes([
-                KeyValue::new("service.instance.id", instance.to_owned()),
-                KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
-            ]);
-        exporter.set_resource(&resource.build());
-        let (queue, waiting) = mpsc::channel(MAX_QUEUED);
+        let address = endpoint.parse::<Uri>().ok().filter(|_| is_endpoint(endpoint));
+        let address = address.ok_or_else(|| Error { endpoint: endpoint.to_owned(), source: None })?;
+        let variables = Variables::of_process();
+        let (queue, waiting) = mpsc::channel(variables.queue_size());
         let counts = Arc::<Counts>::default();
-        let (end, ended) = oneshot::channel();
-        let sending = Sending {
-            exporter,
+        let (end, ending) = watch::channel(());
+        let sender = Sender {
+            client: Client::new(address, &variables, service, instance),
             counts: Arc::clone(&counts),
-            next_line: Instant::now(),
+            waiting,
+            ending,
         };
-        Ok(Self {
-            spans: Spans { queue, counts },
-            end,
-            task: tokio::spawn(sending.run(waiting, ended)),
-        })
+        let task = tokio::spawn(sender.run(variables.batch_size(), variables.period()));
+        let spans = Spans { queue, counts };
+        Ok(Self { spans, end, task })
     }
 
     /// Where to put them.
@@ -151,8 +137,7 @@ impl Exporter {
 
     /// Sends what waits, for so long at most.
     pub async fn end(self, patience: Duration) {
-        // It listens as long as this is there.
-        let _ = self.end.send(());
+        drop(self.end);
         let mut task = self.task;
         if tokio::time::timeout(patience, &mut task).await.is_err() {
             task.abort();
@@ -160,56 +145,61 @@ impl Exporter {
     }
 }
 
-struct Sending {
-    exporter: SpanExporter,
+struct Sender {
+    client: Client,
     counts: Arc<Counts>,
-    /// When the next line about a collector that is away may be written.
-    next_line: Instant,
+    waiting: mpsc::Receiver<SpanData>,
+    /// Closed when the exporter ends.
+    ending: watch::Receiver<()>,
 }
 
-impl Sending {
-    async fn run(mut self, mut waiting: mpsc::Receiver<SpanData>, mut ended: oneshot::Receiver<()>) {
-        let mut batch = Vec::with_capacity(MAX_BATCH);
-        let mut is_ending = false;
+impl Sender {
+    async fn run(mut self, batch_size: usize, period: Duration) {
         loop {
+            let mut batch = Vec::new();
+            if !self.take(&mut batch, batch_size).await {
+                return;
+            }
+            let filling = async { while self.take(&mut batch, batch_size).await {} };
+            let _ = tokio::time::timeout(period, filling).await;
+            self.send(batch).await;
+        }
+    }
+
+    /// Adds spans to the batch; false if it is full, or the exporter has ended and none are left.
+    async fn take(&mut self, batch: &mut Vec<SpanData>, size: usize) -> bool {
+        let room = size - batch.len();
+        loop {
+            let is_open = !self.waiting.is_closed();
             tokio::select! {
-                taken = waiting.recv_many(&mut batch, MAX_BATCH) => if taken == 0 { return },
-                _ = &mut ended, if !is_ending => is_ending = true,
-            }
-            let full = tokio::time::sleep(PERIOD);
-            tokio::pin!(full);
-            while !batch.is_empty() && batch.len() < MAX_BATCH && !is_ending {
-                let room = MAX_BATCH - batch.len();
-                tokio::select! {
-                    taken = waiting.recv_many(&mut batch, room) => if taken == 0 { break },
-                    () = &mut full => break,
-                    _ = &mut ended => is_ending = true,
-                }
-            }
-            if is_ending {
-                // What waits is still given out, and then the end.
-                waiting.close();
-            }
-            if !batch.is_empty() {
-                self.send(std::mem::take(&mut batch)).await;
+                taken = self.waiting.recv_many(batch, room) => return taken > 0,
+                _ = self.ending.changed(), if is_open => self.waiting.close(),
             }
         }
     }
 
+    /// Retries for as long as the queue has room. Then newer spans get their turn.
     async fn send(&mut self, batch: Vec<SpanData>) {
         let spans = batch.len() as u64;
-        let Err(error) = self.exporter.export(batch).await else {
-            self.counts.sent.fetch_add(spans, Ordering::Relaxed);
-            return;
+        let request = self.client.request(batch);
+        let mut backoff = FIRST_BACKOFF;
+        let dropped = loop {
+            let is_last_try = self.ending.has_changed().is_err() || self.waiting.capacity() == 0;
+            match self.client.export(request.clone()).await {
+                Export::Accepted { rejected } => break rejected.min(spans),
+                Export::Refused => break spans,
+                Export::Retry { after } => tokio::time::sleep(after).await,
+            }
+            // Between half of it and all, so that many processes do not come back at once.
+            let jittered = backoff.mul_f64(0.5 + (new_span_id() % 500) as f64 / 1_000.0);
+            let _ = tokio::time::timeout(jittered, self.ending.changed()).await;
+            backoff = MAX_BACKOFF.min(backoff * 2);
+            if is_last_try {
+                break spans;
+            }
         };
-        let dropped = spans + self.counts.dropped.fetch_add(spans, Ordering::Relaxed);
-        if Instant::now() >= self.next_line {
-            self.next_line = Instant::now() + LINE_PERIOD;
-            tracing::warn!(
-                dropped,
-                "the collector takes no spans, and those that it should have got are dropped: {error}"
-            );
-        }
+        self.counts.sent.fetch_add(spans - dropped, Ordering::Relaxed);
+        self.counts.dropped.fetch_add(dropped, Ordering::Relaxed);
     }
 }
 

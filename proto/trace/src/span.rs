@@ -1,4 +1,4 @@
-//! What happened, in OpenTelemetry's terms.
+//! Builds a finished span.
 
 use std::time::SystemTime;
 

@@ -26,7 +26,6 @@ use crate::exit::{Exit, Failure};
 use crate::init::InitArgs;
 use crate::logging::LogArgs;
 use crate::servers::{self, Stop, StopArgs};
-use crate::settings::{COLLECTOR, is_collector};
 
 /// How long the ready line waits for the first joining, in milliseconds; then it says `"joined": false`.
 const JOIN_WAIT_MS: u64 = 3_000;
@@ -181,7 +180,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
 }
 
 fn exporter(args: &Args) -> Result<Option<Exporter>, Failure> {
-    let of_all = || std::env::var(COLLECTOR).ok().filter(|named| is_collector(named));
+    let of_all = || Some(covenant_trace::Variables::of_process().endpoint()?.1);
     let endpoint = args.otlp_endpoint.clone().or_else(of_all);
     let Some(endpoint) = endpoint.filter(|endpoint| ![OFF, ""].contains(&&**endpoint)) else {
         return Ok(None);
@@ -380,11 +379,12 @@ fn postgres_failure(error: &covenant_postgres::Error) -> Failure {
     use covenant_postgres::Error as Pg;
     let message = servers::one_line(error);
     match error {
+        Pg::ReadOnly => Failure::new(Exit::WrongState, "POSTGRES", message),
         away if away.is_away() => {
             let why = format!("{message}; start it, or correct --postgres");
             Failure::new(Exit::NeverSent, "POSTGRES", why)
         }
-        Pg::Address(_) | Pg::OtherName { .. } => Failure::usage("POSTGRES", message),
+        Pg::Address(_) | Pg::UnescapedPassword | Pg::OtherName { .. } => Failure::usage("POSTGRES", message),
         Pg::NotAllowed { .. } => Failure::new(Exit::NotAllowed, "POSTGRES", message),
         Pg::Setting { .. }
         | Pg::InUse { .. }
