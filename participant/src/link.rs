@@ -143,11 +143,13 @@ impl Link {
         self.failures = self.failures.saturating_add(1);
         self.state = State::Pausing(Box::pin(tokio::time::sleep(Duration::from_millis(pause_ms))));
         let reason: Arc<str> = Arc::from(error.report());
-        // The debug data of gRPC's GOAWAY frame.
-        if reason.contains("too_many_pings") {
+        // gRPC servers say it in their GOAWAY frame, or in the status of the call.
+        if reason.contains("too_many_pings") || reason.contains("Too many pings") {
             let slow = Duration::from_millis(SLOW_KEEP_ALIVE_INTERVAL_MS);
             self.endpoint = self.endpoint.clone().http2_keep_alive_interval(slow);
-            tracing::warn!("the server or a proxy refuses frequent pings; pinging every {slow:?} from now on, so a dead connection is found later");
+            tracing::warn!(
+                "the server or a proxy refuses frequent pings; pinging every {slow:?} from now on, so a dead connection is found later"
+            );
         }
         if self.told.as_ref() == Some(&reason) {
             return None;

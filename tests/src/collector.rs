@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 use covenant_client::TraceContext;
@@ -51,10 +51,20 @@ impl Seen {
     }
 }
 
+/// What a collector has received, and how it will answer.
+#[derive(Debug, Default)]
+pub struct State {
+    seen: Vec<Seen>,
+    /// The headers of the last export.
+    pub headers: tonic::metadata::MetadataMap,
+    /// For the next exports, last first: an error, or how many spans to report as rejected.
+    pub answers: Vec<Result<i64, Status>>,
+}
+
 /// A running collector; it ends with the runtime.
 #[derive(Clone, Debug)]
 pub struct Collector {
-    seen: Arc<Mutex<Vec<Seen>>>,
+    state: Arc<Mutex<State>>,
     address: SocketAddr,
 }
 
@@ -68,7 +78,7 @@ impl Collector {
             .await
             .context("no free port")?;
         let collector = Self {
-            seen: Arc::default(),
+            state: Arc::default(),
             address: listener.local_addr()?,
         };
         let service = TraceServiceServer::new(collector.clone());
@@ -86,7 +96,12 @@ impl Collector {
     /// All that was sent so far.
     #[must_use]
     pub fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state().seen.clone()
+    }
+
+    /// Locks its state.
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -96,19 +111,19 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
+        state.headers = request.metadata().clone();
+        let mut response = ExportTraceServiceResponse::default();
+        if let Some(answer) = state.answers.pop() {
+            response.partial_success.get_or_insert_default().rejected_spans = answer?;
+        }
         for of_one in request.into_inner().resource_spans {
-            let attributes = texts(
-                of_one
-                    .resource
-                    .map(|resource| resource.attributes)
-                    .unwrap_or_default(),
-            );
+            let attributes = texts(of_one.resource.unwrap_or_default().attributes);
             let service = attributes.get("service.name").cloned().unwrap_or_default();
             let spans = of_one.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            seen.extend(spans.map(|span| look(&service, span)));
+            state.seen.extend(spans.map(|span| look(&service, span)));
         }
-        Ok(Response::new(ExportTraceServiceResponse::default()))
+        Ok(Response::new(response))
     }
 }
 

@@ -45,6 +45,10 @@ impl Postgres {
             directory.path(),
             std::os::unix::fs::PermissionsExt::from_mode(0o755),
         )?;
+        // PostgreSQL 13 does not have this setting.
+        let is_known =
+            |one: &&str| !(one.starts_with("recovery_init") && installed.version.contains(") 13."));
+        let settings: &Vec<&str> = &settings.iter().copied().filter(is_known).collect();
         let server = Server::make(&installed, &directory.path().join("data"), settings)?;
         Ok(Self {
             server,

@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::error::OPERATION_FAILED;
 use crate::promises::Promises;
-use crate::sql::{decision, announced, execute, query, signed, xid as stored_xid};
+use crate::sql::{announced, decision, execute, query, signed, xid as stored_xid};
 use crate::{Announced, Answer, Error, Work, audit, gid};
 
 /// Begins a transaction that is not forced by itself.

@@ -187,3 +187,17 @@ pub(crate) async fn bounded<T>(asking: impl Future<Output = Result<T, Error>>) -
     let answered = timeout(Duration::from_millis(CONNECT_TIMEOUT_MS), asking).await;
     answered.unwrap_or(Err(Error::Silent))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unescaped_at_sign_is_refused_in_a_password_and_nowhere_else() {
+        for password in ["p@ss", "p@s/s", "p@s:s", "p@s?s", "p@"] {
+            let parsed = Hosts::parse(&format!("postgresql://u:{password}@h/d"));
+            assert!(matches!(parsed, Err(Error::UnescapedPassword)), "{password}");
+        }
+        assert!(Hosts::parse("postgresql://u:p@h/a@b?application_name=c@d").is_ok());
+    }
+}

@@ -24,16 +24,24 @@ pub enum Error {
     )]
     Address(#[source] tokio_postgres::Error),
     /// The user or the password in the URL has an `@` that is not percent-encoded.
-    #[error("the address of PostgreSQL has more than one '@'; in user and password write @ as %40 and % as %25, or put the password in PGPASSWORD as it is")]
+    #[error(
+        "the address of PostgreSQL has more than one '@'; in user and password write @ as %40 and % as %25, or put the password in PGPASSWORD as it is"
+    )]
     UnescapedPassword,
     /// The server, or a pooler before it, does not answer.
-    #[error("PostgreSQL did not answer within {CONNECT_TIMEOUT_MS} ms: the server or its pooler hangs or is overloaded")]
+    #[error(
+        "PostgreSQL did not answer within {CONNECT_TIMEOUT_MS} ms: the server or its pooler hangs or is overloaded"
+    )]
     Silent,
     /// No host of the address accepts writes.
-    #[error("PostgreSQL is read-only (a standby, or default_transaction_read_only is on); promote it, or name the primary too: postgresql://USER@HOST1,HOST2/DATABASE")]
+    #[error(
+        "PostgreSQL is read-only (a standby, or default_transaction_read_only is on); promote it, or name the primary too: postgresql://USER@HOST1,HOST2/DATABASE"
+    )]
     ReadOnly,
     /// The address now leads to a database that does not know the start of this process.
-    #[error("the database has no record of start {own} of this participant: it is an older copy, or another database; connect to the server that has all its commits")]
+    #[error(
+        "the database has no record of start {own} of this participant: it is an older copy, or another database; connect to the server that has all its commits"
+    )]
     OtherCopy {
         /// The start of this process.
         own: i64,
@@ -164,14 +172,21 @@ pub(crate) fn said(error: &tokio_postgres::Error) -> String {
 pub(crate) fn is_away(error: &tokio_postgres::Error) -> bool {
     let is_broken = |cause: &(dyn std::error::Error + 'static)| cause.is::<std::io::Error>();
     match error.code() {
-        Some(code) => ["08", "57P", "25006"].iter().any(|one| code.code().starts_with(one)),
+        Some(code) => ["08", "57P", "25006"]
+            .iter()
+            .any(|one| code.code().starts_with(one)),
         None => error.is_closed() || error.source().is_some_and(is_broken),
     }
 }
 
 impl Error {
     pub(crate) fn setting(setting: &'static str, found: &str, why: &'static str, needed: &str) -> Self {
-        Self::Setting { setting, found: found.to_owned(), why, needed: needed.to_owned() }
+        Self::Setting {
+            setting,
+            found: found.to_owned(),
+            why,
+            needed: needed.to_owned(),
+        }
     }
 
     pub(crate) fn stored(what: &'static str, found: String) -> Self {

@@ -60,28 +60,26 @@
 
 mod audit;
 mod branches;
+mod connect;
 mod endings;
 mod error;
 mod floors;
 mod gid;
+mod password;
+mod pool;
 mod promises;
 mod resource;
 mod rights;
 mod schema;
-mod pool;
-mod connect;
-mod password;
 pub mod sql;
 mod start;
 mod work;
 
+pub use connect::{CONNECT_TIMEOUT_MS, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS, STATEMENT_TIMEOUT_MS};
 pub use endings::EARLIER_CALLS_MS;
 pub use error::{CONFLICT, Error, OPERATION_FAILED};
 pub use floors::FLOOR_ROWS;
+pub use pool::{Lent, START_LOCK_MS};
 pub use resource::{ANSWER_MS, CONNECTIONS, Options, Postgres};
 pub use schema::Schema;
-pub use pool::{Lent, START_LOCK_MS};
-pub use connect::{
-    CONNECT_TIMEOUT_MS, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS, STATEMENT_TIMEOUT_MS,
-};
 pub use work::{Announced, Answer, Connection, Work};

@@ -24,7 +24,9 @@ pub(crate) fn fill_in(config: &mut Config) -> String {
             config.password(password);
             format!("correct the password in {path}; it is read again for every connection")
         }
-        Ok(None) => format!("no line of {path} matches; add HOST:PORT:DATABASE:USER:PASSWORD (* matches all)"),
+        Ok(None) => {
+            format!("no line of {path} matches; add HOST:PORT:DATABASE:USER:PASSWORD (* matches all)")
+        }
         Err(error) => format!("PGPASSFILE names {path}, which must be a readable file in UTF-8: {error}"),
     }
 }
@@ -40,7 +42,10 @@ fn look_up(text: &str, config: &Config) -> Option<String> {
     let wanted = [host, &port, config.get_dbname().unwrap_or(user), user];
     let lines = text.trim_start_matches('\u{feff}').lines();
     lines.map(fields).find_map(|fields| {
-        let matches = fields.iter().zip(wanted).all(|(is, want)| is == "*" || is == want);
+        let matches = fields
+            .iter()
+            .zip(wanted)
+            .all(|(is, want)| is == "*" || is == want);
         (matches && fields.len() > wanted.len()).then(|| fields[wanted.len()..].join(":"))
     })
 }

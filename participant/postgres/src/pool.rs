@@ -41,7 +41,12 @@ pub(crate) async fn lock_exclusively(hosts: &Hosts, connection: &Connection) -> 
     let own = value(connection, session).await?;
     if own != value(connection, session).await? || own == value(&other, session).await? {
         let why = "the pooler shares sessions between clients, so a second process could not be kept out";
-        return Err(Error::setting("pool_mode", "transaction", why, "session, or connect to the server itself"));
+        return Err(Error::setting(
+            "pool_mode",
+            "transaction",
+            why,
+            "session, or connect to the server itself",
+        ));
     }
     configure(connection).await?;
     // Waiting in the lock's queue would block the new sessions of a process that is running.
@@ -133,7 +138,11 @@ impl Pool {
             // Boxed, or every call would carry the state of a login.
             None => Box::pin(self.open()).await?,
         };
-        Ok(Lent { connection, idle: self.idle.clone(), _permit })
+        Ok(Lent {
+            connection,
+            idle: self.idle.clone(),
+            _permit,
+        })
     }
 
     async fn open(&self) -> Result<Connection, Error> {

@@ -13,10 +13,10 @@ use covenant_rules::{Decision, Floor, Incarnation, Lineage, Lsn, Name, Operator,
 use deadpool_postgres::ClientWrapper as Connection;
 
 use crate::branches::{Branches, COMMIT};
+use crate::connect::{Hosts, check_writable};
 use crate::endings::Endings;
 use crate::floors::{FLOOR_ROWS, Floors, delete_below};
 use crate::pool::{self, Lent, Pool};
-use crate::connect::{Hosts, check_writable};
 use crate::sql::{decision, lineage, millis, position, query, transaction_id, unsigned, xid as stored_xid};
 use crate::{Error, Work, audit, start};
 
@@ -126,8 +126,8 @@ impl<W: Work> Postgres<W> {
     pub async fn answers(&self) -> Result<(), String> {
         let asked = async {
             let connection = self.lend().await?;
-check_writable(&connection).await?;
-query(&connection, "SELECT FROM covenant.participant", &[]).await?;
+            check_writable(&connection).await?;
+            query(&connection, "SELECT FROM covenant.participant", &[]).await?;
             connection.give_back();
             Ok(())
         };
@@ -147,8 +147,8 @@ query(&connection, "SELECT FROM covenant.participant", &[]).await?;
 
     async fn prepare_once(&self, branch: &Branch) -> Result<Vote, Error> {
         // It may wait for a lock that only a commit or an abort frees, so it must leave them a connection.
-let _turn = self.0.pool.preparing.acquire().await;
-let connection = self.lend().await?;
+        let _turn = self.0.pool.preparing.acquire().await;
+        let connection = self.lend().await?;
         let vote = self.0.branches.prepare(&connection, branch).await?;
         connection.give_back();
         Ok(vote)
@@ -181,7 +181,7 @@ let connection = self.lend().await?;
         // An earlier call may have found that somebody was faster.
         let decided = match query(&connection, known, &[&&bytes[..]]).await?.first() {
             None => return Err(Error::UnknownBranch(xid)),
-Some(row) => decision(row.get(0)),
+            Some(row) => decision(row.get(0)),
         };
         self.0
             .branches
@@ -249,7 +249,7 @@ Some(row) => decision(row.get(0)),
             let state = match (row.get::<_, Option<bool>>("by_hand"), row.get("forgotten")) {
                 (None, _) => RecoveredState::Committed,
                 (Some(committed), true) => RecoveredState::Forgotten { committed },
-(Some(committed), false) => RecoveredState::Heuristic(decision(committed)),
+                (Some(committed), false) => RecoveredState::Heuristic(decision(committed)),
             };
             let transaction_id = transaction_id(row.get("transaction_id"))?;
             branches.push(RecoveredBranch {

@@ -27,10 +27,7 @@ pub(crate) fn refused(config: &Config, error: tokio_postgres::Error, advice: Str
     } else {
         return Error::Database(error);
     };
-    Error::NotAllowed {
-        said,
-        way,
-    }
+    Error::NotAllowed { said, way }
 }
 
 /// The same error, with the GRANT that is missing if it is about a right. The start ends with it.

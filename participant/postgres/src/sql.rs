@@ -74,7 +74,11 @@ pub(crate) fn unsigned(number: i64) -> u64 {
 }
 
 pub(crate) fn decision(committed: bool) -> Decision {
- if committed { Decision::Commit } else { Decision::Abort }
+    if committed {
+        Decision::Commit
+    } else {
+        Decision::Abort
+    }
 }
 
 pub(crate) fn lineage(stored: Uuid) -> Lineage {

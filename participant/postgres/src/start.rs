@@ -6,8 +6,8 @@ use deadpool_postgres::ClientWrapper as Connection;
 use uuid::Uuid;
 
 use crate::branches::Branches;
-use crate::schema::COVENANT;
 use crate::connect::{Hosts, value};
+use crate::schema::COVENANT;
 use crate::sql::{decision, query, unsigned, xid};
 use crate::{Error, Options, Work, pool, rights};
 
@@ -29,7 +29,9 @@ pub(crate) async fn start<W: Work>(
 ) -> Result<Started<W>, Error> {
     pool::lock_exclusively(hosts, connection).await?;
     check_settings(connection, options.connections).await?;
-    if options.crash.hit(CrashPoint::PStartSynced, None) { crash(CrashPoint::PStartSynced); }
+    if options.crash.hit(CrashPoint::PStartSynced, None) {
+        crash(CrashPoint::PStartSynced);
+    }
     if let Err(error) = migrate(connection, &work).await {
         return Err(rights::explained(connection, error).await);
     }
@@ -64,7 +66,10 @@ async fn check_settings(connection: &Connection, connections: usize) -> Result<(
     // Any other value of synchronous_commit waits at least for the server's own disk.
     for (setting, needed) in [
         ("fsync", "on, and reload the server"),
-        ("synchronous_commit", "on, for this user, this database or the server"),
+        (
+            "synchronous_commit",
+            "on, for this user, this database or the server",
+        ),
     ] {
         if value(connection, &format!("SHOW {setting}")).await? == "off" {
             let why = "a crash or a power cut could take back what was promised";

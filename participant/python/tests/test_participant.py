@@ -34,6 +34,7 @@ class Session:
 
     def welcome(self, version: int = 1) -> None:
         welcome = pb.Welcome(protocol_version=version, lineage=wire.lineage(LINEAGE), max_frame_bytes=1 << 20)
+        welcome.incarnation.counter = 1
         self.answers.put(pb.JoinResponse(welcome=welcome, position=5))
 
     def send(self, kind: str, seq: int, operation: bytes = b"1", position: int = 0) -> None:

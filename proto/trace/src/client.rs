@@ -105,7 +105,12 @@ fn retry_after(status: &Status) -> Option<Duration> {
         })
     });
     match status.code() {
-        Code::Cancelled | Code::DeadlineExceeded | Code::Aborted | Code::OutOfRange | Code::Unavailable | Code::DataLoss => Some(asked.unwrap_or_default()),
+        Code::Cancelled
+        | Code::DeadlineExceeded
+        | Code::Aborted
+        | Code::OutOfRange
+        | Code::Unavailable
+        | Code::DataLoss => Some(asked.unwrap_or_default()),
         // The connection broke: the collector said nothing.
         _ if status.source().is_some() => Some(Duration::ZERO),
         // tonic makes INTERNAL of a proxy's error page.

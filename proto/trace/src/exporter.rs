@@ -113,7 +113,10 @@ impl Exporter {
     /// [`Error`] for an address that is none.
     pub fn start(endpoint: &str, service: &str, instance: &str) -> Result<Self, Error> {
         let address = endpoint.parse::<Uri>().ok().filter(|_| is_endpoint(endpoint));
-        let address = address.ok_or_else(|| Error { endpoint: endpoint.to_owned(), source: None })?;
+        let address = address.ok_or_else(|| Error {
+            endpoint: endpoint.to_owned(),
+            source: None,
+        })?;
         let variables = Variables::of_process();
         let (queue, waiting) = mpsc::channel(variables.queue_size());
         let counts = Arc::<Counts>::default();

@@ -8,11 +8,11 @@
 //!
 //! What is not here: who is recorded (callers decide that, by the sampled flag of their trace), TLS, metrics and logs.
 
-mod exporter;
 mod client;
+mod exporter;
 mod span;
 mod variables;
 
 pub use exporter::{Error, Exporter, Figures, MAX_BATCH, MAX_QUEUED, OFF, PERIOD, Spans, is_endpoint};
-pub use variables::Variables;
 pub use span::{Kind, Span, new_span_id};
+pub use variables::Variables;

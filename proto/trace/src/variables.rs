@@ -49,7 +49,9 @@ impl Variables {
         if address == OFF || is_endpoint(&address) {
             return Some((name, address));
         }
-        tracing::warn!("{name} is '{address}' and is ignored: give an OTLP/gRPC collector without TLS, as http://HOST:PORT");
+        tracing::warn!(
+            "{name} is '{address}' and is ignored: give an OTLP/gRPC collector without TLS, as http://HOST:PORT"
+        );
         None
     }
 
@@ -69,8 +71,14 @@ impl Variables {
     pub(crate) fn resource(&self, service: &str, instance: &str) -> Resource {
         let attribute = |(key, value): (&str, &str)| KeyValue::new(key.to_owned(), value.to_owned());
         let version = ("service.version", env!("CARGO_PKG_VERSION"));
-        let ours = [("service.name", service), ("service.instance.id", instance), version];
-        let given = self.pairs("OTEL_RESOURCE_ATTRIBUTES", |key, value| Some(attribute((key, value))));
+        let ours = [
+            ("service.name", service),
+            ("service.instance.id", instance),
+            version,
+        ];
+        let given = self.pairs("OTEL_RESOURCE_ATTRIBUTES", |key, value| {
+            Some(attribute((key, value)))
+        });
         let named = self.get("OTEL_SERVICE_NAME").map(|name| ("service.name", name));
         Resource::builder()
             .with_attributes(ours.map(attribute))
@@ -81,7 +89,10 @@ impl Variables {
 
     pub(crate) fn headers(&self) -> HeaderMap {
         HeaderMap::from_iter(self.pairs(&self.otlp("HEADERS"), |key, value| {
-            Some((key.parse::<HeaderName>().ok()?, value.parse::<HeaderValue>().ok()?))
+            Some((
+                key.parse::<HeaderName>().ok()?,
+                value.parse::<HeaderValue>().ok()?,
+            ))
         }))
     }
 
@@ -160,7 +171,11 @@ mod tests {
     #[test]
     fn the_endpoint_follows_the_precedence_of_the_specification() {
         for (name, value, expected) in [
-            ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://b:2", Some("http://b:2")),
+            (
+                "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+                "http://b:2",
+                Some("http://b:2"),
+            ),
             ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "", None),
             ("OTEL_EXPORTER_OTLP_INSECURE", "true", Some("http://a:1")),
             ("OTEL_SDK_DISABLED", "TRUE", Some(OFF)),

@@ -4,19 +4,32 @@
 //! Cannot show: that a span reaches the collector whose process was killed before it was sent.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Instant;
 
-use anyhow::{Result, ensure};
-use covenant_client::{Outcome, TraceContext, Transaction};
-use covenant_tests::cluster::{LEDGER_A, LEDGER_B, PATIENCE, Plan};
+use covenant_client::{TraceContext, Transaction};
 use covenant_tests::collector::{Collector, Seen, caller};
 use covenant_tests::postgres::Postgres;
+use covenant_tests::prelude::*;
 use covenant_tests::server::free_port;
-use covenant_tests::{Cluster, Launch, Transfer, Who, wait_until};
 use tokio::net::TcpListener;
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
 
 const EXECUTE: &str = "covenant.v1.TransactionService/Execute";
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const CALLER: &str = "00f067aa0ba902b7";
+const SENT: &str = "covenant_spans_total{result=\"SENT\"}";
+const DROPPED: &str = "covenant_spans_total{result=\"DROPPED\"}";
+
+/// Waits until a metric has at least this value, and returns it.
+async fn reaches(server: &Server, metric: &str, least: usize) -> Result<usize> {
+    eventually(async || {
+        let value = server.samples().await?.value(metric)? as usize;
+        ensure!(value >= least, "{metric} is {value}");
+        Ok(value)
+    })
+    .await
+}
 
 /// Each with metrics, too.
 fn watched() -> Result<Plan> {
@@ -37,10 +50,6 @@ fn traced(collector: &Collector) -> Result<Plan> {
     }))
 }
 
-fn is_committed(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Committed(_))
-}
-
 fn transaction(id: &str, trace: Option<TraceContext>) -> Transaction {
     Transaction {
         trace,
@@ -49,11 +58,7 @@ fn transaction(id: &str, trace: Option<TraceContext>) -> Transaction {
 }
 
 async fn commits(cluster: &Cluster, id: &str, trace: Option<TraceContext>) -> Result<()> {
-    let outcome = cluster
-        .client()
-        .execute(&transaction(id, trace), PATIENCE)
-        .await?;
-    ensure!(is_committed(&outcome), "{id} is {outcome:?}");
+    ensure!(cluster.send(transaction(id, trace)).await??.word() == "COMMITTED");
     Ok(())
 }
 
@@ -138,16 +143,14 @@ async fn two_kills(kept: impl FnOnce(Launch) -> Launch) -> Result<()> {
         .with(Who::Coordinator, |launch| launch.crash_at("c.commit.forced:T"))
         .with(Who::LedgerB, |launch| kept(launch).crash_at("p.vote.sent:T"));
     let mut cluster = plan.start().await?;
-    let transaction = transaction("T", Some(caller(TRACE, CALLER, true)));
-    let client = cluster.client().clone();
-    let told = tokio::spawn(async move { client.execute(&transaction, PATIENCE).await });
+    let told = cluster.send(transaction("T", Some(caller(TRACE, CALLER, true))));
     cluster.ledger_b.died_at("p.vote.sent").await?;
     cluster.coordinator.died_at("c.commit.forced").await?;
     let before = collector.seen();
     cluster.coordinator.restart().await?;
     cluster.ledger_b.restart().await?;
     let outcome = told.await??;
-    ensure!(is_committed(&outcome), "{outcome:?}");
+    ensure!(outcome.word() == "COMMITTED");
 
     wait_until("the spans of the work after the restarts", PATIENCE, async || {
         let seen = collector.seen();
@@ -185,24 +188,12 @@ async fn a_second_caller_of_the_same_transaction_is_linked_to_the_first() -> Res
     };
     let mut told = Vec::new();
     for transaction in [first, second] {
-        let client = cluster.client().clone();
-        told.push(tokio::spawn(async move {
-            client.execute(&transaction, PATIENCE).await
-        }));
-        wait_until("the call to be attached", PATIENCE, async || {
-            let calls = cluster
-                .coordinator
-                .samples()
-                .await?
-                .value("covenant_execute_calls_total")?;
-            ensure!(calls >= told.len() as f64, "{calls}");
-            Ok(())
-        })
-        .await?;
+        told.push(cluster.send(transaction));
+        reaches(&cluster.coordinator, "covenant_execute_calls_total", told.len()).await?;
     }
     cluster.ledger_b.process().go_on()?;
     for told in told {
-        ensure!(is_committed(&told.await??));
+        ensure!(told.await??.word() == "COMMITTED");
     }
     wait_until("both calls to be seen", PATIENCE, async || {
         let seen = collector.seen();
@@ -224,7 +215,9 @@ async fn a_collector_that_hangs_or_is_away_disturbs_nothing_and_costs_a_line() -
             let launch = launch
                 .argument("--otlp-endpoint")
                 .argument(format!("http://{address}"));
-            launch.variable("OTEL_EXPORTER_OTLP_TIMEOUT", 200)
+            launch
+                .variable("OTEL_EXPORTER_OTLP_TIMEOUT", 200)
+                .variable("OTEL_BSP_MAX_QUEUE_SIZE", 8)
         }
     };
     let plan = watched()?
@@ -237,15 +230,8 @@ async fn a_collector_that_hangs_or_is_away_disturbs_nothing_and_costs_a_line() -
     }
     for who in [Who::Coordinator, Who::LedgerA, Who::LedgerB] {
         let server = cluster.server(who);
-        wait_until("spans to be given up", PATIENCE, async || {
-            let dropped = server
-                .samples()
-                .await?
-                .value("covenant_spans_total{result=\"DROPPED\"}")?;
-            ensure!(dropped >= 50.0, "{who:?} dropped {dropped}");
-            Ok(())
-        })
-        .await?;
+        reaches(server, DROPPED, 50).await?;
+        server.says(&["collector takes no spans"]).await?;
         let lines = server.process().stderr();
         let about = lines.iter().filter(|line| line.contains("collector"));
         ensure!(about.count() == 1, "{who:?}: {lines:#?}");
@@ -255,7 +241,8 @@ async fn a_collector_that_hangs_or_is_away_disturbs_nothing_and_costs_a_line() -
 
 #[tokio::test]
 async fn a_collector_that_only_other_programs_can_use_keeps_no_server_from_starting() -> Result<()> {
-    let others = |launch: Launch| launch.variable("OTEL_EXPORTER_OTLP_ENDPOINT", "https://collector:4317");
+    let with_tls = Collector::start().await?.url().replace("http", "https");
+    let others = |launch: Launch| launch.variable("OTEL_EXPORTER_OTLP_ENDPOINT", &with_tls);
     let plan = Plan::new()?
         .with(Who::Coordinator, others)
         .with(Who::LedgerA, others);
@@ -263,7 +250,48 @@ async fn a_collector_that_only_other_programs_can_use_keeps_no_server_from_start
     commits(&cluster, "T", None).await?;
     for server in [&mut cluster.coordinator, &mut cluster.ledger_a] {
         let said = server.process().stderr().join("\n");
-        ensure!(said.contains("https://collector:4317"), "{said}");
+        ensure!(said.contains(&with_tls), "{said}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn variables_retries_and_partial_success_follow_the_specification() -> Result<()> {
+    let (collector, mut plan) = (Collector::start().await?, watched()?);
+    for (name, value) in [
+        ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", &*collector.url()),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "api-key=a%20b=,nonsense"),
+        ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
+        ("OTEL_SERVICE_NAME", "payments"),
+        // The coordinator's six spans of a transfer are one batch.
+        ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "6"),
+        ("OTEL_BSP_SCHEDULE_DELAY", "60000"),
+    ] {
+        plan.coordinator = plan.coordinator.variable(name, value);
+    }
+    let cluster = plan.start().await?;
+    let retry_info = ErrorDetails::with_retry_info(Some(Duration::from_secs(2)));
+    let throttled = Status::with_error_details(Code::ResourceExhausted, "", retry_info);
+    let mut by_a_proxy = Status::unavailable("");
+    by_a_proxy.metadata_mut().insert("retry-after", 2.into());
+    // The answers to a batch, the seconds that it must take, and the totals of sent and dropped spans after it.
+    for (answers, seconds, sent, dropped) in [
+        (vec![Err(Status::unavailable("")); 5], 3, 6, 0),
+        (vec![Err(throttled)], 2, 12, 0),
+        (vec![Err(by_a_proxy)], 2, 18, 0),
+        (vec![Ok(2)], 0, 22, 2),
+        (vec![Err(Status::resource_exhausted(""))], 0, 22, 8),
+        (vec![Err(Status::invalid_argument(""))], 0, 22, 14),
+    ] {
+        collector.state().answers = answers;
+        let (began, id) = (Instant::now(), format!("T{}", sent + dropped));
+        commits(&cluster, &id, Some(caller(TRACE, CALLER, true))).await?;
+        ensure!(reaches(&cluster.coordinator, SENT, sent).await? == sent);
+        ensure!(reaches(&cluster.coordinator, DROPPED, dropped).await? == dropped);
+        ensure!(began.elapsed().as_secs() >= seconds, "{id} was retried too early");
+    }
+    ensure!(collector.seen().len() == 24 && collector.seen()[0].service == "payments");
+    ensure!(collector.state().headers.get("api-key").context("no header")? == "a b=");
+    let warnings = ["2 rejected", "item 2 of", "'gzip' and is ignored"];
+    cluster.coordinator.says(&warnings).await
 }

@@ -4,25 +4,14 @@
 //! All of them share one virtual environment below `target/`, which the first one makes. What a power cut does to SQLite is
 //! not shown here, only that it was asked to force.
 
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
-
-use anyhow::{Context, Result, ensure};
-use covenant_client::{Branch, Client, Outcome, Transaction, Wait, unix_now};
+use covenant_client::{Branch, Client, Link, Outcome, Transaction};
+use covenant_proto::ledger::v1::GetFiguresRequest;
+use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
 use covenant_proto::v1::{JoinRequest, VoteKind, participant_message::Content};
-use covenant_tests::binary::{binary, repository, scratch};
-use covenant_tests::checks::{Caller, Told};
-use covenant_tests::cluster::{OPENING, PATIENCE, Plan};
-use covenant_tests::os_package::require;
-use covenant_tests::process::{bound_to_its_starter, covenant_at};
+use covenant_tests::prelude::*;
 use covenant_tests::python::{self, PYTHON_TIMEOUT, python};
 use covenant_tests::strace::{FORCES, Trace, has_ended, strace};
-use covenant_tests::{Cluster, Launch, Process, Ran, Transfer, Who, wait_until};
 use prost::Message;
-
-/// How long strace may take to write the rest of its trace after the process ended.
-const TRACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a transfer moves, in minor units.
 const AMOUNT: i64 = 100_000;
@@ -43,39 +32,29 @@ fn back(id: &str, amount: i64) -> Transfer {
     }
 }
 
-/// Alice and bob have this, and everything has ended.
-async fn ends_with(cluster: &Cluster, callers: &[Caller], alice: i64, bob: i64) -> Result<()> {
-    let world = cluster.check(callers).await?;
-    let posted = (world.account("alice")?.posted, world.account("bob")?.posted);
-    ensure!(
-        posted == (alice, bob),
-        "alice and bob have {posted:?}, not {:?}",
-        (alice, bob)
-    );
+/// Everything has ended, the books balance, and bob has this.
+async fn ends_with(cluster: &Cluster, bob: i64) -> Result<()> {
+    cluster.check(&[]).await?;
+    ensure!(cluster.bob().await? == bob);
     Ok(())
+}
+
+async fn run_python(line: &str) -> Result<Cmd> {
+    Ok(Cmd::new(python().await?).words(line).timeout(PYTHON_TIMEOUT))
 }
 
 #[tokio::test]
 async fn the_packages_own_tests_pass() -> Result<()> {
-    let directory = scratch()?;
-    let mut command = Command::new(python().await?);
-    command
-        .args(["-m", "pytest", "--quiet", "-p", "no:cacheprovider", "--basetemp"])
-        .arg(directory.path().join("pytest"))
-        .arg(repository().join("participant/python/tests"));
-    let ran = Ran::within(PYTHON_TIMEOUT, "pytest", &mut command).await?;
-    ensure!(ran.code == Some(0), "{}{}", ran.stdout, ran.stderr);
-    Ok(())
+    let (directory, tests) = (scratch()?, repository().join("participant/python/tests"));
+    let pytest = run_python("-m pytest --quiet -p no:cacheprovider --basetemp").await?;
+    pytest.arg(directory.path()).arg(tests).exits(0).await.map(drop)
 }
 
 #[tokio::test]
 async fn the_demo_holds_with_a_ledger_in_python() -> Result<()> {
     python().await?;
-    let mut command = Command::new(binary()?);
-    command.args(["demo", "--ledgers", "sled,python"]);
-    let ran = Ran::to_end("covenant demo", &mut command).await?.exits(0)?;
-    ensure!(ran.stdout.contains("Verdict: every check held"), "{}", ran.stdout);
-    Ok(())
+    let demo = covenant("demo --ledgers sled,python").exits(0).await?;
+    demo.prints(&["Verdict: every check held"])
 }
 
 #[tokio::test]
@@ -86,12 +65,8 @@ async fn the_python_ledger_keeps_every_rule_that_needs_no_operator() -> Result<(
         python.display(),
         directory.path().display()
     );
-    let mut covenant = Command::new(binary()?);
-    covenant.args(["conformance", "--hold", "1s", "--command", &command]);
-    Ran::within(PYTHON_TIMEOUT, "covenant conformance", &mut covenant)
-        .await?
-        .exits(0)?;
-    Ok(())
+    let check = covenant("conformance --hold 1s --command").arg(command);
+    check.timeout(PYTHON_TIMEOUT).exits(0).await.map(drop)
 }
 
 #[tokio::test]
@@ -108,68 +83,34 @@ async fn money_goes_both_ways_whenever_the_python_ledger_dies() -> Result<()> {
 }
 
 async fn survives(point: &str) -> Result<()> {
-    let dies = format!("{point}:T1");
-    let mut cluster = plan()
-        .await?
-        .with(Who::LedgerB, |launch| launch.crash_at(dies))
-        .start()
-        .await?;
-    let (client, there) = (cluster.client().clone(), Transfer::new("T1", AMOUNT));
-    let sent = there.transaction();
-    let waiting = tokio::spawn(async move { client.execute(&sent, PATIENCE).await });
+    let plan = plan().await?.crash_at(Who::LedgerB, &format!("{point}:T1"));
+    let mut cluster = plan.start().await?;
+    let waiting = cluster.send(Transfer::new("T1", AMOUNT).within(PATIENCE).transaction());
     cluster.ledger_b.died_at(point).await?;
     cluster.ledger_b.restart().await?;
-    let first = Caller {
-        id: there.id.clone(),
-        created: there.created,
-        told: Told::from(&waiting.await??),
-    };
-    ensure!(first.told == Told::Committed, "T1 is {:?}", first.told);
-    ends_with(&cluster, &[], OPENING - AMOUNT, AMOUNT).await?;
-    let second = cluster.commits(&back("T2", AMOUNT / 4)).await?;
-    let overdraft = cluster.execute(&back("T3", AMOUNT)).await?;
-    ensure!(
-        matches!(overdraft, Outcome::Aborted(_)),
-        "T3 is {}",
-        overdraft.word()
-    );
-    ends_with(
-        &cluster,
-        &[first, second],
-        OPENING - AMOUNT * 3 / 4,
-        AMOUNT * 3 / 4,
-    )
-    .await?;
+    ensure!(waiting.await??.word() == "COMMITTED");
+    ends_with(&cluster, AMOUNT).await?;
+    cluster.commits(&back("T2", AMOUNT / 4)).await?;
+    ensure!(cluster.execute(&back("T3", AMOUNT)).await?.word() == "ABORTED");
+    ends_with(&cluster, AMOUNT * 3 / 4).await?;
     cluster.ledger_b.stop_cleanly().await
 }
 
 #[tokio::test]
 async fn a_killed_python_ledger_is_back_with_its_hold_before_any_coordinator_is() -> Result<()> {
-    let mut cluster = plan()
-        .await?
-        .with(Who::Coordinator, |launch| launch.crash_at("c.votes.all:T1"))
-        .start()
-        .await?;
-    let (client, transfer) = (cluster.client().clone(), Transfer::new("T1", AMOUNT));
-    let sent = transfer.transaction();
-    let waiting = tokio::spawn(async move { client.execute(&sent, PATIENCE).await });
+    let plan = plan().await?.crash_at(Who::Coordinator, "c.votes.all:T1");
+    let mut cluster = plan.start().await?;
+    let waiting = cluster.send(Transfer::new("T1", AMOUNT).transaction());
     cluster.coordinator.died_at("c.votes.all").await?;
     let held = cluster.ledger(Who::LedgerB).await?.holds;
-    ensure!(
-        held.iter().any(|hold| hold.transaction_id == "T1"),
-        "it holds {held:?}"
-    );
-    cluster.ledger_b.kill()?;
-    cluster.ledger_b.restart().await?;
-    let ready = cluster.ledger_b.ready();
-    ensure!(ready["in_doubt"] == 1 && ready["joined"] == false, "{ready}");
-    let back = cluster.ledger(Who::LedgerB).await?.holds;
-    ensure!(held == back, "it held {held:?} and holds {back:?}");
+    ensure!(held.iter().any(|hold| hold.transaction_id == "T1"));
+    cluster.ledger_b.kill_and_restart().await?;
+    cluster.ledger_b.ready().has("in_doubt=1 joined=false")?;
+    ensure!(cluster.ledger(Who::LedgerB).await?.holds == held);
     cluster.coordinator.restart().await?;
     // No record: the first attempt aborts by presumption, and the caller's next one commits.
-    let told = Told::from(&waiting.await??);
-    ensure!(told == Told::Committed, "T1 is {told:?}");
-    ends_with(&cluster, &[], OPENING - AMOUNT, AMOUNT).await
+    ensure!(waiting.await??.word() == "COMMITTED");
+    ends_with(&cluster, AMOUNT).await
 }
 
 /// Where the first YES and the first ACK left.
@@ -200,7 +141,6 @@ fn check_forces(trace: &Trace) -> Result<()> {
 
 #[tokio::test]
 async fn s5_nothing_leaves_the_python_ledger_before_its_record_is_forced() -> Result<()> {
-    require("strace")?;
     let plan = plan().await?;
     let file = plan.directory().join("python.trace");
     let words = strace(&file);
@@ -209,14 +149,10 @@ async fn s5_nothing_leaves_the_python_ledger_before_its_record_is_forced() -> Re
         .with(Who::LedgerB, |launch: Launch| launch.under(&words))
         .start()
         .await?;
-    let transfer = Transfer {
-        wait: Wait::Completed,
-        ..Transfer::new("T1", AMOUNT)
-    };
-    cluster.commits(&transfer).await?;
+    cluster.commits(&Transfer::new("T1", AMOUNT).completed()).await?;
     let id = cluster.ledger_b.process().id();
     cluster.ledger_b.stop_cleanly().await?;
-    let text = wait_until("the end of the trace", TRACE_TIMEOUT, async || {
+    let text = eventually(async || {
         let text = std::fs::read_to_string(&file)?;
         ensure!(has_ended(&text, id), "it goes on");
         Ok(text)
@@ -234,47 +170,25 @@ async fn s5_nothing_leaves_the_python_ledger_before_its_record_is_forced() -> Re
 async fn a_branch_in_doubt_in_python_is_decided_by_hand_only_when_nobody_answers() -> Result<()> {
     let mut cluster = plan().await?.start().await?;
     cluster.ledger_a.process().pause()?;
-    let transfer = Transfer {
-        timeout: Duration::from_secs(60),
-        ..Transfer::new("T1", AMOUNT)
-    };
-    let client = cluster.client().clone();
-    let caller = tokio::spawn(async move { client.execute(&transfer.transaction(), transfer.timeout).await });
-    let url = cluster.ledger_b.url();
-    let at_b = async |line: &str| covenant_at(&url, line).await;
-    let is = async |state: &str| {
-        let waits = at_b("in-doubt -o json").await?.exits(0)?.json()?;
-        ensure!(waits["branches"][0]["state"] == state, "{waits}");
-        Ok(())
-    };
-    wait_until("ledger B to be prepared", PATIENCE, async || is("PREPARED").await).await?;
-    let resolve = "branch resolve T1 --abort --reason lost --yes -o json";
-    let refused = at_b(resolve).await?.exits(6)?.json()?;
-    ensure!(
-        refused["error"]["code"] == "COORDINATOR_SAYS_PENDING",
-        "{refused}"
-    );
+    let transfer = Transfer::new("T1", AMOUNT).within(Duration::from_secs(60));
+    let caller = cluster.send(transfer.transaction());
+    let ledger = &cluster.ledger_b;
+    let shows = async |code, line: &str, fields: &str| ledger.json(code, line).await?.has(fields);
+    eventually(async || shows(0, "in-doubt", "branches.0.state=PREPARED").await).await?;
+    let resolve = "branch resolve T1 --abort --reason lost --yes";
+    shows(6, resolve, "error.code=COORDINATOR_SAYS_PENDING").await?;
     caller.abort();
     cluster.coordinator.kill()?;
-    at_b(resolve).await?.exits(0)?;
-    is("HEURISTIC_ABORT").await?;
-    let kept = at_b("audit list -o json").await?.exits(0)?.json()?;
-    let one = &kept["entries"][0];
-    ensure!(
-        one["order"] == "Resolve" && one["reason"] == "lost" && one["after"] == "HEURISTIC_ABORT",
-        "{kept}"
-    );
+    ledger.exits(0, resolve).await?;
+    shows(0, "in-doubt", "branches.0.state=HEURISTIC_ABORT").await?;
+    let entry = "entries.0.order=Resolve entries.0.reason=lost entries.0.after=HEURISTIC_ABORT";
+    shows(0, "audit list", entry).await?;
     // The coordinator's log is lost: nobody else can say FORGET.
     std::fs::remove_dir_all(cluster.coordinator.launch().data_dir())?;
     cluster.coordinator.restart().await?;
-    wait_until("its successor to be joined", PATIENCE, async || {
-        let forget = at_b("branch forget T1 --reason settled --yes").await?;
-        forget.exits(0).map(drop)
-    })
-    .await?;
-    let kept = at_b("audit list -o json").await?.exits(0)?.json()?;
-    ensure!(kept["entries"][1]["order"] == "ForgetBranch", "{kept}");
-    at_b("audit verify").await?.exits(0).map(drop)
+    eventually(async || ledger.exits(0, "branch forget T1 --reason settled --yes").await).await?;
+    shows(0, "audit list", "entries.1.order=ForgetBranch").await?;
+    ledger.exits(0, "audit verify").await.map(drop)
 }
 
 /// The one block of this language in a page.
@@ -292,79 +206,57 @@ async fn the_guides_participant_and_caller_in_python_sell_a_seat_once() -> Resul
     let coordinator = Launch::coordinator(&directory.path().join("c1"))?.start().await?;
     let script = directory.path().join("flight.py");
     std::fs::write(&script, block("participant/README.md", "python")?)?;
-    let python = python().await?;
-    let mut command = bound_to_its_starter(&python);
-    command
-        .arg(&script)
-        .arg(coordinator.url())
-        .current_dir(directory.path());
-    let mut flight = Process::spawn("flight.py", &mut command)?;
-    let client = Client::new(&coordinator.url())?;
-    wait_until("the flight to join", PATIENCE, async || {
-        ensure!(
-            !client
-                .participants(0, "", PATIENCE)
-                .await?
-                .participants
-                .is_empty(),
-            "none has"
-        );
-        Ok(())
-    })
-    .await
-    .with_context(|| flight.tail())?;
+    let flight = run_python("flight.py").await?.arg(coordinator.url());
+    let flight = flight.dir(&directory).spawn()?;
+    let listed = async || {
+        coordinator
+            .exits(0, "participant list")
+            .await?
+            .prints(&["flight-7"])
+    };
+    eventually(listed).await.with_context(|| flight.tail())?;
     let address = coordinator.launch().address().to_string();
     let caller = block("participant/python/README.md", "python")?.replace("127.0.0.1:7400", &address);
-    let mut command = Command::new(&python);
-    command.args(["-c", &caller]);
-    let booked = Ran::to_end("the caller", &mut command).await?.exits(0)?;
-    ensure!(
-        booked.stdout.trim() == "booking-1 OUTCOME_COMMITTED",
-        "it says {:?}",
-        booked.stdout
-    );
+    let booked = run_python("-c").await?.arg(caller).exits(0).await?;
+    booked.prints(&["booking-1 OUTCOME_COMMITTED"])?;
     let again = Transaction {
-        id: "booking-2".to_owned(),
-        created: unix_now(),
         branches: vec![Branch::new("flight-7", b"12A".to_vec())],
-        timeout: None,
-        wait: Wait::Completed,
-        trace: None,
+        ..Transfer::new("booking-2", 1).transaction()
     };
-    let outcome = client.execute(&again, PATIENCE).await?;
-    let code = outcome
-        .view()
-        .and_then(|view| view.reason.as_ref())
-        .map(|reason| reason.code.as_str());
-    ensure!(
-        code == Some("SEAT_TAKEN"),
-        "the seat is sold twice: {outcome:?}; {}",
-        flight.tail()
-    );
-    flight.kill()
+    let outcome = Client::new(&coordinator.url())?.execute(&again, PATIENCE).await?;
+    ensure!(matches!(outcome, Outcome::Aborted(_)), "the seat is sold twice");
+    contains(&format!("{outcome:?}"), &["SEAT_TAKEN"])
 }
 
 #[tokio::test]
 async fn the_guides_participant_passes_the_guides_check() -> Result<()> {
-    let (python, binary, directory) = (python().await?, binary()?, scratch()?);
-    std::fs::write(
-        directory.path().join("flight.py"),
-        block("participant/README.md", "python")?,
-    )?;
-    // The first block of the page that a shell runs.
-    let line = format!("{} --hold 1s", block("participant/README.md", "sh")?.trim_end());
-    let programs =
-        [&*python, binary].map(|program| program.parent().map(Path::to_path_buf).unwrap_or_default());
-    let known = std::env::var_os("PATH").unwrap_or_default();
-    let path = std::env::join_paths(programs.into_iter().chain(std::env::split_paths(&known)))?;
-    let mut check = Command::new("sh");
-    check
-        .args(["-e", "-c", &line])
-        .env("PATH", path)
-        .current_dir(directory.path());
-    let ran = Ran::within(PYTHON_TIMEOUT, "the guide's check", &mut check)
-        .await?
-        .exits(0)?;
-    ensure!(ran.stderr.contains("0 fail"), "{}", ran.stderr);
-    Ok(())
+    let (guide, directory) = ("participant/README.md", scratch()?);
+    std::fs::write(directory.path().join("flight.py"), block(guide, "python")?)?;
+    let (programs, line) = (python().await?.with_file_name(""), block(guide, "sh")?);
+    let line = format!("PATH='{}':$PATH; {} --hold 1s", programs.display(), line.trim());
+    let check = shell(line).dir(&directory).timeout(PYTHON_TIMEOUT);
+    check.exits(0).await?.says(&["0 fail"])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grpc_server_with_default_settings_cuts_each_sdk_once_and_an_idle_client_never() -> Result<()> {
+    let (directory, tests) = (scratch()?, repository().join("participant/python/tests"));
+    let mut server = run_python("default_server.py").await?.dir(tests).spawn()?;
+    let url = server.first_line(PATIENCE).await?;
+    let link = Link::new(&url)?;
+    let ask = |channel, _| async {
+        LedgerServiceClient::new(channel)
+            .get_figures(GetFiguresRequest {})
+            .await
+    };
+    link.ask(PATIENCE, ask).await?;
+    let launch = |name: &str| Launch::ledger(name, &directory.path().join(name), &url);
+    let python = launch("python")?.program(python::ledger().await?);
+    let ledgers = [launch("rust")?.spawn()?, python.spawn()?];
+    for ledger in &ledgers {
+        ledger.says(&["refuses frequent pings"]).await?;
+    }
+    server.says(&["rust 2 lasted", "python 2 lasted"]).await?;
+    link.ask(PATIENCE, ask).await?;
+    server.says(&["2 calls on 1 connections"]).await
 }

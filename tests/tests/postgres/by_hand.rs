@@ -2,14 +2,10 @@
 //! real one is another it is damage, found when that arrives, shown beside the outcome, and kept until it is forgotten.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
 use covenant_client::Outcome;
-use covenant_tests::cluster::{LEDGER_B, PATIENCE, QUIET_TIMEOUT};
 use covenant_tests::postgres::{Postgres, connect};
-use covenant_tests::process::covenant_at;
-use covenant_tests::{Cluster, Transfer, Who, wait_until};
+use covenant_tests::prelude::*;
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 
@@ -32,25 +28,18 @@ impl Waiting {
     async fn new(name: &str, timeout: Duration) -> Result<Self> {
         let server = Postgres::shared()?;
         let mut cluster = plan(&server, name, &[Who::LedgerB]).await?.start().await?;
-        let url = cluster
-            .ledger_b
-            .launch()
-            .database()
-            .context("it is in a database")?;
-        let database = connect(url).await?;
+        let database = connect(cluster.ledger_b.launch().database().unwrap()).await?;
         cluster.ledger_a.process().pause()?;
-        let transfer = Transfer {
-            timeout,
-            ..Transfer::new("T", AMOUNT)
-        };
-        let client = cluster.client().clone();
-        let caller = tokio::spawn(async move { client.execute(&transfer.transaction(), PATIENCE).await });
-        let mut gid = String::new();
-        wait_until("ledger B to be prepared", PATIENCE, async || {
-            let prepared = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()";
-            let row = database.query_opt(prepared, &[]).await?;
-            gid = row.context("nothing is prepared")?.get(0);
-            Ok(())
+        let caller = cluster.send(Transfer::new("T", AMOUNT).within(timeout).transaction());
+        let prepared = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()";
+        let gid = eventually(async || Ok(database.query_one(prepared, &[]).await?.get(0))).await?;
+        // Ended by hand before it is seen as prepared, the branch would vote NO.
+        eventually(async || {
+            cluster
+                .ledger_b
+                .json(0, "in-doubt")
+                .await?
+                .has("branches.0.state=PREPARED")
         })
         .await?;
         Ok(Self {
@@ -78,32 +67,17 @@ async fn bob(cluster: &Cluster) -> Result<(i64, i64)> {
 
 /// The coordinator knows what was done at B and that it is damage, until an operator forgets it.
 async fn is_damage_until_forgotten(cluster: &mut Cluster, what: &str, outcome: &str) -> Result<()> {
-    let known = async |cluster: &Cluster| {
-        let listed = cluster.covenant("heuristic list -o json").await?;
-        Ok::<_, anyhow::Error>(listed.exits(0)?.json()?["heuristics"].clone())
-    };
-    wait_until("the damage to be found", PATIENCE, async || {
-        let known = known(cluster).await?;
-        let one = &known[0];
-        let is_it = one["participant"] == LEDGER_B && one["what"] == what && one["damage"] == true;
-        ensure!(is_it, "{known}");
-        Ok(())
-    })
-    .await?;
-    let kept = covenant_at(&cluster.ledger_b.url(), "audit list -o json").await?;
-    let kept = kept.exits(0)?.json()?;
-    let one = &kept["entries"][0];
-    ensure!(
-        one["actor"] == "a user of the database" && one["after"] == format!("HEURISTIC_{what}"),
-        "{kept}"
-    );
-    let status = cluster.covenant("status -o json").await?.exits(1)?.json()?;
-    ensure!(status["needs"][0]["code"] == "HEURISTIC_DAMAGE", "{status}");
-    let shown = cluster.covenant("tx get T -o json").await?.exits(0)?.json()?;
-    ensure!(
-        shown["outcome"] == outcome && shown["heuristic"] == what,
-        "{shown}"
-    );
+    let damage =
+        format!("heuristics.0.participant=ledger-b heuristics.0.what={what} heuristics.0.damage=true");
+    cluster.shows(0, "heuristic list", &damage).await?;
+    let audit = cluster.ledger_b.json(0, "audit list").await?;
+    audit.has(&format!("entries.0.after=HEURISTIC_{what}"))?;
+    ensure!(audit.text("entries.0.actor")? == "a user of the database");
+    cluster
+        .shows(1, "status", "needs.0.code=HEURISTIC_DAMAGE")
+        .await?;
+    let shown = cluster.json(0, "tx get T").await?;
+    shown.has(&format!("outcome={outcome} heuristic={what}"))?;
     let done = if what == "COMMIT" { AMOUNT } else { 0 };
     assert_eq!(bob(cluster).await?, (done, 0));
     // Another start neither loses it nor does it again.
@@ -111,7 +85,7 @@ async fn is_damage_until_forgotten(cluster: &mut Cluster, what: &str, outcome: &
     cluster.ledger_b.restart().await?;
     assert_eq!(bob(cluster).await?, (done, 0));
     cluster.wait_joined().await?;
-    ensure!(known(cluster).await?[0]["damage"] == true, "it was forgotten");
+    cluster.json(0, "heuristic list").await?.has(&damage)?;
     let forget = "heuristic forget T --participant ledger-b --reason corrected --yes";
     cluster.covenant(forget).await?.exits(0)?;
     cluster.quiet(QUIET_TIMEOUT).await?;
@@ -199,22 +173,13 @@ async fn orders_are_kept_in_the_database_and_a_changed_row_is_found() -> Result<
     let mut waiting = Waiting::new("hand_audit", PATIENCE).await?;
     waiting.caller.abort();
     waiting.cluster.coordinator.kill()?;
-    let url = waiting.cluster.ledger_b.url();
-    let at_b = async |line: &str| covenant_at(&url, line).await;
-    at_b("branch resolve T --abort --reason lost --actor anne --yes")
-        .await?
-        .exits(0)?;
-    let kept = at_b("audit list -o json").await?.exits(0)?.json()?;
-    let one = &kept["entries"][0];
-    ensure!(
-        one["actor"] == "anne" && one["transaction_id"] == "T" && one["after"] == "HEURISTIC_ABORT",
-        "{kept}"
-    );
-    at_b("audit verify").await?.exits(0)?;
+    let ledger = &waiting.cluster.ledger_b;
+    let resolve = "branch resolve T --abort --reason lost --actor anne --yes";
+    ledger.exits(0, resolve).await?;
+    let audit = ledger.json(0, "audit list").await?;
+    audit.row("entries", "actor=anne transaction_id=T after=HEURISTIC_ABORT")?;
+    ledger.exits(0, "audit verify").await?;
     let forged = "UPDATE covenant.audit SET item = replace(item::text, encode('anne', 'hex'), encode('bert', 'hex'))::bytea";
-    ensure!(
-        waiting.database.execute(forged, &[]).await? == 1,
-        "nothing was changed"
-    );
-    at_b("audit verify").await?.exits(1).map(drop)
+    ensure!(waiting.database.execute(forged, &[]).await? == 1);
+    ledger.exits(1, "audit verify").await.map(drop)
 }

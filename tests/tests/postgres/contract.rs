@@ -7,9 +7,8 @@ use covenant_participant::suite::{self, Samples};
 use covenant_participant::{Error, RecoveredState, Resource};
 use covenant_postgres::{Options, Postgres};
 use covenant_rules::{Decision, Floor, Lineage, Operator, Vote};
-use covenant_tests::wait_until;
 
-use super::script::*;
+use super::shop::*;
 
 /// What outsiders read.
 const STATE: &str = "SELECT count(*) || ' ' || (SELECT string_agg(item || amount, ' ' ORDER BY item) FROM shop.stock) \
@@ -39,26 +38,17 @@ async fn rows_of_branches_are_kept_to_the_floor_and_then_deleted() -> Result<()>
         floor_rows: 3,
         ..Options::default()
     };
-    let participant = shop.start_at(&shop.url, options).await?;
+    let participant = shop.start_with(&shop.url, options).await?;
     for seq in 1..=3 {
         assert_eq!(participant.prepare(branch(seq, SALE)).await?, Vote::Yes);
         participant.commit(xid(seq)).await?;
     }
-    let rows = "SELECT count(*) FROM covenant.committed";
-    assert_eq!(shop.number(rows).await?, 3);
+    let rows = "covenant.committed";
+    assert_eq!(shop.count(rows).await?, 3);
     participant.floor(Lineage(7), Floor { counter: 1, seq: 3 });
-    wait_until(
-        "rows below the floor to go",
-        std::time::Duration::from_secs(10),
-        async || {
-            let left = shop.number(rows).await?;
-            anyhow::ensure!(left == 1, "{left} are left");
-            Ok(())
-        },
-    )
-    .await?;
+    shop.wait_for_count(rows, 1).await?;
     // What took effect is known for ever, and what the floor was.
-    assert_eq!(shop.number("SELECT count(*) FROM covenant.effect").await?, 3);
+    assert_eq!(shop.count("covenant.effect").await?, 3);
     drop(participant);
     let recovered = shop.start().await?.start().await?;
     assert_eq!(recovered.floors, [(Lineage(7), Floor { counter: 1, seq: 3 })]);
@@ -99,28 +89,17 @@ async fn what_was_committed_by_hand_stays_in_doubt_whatever_is_forgotten_meanwhi
         floor_rows: 1,
         ..Options::default()
     };
-    let participant = shop.start_at(&shop.url, options()).await?;
-    for seq in 1..=3 {
-        assert_eq!(participant.prepare(branch(seq, SALE)).await?, Vote::Yes);
-    }
+    let participant = shop.start_with(&shop.url, options()).await?;
+    prepares(&participant, 1..=3, SALE).await?;
     shop.end_by_hand("COMMIT").await?;
     drop(participant);
-    let participant = shop.start_at(&shop.url, options()).await?;
+    let participant = shop.start_with(&shop.url, options()).await?;
     assert_eq!(participant.in_doubt().await?.len(), 3);
     assert_eq!(participant.prepare(branch(1, SALE)).await?, Vote::Yes);
     // The coordinator has decided all three, and expects no answer to an ABORT.
     participant.commit(xid(1)).await?;
     participant.floor(Lineage(7), Floor { counter: 1, seq: 9 });
-    let deleted = "SELECT count(*) FROM covenant.floor";
-    wait_until(
-        "the floor to pass",
-        std::time::Duration::from_secs(10),
-        async || {
-            anyhow::ensure!(shop.number(deleted).await? == 1, "it has not");
-            Ok(())
-        },
-    )
-    .await?;
+    shop.wait_for_count("covenant.floor", 1).await?;
     for _again in 0..2 {
         assert_eq!(found(&participant.abort(xid(2)).await), Some(Decision::Commit));
     }
@@ -145,15 +124,13 @@ async fn what_was_committed_by_hand_stays_in_doubt_whatever_is_forgotten_meanwhi
 async fn what_was_rolled_back_by_hand_is_told_to_its_commit() -> Result<()> {
     let shop = Shop::open().await?;
     let participant = shop.start().await?;
-    for seq in 1..=2 {
-        assert_eq!(participant.prepare(branch(seq, SALE)).await?, Vote::Yes);
-    }
+    prepares(&participant, 1..=2, SALE).await?;
     shop.end_by_hand("ROLLBACK").await?;
     assert_eq!(found(&participant.commit(xid(1)).await), Some(Decision::Abort));
     assert_eq!(found(&participant.commit(xid(1)).await), Some(Decision::Abort));
     // As it was decided: no damage, and nothing is kept.
     participant.abort(xid(2)).await?;
-    assert_eq!(shop.number("SELECT count(*) FROM covenant.heuristic").await?, 1);
+    assert_eq!(shop.count("covenant.heuristic").await?, 1);
     // An operator's order to forget it stands behind the decision, once.
     for _again in 0..2 {
         let by = Operator {
@@ -162,6 +139,6 @@ async fn what_was_rolled_back_by_hand_is_told_to_its_commit() -> Result<()> {
         };
         participant.forget_by_hand(xid(1), by).await?;
     }
-    assert_eq!(shop.number("SELECT count(*) FROM covenant.audit").await?, 2);
+    assert_eq!(shop.count("covenant.audit").await?, 2);
     Ok(())
 }

@@ -10,7 +10,7 @@ use covenant_rules::Vote;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
-use super::script::*;
+use super::shop::*;
 
 /// Steps of one branch, at most: a bound for the search of the last one.
 const MAX_STEPS: i64 = 200;
@@ -105,7 +105,7 @@ async fn a_connection_lost_at_any_step_loses_and_doubles_nothing() -> Result<()>
     let shop = Shop::open().await?;
     let line = Line::to(shop.server.server.host().join(".s.PGSQL.5432")).await?;
     let url = format!("postgresql://postgres@{}/{}", line.address, shop.name);
-    let participant = shop.start_at(&url, Default::default()).await?;
+    let participant = shop.start_at(&url).await?;
     let (mut seq, mut sales) = (0, 0);
     for how in [Cut::Before, Cut::After] {
         for commits in [true, false] {
@@ -122,9 +122,9 @@ async fn a_connection_lost_at_any_step_loses_and_doubles_nothing() -> Result<()>
                     until_known(async || participant.abort(xid(seq)).await).await;
                 }
                 let state = (
-                    shop.number("SELECT count(*) FROM shop.sale").await?,
+                    shop.count("shop.sale").await?,
                     shop.prepared().await?,
-                    shop.number("SELECT count(*) FROM covenant.announced").await?,
+                    shop.count("covenant.announced").await?,
                 );
                 assert_eq!(state, (sales, 0, 0), "{how:?} step {steps}, commits: {commits}");
                 if !line.broke() {

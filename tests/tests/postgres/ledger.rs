@@ -8,12 +8,12 @@ use covenant_participant::suite::{self, Samples};
 use covenant_participant::{Branch, Resource};
 use covenant_postgres as postgres;
 use covenant_postgres_ledger::{Bookkeeping, PostgresLedger};
-use covenant_rules::{Decision, Name, Operator, TransactionId, Vote, Xid};
+use covenant_rules::{Decision, Name, Operator, Vote, Xid};
 use covenant_tests::binary::scratch;
 use covenant_tests::chaos::dice::Dice;
 use covenant_tests::postgres::Postgres;
 
-use super::script::{read_text, xid};
+use super::shop::{branch, read_text, xid};
 
 /// The steps of the comparison; half of them are new branches.
 const STEPS: u64 = 400;
@@ -188,10 +188,8 @@ async fn play(seed: u64, participant: &impl Resource, ledger: &impl Served) -> R
                 let of = if again { done[dice.below(done.len())] } else { seq };
                 let branch = Branch {
                     xid: xid(seq),
-                    transaction_id: TransactionId::new(&format!("T{of}"))?,
-                    operation: encode(&any_operation(&mut dice)).into(),
                     position: seq,
-                    trace: covenant_rules::Trace::default(),
+                    ..branch(of, encode(&any_operation(&mut dice)))
                 };
                 let vote = participant.prepare(branch).await?;
                 if vote == Vote::Yes {
@@ -269,13 +267,6 @@ async fn many_branches_are_in_doubt_on_one_account_as_long_as_they_fit() -> Resu
     let server = Postgres::shared()?;
     let ledger = open(&server.database("hot").await?).await?;
     let participant = ledger.participant();
-    let branch = |seq: u64, operation: Vec<u8>| Branch {
-        xid: xid(seq),
-        transaction_id: TransactionId::new(&format!("T{seq}")).unwrap(),
-        operation: operation.into(),
-        position: 1,
-        trace: covenant_rules::Trace::default(),
-    };
     for seq in 1..=10 {
         assert_eq!(
             participant.prepare(branch(seq, pay("alice", "bob", 100))).await?,
@@ -302,4 +293,21 @@ async fn many_branches_are_in_doubt_on_one_account_as_long_as_they_fit() -> Resu
         (1000, 0, 1000)
     );
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_figures_rise_with_what_is_written() -> Result<()> {
+    let server = Postgres::shared()?;
+    let ledger = open(&server.database("figures").await?).await?;
+    let counts_forces = !covenant_postgres_server::Installed::find()?
+        .version
+        .contains(") 13.");
+    let before = ledger.figures().await?;
+    // Each reading is a forced write itself; the server publishes its counts about once a second.
+    covenant_tests::eventually(async || {
+        let now = ledger.figures().await?;
+        anyhow::ensure!(now.bytes > before.bytes && (now.forces > before.forces) == counts_forces);
+        Ok(())
+    })
+    .await
 }

@@ -11,9 +11,10 @@
 mod by_hand;
 mod contract;
 mod cuts;
+mod hosts;
 mod ledger;
 mod processes;
-mod script;
 mod server;
+mod shop;
 mod starts;
 mod traps;

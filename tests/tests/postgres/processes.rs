@@ -3,15 +3,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
 use covenant_client::Outcome;
 use covenant_tests::checks::{Caller, Told};
-use covenant_tests::cluster::{LEDGER_B, PATIENCE, Plan, QUIET_TIMEOUT};
 use covenant_tests::postgres::{Postgres, SETTINGS, connect};
-use covenant_tests::process::covenant;
-use covenant_tests::{Transfer, Who, wait_until};
+use covenant_tests::prelude::*;
 use tokio::task::JoinSet;
 
 /// The callers while the database is killed, and how often it is.
@@ -55,9 +51,8 @@ async fn transfers_go_both_ways_between_a_journal_and_a_database() -> Result<()>
         assert_eq!(world.account("bob")?.posted, 70_000);
         // The command shows it like any other ledger.
         let url = cluster.ledger_b.url();
-        let entries = covenant(&["entries", "--ledger", &url, "--account", "bob"])
-            .await?
-            .exits(0)?;
+        let entries = covenant(format!("entries --ledger {url} --account bob"));
+        let entries = entries.exits(0).await?;
         assert_eq!(entries.stdout.lines().count(), 3, "{}", entries.stdout);
         cluster.stop_and_check_logs().await?;
     }
@@ -89,15 +84,10 @@ async fn every_crash_point_of_the_process_is_survived() -> Result<()> {
 }
 
 async fn survive(server: &Postgres, name: &str, point: &str, amount: i64) -> Result<()> {
-    let armed = format!("{point}:T");
-    let mut cluster = plan(server, name, &[Who::LedgerB])
-        .await?
-        .with(Who::LedgerB, |launch| launch.crash_at(armed))
-        .start()
-        .await?;
+    let plan = plan(server, name, &[Who::LedgerB]).await?;
+    let mut cluster = plan.crash_at(Who::LedgerB, &format!("{point}:T")).start().await?;
     let transfer = Transfer::new("T", amount);
-    let (client, sent) = (cluster.client().clone(), transfer.transaction());
-    let caller = tokio::spawn(async move { client.execute(&sent, PATIENCE).await });
+    let caller = cluster.send(transfer.transaction());
     cluster.ledger_b.died_at(point).await?;
     // The next start dies while it looks at what was left, if something was; the one after that ends it.
     let again = cluster.ledger_b.launch().plain().crash_at("p.start.synced");

@@ -253,8 +253,10 @@ impl Served for PostgresLedger {
         let figures = match major.first().map_or(0, |row| row.get::<_, i32>(0)) {
             ..=13 => "SELECT 0::bigint, 0::bigint, (pg_current_wal_lsn() - '0/0')::bigint",
             14..=17 => "SELECT wal_sync, wal_records, wal_bytes::bigint FROM pg_stat_wal",
-            18.. => "SELECT (SELECT coalesce(sum(fsyncs), 0)::bigint FROM pg_stat_io WHERE object = 'wal'), \
-                 wal_records, wal_bytes::bigint FROM pg_stat_wal",
+            18.. => {
+                "SELECT (SELECT coalesce(sum(fsyncs), 0)::bigint FROM pg_stat_io WHERE object = 'wal'), \
+                 wal_records, wal_bytes::bigint FROM pg_stat_wal"
+            }
         };
         let rows = query(&connection, figures, &[]).await?;
         commit(connection).await?;

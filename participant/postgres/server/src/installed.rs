@@ -35,7 +35,8 @@ impl Installed {
         };
         let server = programs.join("postgres");
         let version = Command::new(&server).arg("--version").output();
-        let version = version.map_err(|error| Error::NotInstalled(format!("{}: {error}", server.display())))?;
+        let version =
+            version.map_err(|error| Error::NotInstalled(format!("{}: {error}", server.display())))?;
         let run_as = if rustix::process::geteuid().is_root() {
             let user = user("postgres")
                 .ok_or_else(|| Error::NotInstalled("there is no user postgres".to_owned()))?;

@@ -13,7 +13,9 @@ pub use server::{START_TIMEOUT, Server};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// PostgreSQL is not on this machine, or is too old.
-    #[error("{0}; PostgreSQL 13 or later is needed: apt-get install postgresql, or set PG_BINDIR to its programs")]
+    #[error(
+        "{0}; PostgreSQL 13 or later is needed: apt-get install postgresql, or set PG_BINDIR to its programs"
+    )]
     NotInstalled(String),
     /// The operating system refused something.
     #[error("PostgreSQL's server: {0}")]

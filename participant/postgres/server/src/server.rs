@@ -188,7 +188,8 @@ impl Server {
                 .command(program)
                 .arg("--host")
                 .arg(self.sockets.path())
-.args(["--port", self.port()]).args(["--quiet", "--dbname=postgres", "--username=postgres"])
+                .args(["--port", self.port()])
+                .args(["--quiet", "--dbname=postgres", "--username=postgres"])
                 .current_dir(self.sockets.path())
                 .status()?;
             if asked.success() {

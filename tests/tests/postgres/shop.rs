@@ -1,13 +1,14 @@
 //! A participant whose operations are SQL as text, and the database around it.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::Result;
 use covenant_participant::{Branch, Resource};
 use covenant_postgres::{Answer, Connection, Error, Options, Postgres, Schema, Work, sql};
 use covenant_rules::{Incarnation, Lineage, Name, NoReason, TransactionId, Vote, Xid};
 use covenant_tests::postgres::{Postgres as Server, connect};
+use covenant_tests::prelude::{Result, bail, contains, ensure, eventually};
 use tokio_postgres::Client;
 
 const SHOP: Schema = Schema {
@@ -24,6 +25,9 @@ pub(crate) const SALE: &str = "INSERT INTO shop.sale (item) VALUES ('pen')";
 
 /// Takes one pen: the row is locked until the branch ends.
 pub(crate) const TAKE_PEN: &str = "UPDATE shop.stock SET amount = amount - 1 WHERE item = 'pen'";
+
+pub(crate) const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                                       WHERE datname = current_database() AND application_name = 'covenant'";
 
 /// An operation is a statement on each line. One that begins with `swallow ` has its error ignored, one with `outside ` is run on
 /// a connection of its own, and an operation that is a SELECT changes nothing.
@@ -70,7 +74,16 @@ impl Shop {
         Self::on(Server::shared()?).await
     }
 
-    pub(crate) async fn on(server: Arc<Server>) -> Result<Self> {
+    /// On a server of its own, which the test may stop.
+    pub(crate) async fn alone(settings: &[&str]) -> Result<Self> {
+        Self::on(Server::new(settings)?.into()).await
+    }
+
+    pub(crate) fn server(&mut self) -> &mut covenant_postgres_server::Server {
+        &mut Arc::get_mut(&mut self.server).unwrap().server
+    }
+
+    async fn on(server: Arc<Server>) -> Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let name = format!("shop_{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let url = server.database(&name).await?;
@@ -84,19 +97,34 @@ impl Shop {
 
     /// Its participant, as a new start.
     pub(crate) async fn start(&self) -> Result<Postgres<Script>, Error> {
-        self.start_at(&self.url, Options::default()).await
+        self.start_at(&self.url).await
     }
 
-    /// The same by another address or with other options.
-    pub(crate) async fn start_at(&self, url: &str, options: Options) -> Result<Postgres<Script>, Error> {
+    pub(crate) async fn start_at(&self, url: &str) -> Result<Postgres<Script>, Error> {
+        self.start_with(url, Options::default()).await
+    }
+
+    pub(crate) async fn start_with(&self, url: &str, options: Options) -> Result<Postgres<Script>, Error> {
         let outside = self.client().await.map_err(|error| Error::Work(error.into()))?;
         let name = Name::new("shop").map_err(|error| Error::Work(error.into()))?;
         Postgres::open(url, &name, Script { outside }, options).await
     }
 
-    /// One number.
-    pub(crate) async fn number(&self, query: &str) -> Result<i64> {
-        Ok(self.client().await?.query_one(query, &[]).await?.get(0))
+    pub(crate) async fn run(&self, statements: &str) -> Result<()> {
+        Ok(self.client().await?.batch_execute(statements).await?)
+    }
+
+    pub(crate) async fn count(&self, rows: &str) -> Result<i64> {
+        let count = format!("SELECT count(*) FROM {rows}");
+        Ok(self.client().await?.query_one(&count, &[]).await?.get(0))
+    }
+
+    pub(crate) async fn wait_for_count(&self, rows: &str, count: i64) -> Result<()> {
+        eventually(async || {
+            ensure!(self.count(rows).await? == count);
+            Ok(())
+        })
+        .await
     }
 
     /// Ends all transactions that are prepared in it, as somebody may who knows nothing of their coordinator.
@@ -112,7 +140,7 @@ impl Shop {
 
     /// How many transactions are prepared in it.
     pub(crate) async fn prepared(&self) -> Result<i64> {
-        self.number("SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()")
+        self.count("pg_prepared_xacts WHERE database = current_database()")
             .await
     }
 }
@@ -127,35 +155,35 @@ pub(crate) fn xid(seq: u64) -> Xid {
 }
 
 /// A branch of a transaction of its own.
-pub(crate) fn branch(seq: u64, operation: &str) -> Branch {
+pub(crate) fn branch(seq: u64, operation: impl AsRef<[u8]>) -> Branch {
     Branch {
         xid: xid(seq),
         transaction_id: TransactionId::new(&format!("T{seq}")).unwrap(),
-        operation: operation.as_bytes().into(),
+        operation: operation.as_ref().into(),
         position: 1,
         trace: covenant_rules::Trace::default(),
     }
 }
 
-/// The code of a NO, or what it was instead.
-pub(crate) async fn refused(participant: &Postgres<Script>, branch: &Branch) -> Result<NoReason> {
-    match participant.prepare(branch.clone()).await? {
-        Vote::No(reason) => Ok(reason),
-        vote => anyhow::bail!("{vote:?}, not NO"),
+/// Each of these attempts votes YES.
+pub(crate) async fn prepares(at: &impl Resource, seqs: RangeInclusive<u64>, operation: &str) -> Result<()> {
+    for seq in seqs {
+        ensure!(at.prepare(branch(seq, operation)).await? == Vote::Yes);
+    }
+    Ok(())
+}
+
+/// The vote is a NO with this code and these words.
+pub(crate) async fn refused(at: &impl Resource, seq: u64, operation: &str, why: [&str; 2]) -> Result<()> {
+    match at.prepare(branch(seq, operation)).await? {
+        Vote::No(reason) if &*reason.code == why[0] => contains(&reason.detail, &why[1..]),
+        vote => bail!("{operation}: {vote:?}"),
     }
 }
 
-/// One text of a database. The suite asks from a function that cannot wait, so a thread with a runtime of its own does.
+/// One text of a database, for the suite, which asks from a function that cannot await.
 pub(crate) fn read_text(url: &str, query: &str) -> String {
-    let (url, query) = (url.to_owned(), query.to_owned());
-    let reading = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        runtime.block_on(async {
-            let row = connect(&url).await?.query_one(&query, &[]).await?;
-            Ok::<String, anyhow::Error>(row.get(0))
-        })
-    });
-    reading.join().unwrap().unwrap()
+    let reading = async { connect(url).await.unwrap().query_one(query, &[]).await };
+    let row = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(reading));
+    row.unwrap().get(0)
 }
