@@ -1,4 +1,4 @@
-//! Accounts: their names, their currencies, their balances.
+//! Defines an account, its name and its currency.
 //!
 //! An account has one currency and a balance in its minor units. Beside what is *posted* stands what prepared
 //! branches hold: *pending debits*, which are not available any more, and *pending credits*, which are not
@@ -181,14 +181,19 @@ pub struct Account {
 
 impl Account {
     pub(crate) fn empty(currency: Currency) -> Self {
+        Self::stored(currency, 0, false, None)
+    }
+
+    /// As a checkpoint stores it: without holds.
+    pub(crate) fn stored(currency: Currency, posted: i64, closed: bool, last_entry: Option<u64>) -> Self {
         Self {
             currency,
-            posted: 0,
+            posted,
             pending_debit: 0,
             pending_credit: 0,
             floors: Vec::new(),
-            closed: false,
-            last_entry: None,
+            closed,
+            last_entry,
         }
     }
 

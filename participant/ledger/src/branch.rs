@@ -1,8 +1,9 @@
-//! One branch as the log knows it: prepared, or a tombstone. An aborted one leaves nothing.
+//! Defines the stored state of one branch: prepared, committed or decided by hand. An aborted one leaves nothing.
 
 use std::sync::Arc;
 
-use covenant_rules::{Decision, Operator, TransactionId, UnixMillis, Xid};
+use covenant_participant::RecoveredState;
+use covenant_rules::{Decision, TransactionId, UnixMillis, Xid};
 
 use crate::operation::Movements;
 use crate::record::{ByHand, Prepared, Record};
@@ -14,15 +15,10 @@ pub(crate) enum Phase {
     Prepared(Arc<Prepared>),
     /// A tombstone (P17).
     Committed { committed_at: UnixMillis },
-    /// Decided by hand (P18); once forgotten, a tombstone (P20).
-    ByHand {
-        commit: bool,
-        by: Operator,
-        at: UnixMillis,
-        forgotten: bool,
-        /// The operation, if it was not done: whoever settles the damage needs it. Empty if it is not known.
-        withheld: Arc<[u8]>,
-    },
+    /// Decided by hand (P18).
+    ByHand(Box<ByHand>),
+    /// Decided by hand and forgotten: a tombstone (P20).
+    Forgotten(Box<ByHand>),
 }
 
 /// One branch that the log still knows.
@@ -46,64 +42,68 @@ pub struct PreparedBranch<'a> {
 }
 
 impl Branch {
-    /// What a checkpoint stores of it.
-    pub(crate) fn records(&self, xid: Xid) -> impl Iterator<Item = Record> + use<> {
-        let transaction_id = self.transaction_id.clone();
-        let mut forgotten_too = None;
-        let record = match &self.phase {
-            Phase::Prepared(prepared) => Record::Prepared(Arc::clone(prepared)),
-            Phase::Committed { committed_at } => Record::Committed {
-                xid,
-                transaction_id,
-                committed_at: *committed_at,
-            },
-            Phase::ByHand {
-                commit,
-                by,
-                at,
-                forgotten,
-                withheld,
-            } => {
-                forgotten_too = forgotten.then_some(Record::Forgotten(xid));
-                Record::Heuristic(ByHand {
-                    xid,
-                    transaction_id,
-                    commit: *commit,
-                    by: by.clone(),
-                    at: *at,
-                    withheld: Arc::clone(withheld),
-                })
-            }
-        };
-        std::iter::once(record).chain(forgotten_too)
+    pub(crate) fn new(transaction_id: &TransactionId, phase: Phase) -> Self {
+        Self {
+            transaction_id: transaction_id.clone(),
+            phase,
+        }
     }
 
-    /// What was decided by hand, if anything was.
-    pub(crate) fn by_hand(&self) -> Option<Decision> {
-        match self.phase {
-            Phase::ByHand { commit: true, .. } => Some(Decision::Commit),
-            Phase::ByHand { commit: false, .. } => Some(Decision::Abort),
+    /// What a checkpoint stores of it.
+    pub(crate) fn records(&self, xid: Xid) -> impl Iterator<Item = Record> + use<> {
+        let record = match &self.phase {
+            Phase::Prepared(prepared) => Record::Prepared(Arc::clone(prepared)),
+            Phase::Committed { committed_at } => {
+                Record::Committed(xid, self.transaction_id.clone(), *committed_at)
+            }
+            Phase::ByHand(by_hand) | Phase::Forgotten(by_hand) => Record::Heuristic(*by_hand.clone()),
+        };
+        let is_forgotten = matches!(self.phase, Phase::Forgotten(_));
+        std::iter::once(record).chain(is_forgotten.then_some(Record::Forgotten(xid)))
+    }
+
+    pub(crate) fn prepared(&self) -> Option<&Arc<Prepared>> {
+        match &self.phase {
+            Phase::Prepared(prepared) => Some(prepared),
+            _ => None,
+        }
+    }
+
+    /// The decision by hand, forgotten or not.
+    pub(crate) fn by_hand(&self) -> Option<&ByHand> {
+        match &self.phase {
+            Phase::ByHand(by_hand) | Phase::Forgotten(by_hand) => Some(by_hand),
             Phase::Prepared(_) | Phase::Committed { .. } => None,
         }
     }
 
     /// Whether a floor above it may drop it (section 6).
     pub(crate) fn is_tombstone(&self) -> bool {
-        match self.phase {
-            Phase::Committed { .. } => true,
-            Phase::ByHand { forgotten, .. } => forgotten,
-            Phase::Prepared(_) => false,
+        matches!(self.phase, Phase::Committed { .. } | Phase::Forgotten(_))
+    }
+
+    /// Its state for the SDK.
+    pub(crate) fn recovered(&self) -> RecoveredState {
+        match &self.phase {
+            Phase::Prepared(prepared) => RecoveredState::Prepared {
+                operation: Arc::clone(&prepared.operation),
+            },
+            Phase::Committed { .. } => RecoveredState::Committed,
+            Phase::ByHand(by_hand) => RecoveredState::Heuristic(by_hand.what),
+            Phase::Forgotten(by_hand) => RecoveredState::Forgotten {
+                committed: by_hand.what == Decision::Commit,
+            },
         }
     }
 
-    /// Where it stands, in the words of section 4.
+    /// Its state in the words of section 4.
     pub(crate) fn state_name(&self) -> &'static str {
         match &self.phase {
             Phase::Prepared(_) => "PREPARED",
             Phase::Committed { .. } => "COMMITTED",
-            Phase::ByHand { forgotten: true, .. } => "FORGOTTEN",
-            Phase::ByHand { commit: true, .. } => "HEURISTIC_COMMIT",
-            Phase::ByHand { commit: false, .. } => "HEURISTIC_ABORT",
+            Phase::Forgotten(_) => "FORGOTTEN",
+            Phase::ByHand(by_hand) if by_hand.what == Decision::Commit => "HEURISTIC_COMMIT",
+            Phase::ByHand(_) => "HEURISTIC_ABORT",
         }
     }
 }

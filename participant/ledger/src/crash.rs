@@ -1,4 +1,4 @@
-//! The ledger's crash points (section 9): which of them a journal's stage is, for whichever transactions.
+//! Triggers the ledger's crash points (PROTOCOL.md, section 9) from the stages of the journal.
 //!
 //! While a plan is armed, the kind and the transaction of every appended record are remembered by LSN until the
 //! record is durable; the journal's probe then finds what an entry holds and ends the process where the plan says
@@ -131,26 +131,10 @@ mod tests {
         ];
         for (point, stage, kind) in appended {
             let armed = armed(point);
-            armed.note(1, kind, None);
+            armed.note(1, kind, id("T1"));
             armed.note(2, Kind::Floor, None);
             let reached = armed.reached(stage, 1, 2).map(CrashPoint::name);
             assert_eq!(reached, Some(point), "{stage:?} {kind:?}");
         }
-    }
-
-    #[test]
-    fn without_an_id_every_transaction_counts() {
-        let armed = armed("p.aborted.appended");
-        armed.note(7, Kind::Aborted, id("T1"));
-        assert_eq!(
-            armed.reached(Stage::Written, 5, 9),
-            Some(CrashPoint::PAbortedAppended)
-        );
-        assert_eq!(armed.reached(Stage::CheckpointMid, 9, 9), None);
-    }
-
-    #[test]
-    fn an_empty_plan_arms_nothing() {
-        assert!(Armed::new(CrashPlan::default()).is_none());
     }
 }

@@ -1,10 +1,10 @@
-//! Effects: what each transaction did to a ledger, for whoever compares that with the coordinator's outcomes.
+//! Lists what each transaction did to the ledger, for `covenant reconcile`.
 //!
 //! An effect is one entry with all its lines. What is told is durable, and stays so: entries are never changed.
 
 use covenant_rules::{TransactionId, UnixMillis, Xid};
 
-use crate::branch::Phase;
+use crate::branch::Branch;
 use crate::entry::{Entry, Line};
 use crate::error::Error;
 use crate::folded::Folded;
@@ -88,15 +88,14 @@ impl Ledger {
                 page.effects
                     .extend(effect.filter(|effect| effect.transaction_id == *transaction_id));
             }
-            let branch = folded.state.branches.get(xid).map(|branch| &branch.phase);
-            if let Some(Phase::ByHand { withheld, at, .. }) = branch
-                && let Ok(movements) = wire::movements(withheld)
+            if let Some(by_hand) = folded.state.branches.get(xid).and_then(Branch::by_hand)
+                && let Ok(movements) = wire::movements(&by_hand.withheld)
             {
                 page.withheld.push(Effect {
                     xid: *xid,
                     transaction_id: transaction_id.clone(),
                     movements: movements.movements,
-                    prepared_at: *at,
+                    prepared_at: by_hand.at,
                 });
             }
         }

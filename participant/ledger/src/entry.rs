@@ -1,4 +1,4 @@
-//! Entries: what the ledger keeps for ever of every committed branch and every opening.
+//! Encodes and decodes entries, the permanent record of each committed branch and each opened account.
 //!
 //! An entry has one line per account, and the amounts of one currency add up to 0. It is one item of the journal's
 //! archive; its number there is its name. Each line names the account's previous entry, so that the entries
@@ -39,7 +39,7 @@ pub struct Entry {
 
 /// An entry as a record has just made it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Made {
+pub(crate) struct NewEntry {
     /// As [`Entry::cause`].
     pub(crate) cause: Option<(Xid, TransactionId)>,
     /// The archive item.

@@ -3,7 +3,7 @@
 use covenant_rules::{Lsn, Name, TransactionId, Xid};
 
 use crate::account::AccountName;
-use crate::accounts::{CloseRefusal, OpenRefusal};
+use crate::books::{CloseRefusal, OpenRefusal};
 
 /// Why a ledger could not be opened, changed or read.
 #[derive(Debug, thiserror::Error)]

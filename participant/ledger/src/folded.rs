@@ -1,4 +1,4 @@
-//! The folded side: the same state over durable records only, for outsiders and for checkpoints.
+//! Keeps a second copy of the state with durable records only, for readers and checkpoints.
 //!
 //! It lags behind the live side by what is not durable yet, so nothing it shows can be lost by a crash
 //! (section 4), and a checkpoint taken from it is never a fold of the live machine (section 2). Entries since
@@ -48,12 +48,8 @@ impl Folded {
     /// Takes the next durable record, and the entry that it made at the live side.
     pub(crate) fn take(&mut self, Appended { lsn, record, entry }: Appended) -> Result<(), Error> {
         assert!(lsn == self.lsn + 1, "record {lsn} does not follow {}", self.lsn);
-        self.state
-            .apply(&record, Source::Folded)
-            .map_err(|inconsistent| Error::Record {
-                lsn: Some(lsn),
-                why: inconsistent.0,
-            })?;
+        let applied = self.state.apply(&record, Source::Folded);
+        applied.map_err(|why| Error::Record { lsn: Some(lsn), why })?;
         self.lsn = lsn;
         self.waiting.extend(entry);
         while self.first < self.archive.end() && self.waiting.pop_front().is_some() {

@@ -8,12 +8,13 @@
 //! ([`Refusal`]).
 //!
 //! [`Ledger`] is a `covenant_participant::Resource`; [`LedgerService`] shows and opens accounts, also
-//! those of a ledger that is kept elsewhere ([`Served`]). Outsiders are
-//! told only what is durable. What a ledger leaves out: interest, currencies' exchange, and any authority over
+//! those of a ledger that is kept elsewhere ([`Backend`]). Readers
+//! see only what is durable. What a ledger leaves out: interest, currencies' exchange, and any authority over
 //! who may move what.
 
 mod account;
-mod accounts;
+mod backend;
+mod books;
 mod branch;
 mod crash;
 mod effect;
@@ -24,17 +25,16 @@ mod live;
 mod log;
 mod operation;
 mod page;
+mod payload;
 mod read;
 mod record;
 mod refusal;
 mod resource;
-mod served;
 mod service;
 pub mod simulated;
 mod state;
 mod status;
 mod store;
-mod stored;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -42,7 +42,10 @@ mod wire;
 pub use account::{
     Account, AccountName, Currency, MAX_ACCOUNT_NAME_BYTES, NameError, OpenSpec, OpenSpecError,
 };
-pub use accounts::{Books, CloseRefusal, MAX_ACCOUNTS, OpenRefusal, Posted};
+/// The former name of [`Backend`].
+pub use backend::Backend as Served;
+pub use backend::{Backend, EntryPage, Figures};
+pub use books::{Books, CloseRefusal, MAX_ACCOUNTS, OpenRefusal, Posted};
 pub use branch::PreparedBranch;
 pub use covenant_codec::AuditLink;
 pub use effect::{Effect, EffectPage, MAX_ATTEMPTS};
@@ -52,7 +55,6 @@ pub use operation::{Assertion, Direction, Leg, MAX_ASSERTIONS, MAX_LEGS, Movemen
 pub use read::{Held, Hold, HoldPlace};
 pub use record::Quarantined;
 pub use refusal::Refusal;
-pub use served::{EntryPage, Figures, Served};
 pub use service::LedgerService;
 pub use store::{CHECKPOINT_BYTES, CHECKPOINT_RECORDS, Clock, Ledger, Options};
 pub use wire::{decode, encode};

@@ -1,4 +1,4 @@
-//! The live side: what validation and holds see, ahead of what is durable.
+//! Validates new work and appends its records, against a state that includes what is not durable yet.
 //!
 //! In a ledger everything here happens under one lock, which is never held during a force: validate, change the state, append. So
 //! append order is the order of changes of state (section 2). Each appended record also waits here for the folded
@@ -20,23 +20,26 @@ use covenant_rules::{
 
 use crate::account::{AccountName, OpenSpec};
 use crate::branch::{Branch, Phase};
-use crate::entry::{Entry, Made};
+use crate::entry::{Entry, NewEntry};
 use crate::error::Error;
 use crate::log::{Backlog, JournalLog, Log};
 use crate::operation::Movements;
 use crate::record::{ByHand, Prepared, Record};
 use crate::refusal::Refusal;
-use crate::state::{Inconsistent, Source, State};
+use crate::state::{Source, State};
 use crate::wire;
 
 /// Tombstones after which a floor is recorded: a record for every frame would be too many.
 pub(crate) const FLOOR_TOMBSTONES: usize = 256;
 
 /// A vote, and the record that must be durable before it leaves.
-#[derive(Debug)]
-pub(crate) enum Voted {
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Voted {
+    /// YES, once this record is durable.
     Yes(Lsn),
+    /// READ_ONLY, once this record is durable.
     ReadOnly(Lsn),
+    /// NO, at once.
     No(Refusal),
 }
 
@@ -142,18 +145,14 @@ impl<L: Log> Live<L> {
                     .quarantine(lsn, damaged.head.as_ref(), damaged.why, &damaged.bytes, source)
             }
         };
-        let made = taken.map_err(|Inconsistent(why)| Error::Record { lsn, why })?;
+        let made = taken.map_err(|why| Error::Record { lsn, why })?;
         Ok(made.map(|made| self.note(made)))
     }
 
     /// The end of a replay: refuses a branch whose holds cannot be told.
     pub(crate) fn replayed(&mut self) -> Result<(), Error> {
         // Else starts that each make few tombstones would never record a floor.
-        let tombstones = self
-            .state
-            .branches
-            .values()
-            .filter(|branch| branch.is_tombstone());
+        let tombstones = self.state.branches.values().filter(|one| one.is_tombstone());
         self.tombstones = tombstones.count();
         match self.state.unreadable.iter().next() {
             None => Ok(()),
@@ -188,11 +187,7 @@ impl<L: Log> Live<L> {
             return Err(Error::OtherName { found, asked });
         }
         if created || (self.state.name.is_none() && asked.is_some()) {
-            self.append(Record::Lineage {
-                lineage,
-                made_at,
-                name: asked,
-            })?;
+            self.append(Record::Lineage(lineage, made_at, asked))?;
         }
         Ok(lineage)
     }
@@ -208,7 +203,7 @@ impl<L: Log> Live<L> {
     }
 
     /// Notes the cause of the entry that the state has just made, and gives its item.
-    fn note(&mut self, Made { cause, item }: Made) -> Vec<u8> {
+    fn note(&mut self, NewEntry { cause, item }: NewEntry) -> Vec<u8> {
         let index = self.state.entries - 1;
         assert!(
             index == self.recent.first + self.recent.causes.len() as u64,
@@ -235,15 +230,10 @@ impl<L: Log> Live<L> {
     pub(crate) fn append(&mut self, record: Record) -> Result<Lsn, Error> {
         let lsn = self.log.next_lsn();
         self.log.note(&record, &self.state);
-        let made = self
-            .state
-            .apply(&record, Source::Checked)
-            .map_err(|inconsistent| Error::Record {
-                lsn: Some(lsn),
-                why: inconsistent.0,
-            })?;
+        let applied = self.state.apply(&record, Source::Checked);
+        let made = applied.map_err(|why| Error::Record { lsn: Some(lsn), why })?;
         let entry = made.map(|made| self.note(made));
-        self.tombstones += usize::from(matches!(record, Record::Committed { .. } | Record::Forgotten(_)));
+        self.tombstones += usize::from(matches!(record, Record::Committed(..) | Record::Forgotten(_)));
         self.appended = self.log.append(&record);
         assert!(
             self.appended == lsn,
@@ -263,9 +253,7 @@ impl<L: Log> Live<L> {
                 Phase::Prepared(prepared) if prepared.operation == asked.operation => {
                     Ok(Voted::Yes(self.appended))
                 }
-                Phase::Prepared(_) | Phase::Committed { .. } | Phase::ByHand { .. } => {
-                    Err(wrong_state(xid, branch, "prepare this operation"))
-                }
+                _ => Err(wrong_state(xid, branch, "prepare this operation")),
             };
         }
         if let Some(effect) = self.effect_of(&asked.transaction_id)? {
@@ -307,13 +295,9 @@ impl<L: Log> Live<L> {
             Phase::Committed { .. } => Ok(self.appended),
             Phase::Prepared(_) => {
                 let transaction_id = branch.transaction_id.clone();
-                self.append(Record::Committed {
-                    xid,
-                    transaction_id,
-                    committed_at: at,
-                })
+                self.append(Record::Committed(xid, transaction_id, at))
             }
-            Phase::ByHand { .. } => Err(wrong_state(xid, branch, "commit")),
+            Phase::ByHand(_) | Phase::Forgotten(_) => Err(wrong_state(xid, branch, "commit")),
         }
     }
 
@@ -324,7 +308,7 @@ impl<L: Log> Live<L> {
         };
         match &branch.phase {
             Phase::Prepared(_) => self.append(Record::Aborted(xid)).map(drop),
-            Phase::Committed { .. } | Phase::ByHand { .. } => Err(wrong_state(xid, branch, "abort")),
+            _ => Err(wrong_state(xid, branch, "abort")),
         }
     }
 
@@ -336,17 +320,17 @@ impl<L: Log> Live<L> {
         by: Operator,
         at: UnixMillis,
     ) -> Result<Lsn, Error> {
-        let commit = what == Decision::Commit;
         let branch = self.state.branches.get(&xid).ok_or(Error::UnknownBranch(xid))?;
-        match &branch.phase {
-            Phase::Prepared(_) => {}
-            Phase::ByHand { commit: known, .. } if *known == commit => return Ok(self.appended),
-            Phase::ByHand { .. } | Phase::Committed { .. } => {
-                return Err(wrong_state(xid, branch, "be decided so by hand"));
-            }
+        if branch.by_hand().is_some_and(|before| before.what == what) {
+            return Ok(self.appended);
+        }
+        if branch.prepared().is_none() {
+            return Err(wrong_state(xid, branch, "be decided so by hand"));
         }
         let transaction_id = branch.transaction_id.clone();
-        if commit && let Some(effect) = self.effect_of(&transaction_id)? {
+        if what == Decision::Commit
+            && let Some(effect) = self.effect_of(&transaction_id)?
+        {
             return Err(Error::SecondEffect {
                 xid,
                 transaction_id,
@@ -356,7 +340,7 @@ impl<L: Log> Live<L> {
         self.append(Record::Heuristic(ByHand {
             xid,
             transaction_id,
-            commit,
+            what,
             by,
             at,
             withheld: Arc::default(),
@@ -369,8 +353,8 @@ impl<L: Log> Live<L> {
             return Ok(self.appended);
         };
         match &branch.phase {
-            Phase::ByHand { forgotten: true, .. } => Ok(self.appended),
-            Phase::ByHand { forgotten: false, .. } => self.append(Record::Forgotten(xid)),
+            Phase::Forgotten(_) => Ok(self.appended),
+            Phase::ByHand(_) => self.append(Record::Forgotten(xid)),
             Phase::Prepared(_) | Phase::Committed { .. } => Err(wrong_state(xid, branch, "be forgotten")),
         }
     }
@@ -380,9 +364,9 @@ impl<L: Log> Live<L> {
         let before = self.appended;
         let lsn = self.forget(xid)?;
         if let Some(branch) = self.state.branches.get(&xid).filter(|_| lsn != before)
-            && let Some(what) = branch.by_hand()
+            && let Some(by_hand) = branch.by_hand()
         {
-            let order = forgotten_by_hand(at, by, &branch.transaction_id, xid, what);
+            let order = forgotten_by_hand(at, by, &branch.transaction_id, xid, by_hand.what);
             self.log.keep(order);
         }
         Ok(lsn)
@@ -396,11 +380,7 @@ impl<L: Log> Live<L> {
         }
         self.state.books.check_open(spec)?;
         self.refuse_backlog()?;
-        self.append(Record::AccountOpened {
-            spec: spec.clone(),
-            at,
-        })
-        .map(Some)
+        self.append(Record::AccountOpened(spec.clone(), at)).map(Some)
     }
 
     /// Closes an account; again for one that is closed.
@@ -425,7 +405,7 @@ impl<L: Log> Live<L> {
             return Ok(());
         }
         self.tombstones = 0;
-        self.append(Record::Floor { lineage, floor }).map(drop)
+        self.append(Record::Floor(lineage, floor)).map(drop)
     }
 
     fn refuse_backlog(&self) -> Result<(), Error> {

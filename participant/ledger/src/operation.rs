@@ -1,4 +1,4 @@
-//! What a branch asks of a ledger: legs and assertions, and what they come to.
+//! Defines the operation of a branch and computes its net effect on each account.
 //!
 //! A leg takes an amount from an account or gives it one. An assertion says that an account has at least so much
 //! available. [`Movements`] is the whole effect of an operation on this ledger, one signed amount per account, with

@@ -1,8 +1,6 @@
-//! Pages of lists: sizes and tokens, which come from outside and are checked.
+//! Checks page sizes, and reads and writes page tokens.
 //!
 //! A token says where the next page begins and nothing else, so that it outlives a restart.
-
-use std::fmt::Write as _;
 
 use covenant_rules::Xid;
 
@@ -65,7 +63,7 @@ pub(crate) fn read_entry(token: &str) -> Option<u64> {
 }
 
 /// Where a page of effects begins: its bytes in hexadecimal.
-pub(crate) fn read_effect(token: &str) -> Option<Vec<u8>> {
+pub(crate) fn read_hex(token: &str) -> Option<Vec<u8>> {
     let digits = token.as_bytes().chunks(2);
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     digits
@@ -73,38 +71,26 @@ pub(crate) fn read_effect(token: &str) -> Option<Vec<u8>> {
         .collect()
 }
 
-/// The inverse of [`read_effect`].
-pub(crate) fn write_effect(place: &[u8]) -> String {
+/// The inverse of [`read_hex`].
+pub(crate) fn write_hex(place: &[u8]) -> String {
     place.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Behind which hold a page begins: since, xid in hexadecimal, line.
 pub(crate) fn read_hold(token: &str) -> Option<HoldPlace> {
-    let mut parts = token.split('.');
-    let (since, hex, line) = (parts.next()?, parts.next()?, parts.next()?);
-    let mut bytes = [0; 40];
-    if hex.len() != 2 * bytes.len() || parts.next().is_some() {
-        return None;
-    }
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(hex.get(2 * at..2 * at + 2)?, 16).ok()?;
-    }
+    let (since, rest) = token.split_once('.')?;
+    let (xid, line) = rest.split_once('.')?;
     Some(HoldPlace {
         since: since.parse().ok()?,
-        xid: Xid::from_bytes(&bytes),
+        xid: Xid::from_bytes(&read_hex(xid)?.try_into().ok()?),
         line: line.parse().ok()?,
     })
 }
 
 /// The inverse of [`read_hold`].
 pub(crate) fn write_hold(place: &HoldPlace) -> String {
-    let mut token = format!("{}.", place.since);
-    for byte in place.xid.to_bytes() {
-        // Writing to a string does not fail.
-        let _ = write!(token, "{byte:02x}");
-    }
-    let _ = write!(token, ".{}", place.line);
-    token
+    let xid = write_hex(&place.xid.to_bytes());
+    format!("{}.{xid}.{}", place.since, place.line)
 }
 
 #[cfg(test)]
@@ -126,12 +112,12 @@ mod tests {
 
         #[test]
         fn an_effect_token_comes_back(place in proptest::collection::vec(any::<u8>(), 0..40)) {
-            prop_assert_eq!(read_effect(&write_effect(&place)), Some(place));
+            prop_assert_eq!(read_hex(&write_hex(&place)), Some(place));
         }
 
         #[test]
         fn no_token_panics(token in ".{0,300}") {
-            for read in [place(&token, read_hold).err(), place(&token, read_effect).err(), place(&token, read_entry).err(), place(&token, read_account).err()] {
+            for read in [place(&token, read_hold).err(), place(&token, read_hex).err(), place(&token, read_entry).err(), place(&token, read_account).err()] {
                 prop_assert!(read.is_none_or(|error| !error.to_string().is_empty()));
             }
         }

@@ -1,4 +1,4 @@
-//! What outsiders see and do: accounts, entries, holds; all of it durable when it is told (section 4).
+//! Opens and closes accounts, and lists accounts, entries and holds. Only durable data is returned.
 
 use covenant_codec::AuditLink;
 use covenant_journal::Link;

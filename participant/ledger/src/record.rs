@@ -1,7 +1,7 @@
-//! What a ledger's log stores (section 2), as plain values.
+//! Defines the records of a ledger's log (PROTOCOL.md, section 2).
 //!
-//! Kind, xid and transaction id stand in the envelope under a checksum of their own; the payload is `stored`'s.
-//! What is a record's effect is written at each of them; what it takes to apply it is the fold's (`state`).
+//! Kind, xid and transaction id are in the envelope, under a checksum of their own. `payload` encodes the rest, and
+//! `state` applies a record.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub(crate) struct Prepared {
 pub(crate) struct ByHand {
     pub(crate) xid: Xid,
     pub(crate) transaction_id: TransactionId,
-    pub(crate) commit: bool,
+    pub(crate) what: Decision,
     pub(crate) by: Operator,
     pub(crate) at: UnixMillis,
     /// In a checkpoint, the operation that was not done; else empty, because PREPARED has it.
@@ -50,12 +50,7 @@ pub(crate) struct ByHand {
 impl ByHand {
     /// The order as the audit keeps it.
     pub(crate) fn audited(&self) -> Vec<u8> {
-        let what = if self.commit {
-            Decision::Commit
-        } else {
-            Decision::Abort
-        };
-        resolved_by_hand(self.at, &self.by, &self.transaction_id, self.xid, what)
+        resolved_by_hand(self.at, &self.by, &self.transaction_id, self.xid, self.what)
     }
 }
 
@@ -79,21 +74,13 @@ pub struct Quarantined {
 pub(crate) enum Record {
     /// **Forced.** Which log this is, and under which name it joins; a second one, of the same lineage, gives a log
     /// without a name the one it keeps.
-    Lineage {
-        lineage: Lineage,
-        made_at: UnixMillis,
-        name: Option<Name>,
-    },
+    Lineage(Lineage, UnixMillis, Option<Name>),
     /// **Forced.** One start.
     Incarnation(Incarnation),
     /// **Forced** before YES leaves (P6). The states that take it share it.
     Prepared(Arc<Prepared>),
     /// The effect with it; lazy, and forced before ACK leaves (P12). In a checkpoint: a tombstone.
-    Committed {
-        xid: Xid,
-        transaction_id: TransactionId,
-        committed_at: UnixMillis,
-    },
+    Committed(Xid, TransactionId, UnixMillis),
     /// Lazy (P10).
     Aborted(Xid),
     /// **Forced** (P14). In a checkpoint the effect is in the balances already.
@@ -101,15 +88,15 @@ pub(crate) enum Record {
     /// **Forced** (P19).
     Forgotten(Xid),
     /// Lazy (section 6).
-    Floor { lineage: Lineage, floor: Floor },
+    Floor(Lineage, Floor),
     /// **Forced.**
-    AccountOpened { spec: OpenSpec, at: UnixMillis },
+    AccountOpened(OpenSpec, UnixMillis),
     /// **Forced.**
     AccountClosed(AccountName),
     /// Only in checkpoints; what is pending follows from PREPARED.
     Account(AccountName, Account),
     /// Only in checkpoints.
-    Position { lineage: Lineage, lsn: Lsn },
+    Position(Lineage, Lsn),
     /// Only in checkpoints.
     Quarantined(Quarantined),
 }
@@ -118,19 +105,19 @@ impl Record {
     /// The kind byte of its envelope.
     pub(crate) fn kind(&self) -> Kind {
         match self {
-            Self::Lineage { .. } => Kind::Lineage,
+            Self::Lineage(..) => Kind::Lineage,
             Self::Incarnation(_) => Kind::Incarnation,
             Self::Prepared(_) => Kind::Prepared,
-            Self::Committed { .. } => Kind::Committed,
+            Self::Committed(..) => Kind::Committed,
             Self::Aborted(_) => Kind::Aborted,
-            Self::Heuristic(ByHand { commit: true, .. }) => Kind::HeuristicCommit,
-            Self::Heuristic(ByHand { commit: false, .. }) => Kind::HeuristicAbort,
+            Self::Heuristic(by_hand) if by_hand.what == Decision::Commit => Kind::HeuristicCommit,
+            Self::Heuristic(_) => Kind::HeuristicAbort,
             Self::Forgotten(_) => Kind::Forgotten,
-            Self::Floor { .. } => Kind::Floor,
-            Self::AccountOpened { .. } => Kind::AccountOpened,
+            Self::Floor(..) => Kind::Floor,
+            Self::AccountOpened(..) => Kind::AccountOpened,
             Self::AccountClosed(_) => Kind::AccountClosed,
             Self::Account(..) => Kind::Account,
-            Self::Position { .. } => Kind::Position,
+            Self::Position(..) => Kind::Position,
             Self::Quarantined(_) => Kind::Quarantined,
         }
     }
@@ -139,38 +126,25 @@ impl Record {
     pub(crate) fn about(&self) -> (Option<Xid>, Option<&TransactionId>) {
         match self {
             Self::Prepared(prepared) => (Some(prepared.xid), Some(&prepared.transaction_id)),
-            Self::Committed {
-                xid, transaction_id, ..
-            }
-            | Self::Heuristic(ByHand {
-                xid, transaction_id, ..
-            }) => (Some(*xid), Some(transaction_id)),
+            Self::Committed(xid, transaction_id, _) => (Some(*xid), Some(transaction_id)),
+            Self::Heuristic(by_hand) => (Some(by_hand.xid), Some(&by_hand.transaction_id)),
             Self::Aborted(xid) | Self::Forgotten(xid) => (Some(*xid), None),
             Self::Quarantined(quarantined) => (quarantined.xid, quarantined.transaction_id.as_ref()),
-            Self::Lineage { .. }
+            Self::Lineage(..)
             | Self::Incarnation(_)
-            | Self::Floor { .. }
-            | Self::AccountOpened { .. }
+            | Self::Floor(..)
+            | Self::AccountOpened(..)
             | Self::AccountClosed(_)
             | Self::Account(..)
-            | Self::Position { .. } => (None, None),
+            | Self::Position(..) => (None, None),
         }
     }
 
     /// Whether what depends on it waits for its force, and nothing else would bring that about soon.
     pub(crate) fn force(&self) -> Force {
         match self {
-            Self::Committed { .. } | Self::Aborted(_) | Self::Floor { .. } => Force::Lazy,
-            Self::Lineage { .. }
-            | Self::Incarnation(_)
-            | Self::Prepared(_)
-            | Self::Heuristic(_)
-            | Self::Forgotten(_)
-            | Self::AccountOpened { .. }
-            | Self::AccountClosed(_)
-            | Self::Account(..)
-            | Self::Position { .. }
-            | Self::Quarantined(_) => Force::Now,
+            Self::Committed(..) | Self::Aborted(_) | Self::Floor(..) => Force::Lazy,
+            _ => Force::Now,
         }
     }
 

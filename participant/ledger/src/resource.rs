@@ -1,26 +1,34 @@
-//! The ledger as a participant's resource: the SDK's contract on the store.
+//! Implements the SDK's `Resource` for the ledger.
 //!
-//! Each call changes the live state and appends before its first await, so append order is the order of calls; what
-//! it completes with is durable by then (or counts from a position of the log on: `Logged`), but ABORTED, which nothing waits for (P10). READ_ONLY waits until
-//! everything that the assertions saw is durable: its voter is an outsider like any other (section 4).
+//! Each call changes the live state and appends before its first await, so records are in the order of the calls. It
+//! completes when its record is durable; only ABORTED is not waited for (P10). READ_ONLY waits until all that its
+//! assertions saw is durable.
 //!
-//! A heuristic changes the live state when it is appended, as every record does, so that append order stays the
-//! order of changes of state. *Forced before holds or effects change* holds for all that can be seen: outsiders read
-//! what is durable, and a YES that builds on what it freed stands behind it in the log and is forced with it.
+//! A decision by hand also changes the live state before it is forced. Nobody can observe that: readers see only what is
+//! durable, and a YES that depends on it comes later in the log.
 
 use std::pin::Pin;
-use std::sync::Arc;
 
-use covenant_participant::{
-    Branch, Error, InDoubt, Logged, Position, Recovered, RecoveredBranch, RecoveredState, Resource,
-};
+use covenant_participant::{Branch, Error, InDoubt, Logged, Position, Recovered, RecoveredBranch, Resource};
 use covenant_rules::participant::Identity;
-use covenant_rules::{Decision, Floor, Lineage, Operator, Trace, Vote, Xid};
+use covenant_rules::{Decision, Floor, Lineage, Lsn, Operator, Vote, Xid};
 
-use crate::branch::{self, Phase};
+use crate::branch;
 use crate::live::Live;
 use crate::state::State;
 use crate::store::Ledger;
+
+impl Ledger {
+    /// Makes a change and waits until its record is durable.
+    async fn durably(
+        &self,
+        change: impl FnOnce(&mut Live) -> Result<Lsn, crate::Error>,
+    ) -> Result<(), Error> {
+        let lsn = self.inner.change(change).map_err(Error::resource)?;
+        self.inner.wait_durable(lsn).await;
+        Ok(())
+    }
+}
 
 impl Resource for Ledger {
     async fn start(&self) -> Result<Recovered, Error> {
@@ -41,12 +49,7 @@ impl Resource for Ledger {
 
     async fn commit(&self, xid: Xid) -> Result<(), Error> {
         let at = self.inner.now();
-        let lsn = self
-            .inner
-            .change(|live| live.commit(xid, at))
-            .map_err(Error::resource)?;
-        self.inner.wait_durable(lsn).await;
-        Ok(())
+        self.durably(|live| live.commit(xid, at)).await
     }
 
     async fn abort(&self, xid: Xid) -> Result<(), Error> {
@@ -55,31 +58,16 @@ impl Resource for Ledger {
 
     async fn resolve(&self, xid: Xid, what: Decision, by: Operator) -> Result<(), Error> {
         let at = self.inner.now();
-        let lsn = self
-            .inner
-            .change(|live| live.resolve(xid, what, by, at))
-            .map_err(Error::resource)?;
-        self.inner.wait_durable(lsn).await;
-        Ok(())
+        self.durably(|live| live.resolve(xid, what, by, at)).await
     }
 
     async fn forget(&self, xid: Xid) -> Result<(), Error> {
-        let lsn = self
-            .inner
-            .change(|live| live.forget(xid))
-            .map_err(Error::resource)?;
-        self.inner.wait_durable(lsn).await;
-        Ok(())
+        self.durably(|live| live.forget(xid)).await
     }
 
     async fn forget_by_hand(&self, xid: Xid, by: Operator) -> Result<(), Error> {
         let at = self.inner.now();
-        let lsn = self
-            .inner
-            .change(|live| live.forget_by_hand(xid, &by, at))
-            .map_err(Error::resource)?;
-        self.inner.wait_durable(lsn).await;
-        Ok(())
+        self.durably(|live| live.forget_by_hand(xid, &by, at)).await
     }
 
     fn floor(&self, lineage: Lineage, floor: Floor) {
@@ -134,44 +122,13 @@ pub(crate) fn recovered(identity: Identity, state: &State) -> Recovered {
     let branch = |(xid, branch): (Xid, &branch::Branch)| RecoveredBranch {
         xid,
         transaction_id: branch.transaction_id.clone(),
-        trace: match &branch.phase {
-            Phase::Prepared(prepared) => prepared.trace.clone(),
-            Phase::Committed { .. } | Phase::ByHand { .. } => Trace::default(),
-        },
-        state: match &branch.phase {
-            Phase::Prepared(prepared) => RecoveredState::Prepared {
-                operation: Arc::clone(&prepared.operation),
-            },
-            Phase::Committed { .. } => RecoveredState::Committed,
-            Phase::ByHand {
-                commit,
-                forgotten: true,
-                ..
-            } => RecoveredState::Forgotten { committed: *commit },
-            Phase::ByHand {
-                commit: true,
-                forgotten: false,
-                ..
-            } => RecoveredState::Heuristic(Decision::Commit),
-            Phase::ByHand {
-                commit: false,
-                forgotten: false,
-                ..
-            } => RecoveredState::Heuristic(Decision::Abort),
-        },
+        trace: branch.prepared().map(|one| one.trace.clone()).unwrap_or_default(),
+        state: branch.recovered(),
     };
     Recovered {
         identity,
-        floors: state
-            .floors
-            .iter()
-            .map(|(lineage, floor)| (*lineage, *floor))
-            .collect(),
-        positions: state
-            .positions
-            .iter()
-            .map(|(lineage, lsn)| (*lineage, *lsn))
-            .collect(),
+        floors: state.floors.clone().into_iter().collect(),
+        positions: state.positions.clone().into_iter().collect(),
         branches: state.branches.iter().map(branch).collect(),
     }
 }

@@ -14,23 +14,18 @@ use covenant_participant::{Branch, Recovered};
 use covenant_rules::participant::Identity;
 use covenant_rules::{Decision, Floor, Incarnation, Lineage, Lsn, Operator, TransactionId, UnixMillis, Xid};
 
-use crate::accounts::Books;
-use crate::live::{Live, Voted};
+use crate::books::Books;
+use crate::live::Live;
+pub use crate::live::Voted as Prepare;
 use crate::log::{Backlog, Log};
 use crate::operation::Movements;
-use crate::record::{ByHand, Record};
+use crate::record::Record;
 use crate::state::State;
-use crate::{Error, OpenSpec, Refusal, resource};
+use crate::{Error, OpenSpec, resource};
 
 /// A record as a simulated disk keeps it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StoredRecord(Kept);
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Kept {
-    Whole(Record),
-    Damaged(Damaged),
-}
+pub struct StoredRecord(Result<Record, Damaged>);
 
 /// What a stored record is, for whoever looks at a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,36 +57,22 @@ impl StoredRecord {
     #[must_use]
     pub fn shown(&self) -> Shown<'_> {
         match &self.0 {
-            Kept::Damaged(_) => Shown::Damaged,
-            Kept::Whole(record) => match record {
-                Record::Lineage { lineage, .. } => Shown::Lineage(*lineage),
+            Err(_) => Shown::Damaged,
+            Ok(record) => match record {
+                Record::Lineage(lineage, _, _) => Shown::Lineage(*lineage),
                 Record::Incarnation(incarnation) => Shown::Incarnation(*incarnation),
                 Record::Prepared(prepared) => {
                     Shown::Prepared(prepared.xid, &prepared.transaction_id, &prepared.movements)
                 }
-                Record::Committed {
-                    xid, transaction_id, ..
-                } => Shown::Committed(*xid, transaction_id),
+                Record::Committed(xid, transaction_id, _) => Shown::Committed(*xid, transaction_id),
                 Record::Aborted(xid) => Shown::Aborted(*xid),
-                Record::Heuristic(ByHand {
-                    xid,
-                    transaction_id,
-                    commit,
-                    ..
-                }) => {
-                    let decision = if *commit {
-                        Decision::Commit
-                    } else {
-                        Decision::Abort
-                    };
-                    Shown::ByHand(*xid, transaction_id, decision)
-                }
+                Record::Heuristic(hand) => Shown::ByHand(hand.xid, &hand.transaction_id, hand.what),
                 Record::Forgotten(xid) => Shown::Forgotten(*xid),
-                Record::Floor { lineage, floor } => Shown::Floor(*lineage, *floor),
-                Record::AccountOpened { .. }
+                Record::Floor(lineage, floor) => Shown::Floor(*lineage, *floor),
+                Record::AccountOpened(..)
                 | Record::AccountClosed(_)
                 | Record::Account(..)
-                | Record::Position { .. }
+                | Record::Position(..)
                 | Record::Quarantined(_) => Shown::Other,
             },
         }
@@ -100,25 +81,16 @@ impl StoredRecord {
     /// Whether what depends on it waits for its force (section 2).
     #[must_use]
     pub fn is_forced(&self) -> bool {
-        match &self.0 {
-            Kept::Whole(record) => record.force() == covenant_journal::Force::Now,
-            Kept::Damaged(_) => false,
-        }
+        matches!(&self.0, Ok(record) if record.force() == covenant_journal::Force::Now)
     }
 
     /// The same record with a payload that does not decode; its head still shows what it is about.
     #[must_use]
     pub fn damaged(&self) -> Self {
-        let Kept::Whole(record) = &self.0 else {
+        let Ok(Envelope { head, .. }) = self.replayed() else {
             return self.clone();
         };
-        let (xid, transaction_id) = record.about();
-        let head = Head {
-            kind: u8::try_from(i32::from(record.kind())).unwrap_or_default(),
-            xid: xid.map(|xid| xid.to_bytes()),
-            transaction_id: transaction_id.map(|id| id.as_str().into()),
-        };
-        Self(Kept::Damaged(Damaged {
+        Self(Err(Damaged {
             head: Some(head),
             bytes: b"damaged".to_vec(),
             records: 1,
@@ -127,10 +99,7 @@ impl StoredRecord {
     }
 
     fn replayed(&self) -> Result<Envelope, Damaged> {
-        let record = match &self.0 {
-            Kept::Damaged(damaged) => return Err(damaged.clone()),
-            Kept::Whole(record) => record,
-        };
+        let record = self.0.as_ref().map_err(Clone::clone)?;
         let (xid, transaction_id) = record.about();
         let mut payload = Vec::new();
         record.write(&mut payload);
@@ -187,7 +156,7 @@ impl Log for MemoryLog {
     fn note(&self, _: &Record, _: &State) {}
 
     fn append(&mut self, record: &Record) -> Lsn {
-        self.appended.push(StoredRecord(Kept::Whole(record.clone())));
+        self.appended.push(StoredRecord(Ok(record.clone())));
         self.next += 1;
         self.next - 1
     }
@@ -216,18 +185,7 @@ impl Log for MemoryLog {
     }
 }
 
-/// What a prepare came to (P4, P5, P6).
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Prepare {
-    /// YES, once this record is durable.
-    Yes(Lsn),
-    /// READ_ONLY, once this record is durable.
-    ReadOnly(Lsn),
-    /// NO, at once.
-    No(Refusal),
-}
-
-/// A ledger on a log in memory. See the module's documentation.
+/// A ledger on a log in memory. An error of a call means that its result is not known (RC4).
 pub struct SimulatedLedger {
     live: Live<MemoryLog>,
     /// The entries that the log's records made since the checkpoint, encoded.
@@ -290,7 +248,7 @@ impl SimulatedLedger {
         let records = self.live.state.checkpoint();
         Checkpoint {
             lsn: self.live.appended(),
-            records: records.map(|record| StoredRecord(Kept::Whole(record))).collect(),
+            records: records.map(|record| StoredRecord(Ok(record))).collect(),
             entries: Arc::new(entries),
         }
     }
@@ -301,51 +259,32 @@ impl SimulatedLedger {
         std::mem::take(&mut self.live.log.appended)
     }
 
-    /// P2, P4, P5, P6.
-    ///
-    /// # Errors
-    /// RC4: not known.
+    /// Prepares a branch (P2, P4, P5, P6).
     pub fn prepare(&mut self, branch: Branch, at: UnixMillis) -> Result<Prepare, Error> {
-        Ok(match self.live.prepare(&branch, at)? {
-            Voted::Yes(lsn) => Prepare::Yes(lsn),
-            Voted::ReadOnly(lsn) => Prepare::ReadOnly(lsn),
-            Voted::No(refusal) => Prepare::No(refusal),
-        })
+        self.live.prepare(&branch, at)
     }
 
-    /// P12.
-    ///
-    /// # Errors
-    /// RC4: not known.
+    /// Commits a branch (P12).
     pub fn commit(&mut self, xid: Xid, at: UnixMillis) -> Result<Lsn, Error> {
         self.live.commit(xid, at)
     }
 
-    /// P10.
-    ///
-    /// # Errors
-    /// RC4: not known.
+    /// Aborts a branch (P10).
     pub fn abort(&mut self, xid: Xid) -> Result<(), Error> {
         self.live.abort(xid)
     }
 
-    /// P14.
-    ///
-    /// # Errors
-    /// RC4: not known.
+    /// Decides a branch by hand (P14).
     pub fn resolve(&mut self, xid: Xid, what: Decision, by: Operator, at: UnixMillis) -> Result<Lsn, Error> {
         self.live.resolve(xid, what, by, at)
     }
 
-    /// P19.
-    ///
-    /// # Errors
-    /// RC4: not known.
+    /// Forgets a decision by hand (P19).
     pub fn forget(&mut self, xid: Xid) -> Result<Lsn, Error> {
         self.live.forget(xid)
     }
 
-    /// Section 6.
+    /// Raises a floor (section 6).
     ///
     /// # Errors
     /// [`Error::Record`] if the log does not follow.

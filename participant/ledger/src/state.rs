@@ -1,4 +1,4 @@
-//! The fold of a ledger's records: the only meaning that the log has.
+//! Applies records to the accounts and branches of a ledger.
 //!
 //! A ledger keeps two of these. The *live* one has taken every record that was appended, and new work is
 //! validated against it; the *folded* one has taken only durable records, and outsiders and checkpoints see nothing
@@ -11,14 +11,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use covenant_journal::Head;
-use covenant_rules::{Floor, Incarnation, Lineage, Lsn, Name, TransactionId, UnixMillis, Xid, XidMap};
+use covenant_rules::{
+    Decision, Floor, Incarnation, Lineage, Lsn, Name, TransactionId, UnixMillis, Xid, XidMap,
+};
 
 use crate::account::{Account, AccountName};
-use crate::accounts::{Books, Posted};
+use crate::books::{Books, Posted};
 use crate::branch::{Branch, Phase, PreparedBranch};
-use crate::entry::{ItemWriter, Made};
-use crate::record::{ByHand, Prepared, QUARANTINE_PIECE_BYTES, Quarantined, Record};
-use crate::stored::{About, Salvage};
+use crate::entry::{ItemWriter, NewEntry};
+use crate::payload::{Header, Salvage};
+use crate::record::{Prepared, QUARANTINE_PIECE_BYTES, Quarantined, Record};
 
 /// Where a record was read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,30 +29,23 @@ pub(crate) enum Source {
     Checkpoint,
     /// In the log, by a start.
     Log,
-    /// About to be appended, and checked against this very state.
+    /// Header to be appended, and checked against this very state.
     Checked,
     /// Appended by the live side, which has made its entry, and durable.
     Folded,
 }
 
 /// Why a record does not follow from those before it.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Inconsistent(pub(crate) String);
+type Inconsistent = String;
 
-impl Inconsistent {
-    fn because(why: impl std::fmt::Display) -> Self {
-        Self(why.to_string())
-    }
+/// The result of applying a record: its entry, if it moved money and the live state has not made that already.
+type Applied = Result<Option<NewEntry>, Inconsistent>;
 
-    fn phase(record: &str, xid: Xid) -> Self {
-        Self(format!(
-            "{record} of {xid}, which is not in the state that it needs"
-        ))
-    }
+fn out_of_order(record: &str, xid: Xid) -> Inconsistent {
+    format!("{record} of {xid}, which is not in the state that it needs")
 }
 
-/// The fold of records.
+/// The result of all records so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct State {
     /// Which log this is, and when it was made.
@@ -86,52 +81,41 @@ impl State {
         self.incarnations.last().map_or(0, |last| last.counter) + self.damaged_starts + 1
     }
 
-    /// Takes one record; the entry, if it moved money and nobody has made it.
-    ///
-    /// # Errors
-    /// [`Inconsistent`]: the record does not follow; nothing changed.
-    pub(crate) fn apply(&mut self, record: &Record, source: Source) -> Result<Option<Made>, Inconsistent> {
+    /// Applies one record. After an error nothing has changed.
+    pub(crate) fn apply(&mut self, record: &Record, source: Source) -> Applied {
         match record {
-            Record::Lineage {
-                lineage,
-                made_at,
-                name,
-            } => self.identify(*lineage, *made_at, name.as_ref())?,
+            Record::Lineage(lineage, made_at, name) => self.identify(*lineage, *made_at, name.as_ref())?,
             Record::Incarnation(incarnation) => self.start(*incarnation)?,
             Record::Prepared(prepared) => self.prepare(prepared, source)?,
-            Record::Committed {
-                xid,
-                transaction_id,
-                committed_at,
-            } => {
-                return self.commit(*xid, transaction_id, *committed_at, source);
+            &Record::Committed(xid, ref id, committed_at) => {
+                return self.end(xid, id, Phase::Committed { committed_at }, source);
             }
             Record::Aborted(xid) => self.abort(*xid)?,
-            Record::Heuristic(by_hand) => return self.decide_by_hand(by_hand, source),
-            Record::Forgotten(xid) => match self.branches.get_mut(xid).map(|branch| &mut branch.phase) {
-                Some(Phase::ByHand { forgotten, .. }) => *forgotten = true,
-                Some(Phase::Prepared(_) | Phase::Committed { .. }) | None => {
-                    return Err(Inconsistent::phase("FORGOTTEN", *xid));
-                }
-            },
-            Record::Floor { lineage, floor } => self.raise_floor(*lineage, *floor),
-            Record::AccountOpened { spec, at } => {
-                let posted = self.books.open(spec).map_err(Inconsistent::because)?;
+            Record::Heuristic(by_hand) => {
+                let phase = Phase::ByHand(Box::new(by_hand.clone()));
+                return self.end(by_hand.xid, &by_hand.transaction_id, phase, source);
+            }
+            Record::Forgotten(xid) => {
+                let branch = self.branches.get_mut(xid);
+                let found = branch.and_then(|branch| Some((branch.by_hand()?.clone(), branch)));
+                let (by_hand, branch) = found.ok_or_else(|| out_of_order("FORGOTTEN", *xid))?;
+                branch.phase = Phase::Forgotten(Box::new(by_hand));
+            }
+            Record::Floor(lineage, floor) => self.raise_floor(*lineage, *floor),
+            Record::AccountOpened(spec, at) => {
+                let posted = self.books.open(spec).map_err(|why| why.to_string())?;
                 let made = (!posted.is_empty()).then(|| self.opening(&posted, *at));
                 return Ok(made.filter(|_| source != Source::Folded));
             }
-            Record::AccountClosed(account) => self.books.close(account).map_err(Inconsistent::because)?,
+            Record::AccountClosed(account) => self.books.close(account).map_err(|why| why.to_string())?,
             Record::Account(name, account) => self.books.put(name.clone(), account.clone()),
-            Record::Position { lineage, lsn } => self.see(*lineage, *lsn),
+            Record::Position(lineage, lsn) => self.see(*lineage, *lsn),
             Record::Quarantined(quarantined) => self.quarantined.push(quarantined.clone()),
         }
         Ok(None)
     }
 
-    /// Takes a record that did not decode, as far as its head tells what it did.
-    ///
-    /// # Errors
-    /// [`Inconsistent`] if it may touch what nobody can tell.
+    /// Applies a damaged record as far as its header allows; an error if its effect is unknown.
     pub(crate) fn quarantine(
         &mut self,
         lsn: Option<Lsn>,
@@ -139,8 +123,8 @@ impl State {
         why: &str,
         bytes: &[u8],
         source: Source,
-    ) -> Result<Option<Made>, Inconsistent> {
-        let about = head.and_then(|head| About::of(head).ok());
+    ) -> Applied {
+        let about = head.and_then(|head| Header::of(head).ok());
         for piece in bytes.chunks(QUARANTINE_PIECE_BYTES) {
             self.quarantined.push(Quarantined {
                 lsn,
@@ -156,9 +140,9 @@ impl State {
             Salvage::Start => self.damaged_starts += 1,
             Salvage::Holds(xid, transaction_id) => drop(self.unreadable.insert(xid, transaction_id)),
             Salvage::Nothing => {
-                return Err(Inconsistent(format!(
+                return Err(format!(
                     "it is damaged ({why}), and it cannot be told what it touches"
-                )));
+                ));
             }
         }
         Ok(None)
@@ -166,36 +150,23 @@ impl State {
 
     /// The records of a checkpoint: their fold, over the same entries, is this state.
     pub(crate) fn checkpoint(&self) -> impl Iterator<Item = Record> {
-        let lineage = self.lineage.map(|(lineage, made_at)| Record::Lineage {
-            lineage,
-            made_at,
-            name: self.name.clone(),
-        });
+        let lineage = self
+            .lineage
+            .map(|(lineage, made_at)| Record::Lineage(lineage, made_at, self.name.clone()));
         let account = |(name, account): (&AccountName, &Account)| {
             // What is pending comes back with the PREPARED records.
-            let Account {
-                currency,
-                posted,
-                closed,
-                last_entry,
-                ..
-            } = *account;
-            let account = Account {
-                posted,
-                closed,
-                last_entry,
-                ..Account::empty(currency)
-            };
-            Record::Account(name.clone(), account)
+            Record::Account(
+                name.clone(),
+                Account::stored(
+                    account.currency,
+                    account.posted,
+                    account.closed,
+                    account.last_entry,
+                ),
+            )
         };
-        let position = |(lineage, lsn): (&Lineage, &Lsn)| Record::Position {
-            lineage: *lineage,
-            lsn: *lsn,
-        };
-        let floor = |(lineage, floor): (&Lineage, &Floor)| Record::Floor {
-            lineage: *lineage,
-            floor: *floor,
-        };
+        let position = |(lineage, lsn): (&Lineage, &Lsn)| Record::Position(*lineage, *lsn);
+        let floor = |(lineage, floor): (&Lineage, &Floor)| Record::Floor(*lineage, *floor);
         lineage
             .into_iter()
             .chain(self.incarnations.iter().copied().map(Record::Incarnation))
@@ -208,17 +179,13 @@ impl State {
 
     /// The branches that are prepared, by attempt.
     pub(crate) fn prepared(&self) -> impl Iterator<Item = PreparedBranch<'_>> {
-        self.branches
-            .iter()
-            .filter_map(|(xid, branch)| match &branch.phase {
-                Phase::Prepared(prepared) => Some(PreparedBranch {
-                    xid,
-                    transaction_id: &branch.transaction_id,
-                    movements: &prepared.movements,
-                    prepared_at: prepared.prepared_at,
-                }),
-                Phase::Committed { .. } | Phase::ByHand { .. } => None,
-            })
+        let prepared = self.branches.values().filter_map(Branch::prepared);
+        prepared.map(|prepared| PreparedBranch {
+            xid: prepared.xid,
+            transaction_id: &prepared.transaction_id,
+            movements: &prepared.movements,
+            prepared_at: prepared.prepared_at,
+        })
     }
 
     fn identify(
@@ -231,7 +198,7 @@ impl State {
             None => self.lineage = Some((lineage, made_at)),
             Some((known, _)) if known == lineage && self.name.is_none() && name.is_some() => {}
             Some((known, _)) => {
-                return Err(Inconsistent(format!("a second LINEAGE, {lineage} after {known}")));
+                return Err(format!("a second LINEAGE, {lineage} after {known}"));
             }
         }
         self.name = name.cloned();
@@ -241,10 +208,7 @@ impl State {
     fn start(&mut self, incarnation: Incarnation) -> Result<(), Inconsistent> {
         let last = self.incarnations.last().map_or(0, |last| last.counter);
         if incarnation.counter <= last {
-            return Err(Inconsistent(format!(
-                "start {} after start {last}",
-                incarnation.counter
-            )));
+            return Err(format!("start {} after start {last}", incarnation.counter));
         }
         self.incarnations.push(incarnation);
         // Its counter is above theirs.
@@ -260,102 +224,42 @@ impl State {
     fn prepare(&mut self, prepared: &Arc<Prepared>, source: Source) -> Result<(), Inconsistent> {
         let xid = prepared.xid;
         if self.branches.contains_key(&xid) {
-            return Err(Inconsistent::phase("PREPARED", xid));
+            return Err(out_of_order("PREPARED", xid));
         }
         match source {
             Source::Checkpoint | Source::Log => {
                 let held = self.books.hold(&prepared.movements);
-                held.map_err(Inconsistent::because)?;
+                held.map_err(|why| why.to_string())?;
             }
             Source::Checked | Source::Folded => {
                 self.books.hold_checked(&prepared.movements, &prepared.places.0)
             }
         }
-        let branch = Branch {
-            transaction_id: prepared.transaction_id.clone(),
-            phase: Phase::Prepared(Arc::clone(prepared)),
-        };
+        let branch = Branch::new(&prepared.transaction_id, Phase::Prepared(Arc::clone(prepared)));
         self.branches.insert(xid, branch);
         self.see(xid.lineage, prepared.position);
         Ok(())
     }
 
-    fn commit(
-        &mut self,
-        xid: Xid,
-        transaction_id: &TransactionId,
-        committed_at: UnixMillis,
-        source: Source,
-    ) -> Result<Option<Made>, Inconsistent> {
-        self.end(
-            xid,
-            transaction_id,
-            Phase::Committed { committed_at },
-            Some(committed_at),
-            source,
-        )
-    }
-
-    fn decide_by_hand(&mut self, by_hand: &ByHand, source: Source) -> Result<Option<Made>, Inconsistent> {
-        let ByHand {
-            xid,
-            transaction_id,
-            commit,
-            by,
-            at,
-            withheld,
-        } = by_hand;
-        let phase = Phase::ByHand {
-            commit: *commit,
-            by: by.clone(),
-            at: *at,
-            forgotten: false,
-            withheld: Arc::clone(withheld),
+    /// Puts a prepared branch into its last phase, and posts or releases what it held.
+    fn end(&mut self, xid: Xid, id: &TransactionId, phase: Phase, source: Source) -> Applied {
+        let committed_at = match &phase {
+            Phase::Committed { committed_at } => Some(*committed_at),
+            Phase::ByHand(by_hand) if by_hand.what == Decision::Commit => Some(by_hand.at),
+            _ => None,
         };
-        if !commit && self.unreadable.remove(xid).is_some() {
-            self.branches.insert(
-                *xid,
-                Branch {
-                    transaction_id: transaction_id.clone(),
-                    phase,
-                },
-            );
+        let aborts_unreadable = committed_at.is_none() && self.unreadable.remove(&xid).is_some();
+        if aborts_unreadable || source == Source::Checkpoint {
+            self.branches.insert(xid, Branch::new(id, phase));
             return Ok(None);
         }
-        self.end(*xid, transaction_id, phase, commit.then_some(*at), source)
-    }
-
-    /// Puts a prepared branch into its last phase; posts what it held if it committed, else releases it.
-    fn end(
-        &mut self,
-        xid: Xid,
-        transaction_id: &TransactionId,
-        phase: Phase,
-        committed_at: Option<UnixMillis>,
-        source: Source,
-    ) -> Result<Option<Made>, Inconsistent> {
-        if source == Source::Checkpoint {
-            self.branches.insert(
-                xid,
-                Branch {
-                    transaction_id: transaction_id.clone(),
-                    phase,
-                },
-            );
-            return Ok(None);
-        }
-        let branch = self
-            .branches
-            .get_mut(&xid)
-            .ok_or_else(|| Inconsistent::phase("an end", xid))?;
-        let Phase::Prepared(prepared) = &branch.phase else {
-            return Err(Inconsistent::phase("an end", xid));
-        };
-        let prepared = Arc::clone(prepared);
+        let unprepared = || out_of_order("an end", xid);
+        let branch = self.branches.get_mut(&xid).ok_or_else(unprepared)?;
+        let prepared = Arc::clone(branch.prepared().ok_or_else(unprepared)?);
         branch.phase = phase;
         let Some(committed_at) = committed_at else {
-            if let Phase::ByHand { withheld, .. } = &mut branch.phase {
-                *withheld = Arc::clone(&prepared.operation);
+            if let Phase::ByHand(by_hand) = &mut branch.phase {
+                by_hand.withheld = Arc::clone(&prepared.operation);
             }
             self.books.release(&prepared.movements);
             return Ok(None);
@@ -364,7 +268,7 @@ impl State {
     }
 
     /// Does what a branch held; the entry of it, unless the live side has made that.
-    fn post(&mut self, prepared: &Prepared, committed_at: UnixMillis, source: Source) -> Option<Made> {
+    fn post(&mut self, prepared: &Prepared, committed_at: UnixMillis, source: Source) -> Option<NewEntry> {
         let index = self.next_entry();
         let (xid, transaction_id) = (prepared.xid, &prepared.transaction_id);
         let mut item = (source != Source::Folded).then(|| ItemWriter::new(Some((xid, transaction_id))));
@@ -375,7 +279,7 @@ impl State {
                     item.line(&movement.account, movement.amount, account.posted, previous);
                 }
             });
-        item.map(|item| Made {
+        item.map(|item| NewEntry {
             cause: Some((xid, transaction_id.clone())),
             item: item.finish(prepared.prepared_at, committed_at),
         })
@@ -390,16 +294,11 @@ impl State {
         if self.unreadable.remove(&xid).is_some() {
             return Ok(());
         }
-        match self.branches.get(&xid).map(|branch| &branch.phase) {
-            Some(Phase::Prepared(prepared)) => {
-                self.books.release(&prepared.movements);
-                self.branches.remove(&xid);
-                Ok(())
-            }
-            Some(Phase::Committed { .. } | Phase::ByHand { .. }) | None => {
-                Err(Inconsistent::phase("ABORTED", xid))
-            }
-        }
+        let prepared = self.branches.get(&xid).and_then(Branch::prepared);
+        let prepared = prepared.ok_or_else(|| out_of_order("ABORTED", xid))?;
+        self.books.release(&prepared.movements);
+        self.branches.remove(&xid);
+        Ok(())
     }
 
     /// Raises a floor and drops the tombstones of its lineage below it (section 6).
@@ -425,14 +324,14 @@ impl State {
     }
 
     /// The entry of an account that was opened with an amount.
-    fn opening(&mut self, posted: &[Posted], at: UnixMillis) -> Made {
+    fn opening(&mut self, posted: &[Posted], at: UnixMillis) -> NewEntry {
         let index = self.next_entry();
         let mut item = ItemWriter::new(None);
         for one in posted {
             let previous = self.books.link(&one.account, index);
             item.line(&one.account, one.amount, one.balance_after, previous);
         }
-        Made {
+        NewEntry {
             cause: None,
             item: item.finish(at, at),
         }

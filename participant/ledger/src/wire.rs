@@ -1,4 +1,4 @@
-//! The payload of a branch as it comes: `covenant.ledger.v1.Operation`, decoded and checked.
+//! Encodes and decodes the operation of a branch, `covenant.ledger.v1.Operation`.
 //!
 //! Whatever is wrong with a payload is a NO vote with the code MALFORMED_OPERATION, never an error. What is wrong
 //! with a decoded operation whatever the balances are is found by [`Movements::of`].

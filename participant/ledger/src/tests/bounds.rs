@@ -1,47 +1,29 @@
 //! What stays bounded: tombstones, the backlog, the log; and that a directory has one owner.
 
-use std::pin::pin;
+use covenant_journal::Journal;
+use covenant_journal::limits::MAX_BACKLOG_BYTES;
 
-use covenant_journal::{MemoryImage, limits::MAX_BACKLOG_BYTES};
-use covenant_participant::{Branch, Resource};
-use covenant_rules::{Decision, Floor, Vote};
-
-use super::books::name;
-use super::world::*;
+use super::support::*;
 use crate::live::{FLOOR_TOMBSTONES, Voted};
-use crate::*;
+use crate::{MAX_ACCOUNTS, OpenRefusal};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_floor_drops_tombstones_and_never_a_hold_or_a_heuristic() {
-    let image = MemoryImage::new();
-    let ledger = ledger(&image).await;
+    let (ledger, image) = ledger().await;
     let last = FLOOR_TOMBSTONES as u64 + 3;
     for seq in 1..=last {
-        assert_eq!(
-            vote(&ledger, seq, &format!("T{seq}"), &transfer("alice", "bob", 1)).await,
-            Vote::Yes
-        );
+        prepare(&ledger, seq, "alice-1 bob+1").await;
     }
     ledger.resolve(xid(2), Decision::Abort, by()).await.unwrap();
-    ledger.floor(
-        COORDINATOR,
-        Floor {
-            counter: 1,
-            seq: last,
-        },
-    );
-    assert_eq!(
-        ledger.start().await.unwrap().floors,
-        [],
-        "few tombstones: no record"
-    );
-    for seq in (3..=last).rev() {
-        ledger.commit(xid(seq)).await.unwrap();
-    }
     let floor = Floor {
         counter: 1,
         seq: last,
     };
+    ledger.floor(COORDINATOR, floor);
+    assert_eq!(ledger.start().await.unwrap().floors, [], "too few tombstones");
+    for seq in (3..=last).rev() {
+        ledger.commit(xid(seq)).await.unwrap();
+    }
     ledger.floor(COORDINATOR, floor);
     ledger.floor(COORDINATOR, Floor { counter: 1, seq: 1 });
     let left = |recovered: covenant_participant::Recovered| -> Vec<u64> {
@@ -49,8 +31,7 @@ async fn a_floor_drops_tombstones_and_never_a_hold_or_a_heuristic() {
     };
     assert_eq!(left(ledger.start().await.unwrap()), [1, 2, last]);
     // Even the attempt itself has no second effect when its tombstone is gone (S9).
-    let again = vote(&ledger, 3, "T3", &transfer("alice", "bob", 1)).await;
-    assert_eq!(code(&again), "DUPLICATE_TRANSACTION");
+    refuses(&ledger, branch(3, "bob+1"), "DUPLICATE_TRANSACTION").await;
     let recovered = restart(ledger, &image).await.start().await.unwrap();
     assert_eq!(recovered.floors, [(COORDINATOR, floor)]);
     assert_eq!(left(recovered), [1, 2, last]);
@@ -58,40 +39,24 @@ async fn a_floor_drops_tombstones_and_never_a_hold_or_a_heuristic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn past_the_journals_bound_new_work_is_refused_and_decisions_are_not() {
-    let image = MemoryImage::new();
-    let ledger = ledger(&image).await;
-    assert_eq!(
-        vote(&ledger, 1, "T1", &transfer("alice", "bob", 1)).await,
-        Vote::Yes
-    );
+    let (ledger, image) = ledger().await;
+    prepare(&ledger, 1, "alice-1 bob+1").await;
     image.hang();
     // Field 15 is unknown to the operation: protobuf passes over it.
-    let mut payload = encode(&single("bob", 1));
+    let mut payload = encode(&op("bob+1"));
     payload.extend_from_slice(&[0x7a, 0x80, 0xf0, 0x01]);
     payload.extend_from_slice(&[0; 30 * 1024]);
-    let mut refused = None;
-    for seq in 2..2_000 {
-        let asked = Branch {
-            operation: payload.clone().into(),
-            ..branch(seq, &format!("T{seq}"), &look("bob", 0))
-        };
+    let refused = (2..2_000).find_map(|seq| {
+        let mut asked = branch(seq, "");
+        asked.operation = payload.clone().into();
         match ledger.inner.change(|live| live.prepare(&asked, 0)).unwrap() {
-            Voted::Yes(_) => {}
-            voted => {
-                refused = Some((seq, voted));
-                break;
-            }
+            Voted::No(refusal) => Some((seq, refusal)),
+            _ => None,
         }
-    }
-    let (seq, voted) = refused.unwrap();
-    let Voted::No(refusal) = voted else {
-        panic!("{voted:?} is no NO")
-    };
+    });
+    let (seq, refusal) = refused.unwrap();
     assert_eq!(refusal.code(), "RESOURCE_EXHAUSTED");
-    assert!(
-        refusal.to_string().contains(&MAX_BACKLOG_BYTES.to_string()),
-        "{refusal}"
-    );
+    says(&refusal, &MAX_BACKLOG_BYTES.to_string());
     assert!(seq > 500, "refused after {seq} branches");
     let spec = "dave=1:THB".parse().unwrap();
     assert!(matches!(
@@ -105,149 +70,61 @@ async fn past_the_journals_bound_new_work_is_refused_and_decisions_are_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn checkpoints_come_by_themselves_and_shorten_the_log() {
+async fn a_branch_in_doubt_over_many_checkpoints_is_kept_and_the_log_stays_short() {
+    const TRANSFERS: u64 = 2_000;
     let directory = tempfile::tempdir().unwrap();
-    let options = || Options {
+    let options = Options {
         checkpoint_records: 400,
         ..Options::default()
     };
-    let ledger = Ledger::open(directory.path(), options()).await.unwrap();
-    open_three(&ledger).await;
-    let mut checkpoints = ledger.journal().checkpoints();
-    for round in 0..30u64 {
-        let calls = (0..20u64).map(|at| {
-            let (ledger, seq) = (ledger.clone(), round * 20 + at + 1);
-            tokio::spawn(
-                async move { run(&ledger, seq, &format!("T{seq}"), &transfer("alice", "bob", 1)).await },
-            )
-        });
-        for call in calls.collect::<Vec<_>>() {
-            // The account runs dry after 500 of them.
-            drop(call.await);
+    let open = || Ledger::open(directory.path(), options.clone());
+    let ledger = with_accounts(open().await.unwrap()).await;
+    let second = open().await.err().unwrap();
+    assert!(matches!(
+        second,
+        Error::Journal(covenant_journal::Error::Locked { .. })
+    ));
+    // Its coordinator is gone; the others are another one's.
+    let mut doubt = branch(0, "carol-7 bob+7");
+    doubt.xid.lineage = Lineage(0xDEAD);
+    assert_eq!(ledger.prepare(doubt.clone()).await.unwrap(), Vote::Yes);
+    for seq in (1..TRANSFERS).step_by(50) {
+        let mut calls = tokio::task::JoinSet::new();
+        for (seq, ledger) in (seq..).zip(vec![ledger.clone(); 50]) {
+            calls.spawn(async move { run(&ledger, seq, "bob+1").await });
         }
-        // Whoever reads brings the folded side up: that may not keep checkpoints away.
-        ledger.account(&name("alice")).unwrap();
+        calls.join_all().await;
+        ledger.floor(COORDINATOR, Floor { counter: 1, seq });
+        // Checkpoints must come without readers, and with readers, who apply the durable records first.
+        if seq == TRANSFERS / 2 + 1 {
+            checkpointed(&ledger).await;
+            assert!(ledger.journal().checkpoints().borrow().archive_end > 100);
+        } else if seq > TRANSFERS / 2 {
+            ledger.account(&name("bob")).unwrap();
+        }
     }
-    let status = *checkpoints
-        .wait_for(|status| status.lsn > 0 && status.running.is_none())
-        .await
-        .unwrap();
-    assert!(status.archive_end > 100, "{status:?}");
-    let before = ledger.inner.change(|live| live.state.clone());
-    assert_eq!(balance(&ledger, "alice"), (0, 0, 0));
+    let before = ledger.inner.live().state.clone();
     ledger.close().unwrap();
     drop(ledger);
-    let ledger = Ledger::open(directory.path(), options()).await.unwrap();
-    let mut after = ledger.inner.change(|live| live.state.clone());
+    let files = std::fs::read_dir(&directory).unwrap();
+    let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(
+        (TRANSFERS * 50..(4 << 20) + 512 * TRANSFERS).contains(&bytes),
+        "{bytes}"
+    );
+    {
+        let opened = Journal::open(directory.path(), options.journal.clone()).unwrap();
+        assert!(opened.replay.count() < 1_000, "the log was not shortened");
+        opened.journal.close().unwrap();
+    }
+    let ledger = open().await.unwrap();
+    let mut after = ledger.inner.live().state.clone();
     after.incarnations.pop();
     assert_eq!(after, before);
-    assert_eq!(
-        code(&vote(&ledger, 9_999, "T1", &single("bob", 1)).await),
-        "DUPLICATE_TRANSACTION"
-    );
-}
-
-/// Rounds of transfers beside a branch in doubt, each of so many at once.
-const DOUBT_ROUNDS: u64 = 40;
-const DOUBT_BATCH: u64 = 50;
-const MIB: u64 = 1 << 20;
-
-/// The bytes of a directory's files.
-fn bytes_in(directory: &std::path::Path) -> u64 {
-    let entries = std::fs::read_dir(directory).unwrap();
-    let bytes = entries.map(|entry| {
-        let entry = entry.unwrap();
-        match entry.file_type().unwrap().is_dir() {
-            true => bytes_in(&entry.path()),
-            false => entry.metadata().unwrap().len(),
-        }
-    });
-    bytes.sum()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_branch_in_doubt_over_many_checkpoints_is_kept_and_the_log_stays_short() {
-    let directory = tempfile::tempdir().unwrap();
-    let options = || Options {
-        checkpoint_records: 400,
-        ..Options::default()
-    };
-    let ledger = Ledger::open(directory.path(), options()).await.unwrap();
-    open_three(&ledger).await;
-    // Its coordinator is gone; the others are another one's.
-    let doubt = Branch {
-        xid: covenant_rules::Xid {
-            lineage: covenant_rules::Lineage(0xDEAD),
-            ..xid(1)
-        },
-        ..branch(1, "DOUBT", &transfer("carol", "bob", 7))
-    };
-    assert_eq!(ledger.prepare(doubt.clone()).await.unwrap(), Vote::Yes);
-    for round in 0..DOUBT_ROUNDS {
-        let calls = (1..=DOUBT_BATCH).map(|at| {
-            let (ledger, seq) = (ledger.clone(), round * DOUBT_BATCH + at);
-            let (from, to) = if round % 2 == 0 {
-                ("alice", "bob")
-            } else {
-                ("bob", "alice")
-            };
-            tokio::spawn(async move { run(&ledger, seq, &format!("T{seq}"), &transfer(from, to, 1)).await })
-        });
-        for call in calls.collect::<Vec<_>>() {
-            call.await.unwrap();
-        }
-        let next = 1 + (round + 1) * DOUBT_BATCH;
-        ledger.floor(
-            COORDINATOR,
-            Floor {
-                counter: 1,
-                seq: next,
-            },
-        );
-    }
-    ledger.close().unwrap();
-    drop(ledger);
-    let entries = 2 * DOUBT_ROUNDS * DOUBT_BATCH;
-    let bytes = bytes_in(directory.path());
-    let opened =
-        covenant_journal::Journal::open(directory.path(), covenant_journal::Options::new("ledger")).unwrap();
-    let covenant_journal::Opened {
-        journal,
-        replay,
-        archive,
-        ..
-    } = opened;
-    let records = replay.count();
-    // A checkpoint of 400 records may have come just before the last ones, and it holds the accounts and the branch.
-    assert!(
-        records < 1_000,
-        "{records} records are replayed after {entries} entries"
-    );
-    let bound = 4 * MIB + 256 * entries;
-    assert!(
-        bytes < bound,
-        "{bytes} bytes for {entries} entries; the bound is {bound}"
-    );
-    journal.close().unwrap();
-    drop((journal, archive));
-    let ledger = Ledger::open(directory.path(), options()).await.unwrap();
-    let in_doubt = ledger.in_doubt().await.unwrap();
-    assert_eq!((in_doubt.len(), in_doubt[0].xid), (1, doubt.xid));
+    refuses_t1_again(&ledger).await;
     assert_eq!(balance(&ledger, "carol"), (100, 7, 0));
     ledger.commit(doubt.xid).await.unwrap();
     assert_eq!(balance(&ledger, "carol"), (93, 0, 0));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_serves_one_ledger_at_a_time() {
-    let directory = tempfile::tempdir().unwrap();
-    let ledger = Ledger::open(directory.path(), Options::default()).await.unwrap();
-    let second = Ledger::open(directory.path(), Options::default()).await;
-    assert!(matches!(
-        second,
-        Err(Error::Journal(covenant_journal::Error::Locked { .. }))
-    ));
-    ledger.close().unwrap();
 }
 
 #[test]
@@ -273,7 +150,7 @@ const HOLD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// The story: a checkpoint of a million accounts held up every call of the process, because an account was opened.
 #[tokio::test]
 async fn opening_an_account_does_not_wait_on_an_async_thread_for_the_folded_side() {
-    let ledger = ledger(&MemoryImage::new()).await;
+    let (ledger, _) = ledger().await;
     let (release, released) = std::sync::mpsc::channel::<()>();
     let (held, holding) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn({
@@ -303,8 +180,8 @@ async fn opening_an_account_does_not_wait_on_an_async_thread_for_the_folded_side
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_panicked_is_no_busy_fold() {
-    let ledger = ledger(&MemoryImage::new()).await;
+async fn a_poisoned_lock_stops_the_ledger() {
+    let (ledger, _) = ledger().await;
     let poisoned = ledger.clone();
     let panicked = std::thread::spawn(move || {
         let _folded = poisoned.inner.folded().unwrap();
@@ -314,7 +191,7 @@ async fn a_change_that_panicked_is_no_busy_fold() {
     // Sooner or later a change folds what waits.
     let changes = tokio::spawn(async move {
         for seq in 1..2_000 {
-            vote(&ledger, seq, &format!("T{seq}"), &single("bob", 1)).await;
+            prepare(&ledger, seq, "bob+1").await;
         }
     });
     assert!(changes.await.is_err_and(|error| error.is_panic()), "it went on");

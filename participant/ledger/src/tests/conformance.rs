@@ -2,11 +2,9 @@
 
 use std::cell::RefCell;
 
-use covenant_journal::MemoryImage;
 use covenant_participant::suite::{self, Samples};
 
-use super::world::*;
-use crate::*;
+use super::support::*;
 
 fn samples() -> Samples<Ledger> {
     let state = |ledger: &Ledger| {
@@ -17,10 +15,10 @@ fn samples() -> Samples<Ledger> {
         shown.collect::<Vec<_>>().join(", ")
     };
     Samples {
-        yes: encode(&transfer("alice", "bob", 1)).into(),
-        no: encode(&transfer("alice", "bob", 1_000_000)).into(),
-        read_only: Some(encode(&look("alice", 1)).into()),
-        exclusive: Some(encode(&transfer("alice", "bob", 300)).into()),
+        yes: encode(&op("alice-1 bob+1")).into(),
+        no: encode(&op("alice-1000000 bob+1000000")).into(),
+        read_only: Some(encode(&op("alice>1")).into()),
+        exclusive: Some(encode(&op("alice-300 bob+300")).into()),
         state: Box::new(state),
     }
 }
@@ -31,9 +29,7 @@ async fn the_suite_holds_in_memory_with_a_power_cut_at_every_restart() {
     let open = async || {
         let left = image.borrow().crash(0);
         image.replace(left.clone());
-        let ledger = open(&left).await;
-        open_three(&ledger).await;
-        ledger
+        with_accounts(open(&left).await).await
     };
     suite::run(open, &samples()).await;
 }
@@ -41,10 +37,7 @@ async fn the_suite_holds_in_memory_with_a_power_cut_at_every_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_suite_holds_on_a_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let open = async || {
-        let ledger = Ledger::open(directory.path(), Options::default()).await.unwrap();
-        open_three(&ledger).await;
-        ledger
-    };
+    let open =
+        async || with_accounts(Ledger::open(directory.path(), Options::default()).await.unwrap()).await;
     suite::run(open, &samples()).await;
 }

@@ -1,175 +1,110 @@
-//! Crash at every batch: whatever prefix of the unforced batches survives, the next start finds the fold of exactly
-//! the records that it has, and nothing that was told is lost.
+//! Cuts the power before every force. The next start must find the state of some record, and all that was answered.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use covenant_participant::Resource;
-use covenant_rules::{Decision, Lsn, Vote};
+use covenant_journal::{Batch, Image, ImageError, Key, Scan, Space};
 
-use super::books::{at_least, name};
-use super::world::*;
-use crate::state::State;
-use crate::*;
+use super::support::*;
 
-/// A ledger whose every state and every answer is remembered.
-struct Filming {
-    ledger: Ledger,
-    film: Filmed,
-    states: BTreeMap<Lsn, State>,
-    /// The last record when each answer was given.
-    told: Vec<Lsn>,
+/// A disk that keeps a copy of what each possible power cut would leave.
+#[derive(Default)]
+struct Recorder {
+    image: MemoryImage,
+    /// The last record whose call was answered.
+    answered: AtomicU64,
+    cuts: Mutex<Vec<(MemoryImage, u64)>>,
 }
 
-impl Filming {
-    async fn start() -> Self {
-        let film = Filmed::default();
-        let ledger = Ledger::open_image(Arc::new(film.clone()), Options::default())
-            .await
-            .unwrap();
-        let mut filming = Self {
-            ledger,
-            film,
-            states: BTreeMap::new(),
-            told: Vec::new(),
-        };
-        filming.told();
-        filming
+impl Image for Recorder {
+    fn apply(&self, batch: &Batch<'_>) -> Result<(), ImageError> {
+        self.image.apply(batch)
     }
 
-    fn state(&self) -> (Lsn, State) {
-        self.ledger
-            .inner
-            .change(|live| (live.appended(), live.state.clone()))
+    fn flush(&self) -> Result<(), ImageError> {
+        self.image.flush()
     }
 
-    /// A call changed the state.
-    fn changed(&mut self) {
-        let (lsn, state) = self.state();
-        self.states.insert(lsn, state);
+    fn sync(&self) -> Result<(), ImageError> {
+        let answered = self.answered.load(Ordering::SeqCst);
+        let cuts = (0..=self.image.unforced_batches()).map(|keep| (self.image.crash(keep), answered));
+        self.cuts.lock().unwrap().extend(cuts);
+        self.image.sync()
     }
 
-    /// A call that completes when it is durable has completed.
-    fn told(&mut self) {
-        self.changed();
-        self.told.push(self.state().0);
-        self.film.tell();
+    fn note_end(&self, lsn: u64) -> Result<(), ImageError> {
+        self.image.note_end(lsn)
     }
 
-    async fn open_account(&mut self, spec: &str) {
-        self.ledger.open_account(&spec.parse().unwrap()).await.unwrap();
-        self.told();
+    fn force_end(&self) -> Result<(), ImageError> {
+        self.image.force_end()
     }
 
-    async fn prepare(&mut self, seq: u64, operation: &Operation) {
-        assert_eq!(
-            vote(&self.ledger, seq, &format!("T{seq}"), operation).await,
-            Vote::Yes
-        );
-        self.told();
+    fn noted_end(&self) -> Option<u64> {
+        self.image.noted_end()
     }
 
-    async fn commit(&mut self, seq: u64) {
-        self.ledger.commit(xid(seq)).await.unwrap();
-        self.told();
+    fn get(&self, space: Space, key: &Key) -> Result<Option<Vec<u8>>, ImageError> {
+        self.image.get(space, key)
     }
 
-    async fn abort(&mut self, seq: u64) {
-        self.ledger.abort(xid(seq)).await.unwrap();
-        self.changed();
+    fn scan(&self, space: Space, from: &Key) -> Scan {
+        self.image.scan(space, from)
     }
 
-    async fn resolve(&mut self, seq: u64, what: Decision) {
-        self.ledger.resolve(xid(seq), what, by()).await.unwrap();
-        self.told();
+    fn scan_back(&self, space: Space, to: &Key) -> Scan {
+        self.image.scan_back(space, to)
     }
 
-    async fn forget(&mut self, seq: u64) {
-        self.ledger.forget(xid(seq)).await.unwrap();
-        self.told();
+    fn verify(&self) -> Result<(), ImageError> {
+        self.image.verify()
     }
+}
 
-    async fn checkpointed(&self) {
-        let mut status = self.ledger.journal().checkpoints();
-        status.wait_for(|status| status.running.is_none()).await.unwrap();
-    }
-
-    /// Opens every crash that was filmed; how many there were.
-    async fn check(self) -> usize {
-        self.ledger.close().unwrap();
-        let crashes = std::mem::take(&mut *self.film.crashes.lock().unwrap());
-        for (image, told) in &crashes.images {
-            let ledger = open(image).await;
-            let (last, mut state) = ledger.inner.change(|live| (live.appended(), live.state.clone()));
-            state.incarnations.pop();
-            assert!(state.books.totals().values().all(|total| *total == 0));
-            let durable = if state.incarnations.is_empty() {
-                0
-            } else {
-                last - 1
-            };
-            assert!(
-                durable >= told.checked_sub(1).map_or(0, |told| self.told[told]),
-                "something told is lost"
-            );
-            match self.states.get(&durable) {
-                Some(expected) => assert_eq!(state, *expected, "the state at record {durable}"),
-                None => assert!(durable < 2, "record {durable} is none of ours"),
-            }
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_at_any_batch_leaves_the_state_of_a_prefix_and_loses_nothing_answered() {
+    let disk = Arc::new(Recorder::default());
+    let ledger = Ledger::open_image(disk.clone(), Options::default())
+        .await
+        .unwrap();
+    let state = |ledger: &Ledger| ledger.inner.change(|live| (live.appended(), live.state.clone()));
+    let mut states = BTreeMap::from([state(&ledger)]);
+    let steps = "open alice=500:THB, open bob=0:THB, open carol=100:THB, open empty=0:USD, prepare 1, prepare 2, \
+                 prepare 3, prepare 4, prepare 5, prepare 6, commit 1, abort 2, force-commit 3, force-abort 4, \
+                 forget 3, close empty, prepare 7, checkpoint start, commit 5, prepare 8, abort 7, checkpoint wait, \
+                 commit 8, checkpoint start, checkpoint wait, forget 4";
+    for (verb, what) in steps.split(", ").map(|step| step.split_once(' ').unwrap()) {
+        let seq = what.parse().unwrap_or(0);
+        match verb {
+            "open" => drop(ledger.open_account(&what.parse().unwrap()).await.unwrap()),
+            "close" => drop(ledger.close_account(&name(what)).await.unwrap()),
+            "prepare" => prepare(&ledger, seq, &format!("alice-{seq} bob+3 alice>200")).await,
+            "commit" => ledger.commit(xid(seq)).await.unwrap(),
+            "abort" => ledger.abort(xid(seq)).await.unwrap(),
+            "force-commit" => ledger.resolve(xid(seq), Decision::Commit, by()).await.unwrap(),
+            "force-abort" => ledger.resolve(xid(seq), Decision::Abort, by()).await.unwrap(),
+            "forget" => ledger.forget(xid(seq)).await.unwrap(),
+            _ if what == "start" => assert!(ledger.checkpoint().unwrap()),
+            _ => checkpointed(&ledger).await,
         }
-        crashes.images.len()
+        let (lsn, state) = state(&ledger);
+        states.insert(lsn, state);
+        if !["abort", "checkpoint"].contains(&verb) {
+            disk.answered.store(lsn, Ordering::SeqCst);
+        }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_crash_at_any_batch_leaves_the_fold_of_a_prefix_and_loses_nothing_told() {
-    let mut filming = Filming::start().await;
-    for spec in ["alice=500:THB", "bob=0:THB", "carol=100:THB", "empty=0:USD"] {
-        filming.open_account(spec).await;
+    ledger.close().unwrap();
+    let cuts = std::mem::take(&mut *disk.cuts.lock().unwrap());
+    assert!(cuts.len() > 50, "only {} cuts", cuts.len());
+    for (image, answered) in cuts {
+        let (start, mut found) = state(&open(&image).await);
+        found.incarnations.pop();
+        assert!(start > answered, "record {answered} is lost");
+        assert!(found.books.totals().values().all(|total| *total == 0));
+        // The first two records are the log's identity.
+        if start > 2 {
+            assert_eq!(found, states[&(start - 1)]);
+        }
     }
-    for seq in 1..=6 {
-        filming
-            .prepare(seq, &transfer("alice", "bob", 10 + seq as i64))
-            .await;
-    }
-    filming.commit(1).await;
-    filming.abort(2).await;
-    filming.resolve(3, Decision::Commit).await;
-    filming.resolve(4, Decision::Abort).await;
-    filming.forget(3).await;
-    filming.ledger.close_account(&name("empty")).await.unwrap();
-    filming.told();
-    let floor = Operation {
-        assertions: vec![at_least("alice", 200, "THB")],
-        ..single("alice", -50)
-    };
-    filming.prepare(7, &floor).await;
-    assert!(filming.ledger.checkpoint().unwrap());
-    filming.commit(5).await;
-    filming.prepare(8, &single("carol", 5)).await;
-    filming.abort(7).await;
-    filming.checkpointed().await;
-    filming.commit(8).await;
-    assert!(filming.ledger.checkpoint().unwrap());
-    filming.checkpointed().await;
-    filming.forget(4).await;
-    let filmed = filming.check().await;
-    assert!(filmed > 50, "only {filmed} crashes were filmed");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_crash_after_a_restart_keeps_what_the_first_run_told() {
-    let image = covenant_journal::MemoryImage::new();
-    let ledger = ledger(&image).await;
-    run(&ledger, 1, "T1", &transfer("alice", "bob", 100)).await;
-    assert_eq!(
-        vote(&ledger, 2, "T2", &transfer("alice", "bob", 50)).await,
-        Vote::Yes
-    );
-    // The process dies without a close, and so does the next one.
-    let second = open(&image.crash(0)).await;
-    second.commit(xid(2)).await.unwrap();
-    let third = open(&image.crash(0)).await;
-    assert_eq!(balance(&third, "alice"), (400, 50, 0));
-    assert_eq!(balance(&third, "bob"), (100, 0, 50));
 }

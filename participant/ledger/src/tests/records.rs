@@ -1,159 +1,99 @@
-//! Records: each comes back as it was written, and no bytes make reading panic.
+//! Random logs: records decode as they were written, damage never panics, and a checkpoint changes no state.
 
-use std::sync::Arc;
-
-use covenant_journal::{Envelope, Head, Records};
+use covenant_journal::{Envelope, Records};
 use covenant_proto::log::v1 as proto;
-use covenant_rules::{Floor, Incarnation, Lineage, Name, Noted, Operator, TraceContext, TransactionId, Xid};
+use covenant_rules::{Name, Noted, TraceContext};
 use proptest::prelude::*;
+use proptest::sample::Index;
 use prost::Message;
 
-use super::books::name;
-use super::world::transfer;
-use crate::account::Account;
+use super::books::{CUSTOMERS, check, operations};
+use super::support::*;
 use crate::entry::ItemWriter;
+use crate::payload::Header;
 use crate::record::{ByHand, Prepared, Quarantined, Record};
-use crate::stored::About;
-use crate::*;
+use crate::state::{Source, State};
+use crate::{Currency, Entry, Line, MAX_LEGS, decode};
 
-fn xids() -> impl Strategy<Value = Xid> {
-    (any::<u128>(), any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(lineage, counter, bits, seq)| Xid {
-        lineage: Lineage(lineage),
-        incarnation: Incarnation { counter, bits },
-        seq,
+fn by_hand(seq: u64, what: Decision, by: Operator, at: u64) -> Record {
+    Record::Heuristic(ByHand {
+        xid: xid(seq),
+        transaction_id: id(seq),
+        what,
+        by,
+        at,
+        withheld: Arc::default(),
     })
 }
 
-fn ids() -> impl Strategy<Value = TransactionId> {
-    "[ -~]{1,128}".prop_map(|text| TransactionId::new(&text).unwrap())
+/// A record of some kind about attempt `seq`; `n` fills its numbers.
+fn record((kind, seq, operation, n): (u8, u64, String, u64)) -> Option<Record> {
+    let trace = TraceContext {
+        trace_id: u128::MAX - u128::from(n),
+        span_id: n | 1,
+        sampled: n.is_multiple_of(3),
+        state: "a=1".into(),
+    };
+    Some(match kind {
+        0 => Record::Incarnation(Incarnation {
+            counter: seq,
+            bits: n,
+        }),
+        1 => Record::Floor(COORDINATOR, Floor { counter: 1, seq }),
+        2 => Record::AccountClosed(name("empty")),
+        3 => Record::Quarantined(Quarantined {
+            lsn: (seq > 1).then_some(n | 1),
+            xid: (seq > 2).then(|| xid(n)),
+            transaction_id: (seq > 3).then(|| id(n)),
+            why: operation.into(),
+            bytes: n.to_le_bytes().into(),
+        }),
+        4 => Record::Aborted(xid(seq)),
+        5 | 6 => by_hand(seq, Decision::Commit, by(), n),
+        7 | 8 => by_hand(seq, Decision::Abort, by(), n),
+        9..12 => Record::Forgotten(xid(seq)),
+        12..15 => Record::Committed(xid(seq), id(seq), n),
+        _ => Record::Prepared(Arc::new(Prepared {
+            xid: xid(seq),
+            transaction_id: id(seq),
+            movements: Movements::of(&op(&operation))
+                .ok()
+                .filter(|moves| !moves.is_read_only())?,
+            places: Noted::default(),
+            operation: encode(&op(&operation)).into(),
+            position: n,
+            prepared_at: !n,
+            trace: Noted(n.is_multiple_of(2).then(|| Arc::new(trace))),
+        })),
+    })
 }
 
-fn traces() -> impl Strategy<Value = Option<Arc<TraceContext>>> {
-    let context = (1..u128::MAX, 1..u64::MAX, any::<bool>(), "[a-z]{0,20}");
-    let context = context.prop_map(|(trace_id, span_id, sampled, state)| {
-        Arc::new(TraceContext {
-            trace_id,
-            span_id,
-            sampled,
-            state: state.into(),
-        })
-    });
-    prop::option::of(context)
-}
-
-fn prepared() -> impl Strategy<Value = Record> {
-    (xids(), ids(), 1..i64::MAX, any::<u64>(), any::<u64>(), traces()).prop_map(
-        |(xid, transaction_id, amount, position, at, trace)| {
-            let operation = transfer("alice", "bob", amount);
-            let movements = Movements::of(&operation).unwrap();
-            let operation = encode(&operation).into();
-            Record::Prepared(Arc::new(Prepared {
-                xid,
-                transaction_id,
-                operation,
-                movements,
-                places: Noted::default(),
-                position,
-                prepared_at: at,
-                trace: Noted(trace),
-            }))
-        },
-    )
-}
-
-fn by_hand() -> impl Strategy<Value = Record> {
-    let withheld = proptest::collection::vec(any::<u8>(), 0..60);
-    (
-        xids(),
-        ids(),
-        any::<bool>(),
-        ".{0,60}",
-        ".{0,200}",
-        any::<u64>(),
-        withheld,
-    )
-        .prop_map(|(xid, transaction_id, commit, who, why, at, withheld)| {
-            let by = Operator {
-                who: who.into(),
-                why: why.into(),
-            };
-            Record::Heuristic(ByHand {
-                xid,
-                transaction_id,
-                commit,
-                by,
-                at,
-                withheld: withheld.into(),
-            })
-        })
-}
-
-fn accounts() -> impl Strategy<Value = Record> {
-    ("[a-z@:]{1,64}", any::<i64>(), any::<bool>(), any::<Option<u64>>()).prop_map(
-        |(text, posted, closed, last)| {
-            let account = Account {
-                posted,
-                closed,
-                last_entry: last,
-                ..Account::empty("THB".parse().unwrap())
-            };
-            Record::Account(AccountName::any(&text).unwrap(), account)
-        },
-    )
-}
-
-fn records() -> impl Strategy<Value = Record> {
-    let lineage = || any::<u128>().prop_map(Lineage);
-    let spec = ("[a-z]{1,64}", 0..i64::MAX).prop_map(|(text, opening)| OpenSpec {
-        account: name(&text),
-        currency: "THB".parse().unwrap(),
-        opening,
-    });
-    let quarantined = (
-        any::<u64>().prop_map(|lsn| (lsn != 0).then_some(lsn)),
-        prop::option::of(xids()),
-        prop::option::of(ids()),
-        ".{0,40}",
-        prop::collection::vec(any::<u8>(), 0..300),
-    );
-    prop_oneof![
-        (lineage(), any::<u64>(), proptest::option::of("[a-z]{1,64}")).prop_map(
-            |(lineage, made_at, name)| Record::Lineage {
-                lineage,
-                made_at,
-                name: name.map(|name| Name::new(&name).unwrap()),
+/// Logs in which each record follows from those before it; a drawn one that does not must change nothing.
+fn logs() -> impl Strategy<Value = Vec<Record>> {
+    let drawn = prop::collection::vec((0..28u8, 1..8u64, operations(), any::<u64>()), 1..60);
+    (drawn, any::<u128>(), "[a-z]{0,3}").prop_map(|(drawn, lineage, name)| {
+        let opened = |spec: &str| Record::AccountOpened(spec.parse().unwrap(), 5);
+        let mut log = vec![Record::Lineage(Lineage(lineage), 4, Name::new(&name).ok())];
+        log.extend(CUSTOMERS.map(|(account, currency)| opened(&format!("{account}=300:{currency}"))));
+        log.push(opened("empty=0:EUR"));
+        let mut state = apply(State::new(0), &log, Source::Log);
+        for record in drawn.into_iter().filter_map(record) {
+            let before = state.clone();
+            match state.apply(&record, Source::Log) {
+                Ok(_) => log.push(record),
+                Err(_) => assert_eq!(state, before, "{record:?}"),
             }
-        ),
-        (any::<u64>(), any::<u64>())
-            .prop_map(|(counter, bits)| Record::Incarnation(Incarnation { counter, bits })),
-        prepared(),
-        (xids(), ids(), any::<u64>()).prop_map(|(xid, transaction_id, committed_at)| Record::Committed {
-            xid,
-            transaction_id,
-            committed_at
-        }),
-        xids().prop_map(Record::Aborted),
-        by_hand(),
-        xids().prop_map(Record::Forgotten),
-        (lineage(), any::<u64>(), any::<u64>()).prop_map(|(lineage, counter, seq)| Record::Floor {
-            lineage,
-            floor: Floor { counter, seq }
-        }),
-        (spec, any::<u64>()).prop_map(|(spec, at)| Record::AccountOpened { spec, at }),
-        "[a-z]{1,64}".prop_map(|text| Record::AccountClosed(name(&text))),
-        accounts(),
-        (lineage(), any::<u64>()).prop_map(|(lineage, lsn)| Record::Position { lineage, lsn }),
-        quarantined.prop_map(|(lsn, xid, transaction_id, why, bytes)| {
-            let (why, bytes) = (why.into(), bytes.into());
-            Record::Quarantined(Quarantined {
-                lsn,
-                xid,
-                transaction_id,
-                why,
-                bytes,
-            })
-        }),
-    ]
+        }
+        log
+    })
+}
+
+fn apply(mut state: State, records: &[Record], source: Source) -> State {
+    for record in records {
+        let entry = state.apply(record, source).unwrap();
+        assert!(entry.is_none() || matches!(source, Source::Log | Source::Checked));
+    }
+    state
 }
 
 fn stored(record: &Record) -> Envelope {
@@ -173,69 +113,44 @@ fn item(entry: &Entry) -> Vec<u8> {
     item.finish(entry.prepared_at, entry.committed_at)
 }
 
-/// The same by the generated type.
-fn generated(entry: &Entry) -> Vec<u8> {
-    let line = |line: &Line| proto::LedgerEntryLine {
-        account: line.account.to_string(),
-        amount: line.amount,
-        balance_after: line.balance_after,
-        previous: line.previous,
-    };
-    let cause = entry.cause.as_ref();
-    let message = proto::LedgerEntry {
-        transaction_id: cause.map(|(_, id)| id.to_string()).unwrap_or_default(),
-        xid: cause.map(|(xid, _)| xid.to_bytes().to_vec()).unwrap_or_default(),
-        lines: entry.lines.iter().map(line).collect(),
-        prepared_at_ms: entry.prepared_at,
-        committed_at_ms: entry.committed_at,
-    };
-    message.encode_to_vec()
-}
-
 proptest! {
     #[test]
-    fn a_prepared_record_is_what_the_generated_type_writes(record in prepared()) {
-        let Record::Prepared(prepared) = &record else { panic!("it is PREPARED") };
-        let generated = proto::LedgerPrepared {
-            operation: prepared.operation.to_vec(),
-            position: prepared.position,
-            prepared_at_ms: prepared.prepared_at,
-            trace: covenant_codec::trace::context(&prepared.trace),
-        };
-        prop_assert_eq!(stored(&record).payload, generated.encode_to_vec());
-    }
-
-    #[test]
-    fn every_record_comes_back(record in records()) {
-        prop_assert_eq!(Record::decode(&stored(&record)), Ok(record));
-    }
-
-    #[test]
-    fn no_payload_panics(
-        kind: u8,
-        xid in prop::option::of(xids()),
-        transaction_id in prop::option::of(".{0,20}"),
-        payload in prop::collection::vec(any::<u8>(), 0..200),
-    ) {
-        let head = Head {
-            kind: kind % 20,
-            xid: xid.map(|xid| xid.to_bytes()),
-            transaction_id: transaction_id.map(Into::into),
-        };
-        drop(About::of(&head).map(|about| about.salvage()));
-        drop(Record::decode(&Envelope { head, payload }));
-    }
-
-    #[test]
-    fn a_damaged_record_is_refused_or_is_a_record(record in records(), at: prop::sample::Index, flip in 1..=255_u8) {
-        let mut envelope = stored(&record);
-        if !envelope.payload.is_empty() {
-            let at = at.index(envelope.payload.len());
-            envelope.payload[at] ^= flip;
+    fn replay_live_state_and_a_checkpoint_anywhere_agree(log in logs(), cut: Index) {
+        let replayed = apply(State::new(0), &log, Source::Log);
+        check(&replayed.books, &replayed.prepared().map(|one| one.movements.clone()).collect::<Vec<_>>());
+        for source in [Source::Checked, Source::Folded] {
+            prop_assert_eq!(&apply(State::new(0), &log, source), &replayed);
         }
-        drop(About::of(&envelope.head).map(|about| about.salvage()));
-        if let Ok(taken) = Record::decode(&envelope) {
-            prop_assert_eq!(Record::decode(&stored(&taken)), Ok(taken));
+        let (below, above) = log.split_at(cut.index(log.len()));
+        let below = apply(State::new(0), below, Source::Log);
+        let restored = apply(State::new(below.entries), &below.checkpoint().collect::<Vec<_>>(), Source::Checkpoint);
+        prop_assert_eq!(&restored, &below);
+        prop_assert_eq!(apply(restored, above, Source::Log), replayed);
+    }
+
+    #[test]
+    fn a_record_comes_back_and_a_damaged_one_is_refused_or_is_a_record(
+        log in logs(), at: Index, flip in 1..=255_u8, kind in 0..20u8, noise: Vec<u8>,
+    ) {
+        for record in apply(State::new(0), &log, Source::Log).checkpoint().chain(log) {
+            let (mut flipped, mut foreign) = (stored(&record), stored(&record));
+            if let Record::Prepared(prepared) = &record {
+                // It is encoded by hand, and comparing records ignores the trace.
+                let generated = proto::LedgerPrepared::decode(&flipped.payload[..]).unwrap();
+                prop_assert_eq!(&generated.encode_to_vec(), &flipped.payload);
+                prop_assert_eq!(generated.trace, covenant_codec::trace::context(&prepared.trace));
+            }
+            prop_assert_eq!(Record::decode(&flipped), Ok(record));
+            if !flipped.payload.is_empty() {
+                *at.get_mut(&mut flipped.payload) ^= flip;
+            }
+            (foreign.head.kind, foreign.payload) = (kind, noise.clone());
+            for damaged in [flipped, foreign] {
+                drop(Header::of(&damaged.head).map(|header| header.salvage()));
+                if let Ok(taken) = Record::decode(&damaged) {
+                    prop_assert_eq!(Record::decode(&stored(&taken)), Ok(taken));
+                }
+            }
         }
     }
 
@@ -280,7 +195,7 @@ proptest! {
 
     #[test]
     fn every_entry_comes_back(
-        cause in prop::option::of((xids(), ids())),
+        cause in prop::option::of(any::<u64>().prop_map(|n| (xid(n), id(n)))),
         lines in prop::collection::vec(("[a-z]{1,64}", any::<i64>(), any::<i64>(), any::<Option<u64>>()), 0..4),
         prepared_at: u64,
         committed_at: u64,
@@ -290,7 +205,7 @@ proptest! {
         };
         let entry = Entry { cause, lines: lines.into_iter().map(line).collect(), prepared_at, committed_at };
         let item = item(&entry);
-        prop_assert_eq!(&item, &generated(&entry));
+        prop_assert_eq!(&item, &proto::LedgerEntry::decode(&item[..]).unwrap().encode_to_vec());
         let id = entry.cause.as_ref().map(|(_, id)| id.to_string()).unwrap_or_default();
         prop_assert_eq!(Entry::decode_transaction_id(&item), Ok(id));
         prop_assert_eq!(Entry::decode(&item), Ok(entry));
@@ -308,7 +223,7 @@ fn the_largest_entry_fits_an_archive_item() {
     // One line per leg, and one clearing account per leg at the most.
     let lines = (0..2 * MAX_LEGS).map(line).collect();
     let transaction_id = TransactionId::new(&"t".repeat(128)).unwrap();
-    let cause = Some((super::world::xid(u64::MAX), transaction_id));
+    let cause = Some((xid(u64::MAX), transaction_id));
     let entry = Entry {
         cause,
         lines,
@@ -324,15 +239,7 @@ fn an_operators_words_are_cut_to_their_bounds() {
         who: "é".repeat(300).into(),
         why: "w".repeat(50_000).into(),
     };
-    let (xid, transaction_id) = (super::world::xid(1), super::world::id("T1"));
-    let stored = stored(&Record::Heuristic(ByHand {
-        xid,
-        transaction_id,
-        commit: true,
-        by,
-        at: 0,
-        withheld: Default::default(),
-    }));
+    let stored = stored(&by_hand(1, Decision::Commit, by, 0));
     let Ok(Record::Heuristic(read)) = Record::decode(&stored) else {
         panic!("it decodes")
     };

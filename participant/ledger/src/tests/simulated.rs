@@ -1,49 +1,12 @@
 //! The ledger without a journal: what it appends gives the same books again, with and without a checkpoint.
 
-use covenant_rules::{Floor, Incarnation, Lineage, Lsn, TransactionId, Xid};
-
-use crate::operation::{Direction, Leg, Operation};
+use super::support::*;
 use crate::simulated::{Checkpoint, Prepare, Shown, SimulatedLedger, StoredRecord};
-use crate::wire::encode;
 
 const FLOOR_TOMBSTONES: usize = 4;
 
-fn asked(seq: u64) -> covenant_participant::Branch {
-    let leg = Leg {
-        account: "alice".parse_name(),
-        direction: Direction::Debit,
-        amount: 10,
-        currency: "THB".parse().unwrap(),
-    };
-    let operation = Operation {
-        legs: vec![leg],
-        assertions: Vec::new(),
-    };
-    covenant_participant::Branch {
-        xid: xid(seq),
-        transaction_id: TransactionId::new(&format!("T{seq}")).unwrap(),
-        operation: encode(&operation).into(),
-        position: 7,
-        trace: covenant_rules::Trace::default(),
-    }
-}
-
-fn xid(seq: u64) -> Xid {
-    Xid {
-        lineage: Lineage(9),
-        incarnation: Incarnation { counter: 1, bits: 2 },
-        seq,
-    }
-}
-
-trait ParseName {
-    fn parse_name(&self) -> crate::AccountName;
-}
-
-impl ParseName for str {
-    fn parse_name(&self) -> crate::AccountName {
-        crate::AccountName::new(self).unwrap()
-    }
+fn asked(seq: u64) -> Branch {
+    branch(seq, "alice-10")
 }
 
 fn recover(checkpoint: &Checkpoint, log: &[StoredRecord]) -> SimulatedLedger {
@@ -62,7 +25,7 @@ fn a_simulated_ledger_is_the_fold_of_what_it_appended_whether_checkpointed_or_no
     let log = ledger.take_appended();
     let whole = recover(&Checkpoint::default(), &log);
     let folded = recover(&Checkpoint::default(), &log[..4]).checkpoint(&Checkpoint::default());
-    assert_eq!(folded.lsn, 4 as Lsn);
+    assert_eq!(folded.lsn, 4);
     let halves = recover(&folded, &log[4..]);
     for again in [&whole, &halves] {
         assert_eq!(again.books(), ledger.books());
@@ -71,7 +34,7 @@ fn a_simulated_ledger_is_the_fold_of_what_it_appended_whether_checkpointed_or_no
     // P2 finds the effect of the first attempt in the log and in a checkpoint's entries.
     let all = recover(&Checkpoint::default(), &log).checkpoint(&Checkpoint::default());
     for mut again in [whole, recover(&all, &[])] {
-        let another = covenant_participant::Branch {
+        let another = Branch {
             xid: xid(3),
             ..asked(1)
         };
@@ -90,9 +53,9 @@ fn tombstones_of_earlier_starts_count_towards_a_floor_record() {
     }
     let mut again = recover(&Checkpoint::default(), &ledger.take_appended());
     let floor = Floor { counter: 1, seq: 99 };
-    again.raise_floor(Lineage(9), floor).unwrap();
+    again.raise_floor(COORDINATOR, floor).unwrap();
     let appended = again.take_appended();
     let shown: Vec<_> = appended.iter().map(StoredRecord::shown).collect();
-    assert_eq!(shown, [Shown::Floor(Lineage(9), floor)]);
+    assert_eq!(shown, [Shown::Floor(COORDINATOR, floor)]);
     assert_eq!(again.branches(), 0);
 }

@@ -4,8 +4,8 @@
 //! that was committed before.
 
 use covenant_ledger::{
-    Account, AccountName, AuditLink, Effect, EffectPage, Entry, EntryPage, Error, Figures, Hold, HoldPlace,
-    Line, MAX_ACCOUNTS, Movement, Movements, OpenRefusal, OpenSpec, PreparedBranch, Served,
+    Account, AccountName, AuditLink, Backend, Effect, EffectPage, Entry, EntryPage, Error, Figures, Hold,
+    HoldPlace, Line, MAX_ACCOUNTS, Movement, Movements, OpenRefusal, OpenSpec, PreparedBranch,
 };
 use covenant_postgres::{Error as PgError, Lent, Options, Postgres, sql};
 use covenant_rules::{Name, TransactionId, Xid};
@@ -88,7 +88,7 @@ async fn one_account(connection: &Lent, name: &AccountName) -> Result<Account, E
     Ok(rows::account(row).map_err(failed)?.1)
 }
 
-impl Served for PostgresLedger {
+impl Backend for PostgresLedger {
     async fn open_account(&self, spec: &OpenSpec) -> Result<(Account, bool), Error> {
         let connection = self.begin().await?;
         run(&connection, ONE_OPENING).await?;

@@ -1,4 +1,4 @@
-//! The books: all accounts of a ledger, and the only code that changes a balance.
+//! Holds all accounts of a ledger; the only code that changes a balance.
 //!
 //! Double entry: the amounts of every opening and of every branch add up to 0 per currency, so at any moment
 //! the posted balances of a currency do, and its pending debits equal its pending credits. A prepared debit is held
@@ -119,18 +119,14 @@ impl Books {
     /// # Errors
     /// [`OpenRefusal`] says why not, with the bound.
     pub fn check_open(&self, spec: &OpenSpec) -> Result<(), OpenRefusal> {
-        let OpenSpec {
-            account,
-            currency,
-            opening,
-        } = spec;
+        let (account, currency, opening) = (&spec.account, spec.currency, spec.opening);
         if let Some(known) = self.get(account.as_str()) {
             return Err(OpenRefusal::Exists(account.clone(), known.currency));
         }
-        if *opening < 0 {
-            return Err(OpenRefusal::Negative(account.clone(), *opening));
+        if opening < 0 {
+            return Err(OpenRefusal::Negative(account.clone(), opening));
         }
-        let system_accounts = [AccountName::opening(*currency), AccountName::clearing(*currency)];
+        let system_accounts = [AccountName::opening(currency), AccountName::clearing(currency)];
         let missing = system_accounts
             .iter()
             .filter(|name| self.get(name.as_str()).is_none())
@@ -141,9 +137,9 @@ impl Books {
         let issued = self
             .get(system_accounts[0].as_str())
             .map_or(0, |account| account.posted);
-        match issued.checked_sub(*opening) {
+        match issued.checked_sub(opening) {
             Some(_) => Ok(()),
-            None => Err(OpenRefusal::Overflow(account.clone(), *opening, *currency)),
+            None => Err(OpenRefusal::Overflow(account.clone(), opening, currency)),
         }
     }
 
@@ -153,21 +149,17 @@ impl Books {
     /// As [`Books::check_open`]; nothing changed then.
     pub fn open(&mut self, spec: &OpenSpec) -> Result<Vec<Posted>, OpenRefusal> {
         self.check_open(spec)?;
-        let OpenSpec {
-            account,
-            currency,
-            opening,
-        } = spec;
-        let from = AccountName::opening(*currency);
-        for name in [account, &from, &AccountName::clearing(*currency)] {
+        let (account, currency, opening) = (&spec.account, spec.currency, spec.opening);
+        let from = AccountName::opening(currency);
+        for name in [account, &from, &AccountName::clearing(currency)] {
             if self.get(name.as_str()).is_none() {
-                self.put(name.clone(), Account::empty(*currency));
+                self.put(name.clone(), Account::empty(currency));
             }
         }
-        if *opening == 0 {
+        if opening == 0 {
             return Ok(Vec::new());
         }
-        let mut sides = [(from, -*opening), (account.clone(), *opening)];
+        let mut sides = [(from, -opening), (account.clone(), opening)];
         sides.sort();
         let post = |(account, amount)| Posted {
             balance_after: add(self.account_mut(&account), &account, amount),
@@ -296,14 +288,7 @@ impl Books {
         for assertion in &movements.assertions {
             let floors = &mut self.account_mut(&assertion.account).floors;
             let at = floors.binary_search(&assertion.at_least);
-            assert!(
-                at.is_ok(),
-                "{} has lost a floor of a prepared branch",
-                assertion.account
-            );
-            if let Ok(at) = at {
-                floors.remove(at);
-            }
+            floors.remove(at.expect("a prepared branch keeps its floor"));
         }
     }
 
@@ -394,14 +379,11 @@ impl Books {
     /// Where the account stands: at this place, if that is its own.
     fn place(&self, name: &AccountName, place: Option<&usize>) -> usize {
         let is_there = |place: &usize| self.accounts.get(*place).is_some_and(|(at, _)| at.is(name));
-        match place
+        // The account was checked to exist, and none is ever removed.
+        place
             .copied()
             .filter(is_there)
-            .or_else(|| self.places.get(name).copied())
-        {
-            Some(place) => place,
-            None => panic!("{name} was checked to exist and accounts are never removed"),
-        }
+            .unwrap_or_else(|| self.places[name])
     }
 }
 
@@ -423,11 +405,7 @@ fn release_one(account: &mut Account, movement: &Movement) {
 /// Changes a balance by what was checked before; the balance after it.
 fn add(account: &mut Account, name: &AccountName, amount: i64) -> i64 {
     let after = account.posted.checked_add(amount);
-    assert!(
-        after.is_some(),
-        "{name} leaves 64 bits although its holds were checked"
-    );
-    account.posted = after.unwrap_or(account.posted);
+    account.posted = after.expect("holds were checked against overflow");
     assert!(
         name.is_system() || account.available() >= 0,
         "{name} would go below 0"
@@ -436,13 +414,8 @@ fn add(account: &mut Account, name: &AccountName, amount: i64) -> i64 {
 }
 
 fn debit_of(movements: &Movements, account: &AccountName) -> i64 {
-    match movements
-        .movements
-        .binary_search_by(|movement| movement.account.cmp(account))
-    {
-        Ok(at) => (-movements.movements[at].amount).max(0),
-        Err(_) => 0,
-    }
+    let own = movements.movements.iter().find(|one| one.account == *account);
+    own.map_or(0, |one| (-one.amount).max(0))
 }
 
 fn check_debit(account: &Account, movement: &Movement) -> Result<(), Refusal> {

@@ -1,6 +1,4 @@
-//! What a [`LedgerService`](crate::LedgerService) shows, opens and closes, wherever a ledger is kept.
-
-use std::future::Future;
+//! The trait through which [`LedgerService`](crate::LedgerService) reaches a ledger, on a journal or in a database.
 
 use covenant_codec::AuditLink;
 use covenant_rules::{TransactionId, Xid};
@@ -34,8 +32,8 @@ pub struct EntryPage {
     pub next: Option<u64>,
 }
 
-/// A ledger as outsiders see it: everything that it tells is durable.
-pub trait Served: Clone + Send + Sync + 'static {
+/// A ledger behind the service. It returns only durable data; any call fails if its store cannot be read.
+pub trait Backend: Clone + Send + Sync + 'static {
     /// Opens an account, if there is none of that name; the account as it is, and whether this call opened it.
     ///
     /// # Errors
@@ -55,9 +53,6 @@ pub trait Served: Clone + Send + Sync + 'static {
     fn account(&self, name: &AccountName) -> impl Future<Output = Result<Account, Error>> + Send;
 
     /// At most `limit` accounts behind that name, sorted by name.
-    ///
-    /// # Errors
-    /// That they cannot be read.
     fn accounts(
         &self,
         after: Option<AccountName>,
@@ -78,9 +73,6 @@ pub trait Served: Clone + Send + Sync + 'static {
 
     /// At most `limit` lines of what prepared branches hold behind that place, oldest branch first; and the place of the
     /// last one.
-    ///
-    /// # Errors
-    /// That they cannot be read.
     fn holds(
         &self,
         after: Option<HoldPlace>,
@@ -98,29 +90,20 @@ pub trait Served: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<EffectPage, Error>> + Send;
 
     /// What these transactions did, whichever attempt it was (P2), and what these very attempts were kept from by hand.
-    ///
-    /// # Errors
-    /// That they cannot be read.
     fn effects_of(
         &self,
         attempts: Vec<(Xid, TransactionId)>,
     ) -> impl Future<Output = Result<EffectPage, Error>> + Send;
 
     /// What operators ordered here, at most `limit` from the one numbered `from` on.
-    ///
-    /// # Errors
-    /// That it cannot be read.
     fn audit(&self, from: u64, limit: usize) -> impl Future<Output = Result<Vec<AuditLink>, Error>> + Send;
 
     /// What was written to the log.
-    ///
-    /// # Errors
-    /// That it cannot be told.
     fn figures(&self) -> impl Future<Output = Result<Figures, Error>> + Send;
 }
 
 /// Reads run on threads that may block.
-impl Served for Ledger {
+impl Backend for Ledger {
     async fn open_account(&self, spec: &OpenSpec) -> Result<(Account, bool), Error> {
         Self::open_account(self, spec).await
     }

@@ -1,0 +1,283 @@
+//! Encodes and decodes the payloads of records, the `covenant.log.v1.Ledger*` messages.
+//!
+//! Reading never panics: what does not decode says why, and [`Header::salvage`] tells what the head of its envelope
+//! alone still says. For a record whose effect is its kind and xid that is everything but what people read.
+
+use std::sync::Arc;
+
+use covenant_codec::fields::{put_bytes, put_number};
+use covenant_codec::{MAX_OPERATOR_WHO_BYTES, MAX_OPERATOR_WHY_BYTES, trace};
+use covenant_journal::{Envelope, Head};
+use covenant_proto::log::v1 as proto;
+use covenant_proto::log::v1::LedgerRecordKind as Kind;
+use covenant_rules::{
+    Decision, Floor, Incarnation, Lineage, Name, Noted, Operator, TransactionId, UnixMillis, Xid,
+};
+use prost::Message;
+
+use crate::account::{Account, AccountName, NameError, OpenSpec};
+use crate::record::{ByHand, Prepared, Quarantined, Record};
+use crate::wire;
+
+impl Record {
+    /// Appends the payload to the buffer.
+    pub(crate) fn write(&self, buffer: &mut Vec<u8>) {
+        match self {
+            Self::Lineage(lineage, made_at, name) => proto::LedgerLineage {
+                lineage_high: high(*lineage),
+                lineage_low: lineage.0 as u64,
+                made_at_ms: *made_at,
+                name: name.as_ref().map(Name::to_string).unwrap_or_default(),
+            }
+            .encode(buffer),
+            &Self::Incarnation(Incarnation { counter, bits }) => {
+                proto::LedgerIncarnation { counter, bits }.encode(buffer)
+            }
+            Self::Prepared(prepared) => return write_prepared(prepared, buffer),
+            &Self::Committed(_, _, at) => proto::LedgerCommitted { committed_at_ms: at }.encode(buffer),
+            Self::Aborted(_) | Self::Forgotten(_) => Ok(()),
+            Self::Heuristic(by_hand) => proto::LedgerHeuristic {
+                who: cut(&by_hand.by.who, MAX_OPERATOR_WHO_BYTES).to_owned(),
+                why: cut(&by_hand.by.why, MAX_OPERATOR_WHY_BYTES).to_owned(),
+                decided_at_ms: by_hand.at,
+                withheld: by_hand.withheld.to_vec(),
+            }
+            .encode(buffer),
+            &Self::Floor(lineage, Floor { counter, seq }) => proto::LedgerFloor {
+                lineage_high: high(lineage),
+                lineage_low: lineage.0 as u64,
+                counter,
+                seq,
+            }
+            .encode(buffer),
+            Self::AccountOpened(spec, at) => proto::LedgerAccountOpened {
+                account: spec.account.to_string(),
+                currency: spec.currency.to_string(),
+                opening: spec.opening,
+                opened_at_ms: *at,
+            }
+            .encode(buffer),
+            Self::AccountClosed(name) => proto::LedgerAccountClosed {
+                account: name.to_string(),
+            }
+            .encode(buffer),
+            Self::Account(name, account) => proto::LedgerAccount {
+                account: name.to_string(),
+                currency: account.currency.to_string(),
+                posted: account.posted,
+                closed: account.closed,
+                last_entry: account.last_entry,
+            }
+            .encode(buffer),
+            &Self::Position(lineage, lsn) => proto::LedgerPosition {
+                lineage_high: high(lineage),
+                lineage_low: lineage.0 as u64,
+                lsn,
+            }
+            .encode(buffer),
+            Self::Quarantined(damaged) => proto::LedgerQuarantined {
+                lsn: damaged.lsn.unwrap_or(0),
+                why: damaged.why.to_string(),
+                bytes: damaged.bytes.to_vec(),
+            }
+            .encode(buffer),
+        }
+        .expect("a vector grows to what is encoded into it");
+    }
+
+    /// Reads a record back.
+    pub(crate) fn decode(envelope: &Envelope) -> Result<Self, String> {
+        let (header, payload) = (Header::of(&envelope.head)?, &*envelope.payload);
+        Ok(match header.kind {
+            Kind::Unspecified => return Err("its kind is 0".to_owned()),
+            Kind::Lineage => {
+                let stored: proto::LedgerLineage = get(payload)?;
+                let name = (!stored.name.is_empty()).then(|| Name::new(&stored.name));
+                let name = name.transpose().map_err(|error| format!("its name: {error}"))?;
+                let lineage = whole(stored.lineage_high, stored.lineage_low);
+                Self::Lineage(lineage, stored.made_at_ms, name)
+            }
+            Kind::Incarnation => {
+                let proto::LedgerIncarnation { counter, bits } = get(payload)?;
+                Self::Incarnation(Incarnation { counter, bits })
+            }
+            Kind::Prepared => header.prepared(get(payload)?)?,
+            Kind::Committed => header.committed(get::<proto::LedgerCommitted>(payload)?.committed_at_ms)?,
+            Kind::Aborted => Self::Aborted(get::<proto::LedgerAborted>(payload).and(header.xid())?),
+            Kind::HeuristicCommit | Kind::HeuristicAbort => header.by_hand(get(payload)?)?,
+            Kind::Forgotten => Self::Forgotten(get::<proto::LedgerForgotten>(payload).and(header.xid())?),
+            Kind::Floor => {
+                let stored @ proto::LedgerFloor { counter, seq, .. } = get(payload)?;
+                let lineage = whole(stored.lineage_high, stored.lineage_low);
+                Self::Floor(lineage, Floor { counter, seq })
+            }
+            Kind::AccountOpened => {
+                let stored: proto::LedgerAccountOpened = get(payload)?;
+                let spec = OpenSpec {
+                    account: AccountName::new(&stored.account).map_err(text)?,
+                    currency: stored.currency.parse().map_err(text)?,
+                    opening: stored.opening,
+                };
+                Self::AccountOpened(spec, stored.opened_at_ms)
+            }
+            Kind::AccountClosed => {
+                let stored: proto::LedgerAccountClosed = get(payload)?;
+                Self::AccountClosed(AccountName::any(&stored.account).map_err(text)?)
+            }
+            Kind::Account => {
+                let stored: proto::LedgerAccount = get(payload)?;
+                let currency = stored.currency.parse().map_err(text)?;
+                let account = Account::stored(currency, stored.posted, stored.closed, stored.last_entry);
+                Self::Account(AccountName::any(&stored.account).map_err(text)?, account)
+            }
+            Kind::Position => {
+                let stored: proto::LedgerPosition = get(payload)?;
+                Self::Position(whole(stored.lineage_high, stored.lineage_low), stored.lsn)
+            }
+            Kind::Quarantined => {
+                let stored: proto::LedgerQuarantined = get(payload)?;
+                Self::Quarantined(Quarantined {
+                    lsn: (stored.lsn != 0).then_some(stored.lsn),
+                    xid: header.xid,
+                    transaction_id: header.transaction_id,
+                    why: stored.why.into(),
+                    bytes: stored.bytes.into(),
+                })
+            }
+        })
+    }
+}
+
+/// A `LedgerPrepared`.
+fn write_prepared(prepared: &Prepared, buffer: &mut Vec<u8>) {
+    put_bytes(buffer, 1, &prepared.operation);
+    put_number(buffer, 2, prepared.position);
+    put_number(buffer, 3, prepared.prepared_at);
+    if let Some(context) = trace::context(&prepared.trace) {
+        put_bytes(buffer, 4, &context.encode_to_vec());
+    }
+}
+
+/// What is still known of a record whose payload did not decode.
+pub(crate) enum Salvage {
+    /// Its whole effect: only times, names and reasons are lost.
+    Effect(Record),
+    /// Nothing that may not be lost: a floor or a position that will come again, or quarantined bytes.
+    Harmless,
+    /// One start, with an unknown counter.
+    Start,
+    /// This branch holds something here, and nobody can tell what.
+    Holds(Xid, TransactionId),
+    /// Accounts, the identity of the log, or not even that can be told.
+    Nothing,
+}
+
+/// A head in our own types.
+pub(crate) struct Header {
+    pub(crate) kind: Kind,
+    pub(crate) xid: Option<Xid>,
+    pub(crate) transaction_id: Option<TransactionId>,
+}
+
+impl Header {
+    pub(crate) fn of(head: &Head) -> Result<Self, String> {
+        let kind =
+            Kind::try_from(i32::from(head.kind)).map_err(|_| format!("its kind {} is unknown", head.kind))?;
+        let id = head.transaction_id.as_deref().map(TransactionId::new).transpose();
+        let transaction_id = id.map_err(|error| format!("its transaction id: {error}"))?;
+        Ok(Self {
+            kind,
+            xid: head.xid.as_ref().map(Xid::from_bytes),
+            transaction_id,
+        })
+    }
+
+    /// What the head alone tells of a record whose payload did not decode.
+    pub(crate) fn salvage(&self) -> Salvage {
+        let effect = match self.kind {
+            Kind::Committed => self.committed(0),
+            Kind::HeuristicCommit | Kind::HeuristicAbort => self.by_hand(proto::LedgerHeuristic {
+                who: "unknown".into(),
+                why: "the record is damaged".into(),
+                ..Default::default()
+            }),
+            Kind::Aborted => self.xid().map(Record::Aborted),
+            Kind::Forgotten => self.xid().map(Record::Forgotten),
+            Kind::Prepared => match (self.xid(), self.transaction_id()) {
+                (Ok(xid), Ok(transaction_id)) => return Salvage::Holds(xid, transaction_id),
+                (Ok(_) | Err(_), Ok(_) | Err(_)) => return Salvage::Nothing,
+            },
+            Kind::Incarnation => return Salvage::Start,
+            Kind::Floor | Kind::Position | Kind::Quarantined => return Salvage::Harmless,
+            Kind::Unspecified | Kind::Lineage | Kind::AccountOpened | Kind::AccountClosed | Kind::Account => {
+                return Salvage::Nothing;
+            }
+        };
+        effect.map_or(Salvage::Nothing, Salvage::Effect)
+    }
+
+    fn xid(&self) -> Result<Xid, String> {
+        self.xid.ok_or_else(|| "its envelope shows no xid".to_owned())
+    }
+
+    fn transaction_id(&self) -> Result<TransactionId, String> {
+        self.transaction_id
+            .clone()
+            .ok_or_else(|| "its envelope shows no transaction id".to_owned())
+    }
+
+    fn prepared(&self, prepared: proto::LedgerPrepared) -> Result<Record, String> {
+        let movements = wire::movements(&prepared.operation).map_err(|refusal| refusal.to_string())?;
+        Ok(Record::Prepared(Arc::new(Prepared {
+            xid: self.xid()?,
+            transaction_id: self.transaction_id()?,
+            operation: prepared.operation.into(),
+            movements,
+            places: Noted::default(),
+            position: prepared.position,
+            prepared_at: prepared.prepared_at_ms,
+            trace: trace::from_context(prepared.trace.as_ref()),
+        })))
+    }
+
+    fn committed(&self, committed_at: UnixMillis) -> Result<Record, String> {
+        let (xid, transaction_id) = (self.xid()?, self.transaction_id()?);
+        Ok(Record::Committed(xid, transaction_id, committed_at))
+    }
+
+    fn by_hand(&self, stored: proto::LedgerHeuristic) -> Result<Record, String> {
+        let (who, why) = (stored.who.into(), stored.why.into());
+        Ok(Record::Heuristic(ByHand {
+            xid: self.xid()?,
+            transaction_id: self.transaction_id()?,
+            what: match self.kind {
+                Kind::HeuristicCommit => Decision::Commit,
+                _ => Decision::Abort,
+            },
+            by: Operator { who, why },
+            at: stored.decided_at_ms,
+            withheld: stored.withheld.into(),
+        }))
+    }
+}
+
+fn text(error: NameError) -> String {
+    error.to_string()
+}
+
+fn get<M: Message + Default>(payload: &[u8]) -> Result<M, String> {
+    M::decode(payload).map_err(|error| format!("its payload: {error}"))
+}
+
+fn high(lineage: Lineage) -> u64 {
+    (lineage.0 >> 64) as u64
+}
+
+fn whole(high: u64, low: u64) -> Lineage {
+    Lineage((u128::from(high) << 64) | u128::from(low))
+}
+
+/// The longest beginning of the text that is at most `max` bytes.
+fn cut(text: &str, max: usize) -> &str {
+    &text[..text.floor_char_boundary(max)]
+}
