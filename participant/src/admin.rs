@@ -42,11 +42,7 @@ impl AdminService {
 
     /// The branch with this attempt, if it waits for anything.
     async fn branch(&self, xid: Xid) -> Result<Option<AgedBranch>, Status> {
-        let page = self
-            .handle
-            .branches(Some(xid), 1)
-            .await
-            .map_err(|error| status(&error))?;
+        let page = self.handle.branches(Some(xid), 1).await.map_err(status)?;
         Ok(page.branches.into_iter().find(|found| found.branch.xid == xid))
     }
 
@@ -92,11 +88,7 @@ impl ParticipantAdminService for AdminService {
                 unhex(token).ok_or_else(|| invalid("page_token", "it is not one that this server gave"))?,
             ),
         };
-        let page = self
-            .handle
-            .branches(from, limit)
-            .await
-            .map_err(|error| status(&error))?;
+        let page = self.handle.branches(from, limit).await.map_err(status)?;
         let (joined, away) = match &*self.handle.joined().borrow() {
             JoinState::Joined { .. } => (true, String::new()),
             JoinState::Away { reason } => (false, reason.as_deref().unwrap_or_default().to_owned()),
@@ -127,7 +119,7 @@ impl ParticipantAdminService for AdminService {
         } else {
             self.handle.resolve(xid, decision, by).await
         };
-        result.map_err(|error| status(&error))?;
+        result.map_err(status)?;
         Ok(Response::new(ResolveBranchResponse {
             what: brings(decision).to_owned(),
         }))
@@ -144,7 +136,7 @@ impl ParticipantAdminService for AdminService {
             .await?;
         let by = (!request.validate_only).then_some(by);
         let result = self.handle.forget(xid, by).await;
-        result.map_err(|error| status(&error))?;
+        result.map_err(status)?;
         Ok(Response::new(ForgetBranchResponse {
             what: "nobody is told any more that the branch was decided by hand; its effect stays as it is"
                 .to_owned(),
@@ -214,8 +206,8 @@ fn refusal(code: Code, reason: &str, message: &str) -> Status {
     Status::with_error_details(code, message, details)
 }
 
-fn status(error: &Error) -> Status {
-    let Error::Refused(refused) = error else {
+fn status(error: Error) -> Status {
+    let Error::Refused(refused) = &error else {
         // It may have been decided: no ErrorInfo.
         return Status::unavailable(error.to_string());
     };

@@ -1,4 +1,4 @@
-//! What a participant is told at its start, and the bounds that are not for telling.
+//! A participant's configuration and its fixed limits.
 
 use std::time::Duration;
 

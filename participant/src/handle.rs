@@ -1,4 +1,4 @@
-//! What a program holds of its participant: a cheap handle instead of channels.
+//! The handle by which a program asks, instructs and stops its participant.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,27 +82,14 @@ pub struct BranchPage {
 pub(crate) enum Command {
     InDoubt(oneshot::Sender<InDoubtList>),
     Figures(oneshot::Sender<Box<Figures>>),
-    Branches {
-        from: Option<Xid>,
-        limit: usize,
-        reply: oneshot::Sender<BranchPage>,
-    },
-    Resolve {
-        xid: Xid,
-        what: Decision,
-        by: Option<Operator>,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    Forget {
-        xid: Xid,
-        by: Option<Operator>,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    Shutdown {
-        deadline: Duration,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
+    Branches(Option<Xid>, usize, oneshot::Sender<BranchPage>),
+    /// Without an operator it is a dry run; so is `Forget`.
+    Resolve(Xid, Decision, Option<Operator>, Reply),
+    Forget(Xid, Option<Operator>, Reply),
+    Shutdown(Duration, Reply),
 }
+
+pub(crate) type Reply = oneshot::Sender<Result<(), Error>>;
 
 /// A running participant. Cheap to clone; when the last one is dropped the participant leaves.
 #[derive(Clone, Debug)]
@@ -140,7 +127,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn branches(&self, from: Option<Xid>, limit: usize) -> Result<BranchPage, Error> {
-        self.ask(|reply| Command::Branches { from, limit, reply }).await
+        self.ask(|reply| Command::Branches(from, limit, reply)).await
     }
 
     /// Decides a prepared branch by hand (P14); completes when the heuristic is durable. The coordinator is asked first:
@@ -151,8 +138,7 @@ impl Handle {
     /// is not known; look again after the next start.
     pub async fn resolve(&self, xid: Xid, what: Decision, by: Operator) -> Result<(), Error> {
         let by = Some(by);
-        self.ask(|reply| Command::Resolve { xid, what, by, reply })
-            .await?
+        self.ask(|reply| Command::Resolve(xid, what, by, reply)).await?
     }
 
     /// Whether [`Handle::resolve`] would be carried out now. The coordinator is asked, and what it answers is carried out.
@@ -161,8 +147,7 @@ impl Handle {
     /// As [`Handle::resolve`].
     pub async fn may_resolve(&self, xid: Xid, what: Decision) -> Result<(), Error> {
         let by = None;
-        self.ask(|reply| Command::Resolve { xid, what, by, reply })
-            .await?
+        self.ask(|reply| Command::Resolve(xid, what, by, reply)).await?
     }
 
     /// Forgets what was decided by hand where no coordinator can say so (P19); completes when that is durable. Without `by` it
@@ -171,7 +156,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`]: a coordinator will say FORGET, or there is nothing to forget. [`Error::Stopped`]: it is not known.
     pub async fn forget(&self, xid: Xid, by: Option<Operator>) -> Result<(), Error> {
-        self.ask(|reply| Command::Forget { xid, by, reply }).await?
+        self.ask(|reply| Command::Forget(xid, by, reply)).await?
     }
 
     /// Takes no new work, lets the calls under way complete and their messages leave, and leaves the session. What is
@@ -181,7 +166,7 @@ impl Handle {
     /// [`Error::Leaving`]: the deadline passed first, or the session ended before every message was handed to it.
     /// [`Error::Stopped`]: somebody else was faster.
     pub async fn shutdown(&self, deadline: Duration) -> Result<(), Error> {
-        self.ask(|reply| Command::Shutdown { deadline, reply }).await?
+        self.ask(|reply| Command::Shutdown(deadline, reply)).await?
     }
 
     /// Completes when the participant has stopped, for whatever reason. A server that did not ask for it must exit; if the

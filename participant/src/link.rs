@@ -1,4 +1,4 @@
-//! The way to the coordinator: a pause, a dial, a session, and again (section 8).
+//! Connects to the coordinator, and again whenever the session is lost (PROTOCOL.md, section 8).
 //!
 //! The pauses grow to [`DIAL_CAP_MS`] with jitter; a session that lasted resets them. A reason that repeats is told
 //! once: a coordinator that refuses for an hour is one line, not thousands.

@@ -1,5 +1,4 @@
-//! What a participant says to those who watch it. A program serves it, beside what it has to say itself, by
-//! `covenant_monitor::serve(listener, Monitor::new(handle))`.
+//! Reports a participant's metrics and readiness: `covenant_monitor::serve(listener, Monitor::new(handle))`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -66,30 +65,18 @@ fn metrics(report: &mut Report, is_joined: bool, figures: &Figures) {
         ("NO", figures.votes_no),
         ("READ_ONLY", figures.votes_read_only),
     ];
-    report.counters(
-        "covenant_votes",
-        "Votes sent, repeated ones included.",
-        "vote",
-        votes,
-    );
+    let help = "Votes sent, repeated ones included.";
+    report.counters("covenant_votes", help, "vote", votes);
     let ended = [
         ("COMMIT", figures.commits),
         ("ABORT", figures.aborts),
         ("BY_HAND", figures.by_hand),
     ];
-    report.counters(
-        "covenant_branches",
-        "Branches that were decided, by decision.",
-        "decision",
-        ended,
-    );
+    let help = "Branches that were decided, by decision.";
+    report.counters("covenant_branches", help, "decision", ended);
     if let Some(spans) = &figures.spans {
-        report.counters(
-            "covenant_spans",
-            covenant_trace::Figures::HELP,
-            "result",
-            spans.by_result(),
-        );
+        let help = covenant_trace::Figures::HELP;
+        report.counters("covenant_spans", help, "result", spans.by_result());
     }
     let help = "Questions to the coordinator about branches in doubt.";
     report.counter("covenant_inquiries", help, figures.inquiries);

@@ -5,8 +5,6 @@
 //! the [`Resource`], and a call that completed *is* the durable event. The driver decides when to call; the
 //! rules ([`covenant_rules::Participant`]) decide what.
 
-use std::future::Future;
-
 use covenant_rules::participant::{Branch, Recovered};
 use covenant_rules::{Decision, Floor, Lineage, Operator, TransactionId, Vote, Xid};
 
@@ -77,27 +75,15 @@ pub trait Resource: Send + Sync + 'static {
     fn start(&self) -> impl Future<Output = Result<Recovered, Error>> + Send;
 
     /// Validates, holds, appends PREPARED, forces it; or says NO or READ_ONLY (P2, P4, P5, P6, RC14).
-    ///
-    /// # Errors
-    /// RC4.
     fn prepare(&self, branch: Branch) -> impl Future<Output = Result<Vote, Error>> + Send;
 
     /// Applies a prepared branch; completes when effect and COMMITTED are durable (P12, P15).
-    ///
-    /// # Errors
-    /// RC4.
     fn commit(&self, xid: Xid) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Appends ABORTED for a prepared branch, then releases what it holds (P10).
-    ///
-    /// # Errors
-    /// RC4.
     fn abort(&self, xid: Xid) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Commits or aborts a prepared branch by hand (P14, RC11).
-    ///
-    /// # Errors
-    /// RC4.
     fn resolve(
         &self,
         xid: Xid,
@@ -106,16 +92,10 @@ pub trait Resource: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Forgets a heuristic (P19, RC11).
-    ///
-    /// # Errors
-    /// RC4.
     fn forget(&self, xid: Xid) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// The same by an operator's order, because no coordinator can say FORGET. A resource that keeps what operators order keeps
     /// this one, too; by default it stands in the program's log.
-    ///
-    /// # Errors
-    /// RC4.
     fn forget_by_hand(&self, xid: Xid, by: Operator) -> impl Future<Output = Result<(), Error>> + Send {
         tracing::warn!(%xid, who = &*by.who, why = &*by.why, "an operator lets a decision by hand be forgotten");
         self.forget(xid)

@@ -59,30 +59,20 @@ async fn join(endpoint: Endpoint, hello: Hello) -> Result<Session, Error> {
         .await
         .map_err(Error::Connect)?;
     let (outbound, frames) = mpsc::channel(OUTGOING_FRAMES);
-    let mut outbound = PollSender::new(outbound);
     let hello = JoinRequest {
         hello: Some(frame::hello(&hello)),
         confirms_aborts: true,
         ..JoinRequest::default()
     };
     let handed_over = frame_bytes(hello.encoded_len());
-    std::future::poll_fn(|cx| outbound.poll_reserve(cx))
-        .await
-        .map_err(|_| Error::Ended)?;
-    outbound.send_item(hello).map_err(|_| Error::Ended)?;
+    outbound.send(hello).await.map_err(|_| Error::Ended)?;
     let mut client = ParticipantServiceClient::new(channel)
         .max_decoding_message_size(MAX_FRAME_BYTES)
         .max_encoding_message_size(MAX_FRAME_BYTES);
-    let mut inbound = client
-        .join(ReceiverStream::new(frames))
-        .await
-        .map_err(Error::Status)?
-        .into_inner();
-    let first = inbound
-        .message()
-        .await
-        .map_err(Error::Status)?
-        .ok_or(Error::Ended)?;
+    let joined = client.join(ReceiverStream::new(frames)).await;
+    let mut inbound = joined.map_err(Error::Status)?.into_inner();
+    let first = inbound.message().await.map_err(Error::Status)?;
+    let first = first.ok_or(Error::Ended)?;
     let welcome = first.welcome.as_ref().ok_or(Error::NoWelcome)?;
     let welcome = frame::from_welcome(welcome).map_err(Error::Frame)?;
     let meter = connector.meter();
@@ -90,7 +80,7 @@ async fn join(endpoint: Endpoint, hello: Hello) -> Result<Session, Error> {
         welcome,
         first: Some(first),
         inbound,
-        outbound,
+        outbound: PollSender::new(outbound),
         since: Instant::now(),
         meter,
         handed_over,
@@ -105,7 +95,7 @@ impl Session {
     }
 
     /// Takes the messages of one frame off the queue: those that fit, and none after one that `ends` it.
-    pub(crate) fn cut(
+    pub(crate) fn next_frame(
         &self,
         queue: &mut VecDeque<ToCoordinator>,
         ends: impl FnMut(&ToCoordinator) -> bool,

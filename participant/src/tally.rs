@@ -1,5 +1,4 @@
-//! What a participant did since its start, in numbers. The driver owns them, so counting takes neither a lock nor an
-//! atomic, and the machine knows nothing of it.
+//! Counts votes, decisions and alarms for the metrics. The driver owns the counters, so they need no lock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use covenant_rules::participant::{AlarmCode, Effect, Event};
 use covenant_rules::{Millis, Participant, ToCoordinator, Vote, Xid, XidMap};
 
 /// What a participant did since its start; all of it only rises, but what is in doubt.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
     /// YES votes, those that were sent again included.
     pub votes_yes: u64,
@@ -37,7 +36,6 @@ pub struct Figures {
     pub spans: Option<covenant_trace::Figures>,
 }
 
-/// See the module's documentation.
 pub(crate) struct Tally {
     figures: Figures,
     /// Since when each branch in doubt is; those that a start finds, since then.
@@ -47,19 +45,9 @@ pub(crate) struct Tally {
 impl Tally {
     pub(crate) fn new(machine: &Participant) -> Self {
         let figures = Figures {
-            votes_yes: 0,
-            votes_no: 0,
-            votes_read_only: 0,
-            commits: 0,
-            aborts: 0,
-            by_hand: 0,
-            inquiries: 0,
             // Every code from the beginning: a rise from nothing would go unseen.
             alarms: AlarmCode::ALL.map(|code| (code, 0)).into(),
-            held_ms: Spread::default(),
-            in_doubt: 0,
-            oldest_in_doubt: None,
-            spans: None,
+            ..Figures::default()
         };
         let mut in_doubt = XidMap::new();
         for doubt in machine.in_doubt() {
@@ -96,18 +84,7 @@ impl Tally {
                 self.released(now, xid);
             }
             Effect::Alarm(alarm) => *figures.alarms.entry(alarm.code).or_default() += 1,
-            Effect::Send(
-                ToCoordinator::Ack(_)
-                | ToCoordinator::LostState(_)
-                | ToCoordinator::Report(..)
-                | ToCoordinator::ForgetAck(_),
-            )
-            | Effect::Hello(_)
-            | Effect::Prepare(_)
-            | Effect::Forget(_)
-            | Effect::ForgetByHand(..)
-            | Effect::Floor { .. }
-            | Effect::Answer { .. } => {}
+            _ => {}
         }
     }
 

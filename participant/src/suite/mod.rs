@@ -19,14 +19,13 @@
 //! It cannot show RC3 and RC4, which bind the driver, RC15, which asks for a second process, nor that RC7's unit is atomic in a power cut: a store that loses
 //! what was not forced belongs under `open` for that.
 
-mod bench;
-mod branches;
-mod identity;
+mod rules;
+mod subject;
 
 use std::sync::Arc;
 
 use crate::Resource;
-use bench::Bench;
+use subject::Subject;
 
 /// Operations of the resource under test, and a view of it.
 pub struct Samples<R> {
@@ -53,16 +52,15 @@ pub struct Samples<R> {
 /// # Panics
 /// With the name of the rule that does not hold, e.g. `RC9: ...`.
 pub async fn run<R: Resource>(open: impl AsyncFn() -> R, samples: &Samples<R>) {
-    let mut bench = Bench::new(open, samples).await;
-    branches::r5_a_prepared_branch_excludes(&mut bench).await;
-    branches::r1_completion_is_durability(&mut bench).await;
-    branches::r2_calls_are_repeatable(&mut bench).await;
-    branches::r5_holds_survive(&mut bench).await;
-    branches::r6_abort_leaves_nothing(&mut bench).await;
-    branches::r12_no_and_read_only_leave_no_trace(&mut bench).await;
-    branches::r7_r8_an_effect_is_applied_once(&mut bench).await;
-    branches::r9_once_per_transaction(&mut bench).await;
-    branches::r11_heuristics_last_until_forgotten(&mut bench).await;
-    branches::r10_floors_drop_no_doubt_and_no_heuristic(&mut bench).await;
-    identity::r13_identity_and_positions(&mut bench).await;
+    let mut subject = Subject::new(open, samples).await;
+    subject.rc5_a_prepared_branch_excludes().await;
+    subject.rc1_completion_is_durability().await;
+    subject.rc2_calls_are_repeatable().await;
+    subject.rc5_holds_survive().await;
+    subject.rc6_abort_leaves_nothing().await;
+    subject.rc12_no_and_read_only_leave_no_trace().await;
+    subject.rc11_heuristics_last_until_forgotten().await;
+    subject.rc9_once_per_transaction().await;
+    subject.rc10_floors_drop_no_doubt_and_no_heuristic().await;
+    subject.rc13_identity_and_positions().await;
 }

@@ -1,254 +1,132 @@
 //! Joining, refusals and joining again (section 8).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use covenant_codec::MAX_FRAME_BYTES;
 use covenant_participant::config::MAX_OUTGOING_MESSAGES;
-use covenant_participant::rules::{Floor as Above, Name, Seen, ToCoordinator, ToParticipant, Vote};
-use covenant_participant::{Config, Error, Handle, JoinState, Participant};
-use covenant_proto::v1::{CoordinatorMessage, Floor, Incarnation, JoinResponse, Lineage, Welcome};
+use covenant_participant::rules::{Floor, Seen};
+use covenant_participant::{Error, JoinState, Participant};
+use covenant_proto::v1::JoinResponse;
 use prost::Message;
-use tokio::time::timeout;
-use tonic::Status;
 
-use crate::script::{Coordinator, HOME, PATIENCE, START, prepare, xid};
-use crate::shelf::{Disk, Shelf};
-
-fn shelf() -> (Arc<Mutex<Disk>>, Arc<Shelf>) {
-    let disk = Arc::default();
-    let shelf = Arc::new(Shelf::on(&disk));
-    (disk, shelf)
-}
-
-async fn away(handle: &Handle) -> Arc<str> {
-    let mut joined = handle.joined();
-    let state = timeout(
-        PATIENCE,
-        joined.wait_for(|state| matches!(state, JoinState::Away { reason: Some(_) })),
-    );
-    match &*state.await.expect("it never was away").unwrap() {
-        JoinState::Away { reason: Some(reason) } => Arc::clone(reason),
-        other => panic!("{other:?}"),
-    }
-}
-
-#[tokio::test]
-async fn a_participant_joins_and_says_who_it_is() {
-    let mut coordinator = Coordinator::start().await;
-    let (_disk, shelf) = shelf();
-    let (handle, session) = coordinator.join(&shelf).await;
-    assert_eq!(session.hello.name, Name::new("shelf-1").unwrap());
-    assert_eq!(
-        (session.hello.incarnation.counter, session.hello.connection),
-        (1, 1)
-    );
-    let mut joined = handle.joined();
-    let state = timeout(PATIENCE, joined.wait_for(JoinState::is_joined))
-        .await
-        .unwrap()
-        .unwrap()
-        .clone();
-    assert_eq!(
-        state,
-        JoinState::Joined {
-            lineage: HOME,
-            incarnation: START
-        }
-    );
-}
+use crate::script::*;
+use crate::shelf::{Fault, Shelf};
 
 #[tokio::test]
 async fn a_cut_session_is_joined_again_with_a_higher_number_and_an_inquiry() {
-    let mut coordinator = Coordinator::start().await;
-    let (_disk, shelf) = shelf();
-    let (_handle, mut session) = coordinator.join(&shelf).await;
-    session.send(&[prepare(1, "+5")]).await;
-    assert_eq!(session.next().await, ToCoordinator::Vote(xid(1), Vote::Yes));
+    let (shelf, handle, mut session, mut coordinator) = joined(Shelf::default()).await;
+    assert_eq!(session.hello.name.as_str(), "shelf-1");
+    session.asks("prepare 1 +5", "YES 1").await;
+    let (lineage, incarnation) = (HOME, START);
+    let state = handle.joined().borrow().clone();
+    assert_eq!(state, JoinState::Joined { lineage, incarnation });
     drop(session);
     let mut session = coordinator.session().await;
     let seen = Seen {
-        lineage: HOME,
+        lineage,
         position: 5,
-        promised: Above::above(xid(1)),
+        promised: Floor::above(xid(1)),
     };
-    assert_eq!(
-        (session.hello.connection, &session.hello.positions[..]),
-        (2, &[seen][..])
-    );
-    assert_eq!(session.next().await, ToCoordinator::Inquire(xid(1)));
-    session.send(&[ToParticipant::Commit(xid(1))]).await;
-    assert_eq!(session.next().await, ToCoordinator::Ack(xid(1)));
+    assert_eq!(session.hello.positions[..], [seen]);
+    assert_eq!(session.hello.connection, 2);
+    session.hears("inquire 1").await;
+    session.asks("commit 1", "ack 1").await;
     assert_eq!(shelf.stock(), 5);
 }
 
 #[tokio::test]
-async fn a_restarted_participant_has_its_holds_and_inquires() {
-    let mut coordinator = Coordinator::start().await;
-    let (disk, shelf) = shelf();
-    let (handle, mut session) = coordinator.join(&shelf).await;
-    session.send(&[prepare(1, "+5")]).await;
-    assert_eq!(session.next().await, ToCoordinator::Vote(xid(1), Vote::Yes));
+async fn a_restarted_participant_inquires_and_does_not_start_without_its_holds() {
+    let (shelf, handle, mut session, coordinator) = joined(Shelf::default()).await;
+    session.asks("prepare 1 +5", "YES 1").await;
     handle.shutdown(PATIENCE).await.unwrap();
-    let (handle, mut session) = coordinator.join(&Arc::new(Shelf::on(&disk))).await;
-    assert_eq!(
-        (session.hello.incarnation.counter, session.hello.connection),
-        (2, 1)
-    );
-    assert_eq!(session.next().await, ToCoordinator::Inquire(xid(1)));
+    let broken = Participant::start(config(&coordinator.url), shelf.reopen(Fault::HidesDoubt).into());
+    assert!(matches!(broken.await, Err(Error::Contract { listed: 0, .. })));
+    let (_, handle, mut session, _) = joined(shelf.reopen(Fault::None)).await;
+    let hello = &session.hello;
+    assert_eq!((hello.incarnation.counter, hello.connection), (3, 1));
+    session.hears("inquire 1").await;
     let listed = handle.in_doubt().await.unwrap();
     assert_eq!((listed.total, listed.branches[0].xid), (1, xid(1)));
-    session
-        .send(&[ToParticipant::Abort(xid(1)), prepare(2, "?")])
-        .await;
-    assert_eq!(session.next().await, ToCoordinator::Vote(xid(2), Vote::ReadOnly));
+    session.asks("abort 1, prepare 2 ?", "READ_ONLY 2").await;
     assert_eq!(handle.in_doubt().await.unwrap().total, 0);
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_and_dialling_goes_on_with_growing_pauses() {
-    let mut coordinator = Coordinator::start().await;
-    coordinator.refuse(Some(Status::unavailable("replaying the log")));
-    let (_disk, shelf) = shelf();
-    let handle = Participant::start(coordinator.config(), shelf).await.unwrap();
-    assert!(away(&handle).await.contains("replaying the log"));
+async fn a_refusal_is_told_once_and_dialling_goes_on_with_growing_pauses() {
+    let coordinator = Coordinator::start().await;
+    coordinator.script().refusal = Some("replaying the log");
+    let handle = coordinator.participant(&Arc::default()).await;
+    away(&handle, "replaying the log").await;
     let mut joined = handle.joined();
     joined.mark_unchanged();
-    let dialled = async {
-        while coordinator.dials().len() < 5 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, dialled).await.expect("it dials no more");
-    assert!(
-        !joined.has_changed().unwrap(),
-        "a reason that repeats is told once"
-    );
-    let dials = coordinator.dials();
-    let pauses: Vec<_> = dials.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert!(pauses[3] > 2 * pauses[0], "{pauses:?}");
-    coordinator.refuse(None);
-    coordinator.session().await;
-    timeout(PATIENCE, handle.joined().wait_for(JoinState::is_joined))
-        .await
-        .unwrap()
-        .unwrap();
-}
-
-#[tokio::test]
-async fn nobody_at_the_address_is_told_with_its_cause() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
-    let config = Config::new(Name::new("shelf-1").unwrap(), &format!("http://{address}"));
-    let handle = Participant::start(config, shelf().1).await.unwrap();
-    let reason = away(&handle).await;
-    assert!(
-        reason.contains("cannot be reached") && reason.contains("refused"),
-        "{reason}"
-    );
-}
-
-#[tokio::test]
-async fn an_address_that_is_none_is_refused_at_the_start() {
-    for value in ["127.0.0.1:7400", "https://127.0.0.1:7400", "http://bad host", ""] {
-        let config = Config::new(Name::new("shelf-1").unwrap(), value);
-        let error = Participant::start(config, shelf().1).await.unwrap_err();
-        assert!(matches!(error, Error::Address { .. }), "{value}: {error}");
+    let dials = || coordinator.script().dials.clone();
+    while dials().len() < 5 {
+        assert!(dials()[0].elapsed() < PATIENCE, "it dials no more");
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    assert!(!joined.has_changed().unwrap());
+    let dials = dials();
+    assert!(dials[4] - dials[3] > 2 * (dials[1] - dials[0]), "{dials:?}");
+    coordinator.script().refusal = None;
+    soon(joined.wait_for(JoinState::is_joined)).await.unwrap();
 }
 
 #[tokio::test]
-async fn another_version_and_a_missing_welcome_are_refused_clearly() {
-    let version_9 = Welcome {
-        protocol_version: 9,
-        lineage: Some(Lineage { high: 0, low: 42 }),
-        incarnation: Some(Incarnation { counter: 3, bits: 33 }),
-        max_frame_bytes: 1 << 20,
-    };
-    for (welcome, said) in [(Some(version_9), "9"), (None, "no Welcome")] {
+async fn a_bad_address_is_refused_and_an_unreachable_one_is_told_and_does_not_delay_a_shutdown() {
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = reserved.local_addr().unwrap().to_string();
+    let start = async |url: &str| Participant::start(config(url), Shelf::default().into()).await;
+    for bad in [&address, &format!("https://{address}"), "http://bad host", ""] {
+        assert!(matches!(start(bad).await, Err(Error::Address { .. })), "{bad}");
+    }
+    let handle = start(&format!("http://{address}")).await.unwrap();
+    away(&handle, "cannot be reached").await;
+    away(&handle, "refused").await;
+    soon(handle.shutdown(2 * PATIENCE)).await.unwrap();
+}
+
+#[tokio::test]
+async fn another_version_a_missing_welcome_and_garbage_cut_the_session_and_nothing_else() {
+    let version_9: fn(&mut JoinResponse) = |first| first.welcome.as_mut().unwrap().protocol_version = 9;
+    for (spoil, words) in [
+        (version_9, "9"),
+        (|first| first.welcome = None, "no Welcome"),
+        (|first| first.messages.push(Default::default()), "not decode"),
+    ] {
         let mut coordinator = Coordinator::start().await;
-        coordinator.say_first(Some(JoinResponse {
-            welcome,
-            ..JoinResponse::default()
-        }));
-        let handle = Participant::start(coordinator.config(), shelf().1).await.unwrap();
-        let reason = away(&handle).await;
-        assert!(reason.contains(said), "{reason}");
-        coordinator.say_first(None);
-        timeout(PATIENCE, handle.joined().wait_for(JoinState::is_joined))
-            .await
-            .unwrap()
-            .unwrap();
-        coordinator.session().await;
+        coordinator.script().spoil = Some(spoil);
+        let handle = coordinator.participant(&Arc::default()).await;
+        let mut spoilt = coordinator.session().await;
+        coordinator.script().spoil = None;
+        away(&handle, words).await;
+        spoilt.hears("end").await;
+        let mut session = coordinator.session().await;
+        session.asks("prepare 1 ?", "READ_ONLY 1").await;
     }
-}
-
-#[tokio::test]
-async fn a_frame_of_garbage_cuts_the_session_and_nothing_else() {
-    let mut coordinator = Coordinator::start().await;
-    let (_disk, shelf) = shelf();
-    let (handle, mut session) = coordinator.join(&shelf).await;
-    let message = CoordinatorMessage {
-        xid: None,
-        content: None,
-    };
-    session
-        .send_raw(JoinResponse {
-            messages: vec![message],
-            ..JoinResponse::default()
-        })
-        .await;
-    session.ended().await;
-    assert!(away(&handle).await.contains("does not decode"));
-    let mut session = coordinator.session().await;
-    session.send(&[prepare(1, "?")]).await;
-    assert_eq!(session.next().await, ToCoordinator::Vote(xid(1), Vote::ReadOnly));
 }
 
 #[tokio::test]
 async fn a_join_with_much_in_doubt_is_cut_into_frames_below_the_bound() {
-    const IN_DOUBT: u64 = 20_000;
-    let mut coordinator = Coordinator::start().await;
-    let disk = Arc::new(Mutex::new(Disk::in_doubt((1..=IN_DOUBT).map(xid))));
-    let (_handle, mut session) = coordinator.join(&Arc::new(Shelf::on(&disk))).await;
-    let (mut inquiries, mut frames) = (0, 0);
-    while inquiries < IN_DOUBT {
-        let frame = session.next_frame().await;
-        assert!(
-            frame.encoded_len() <= MAX_FRAME_BYTES,
-            "{} bytes",
-            frame.encoded_len()
-        );
-        inquiries += frame.messages.len() as u64;
-        frames += 1;
+    let (_, _handle, mut session, _) = joined(Shelf::with_prepared(20_000)).await;
+    let mut inquiries = 0;
+    while inquiries < 20_000 {
+        let frame = soon(session.inbound.message()).await.unwrap().unwrap();
+        assert!(frame.encoded_len() <= covenant_codec::MAX_FRAME_BYTES && frame.messages.len() < 20_000);
+        inquiries += frame.messages.len();
     }
-    assert!(frames > 1, "{IN_DOUBT} inquiries are more than one frame holds");
 }
 
 #[tokio::test]
 async fn a_coordinator_that_does_not_take_its_messages_is_cut_and_joined_again() {
-    let mut coordinator = Coordinator::start().await;
-    let (_disk, shelf) = shelf();
-    let (handle, mut session) = coordinator.join(&shelf).await;
-    let floor = Some(Floor {
-        counter: 3,
-        seq: u64::MAX,
-    });
-    session
-        .send_raw(JoinResponse {
-            floor,
-            ..JoinResponse::default()
-        })
-        .await;
-    let below: Vec<_> = (1..=10_000).map(|seq| ToParticipant::Commit(xid(seq))).collect();
+    let (_, handle, mut session, mut coordinator) = joined(Shelf::default()).await;
+    session.floor = Some(u64::MAX);
+    session.send("").await;
+    let below: String = (1..=10_000).map(|seq| format!("commit {seq}, ")).collect();
     // More answers than may wait, and the windows of the connection on top.
-    for _ in 0..MAX_OUTGOING_MESSAGES / below.len() + 30 {
-        if !session.try_send(&below).await {
-            break;
-        }
+    for _ in 0..MAX_OUTGOING_MESSAGES / 10_000 + 30 {
+        session.send(&below).await;
     }
-    let reason = away(&handle).await;
-    assert!(reason.contains("MAX_OUTGOING_MESSAGES"), "{reason}");
+    away(&handle, "MAX_OUTGOING_MESSAGES").await;
     coordinator.session().await;
 }

@@ -1,24 +1,22 @@
-//! A coordinator that is a script: it welcomes or refuses, and the test says every frame.
+//! A scripted coordinator. Messages are text, such as `prepare 1 +5, commit 2` and `YES 1, ack 2`.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 use covenant_codec::frame::{self, Welcome};
-use covenant_fault::metered::incoming;
 use covenant_participant::rules::{
-    Hello, Incarnation, Lineage, Name, ToCoordinator, ToParticipant, TransactionId, Xid,
+    Hello, Incarnation, Lineage, Name, ToCoordinator, ToParticipant, TransactionId, Vote, Xid,
 };
-use covenant_participant::{Config, Handle, Participant, Resource};
+use covenant_participant::{Config, Handle, JoinState, Participant};
 use covenant_proto::v1::participant_service_server::{ParticipantService, ParticipantServiceServer};
-use covenant_proto::v1::{JoinRequest, JoinResponse};
+use covenant_proto::v1::{Floor, JoinRequest, JoinResponse};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+
+use crate::shelf::Shelf;
 
 /// How long a test waits for what must come.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
@@ -34,215 +32,196 @@ pub(crate) fn xid(seq: u64) -> Xid {
     }
 }
 
-pub(crate) fn prepare(seq: u64, operation: &str) -> ToParticipant {
-    prepare_of(&format!("T{seq}"), seq, operation)
+pub(crate) async fn soon<T>(awaited: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, awaited).await.unwrap()
 }
 
-/// An attempt of this transaction.
-pub(crate) fn prepare_of(id: &str, seq: u64, operation: &str) -> ToParticipant {
-    ToParticipant::Prepare {
-        xid: xid(seq),
-        transaction_id: TransactionId::new(id).unwrap(),
-        operation: operation.as_bytes().into(),
-        trace: covenant_rules::Trace::default(),
+pub(crate) fn config(url: &str) -> Config {
+    Config::new(Name::new("shelf-1").unwrap(), url)
+}
+
+/// Waits until the participant is away, which must be for this reason.
+pub(crate) async fn away(handle: &Handle, words: &str) {
+    let is_away = |state: &JoinState| matches!(state, JoinState::Away { reason: Some(_) });
+    let state = format!("{:?}", *soon(handle.joined().wait_for(is_away)).await.unwrap());
+    assert!(state.contains(words), "{state}");
+}
+
+/// Reads `VERB SEQ [OPERATION [TRANSACTION]]`.
+fn parse(text: &str) -> ToParticipant {
+    let words: Vec<&str> = text.split(' ').collect();
+    let xid = xid(words[1].parse().unwrap());
+    match words[0] {
+        "prepare" => ToParticipant::Prepare {
+            xid,
+            transaction_id: TransactionId::new(words.get(3).unwrap_or(&&*format!("T{}", xid.seq))).unwrap(),
+            operation: words[2].as_bytes().into(),
+            trace: covenant_rules::Trace::default(),
+        },
+        "commit" => ToParticipant::Commit(xid),
+        "abort" => ToParticipant::Abort(xid),
+        "pending" => ToParticipant::Pending(xid),
+        "unknown" => ToParticipant::Unknown(xid),
+        "forget" => ToParticipant::Forget(xid),
+        verb => panic!("{verb}"),
     }
 }
 
-type Frames = Pin<Box<dyn futures_util::Stream<Item = Result<JoinResponse, Status>> + Send>>;
-
-/// A refusal that stands until the test takes it back, and the sessions that were welcomed.
-#[derive(Clone)]
-struct Script {
-    refusal: Arc<Mutex<Option<Status>>>,
-    /// What is said instead of a Welcome, if anything is.
-    first: Arc<Mutex<Option<JoinResponse>>>,
-    dials: Arc<Mutex<Vec<std::time::Instant>>>,
-    sessions: mpsc::Sender<Session>,
+fn show(message: ToCoordinator) -> String {
+    match message {
+        ToCoordinator::Vote(xid, Vote::Yes) => format!("YES {}", xid.seq),
+        ToCoordinator::Vote(xid, Vote::ReadOnly) => format!("READ_ONLY {}", xid.seq),
+        ToCoordinator::Vote(xid, Vote::No(reason)) => format!("{} {}", reason.code, xid.seq),
+        ToCoordinator::Ack(xid) => format!("ack {}", xid.seq),
+        ToCoordinator::LostState(xid) => format!("lost {}", xid.seq),
+        ToCoordinator::Inquire(xid) => format!("inquire {}", xid.seq),
+        ToCoordinator::Report(xid, what) => format!("report {} {what:?}", xid.seq),
+        ToCoordinator::ForgetAck(xid) => format!("forgot {}", xid.seq),
+    }
 }
 
+/// How dials are answered, and when they came.
+#[derive(Default)]
+pub(crate) struct Script {
+    pub(crate) refusal: Option<&'static str>,
+    /// Changes the frame with the Welcome.
+    pub(crate) spoil: Option<fn(&mut JoinResponse)>,
+    pub(crate) dials: Vec<Instant>,
+}
+
+struct Service(Arc<Mutex<Script>>, mpsc::UnboundedSender<Session>);
+
+type Frames = ReceiverStream<Result<JoinResponse, Status>>;
+
 #[tonic::async_trait]
-impl ParticipantService for Script {
+impl ParticipantService for Service {
     type JoinStream = Frames;
 
     async fn join(&self, request: Request<Streaming<JoinRequest>>) -> Result<Response<Frames>, Status> {
-        self.dials.lock().unwrap().push(std::time::Instant::now());
-        if let Some(refusal) = self.refusal.lock().unwrap().clone() {
-            return Err(refusal);
-        }
         let mut inbound = request.into_inner();
-        let first = inbound
-            .message()
-            .await?
-            .ok_or_else(|| Status::invalid_argument("no Hello"))?;
-        let (hello, version) = frame::from_hello(&first.hello.unwrap()).unwrap();
-        let (outbound, frames) = mpsc::channel(64);
-        let welcome = Welcome {
-            version,
-            lineage: HOME,
-            incarnation: START,
-            max_frame_bytes: 1 << 20,
-        };
-        let welcome = JoinResponse {
-            welcome: Some(frame::welcome(&welcome)),
+        let hello = inbound.message().await?.unwrap().hello.unwrap();
+        let (hello, version) = frame::from_hello(&hello).unwrap();
+        let mut script = self.0.lock().unwrap();
+        script.dials.push(Instant::now());
+        if let Some(refusal) = script.refusal {
+            return Err(Status::unavailable(refusal));
+        }
+        let mut first = JoinResponse {
+            welcome: Some(frame::welcome(&Welcome {
+                version,
+                lineage: HOME,
+                incarnation: START,
+                max_frame_bytes: 1 << 20,
+            })),
             ..JoinResponse::default()
         };
-        let welcome = self.first.lock().unwrap().clone().unwrap_or(welcome);
-        outbound.send(Ok(welcome)).await.unwrap();
-        let session = Session {
+        script.spoil.inspect(|spoil| spoil(&mut first));
+        let (outbound, frames) = mpsc::channel(64);
+        outbound.try_send(Ok(first)).unwrap();
+        // This fails only when the test is over.
+        let _ = self.1.send(Session {
             hello,
             inbound,
             outbound,
+            floor: None,
             waiting: VecDeque::new(),
-        };
-        self.sessions
-            .send(session)
-            .await
-            .map_err(|_| Status::cancelled("the test is over"))?;
-        Ok(Response::new(Box::pin(ReceiverStream::new(frames))))
+        });
+        Ok(Response::new(ReceiverStream::new(frames)))
     }
 }
 
 /// The coordinator's end of one session.
 pub(crate) struct Session {
     pub(crate) hello: Hello,
-    inbound: Streaming<JoinRequest>,
+    pub(crate) inbound: Streaming<JoinRequest>,
     outbound: mpsc::Sender<Result<JoinResponse, Status>>,
-    waiting: VecDeque<ToCoordinator>,
+    /// Sent with every frame.
+    pub(crate) floor: Option<u64>,
+    waiting: VecDeque<String>,
 }
 
 impl Session {
-    /// Sends one frame.
-    pub(crate) async fn send(&mut self, messages: &[ToParticipant]) {
-        let messages = messages.iter().map(frame::to_participant).collect();
-        self.send_raw(JoinResponse {
-            messages,
+    /// Sends one frame; false if the session is gone.
+    pub(crate) async fn send(&mut self, messages: &str) -> bool {
+        let messages = messages.split_terminator(", ").map(parse);
+        let frame = JoinResponse {
+            messages: messages.map(|one| frame::to_participant(&one)).collect(),
+            floor: self.floor.map(|seq| Floor { counter: 3, seq }),
             position: 5,
             ..JoinResponse::default()
-        })
-        .await;
-    }
-
-    /// Sends one frame, unless the session is gone.
-    pub(crate) async fn try_send(&mut self, messages: &[ToParticipant]) -> bool {
-        let messages = messages.iter().map(frame::to_participant).collect();
-        self.outbound
-            .send(Ok(JoinResponse {
-                messages,
-                ..JoinResponse::default()
-            }))
-            .await
-            .is_ok()
-    }
-
-    pub(crate) async fn send_raw(&mut self, frame: JoinResponse) {
-        self.outbound.send(Ok(frame)).await.unwrap();
-    }
-
-    /// The next frame of the participant, as bytes would carry it.
-    pub(crate) async fn next_frame(&mut self) -> JoinRequest {
-        let frame = timeout(PATIENCE, self.inbound.message())
-            .await
-            .expect("the participant is silent");
-        frame.unwrap().expect("the participant ended the session")
-    }
-
-    /// The next message of the participant.
-    pub(crate) async fn next(&mut self) -> ToCoordinator {
-        while self.waiting.is_empty() {
-            let frame = self.next_frame().await;
-            self.waiting = frame
-                .messages
-                .into_iter()
-                .map(|m| frame::from_participant(m).unwrap())
-                .collect();
-        }
-        self.waiting.pop_front().unwrap()
-    }
-
-    /// Every message until the session is gone.
-    pub(crate) async fn rest(&mut self) -> Vec<ToCoordinator> {
-        let mut said = Vec::from(std::mem::take(&mut self.waiting));
-        let end = async {
-            while let Ok(Some(frame)) = self.inbound.message().await {
-                said.extend(
-                    frame
-                        .messages
-                        .into_iter()
-                        .map(|m| frame::from_participant(m).unwrap()),
-                );
-            }
         };
-        timeout(PATIENCE, end).await.expect("the participant goes on");
-        said
+        self.outbound.send(Ok(frame)).await.is_ok()
     }
 
-    /// Completes when the participant has ended its side or the connection is gone.
-    pub(crate) async fn ended(&mut self) {
-        let end = async { while let Ok(Some(_)) = self.inbound.message().await {} };
-        timeout(PATIENCE, end).await.expect("the participant goes on");
+    /// The participant's next message; `None` when the session has ended.
+    pub(crate) async fn next(&mut self) -> Option<String> {
+        while self.waiting.is_empty() {
+            for message in soon(self.inbound.message()).await.ok()??.messages {
+                self.waiting
+                    .push_back(show(frame::from_participant(message).unwrap()));
+            }
+        }
+        self.waiting.pop_front()
+    }
+
+    /// Expects these messages, or `end`. Inquiries and reports are repeated by a timer, so others of them are skipped.
+    pub(crate) async fn hears(&mut self, expected: &str) {
+        let until = Instant::now() + PATIENCE;
+        for expected in expected.split(", ") {
+            while let said = self.next().await.unwrap_or("end".into())
+                && said != expected
+            {
+                let is_repeated = said.starts_with("inquire") || said.starts_with("report");
+                assert!(is_repeated && Instant::now() < until, "{said}, not {expected}");
+            }
+        }
+    }
+
+    pub(crate) async fn asks(&mut self, messages: &str, expected: &str) {
+        assert!(self.send(messages).await);
+        self.hears(expected).await;
     }
 }
 
-/// The scripted coordinator.
 pub(crate) struct Coordinator {
-    pub(crate) address: SocketAddr,
-    script: Script,
-    sessions: mpsc::Receiver<Session>,
+    pub(crate) url: String,
+    script: Arc<Mutex<Script>>,
+    sessions: mpsc::UnboundedReceiver<Session>,
 }
 
 impl Coordinator {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let (sender, sessions) = mpsc::channel(8);
-        let script = Script {
-            refusal: Arc::default(),
-            first: Arc::default(),
-            dials: Arc::default(),
-            sessions: sender,
-        };
-        let service = ParticipantServiceServer::new(script.clone());
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (script, (joined, sessions)) = (Arc::default(), mpsc::unbounded_channel());
+        let service = ParticipantServiceServer::new(Service(Arc::clone(&script), joined));
         let server = tonic::transport::Server::builder().add_service(service);
-        tokio::spawn(server.serve_with_incoming(incoming(listener)));
+        tokio::spawn(server.serve_with_incoming(covenant_fault::metered::incoming(listener)));
         Self {
-            address,
+            url,
             script,
             sessions,
         }
     }
 
-    /// From here on dials are refused so, or welcomed again.
-    pub(crate) fn refuse(&self, refusal: Option<Status>) {
-        *self.script.refusal.lock().unwrap() = refusal;
-    }
-
-    /// From here on this is said instead of a Welcome, or a Welcome again.
-    pub(crate) fn say_first(&self, frame: Option<JoinResponse>) {
-        *self.script.first.lock().unwrap() = frame;
-    }
-
-    /// When each dial came.
-    pub(crate) fn dials(&self) -> Vec<std::time::Instant> {
-        self.script.dials.lock().unwrap().clone()
+    pub(crate) fn script(&self) -> MutexGuard<'_, Script> {
+        self.script.lock().unwrap()
     }
 
     /// The next session that is welcomed.
     pub(crate) async fn session(&mut self) -> Session {
-        timeout(PATIENCE, self.sessions.recv())
-            .await
-            .expect("nobody joins")
-            .unwrap()
+        soon(self.sessions.recv()).await.unwrap()
     }
 
-    pub(crate) fn config(&self) -> Config {
-        Config::new(Name::new("shelf-1").unwrap(), &format!("http://{}", self.address))
+    pub(crate) async fn participant(&self, shelf: &Arc<Shelf>) -> Handle {
+        let started = Participant::start(config(&self.url), Arc::clone(shelf));
+        started.await.unwrap()
     }
+}
 
-    pub(crate) async fn join<R: Resource>(&mut self, resource: &Arc<R>) -> (Handle, Session) {
-        let handle = Participant::start(self.config(), Arc::clone(resource))
-            .await
-            .unwrap();
-        let session = self.session().await;
-        (handle, session)
-    }
+/// A participant on this shelf that has joined a coordinator.
+pub(crate) async fn joined(shelf: Shelf) -> (Arc<Shelf>, Handle, Session, Coordinator) {
+    let (shelf, mut coordinator) = (Arc::new(shelf), Coordinator::start().await);
+    let handle = coordinator.participant(&shelf).await;
+    (shelf, handle, coordinator.session().await, coordinator)
 }

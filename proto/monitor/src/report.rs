@@ -1,4 +1,4 @@
-//! The answer of a process: its checks and its metrics, at one moment.
+//! Collects a process's readiness checks and metrics, and formats them.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,7 +19,7 @@ struct Check {
     failed: Option<String>,
 }
 
-/// See the module's documentation. Metrics follow the rules of Prometheus: base units, and the unit in the name.
+/// Checks and metrics at one moment. Metrics follow the rules of Prometheus: base units, and the unit in the name.
 #[derive(Debug, Default)]
 pub struct Report {
     checks: Vec<Check>,

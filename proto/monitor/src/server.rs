@@ -1,4 +1,4 @@
-//! The pages over HTTP/1.1, bounded in number, size and time.
+//! Serves /metrics, /livez and /readyz over HTTP/1.1, with limits on connections, size and time.
 
 use std::convert::Infallible;
 use std::sync::Arc;

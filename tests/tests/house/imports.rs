@@ -64,21 +64,16 @@ pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
 
 /// Who may import whom, among the modules of the SDK.
 pub(crate) const PARTICIPANT: &[(&str, &[&str])] = &[
-    ("aborts", &["session"]),
     ("admin", &["error", "handle"]),
-    ("call", &["error", "logged", "resource"]),
-    ("calls", &["call", "logged", "resource"]),
     ("config", &["error"]),
     (
         "driver",
         &[
-            "aborts", "call", "calls", "config", "error", "handle", "leave", "link", "points", "resource",
-            "session", "tally", "traced",
+            "config", "error", "handle", "link", "logged", "resource", "session", "tally",
         ],
     ),
     ("error", &[]),
     ("handle", &["config", "error", "tally"]),
-    ("leave", &["config", "error", "session"]),
     (
         "lib",
         &[
@@ -101,12 +96,10 @@ pub(crate) const PARTICIPANT: &[(&str, &[&str])] = &[
         "participant",
         &["config", "driver", "error", "handle", "link", "resource"],
     ),
-    ("points", &[]),
     ("resource", &["error", "logged"]),
     ("session", &["config", "error"]),
     ("suite", &["error", "logged", "resource"]),
     ("tally", &[]),
-    ("traced", &[]),
 ];
 
 /// Which files may name the wire types, by crate: they stop at the doors.
@@ -125,6 +118,7 @@ pub(crate) const ROOT_TYPES: &[(&str, &str)] = &[
     ("InDoubt", "resource"),
     ("JoinState", "handle"),
     ("Logged", "logged"),
+    ("Position", "logged"),
     ("Ready", "server"),
     ("Refusal", "error"),
     ("Resource", "resource"),

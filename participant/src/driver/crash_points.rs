@@ -47,10 +47,7 @@ impl Points {
                 ToParticipant::Commit(xid) | ToParticipant::Abort(xid) => {
                     self.pass(CrashPoint::PDecisionReceived, *xid);
                 }
-                ToParticipant::Pending(_)
-                | ToParticipant::Unknown(_)
-                | ToParticipant::ReportRecorded(_)
-                | ToParticipant::Forget(_) => {}
+                _ => {}
             }
         }
     }
@@ -63,10 +60,7 @@ impl Points {
         let (point, xid) = match message {
             ToCoordinator::Vote(xid, _) => (CrashPoint::PVoteSent, xid),
             ToCoordinator::Ack(xid) => (CrashPoint::PAckSent, xid),
-            ToCoordinator::LostState(_)
-            | ToCoordinator::Inquire(_)
-            | ToCoordinator::Report(..)
-            | ToCoordinator::ForgetAck(_) => return None,
+            _ => return None,
         };
         self.plan.hit(point, self.id(*xid)).then_some(point)
     }

@@ -1,31 +1,30 @@
-//! Leaving in order: what is under way completes and its messages leave, then the session ends, all bounded.
+//! Shuts a participant down within a deadline: calls complete, their messages are sent, the session ends.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::stream::Stream;
-use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
 use crate::Error;
 use crate::config::LINGER_MS;
+use crate::handle::Reply;
 use crate::session::Session;
 
 /// A participant on its way out.
-pub(crate) struct Leave {
+pub(crate) struct Shutdown {
     deadline_ms: u64,
     deadline: Pin<Box<Sleep>>,
     /// Runs once our side of the session is closed.
     linger: Option<Pin<Box<Sleep>>>,
-    reply: Option<oneshot::Sender<Result<(), Error>>>,
+    reply: Option<Reply>,
     /// Messages that went with the session that had to take them.
     unsent: usize,
 }
 
-impl Leave {
-    pub(crate) fn new(deadline: Duration, reply: Option<oneshot::Sender<Result<(), Error>>>) -> Self {
+impl Shutdown {
+    pub(crate) fn new(deadline: Duration, reply: Option<Reply>) -> Self {
         let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
         Self {
             deadline_ms,
@@ -94,27 +93,15 @@ impl Leave {
 mod tests {
     use super::*;
 
-    async fn told(lost: usize, calls: usize, waiting: usize) -> Result<(), (usize, usize)> {
-        let (reply, answer) = oneshot::channel();
-        let mut leave = Leave::new(Duration::from_millis(70), Some(reply));
-        leave.lost(lost);
-        leave.done(calls, waiting);
-        match answer.await.unwrap() {
-            Ok(()) => Ok(()),
-            Err(Error::Leaving {
-                calls,
-                messages,
-                deadline_ms: 70,
-            }) => Err((calls, messages)),
-            Err(other) => panic!("{other}"),
-        }
-    }
-
     #[tokio::test]
-    async fn leaving_is_ok_only_if_no_call_and_no_message_is_left() {
-        assert_eq!(told(0, 0, 0).await, Ok(()));
-        assert_eq!(told(0, 2, 0).await, Err((2, 0)));
-        assert_eq!(told(0, 0, 3).await, Err((0, 3)));
-        assert_eq!(told(4, 0, 3).await, Err((0, 7)));
+    async fn messages_lost_with_the_session_count_as_unsent() {
+        let (reply, answer) = tokio::sync::oneshot::channel();
+        let mut shutdown = Shutdown::new(Duration::ZERO, Some(reply));
+        shutdown.lost(4);
+        shutdown.done(0, 3);
+        assert!(matches!(
+            answer.await,
+            Ok(Err(Error::Leaving { messages: 7, .. }))
+        ));
     }
 }

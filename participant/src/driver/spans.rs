@@ -1,4 +1,4 @@
-//! What a participant does for transactions whose callers record a trace, as spans of that trace.
+//! Records the resource's calls and inquiries as spans of the caller's trace.
 //!
 //! One hook sees each event and each effect of the machine, as the tally does; without a collector there is none. Each call of
 //! the resource has a span, and so has the time in which the coordinator was asked what became of a branch. What follows a restart
@@ -20,7 +20,6 @@ struct Begun {
     start: SystemTime,
 }
 
-/// See the module's documentation.
 pub(crate) struct Traced {
     spans: Spans,
     /// Calls of the resource; at most one for each branch.
@@ -48,33 +47,20 @@ impl Traced {
             Event::Prepared(xid, vote) => (xid, Some(vote), None),
             Event::EndedByHand(xid, what) => (xid, None, Some(what)),
             Event::Committed(xid) | Event::Aborted(xid) | Event::Resolved(xid) => (xid, None, None),
-            Event::Dialed
-            | Event::Welcomed { .. }
-            | Event::SessionEnded
-            | Event::Frame { .. }
-            | Event::Forgotten(_)
-            | Event::Resolve { .. }
-            | Event::Consult { .. }
-            | Event::Forget { .. }
-            | Event::Tick => return,
+            _ => return,
         };
         let Some(begun) = self.calls.remove(xid) else {
             return;
         };
-        let mut span = begun.span(*xid);
-        if let Some(vote) = vote {
-            span = span.with(
-                "covenant.vote",
-                match vote {
-                    Vote::Yes => "YES",
-                    Vote::No(_) => "NO",
-                    Vote::ReadOnly => "READ_ONLY",
-                },
-            );
-            if let Vote::No(reason) = vote {
-                span = span.with("covenant.reason", reason.code.to_string());
-            }
-        }
+        let span = begun.span(*xid);
+        let mut span = match vote {
+            None => span,
+            Some(Vote::Yes) => span.with("covenant.vote", "YES"),
+            Some(Vote::ReadOnly) => span.with("covenant.vote", "READ_ONLY"),
+            Some(Vote::No(reason)) => span
+                .with("covenant.vote", "NO")
+                .with("covenant.reason", reason.code.to_string()),
+        };
         if let Some(what) = by_hand {
             span = span.failed(match what {
                 Decision::Commit => "somebody had committed it by hand",
@@ -92,13 +78,7 @@ impl Traced {
             Effect::Abort(xid) => (*xid, "abort"),
             Effect::Resolve { xid, .. } => (*xid, "decide by hand"),
             Effect::Send(ToCoordinator::Inquire(xid)) => return self.inquired(*xid, machine),
-            Effect::Send(_)
-            | Effect::Hello(_)
-            | Effect::Forget(_)
-            | Effect::ForgetByHand(..)
-            | Effect::Floor { .. }
-            | Effect::Answer { .. }
-            | Effect::Alarm(_) => return,
+            _ => return,
         };
         if let Some((begun, times)) = self.inquiries.remove(&xid) {
             self.spans.add(begun.span(xid).with("covenant.inquiries", times));

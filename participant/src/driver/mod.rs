@@ -1,4 +1,4 @@
-//! The one loop that owns the machine of a participant. Its inputs:
+//! Runs the participant's state machine in one loop. Its inputs:
 //!
 //! 1. completions of resource calls,
 //! 2. the link: a pause that ended, a dial that joined or failed, a frame, the end of a session,
@@ -10,33 +10,36 @@
 //! order in which the machine asked for them, before anything else happens (RC8). A session that does not take its
 //! frames is cut; joining again repeats what is due.
 
+mod aborts;
+mod commands;
+mod crash_points;
+mod resource_calls;
+mod shutdown;
+mod spans;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use covenant_fault::crash;
-use covenant_rules::participant::{AlarmCode, Effect, Event, Refusal};
-use covenant_rules::{Backoff, Floor, Lineage, Millis, Participant, RepeatedLines, ToCoordinator, Xid};
-use tokio::sync::{mpsc, oneshot, watch};
+use covenant_rules::participant::{AlarmCode, Effect, Event};
+use covenant_rules::{Backoff, Floor, Lineage, Millis, Participant, RepeatedLines, ToCoordinator};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
 
-use crate::aborts::UnconfirmedAborts;
-use crate::call::Call;
-use crate::calls::Calls;
-use crate::config::{
-    Config, MAX_INPUTS_PER_FRAME, MAX_LISTED_IN_DOUBT, MAX_OUTGOING_MESSAGES, MAX_SCANNED_BRANCHES,
-};
-use crate::handle::{AgedBranch, BranchPage, Command, InDoubtBranch, InDoubtList, JoinState};
-use crate::leave::Leave;
+use self::aborts::UnconfirmedAborts;
+use self::crash_points::Points;
+use self::resource_calls::{Call, Calls};
+use self::shutdown::Shutdown;
+use self::spans::Traced;
+use crate::config::{Config, MAX_INPUTS_PER_FRAME, MAX_OUTGOING_MESSAGES};
+use crate::handle::{Command, JoinState, Reply};
 use crate::link::{Link, LinkInput};
-use crate::points::Points;
 use crate::session;
-use crate::tally::{Figures, Tally};
-use crate::traced::Traced;
+use crate::tally::Tally;
 use crate::{Error, Resource};
 
 /// The loop and all it owns.
@@ -50,13 +53,13 @@ pub(crate) struct Driver<R> {
     aborts: UnconfirmedAborts,
     floors: BTreeMap<Lineage, Floor>,
     commands: mpsc::Receiver<Command>,
-    answers: BTreeMap<u64, oneshot::Sender<Result<(), Error>>>,
+    answers: BTreeMap<u64, Reply>,
     next_request: u64,
     joined: watch::Sender<JoinState>,
     timer: Pin<Box<Sleep>>,
     /// When the timer rings; never later than the machine's next deadline.
     timer_at: Option<Millis>,
-    leave: Option<Leave>,
+    leave: Option<Shutdown>,
     alarms: RepeatedLines<AlarmCode>,
     tally: Tally,
     /// Only with a collector.
@@ -218,60 +221,8 @@ impl<R: Resource> Driver<R> {
         Poll::Ready(())
     }
 
-    fn poll_command(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.leave.is_some() {
-            return Poll::Pending;
-        }
-        match ready!(self.commands.poll_recv(cx)) {
-            Some(Command::InDoubt(reply)) => {
-                // A caller that is gone does not want to know; so below.
-                let _ = reply.send(self.in_doubt());
-            }
-            Some(Command::Figures(reply)) => {
-                let figures = Figures {
-                    spans: self.traced.as_ref().map(|traced| traced.figures()),
-                    ..self.tally.figures(self.now())
-                };
-                let _ = reply.send(Box::new(figures));
-            }
-            Some(Command::Branches { from, limit, reply }) => {
-                let _ = reply.send(self.branches(from, limit));
-            }
-            Some(Command::Forget { xid, by, reply }) => {
-                let request = self.ordered(reply);
-                self.step(cx, Event::Forget { request, xid, by });
-            }
-            Some(Command::Resolve { xid, what, by, reply }) => {
-                let request = self.ordered(reply);
-                self.step(
-                    cx,
-                    Event::Consult {
-                        request,
-                        xid,
-                        what,
-                        by,
-                    },
-                );
-            }
-            Some(Command::Shutdown { deadline, reply }) => self.start_leaving(cx, deadline, Some(reply)),
-            None => {
-                let deadline = Duration::from_millis(crate::config::DEFAULT_LEAVE_MS);
-                self.start_leaving(cx, deadline, None);
-            }
-        }
-        Poll::Ready(())
-    }
-
-    /// An operator waits for the answer to this request.
-    fn ordered(&mut self, reply: oneshot::Sender<Result<(), Error>>) -> u64 {
-        let request = self.next_request;
-        self.next_request += 1;
-        self.answers.insert(request, reply);
-        request
-    }
-
     fn poll_clock(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // Who leaves inquires no more: its side of the session may be closed already.
+        // No inquiries during a shutdown: our side of the session may be closed already.
         if self.timer_at.is_none() || self.leave.is_some() {
             return Poll::Pending;
         }
@@ -296,24 +247,6 @@ impl<R: Resource> Driver<R> {
         }
         self.again = true;
         self.step(cx, Event::SessionEnded);
-    }
-
-    fn start_leaving(
-        &mut self,
-        cx: &mut Context<'_>,
-        deadline: Duration,
-        reply: Option<oneshot::Sender<Result<(), Error>>>,
-    ) {
-        tracing::info!(
-            calls = self.calls.len(),
-            "leaving: no new work, what is under way completes"
-        );
-        self.leave = Some(Leave::new(deadline, reply));
-        self.again = true;
-        if self.link.session().is_none() {
-            self.link.close();
-            self.step(cx, Event::SessionEnded);
-        }
     }
 
     fn step(&mut self, cx: &mut Context<'_>, event: Event) {
@@ -345,26 +278,23 @@ impl<R: Resource> Driver<R> {
             Effect::Prepare(branch) => self.calls.make(cx, Call::Prepare(branch)),
             Effect::Commit(xid) => self.calls.make(cx, Call::Commit(xid)),
             Effect::Abort(xid) => self.calls.make(cx, Call::Abort(xid)),
-            Effect::Resolve { xid, what, by } => self.calls.make(cx, Call::Resolve { xid, what, by }),
+            Effect::Resolve { xid, what, by } => self.calls.make(cx, Call::Resolve(xid, what, by)),
             Effect::Forget(xid) => self.calls.make(cx, Call::Forget(xid)),
             Effect::ForgetByHand(xid, by) => self.calls.make(cx, Call::ForgetByHand(xid, by)),
             Effect::Floor { lineage, floor } => {
                 self.floors.insert(lineage, floor);
             }
-            Effect::Answer { request, result } => self.answer(request, result),
+            Effect::Answer { request, result } => {
+                if let Some(reply) = self.answers.remove(&request) {
+                    let _ = reply.send(result.map_err(Error::Refused));
+                }
+            }
             Effect::Alarm(alarm) => {
                 if let Some(held_back) = self.alarms.count(self.now(), alarm.code) {
                     let xid = alarm.xid.map(|xid| xid.to_string()).unwrap_or_default();
                     tracing::error!(code = alarm.code.as_str(), xid, held_back, "{}", alarm.detail);
                 }
             }
-        }
-    }
-
-    fn answer(&mut self, request: u64, result: Result<(), Refusal>) {
-        let reply = self.answers.remove(&request);
-        if let Some(reply) = reply {
-            let _ = reply.send(result.map_err(Error::Refused));
         }
     }
 
@@ -384,7 +314,7 @@ impl<R: Resource> Driver<R> {
                 Poll::Pending => return,
             }
             let mut point = None;
-            let frame = session.cut(&mut self.outgoing, |message| {
+            let frame = session.next_frame(&mut self.outgoing, |message| {
                 point = self.points.sent(message);
                 point.is_some()
             });
@@ -412,40 +342,6 @@ impl<R: Resource> Driver<R> {
                 .reset(self.started + Duration::from_millis(at));
             self.timer_at = Some(at);
             self.again |= self.timer.as_mut().poll(cx).is_ready();
-        }
-    }
-
-    fn branches(&self, from: Option<Xid>, limit: usize) -> BranchPage {
-        let now = self.started.elapsed();
-        let mut page = BranchPage::default();
-        for (looked_at, (xid, branch)) in self.machine.open_branches(from).enumerate() {
-            if looked_at == MAX_SCANNED_BRANCHES || page.branches.len() == limit {
-                page.next = Some(xid);
-                break;
-            }
-            page.branches.extend(branch.map(|branch| AgedBranch {
-                age: now.saturating_sub(Duration::from_millis(branch.since)),
-                branch,
-            }));
-        }
-        page
-    }
-
-    fn in_doubt(&self) -> InDoubtList {
-        let now = self.started.elapsed();
-        let branch = |doubt: covenant_rules::participant::Doubt| InDoubtBranch {
-            xid: doubt.xid,
-            transaction_id: doubt.transaction_id,
-            age: now.saturating_sub(Duration::from_millis(doubt.since)),
-        };
-        InDoubtList {
-            total: self.machine.in_doubt().count(),
-            branches: self
-                .machine
-                .in_doubt()
-                .take(MAX_LISTED_IN_DOUBT)
-                .map(branch)
-                .collect(),
         }
     }
 }

@@ -1,0 +1,234 @@
+//! Calls the resource, repeats a call until it is answered (RC4), and returns the answers as events.
+//!
+//! Most calls of a resource that keeps one log are answered at once and wait here, in order, for the log ([`Logged`]). All
+//! others are futures.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use covenant_codec::MAX_REASON_CODE_BYTES;
+use covenant_codec::words::is_reason_code;
+use covenant_rules::participant::{Branch, Event};
+use covenant_rules::{Backoff, Decision, Operator, Vote, Xid};
+use futures_util::stream::{FuturesUnordered, Stream};
+
+use crate::{Error, Logged, Position, Resource};
+
+/// The calls that are under way.
+pub(crate) struct Calls<R> {
+    resource: Arc<R>,
+    backoff: Backoff,
+    running: FuturesUnordered<Running>,
+    /// Completions of calls that were answered when they were made.
+    completed: VecDeque<Event>,
+    /// Answers that count once the log is durable up to their position.
+    appended: VecDeque<(Position, Event)>,
+    /// Whether one of them was not handed over yet.
+    kept_back: bool,
+    /// How far the log is known to be durable.
+    durable: Position,
+    /// The force that the first of `appended` waits for.
+    force: Option<Pin<Box<dyn Future<Output = Position> + Send>>>,
+}
+
+impl<R: Resource> Calls<R> {
+    pub(crate) fn new(resource: Arc<R>, backoff: Backoff) -> Self {
+        Self {
+            resource,
+            backoff,
+            running: FuturesUnordered::new(),
+            completed: VecDeque::new(),
+            appended: VecDeque::new(),
+            kept_back: false,
+            durable: 0,
+            force: None,
+        }
+    }
+
+    /// How many are not over, or not told yet.
+    pub(crate) fn len(&self) -> usize {
+        self.running.len() + self.completed.len() + self.appended.len()
+    }
+
+    /// Makes a call. It decides before this returns: the order of calls is the order of appends (RC8).
+    pub(crate) fn make(&mut self, cx: &mut Context<'_>, call: Call) {
+        let answer = self.resource.logged().and_then(|log| call.answer(log));
+        if let Some((event, position)) = answer {
+            if position <= self.durable {
+                self.completed.push_back(event);
+            } else {
+                self.appended.push_back((position, event));
+                self.kept_back = true;
+            }
+            return;
+        }
+        let mut running = until_answered(Arc::clone(&self.resource), call, self.backoff);
+        match running.as_mut().poll(cx) {
+            Poll::Ready(event) => self.completed.push_back(event),
+            Poll::Pending => self.running.push(running),
+        }
+    }
+
+    /// Lets the records of the calls that were made go to the disk together.
+    pub(crate) fn hand_over(&mut self) {
+        if std::mem::take(&mut self.kept_back)
+            && let Some(log) = self.resource.logged()
+        {
+            log.hand_over();
+        }
+    }
+
+    /// The next completion.
+    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+        if let Some(event) = self.completed.pop_front() {
+            return Poll::Ready(event);
+        }
+        if let Poll::Ready(event) = self.poll_appended(cx) {
+            return Poll::Ready(event);
+        }
+        match ready!(Pin::new(&mut self.running).poll_next(cx)) {
+            Some(event) => Poll::Ready(event),
+            None => Poll::Pending,
+        }
+    }
+
+    fn poll_appended(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+        while let Some(position) = self.appended.front().map(|(position, _)| *position) {
+            if position <= self.durable
+                && let Some((_, event)) = self.appended.pop_front()
+            {
+                return Poll::Ready(event);
+            }
+            let Some(log) = self.resource.logged() else { break };
+            let force = self.force.get_or_insert_with(|| log.durable(position));
+            self.durable = ready!(force.as_mut().poll(cx));
+            self.force = None;
+            assert!(
+                self.durable >= position,
+                "Logged::durable({position}) completed at {}",
+                self.durable
+            );
+        }
+        Poll::Pending
+    }
+}
+
+/// What the machine asks of the resource about one branch.
+pub(crate) enum Call {
+    Prepare(Branch),
+    Commit(Xid),
+    Abort(Xid),
+    Resolve(Xid, Decision, Operator),
+    Forget(Xid),
+    ForgetByHand(Xid, Operator),
+}
+
+/// A call under way.
+type Running = Pin<Box<dyn Future<Output = Event> + Send>>;
+
+/// Makes the call, again and again while its result is not known.
+fn until_answered<R: Resource>(resource: Arc<R>, call: Call, backoff: Backoff) -> Running {
+    Box::pin(async move {
+        let mut failures: u32 = 0;
+        loop {
+            match once(&*resource, &call).await {
+                Ok(event) => return event,
+                Err(error) => {
+                    // One line per doubling: a resource that is down has thousands of calls waiting.
+                    if (failures + 1).is_power_of_two() {
+                        let (xid, cause) = (call.xid(), error.report());
+                        tracing::warn!(call = call.name(), %xid, failures, cause, "the resource did not answer; calling again");
+                    }
+                    let pause_ms = backoff.pause(call.xid(), call.name(), failures);
+                    failures = failures.saturating_add(1).min(u32::MAX - 1);
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                }
+            }
+        }
+    })
+}
+
+async fn once<R: Resource>(resource: &R, call: &Call) -> Result<Event, Error> {
+    let xid = call.xid();
+    let (done, event) = match call {
+        Call::Prepare(branch) => {
+            let vote = resource.prepare(branch.clone()).await?;
+            complain_of_code(xid, &vote);
+            return Ok(Event::Prepared(xid, vote));
+        }
+        Call::Commit(_) => (resource.commit(xid).await, Event::Committed(xid)),
+        Call::Abort(_) => (resource.abort(xid).await, Event::Aborted(xid)),
+        Call::Resolve(_, what, by) => (
+            resource.resolve(xid, *what, by.clone()).await,
+            Event::Resolved(xid),
+        ),
+        Call::Forget(_) => return resource.forget(xid).await.map(|()| Event::Forgotten(xid)),
+        Call::ForgetByHand(_, by) => {
+            resource.forget_by_hand(xid, by.clone()).await?;
+            return Ok(Event::Forgotten(xid));
+        }
+    };
+    // RC11: that somebody else ended the branch is an answer, not a failure.
+    match done {
+        Ok(()) => Ok(event),
+        Err(Error::EndedByHand(what)) => {
+            tracing::error!(%xid, ?what, "somebody ended this branch by hand, unlike it was asked to; the coordinator is told");
+            Ok(Event::EndedByHand(xid, what))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Logs a malformed reason code (RC14); the codec replaces it.
+fn complain_of_code(xid: Xid, vote: &Vote) {
+    if let Vote::No(reason) = vote
+        && !is_reason_code(&reason.code)
+    {
+        let shown = &reason.code[..reason.code.floor_char_boundary(MAX_REASON_CODE_BYTES)];
+        tracing::error!(
+            %xid,
+            code = ?shown,
+            "RC14: the code of a NO is A to Z, 0 to 9 and '_', begins with a letter and has at most 64 bytes; \
+             INVALID_REASON_CODE is sent"
+        );
+    }
+}
+
+impl Call {
+    /// What a resource that keeps one log says to it at once, and from which position of the log on that counts.
+    fn answer(&self, log: &dyn Logged) -> Option<(Event, Position)> {
+        match self {
+            Self::Prepare(branch) => {
+                let (vote, position) = log.prepare(branch)?;
+                complain_of_code(branch.xid, &vote);
+                Some((Event::Prepared(branch.xid, vote), position))
+            }
+            Self::Commit(xid) => Some((Event::Committed(*xid), log.commit(*xid)?)),
+            Self::Abort(_) | Self::Resolve(..) | Self::Forget(_) | Self::ForgetByHand(..) => None,
+        }
+    }
+
+    fn xid(&self) -> Xid {
+        match self {
+            Self::Prepare(branch) => branch.xid,
+            Self::Commit(xid)
+            | Self::Abort(xid)
+            | Self::Forget(xid)
+            | Self::ForgetByHand(xid, _)
+            | Self::Resolve(xid, ..) => *xid,
+        }
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Prepare(_) => "prepare",
+            Self::Commit(_) => "commit",
+            Self::Abort(_) => "abort",
+            Self::Resolve(..) => "resolve",
+            Self::Forget(_) | Self::ForgetByHand(..) => "forget",
+        }
+    }
+}
