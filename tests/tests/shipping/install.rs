@@ -24,7 +24,8 @@ fn publish(name: &str) -> Result<String> {
         .arg(&bare)
         .dir(repository())
         .output()?;
-    Ok(format!("file://{}", bare.display()))
+    // The pip of Debian 12 rejects a URL without a host.
+    Ok(format!("file://localhost{}", bare.display()))
 }
 
 /// Runs the demo, then a coordinator and two ledgers, of which the second is this program.
@@ -47,7 +48,7 @@ async fn cargo_installs_from_a_git_url() -> Result<()> {
     let (machine, url) = (Machine::new()?, publish("cargo.git")?);
     // With the tests' profile, features and build directory, cargo reuses most dependencies. The separate target
     // directory keeps it from replacing the binary that other tests run.
-    let reuse = "--debug --features tokio/test-util,serde/rc,serde/alloc,rustix/time --target-dir target";
+    let reuse = "--debug --features tokio/test-util,serde/rc,serde/alloc --target-dir target";
     let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("");
     Cmd::new(env!("CARGO"))
         .words(format!(
