@@ -20,7 +20,6 @@ pub mod measure;
 pub mod metrics;
 pub mod offline;
 pub mod old_log;
-pub mod os_package;
 pub mod partial_calls;
 pub mod postgres;
 pub mod power;

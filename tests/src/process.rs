@@ -258,63 +258,15 @@ impl Drop for Family {
     }
 }
 
-// Older forms of what `command.rs` does; new tests do not use them.
-
-impl Process {
-    /// Use [`Cmd::spawn`].
-    pub fn spawn(what: &str, command: &mut Command) -> Result<Self> {
-        Self::start(what, command.stdin(Stdio::null()))
-    }
-}
-
 impl Ran {
-    /// Use [`Cmd`].
+    /// Runs a command of the standard library to its end. Prefer [`Cmd`].
     pub async fn to_end(line: &str, command: &mut Command) -> Result<Self> {
-        Self::within(crate::command::COMMAND_TIMEOUT, line, command).await
-    }
-
-    /// Use [`Cmd::timeout`].
-    pub async fn within(deadline: Duration, line: &str, command: &mut Command) -> Result<Self> {
-        Process::spawn(line, command)?.finished(deadline).await
+        let mut process = Process::start(line, command.stdin(Stdio::null()))?;
+        process.finished(crate::command::COMMAND_TIMEOUT).await
     }
 }
 
-/// Use [`crate::shell`].
-pub async fn proposed(line: &str) -> Result<Ran> {
-    crate::shell(line).await
-}
-
-/// Use [`crate::covenant`].
+/// [`crate::covenant`] with a list of arguments.
 pub async fn covenant(arguments: &[&str]) -> Result<Ran> {
     crate::covenant("").args(arguments).await
-}
-
-/// Use [`crate::Server::covenant`].
-pub async fn covenant_at(participant: &str, line: &str) -> Result<Ran> {
-    crate::covenant(format!("{line} --participant-endpoint {participant}")).await
-}
-
-/// Use [`Cmd::new`].
-pub fn bound_to_its_starter(program: impl AsRef<std::ffi::OsStr>) -> Command {
-    Cmd::new(program).into_std()
-}
-
-/// The processes that run and were started with this in their environment, `NAME=VALUE`, which children inherit.
-pub fn started_with(variable: &str) -> Result<BTreeSet<u32>> {
-    let mut found = BTreeSet::new();
-    for entry in std::fs::read_dir("/proc")? {
-        let entry = entry?;
-        let Ok(id) = entry.file_name().to_string_lossy().parse() else {
-            continue;
-        };
-        // A process that ends meanwhile, or another user's, is none of ours.
-        let environment = std::fs::read(entry.path().join("environ")).unwrap_or_default();
-        if environment
-            .split(|byte| *byte == 0)
-            .any(|one| one == variable.as_bytes())
-        {
-            found.insert(id);
-        }
-    }
-    Ok(found)
 }
