@@ -59,7 +59,11 @@ impl Runner {
     /// Sends FORGET and expects its acknowledgement.
     pub(crate) async fn forget(&mut self, branch: &Branch) -> Checked {
         self.send(&[ToParticipant::Forget(branch.xid)]).await?;
-        self.expect(branch, FORGET_ACK).await
+        self.expect(branch, FORGET_ACK).await?;
+        // A repeated report that crossed FORGET is no answer to what is sent next.
+        self.aside
+            .retain(|reply| reply.xid != branch.xid || !reply.is_report());
+        Ok(())
     }
 
     /// Prepares a new transaction, and returns whatever vote comes.

@@ -168,6 +168,12 @@ impl Store {
     }
 
     fn forget(&mut self, xid: Xid) {
+        // A report may be repeated at any time, so here one always crosses FORGET.
+        if let Some(branch) = self.find(xid).map(|at| &self.written.branches[at])
+            && let State::ByHand(is_commit) = branch.state
+        {
+            self.out.push(branch.report(is_commit));
+        }
         let is_error = self.has(Fault::ForgetsNothingUnknown);
         let answer = match self.find(xid).map(|at| &mut self.written.branches[at].state) {
             // P7.
