@@ -36,9 +36,9 @@ const TABLES: &str = "
 
 /// Prepared in SQL, so that a whole branch is one message with one reply. The driver's own prepared statements would add a
 /// Sync, and so a write by the server, after each statement.
-const STATEMENTS: &str = "
-    PREPARE post AS UPDATE accounts SET balance = balance + $2 WHERE id = $1;
-    PREPARE note AS INSERT INTO entries (transfer, account, amount) VALUES ($1, $2, $3)";
+const STATEMENT: &str = "
+    PREPARE post AS WITH moved AS (UPDATE accounts SET balance = balance + $3 WHERE id = $2)
+    INSERT INTO entries (transfer, account, amount) VALUES ($1, $2, $3)";
 
 /// Returns a tally for each number of clients.
 pub(crate) async fn measure(installed: &Installed, options: &Options) -> Result<Vec<(u32, Tally)>, Failure> {
@@ -87,7 +87,7 @@ async fn create(server: &Server, accounts: u32) -> Result<Vec<Client>, Error> {
 async fn run(server: &Server, clients: u32, accounts_each: u64, time: Duration) -> Result<Tally, Error> {
     let mut pairs = Vec::new();
     for _ in 0..clients {
-        let [from, to] = DATABASES.map(|name| connect(server, name, STATEMENTS));
+        let [from, to] = DATABASES.map(|name| connect(server, name, STATEMENT));
         pairs.push(([from.await?, to.await?], Tally::default()));
     }
     let (began, mut tasks) = (Instant::now(), JoinSet::new());
@@ -111,8 +111,7 @@ async fn run(server: &Server, clients: u32, accounts_each: u64, time: Duration) 
 async fn transfer([from, to]: &[Client; 2], number: u64, account: u64) -> Result<(), Error> {
     let prepare = |amount| {
         format!(
-            "BEGIN; EXECUTE post({account}, {amount}); EXECUTE note({number}, {account}, {amount}); \
-             PREPARE TRANSACTION '{account}/{amount}'"
+            "BEGIN; EXECUTE post({number}, {account}, {amount}); PREPARE TRANSACTION '{account}/{amount}'"
         )
     };
     let commit = |amount| format!("COMMIT PREPARED '{account}/{amount}'");
