@@ -20,7 +20,7 @@ use crate::servers::Stop;
 use crate::view::text;
 
 /// How long an order is retried.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Who gives an order, and how it is confirmed.
 #[derive(clap::Args, Clone)]

@@ -13,7 +13,7 @@ use crate::difference::Difference;
 use crate::judge;
 
 /// The most tries of one correction: whoever aborted so many has another trouble.
-const MAX_CORRECTIONS: u32 = 16;
+pub(crate) const MAX_CORRECTIONS: u32 = 16;
 
 /// How a difference is settled.
 #[derive(PartialEq, Eq, Debug)]

@@ -20,6 +20,9 @@ const HOLD_LEFT: &str = "HOLD_LEFT";
 /// What the id of every correction begins with.
 const CORRECTION: &str = "correction:";
 
+/// Stands for the ledger in the id of a correction that belongs to no single one.
+pub(crate) const ALL_LEDGERS: &str = "all";
+
 /// One difference.
 #[derive(Clone, Default, Serialize)]
 pub struct Difference {
@@ -44,12 +47,15 @@ pub struct Difference {
     /// No ledger can say what was moved: who runs the transfer must put it in.
     #[serde(skip)]
     is_for_caller: bool,
+    /// The only ledger that can lack the other side of an AMOUNTS_DIFFER.
+    #[serde(skip)]
+    lacking: Option<String>,
     /// What to run, in this order.
     pub next: Vec<String>,
 }
 
 /// The id of the correction of a transaction at a ledger, the first one or a later try: readable as long as there is room.
-fn correction(transaction_id: &str, participant: &str, number: u32) -> String {
+pub(crate) fn correction(transaction_id: &str, participant: &str, number: u32) -> String {
     let again = if number == 1 {
         String::new()
     } else {
@@ -200,6 +206,15 @@ impl Difference {
         Self::new("AMOUNTS_DIFFER", None, transaction_id, xid, detail)
     }
 
+    /// Proposes to book the other side of these movements at this ledger.
+    pub(crate) fn lacking_at(self, ledger: &str, done: &[Movement]) -> Self {
+        Self {
+            lacking: Some(ledger.to_owned()),
+            wanted: Self::missing(ledger, (&self.transaction_id, None), None, done, false).wanted,
+            ..self
+        }
+    }
+
     pub(crate) fn since(self, since: Option<&Timestamp>) -> Self {
         Self {
             since: since.and_then(from_timestamp).unwrap_or_default(),
@@ -209,7 +224,7 @@ impl Difference {
 
     /// The id of the transaction that settles it, or of a later try; `None` if it takes none.
     pub(crate) fn correction(&self, number: u32) -> Option<String> {
-        let participant = self.participant.as_deref().unwrap_or("all");
+        let participant = self.participant.as_deref().unwrap_or(ALL_LEDGERS);
         (self.kind != HOLD_LEFT).then(|| correction(&self.transaction_id, participant, number))
     }
 
@@ -217,13 +232,17 @@ impl Difference {
     pub(crate) fn settle_by(&mut self, id: String, endpoint: &str) {
         self.detail
             .push_str(&format!(" in one transaction with the id {id}"));
-        let transfer = self.participant.as_deref().and_then(|ledger| {
-            if self.is_for_caller {
-                let money = "--amount AMOUNT --currency CURRENCY";
-                return Some(command(ledger, ("FROM", "TO"), money, &id, endpoint));
-            }
-            transfer(ledger, &self.wanted, &id, endpoint)
-        });
+        let transfer = self
+            .participant
+            .as_deref()
+            .or(self.lacking.as_deref())
+            .and_then(|ledger| {
+                if self.is_for_caller {
+                    let money = "--amount AMOUNT --currency CURRENCY";
+                    return Some(command(ledger, ("FROM", "TO"), money, &id, endpoint));
+                }
+                transfer(ledger, &self.wanted, &id, endpoint)
+            });
         self.next.extend(transfer);
         self.correction = Some(id);
     }

@@ -5,7 +5,9 @@
 mod correction;
 mod difference;
 mod judge;
+mod ledgers;
 mod scan;
 
 pub use difference::Difference;
-pub use scan::{Ledger, Report, reconcile};
+pub use ledgers::Ledger;
+pub use scan::{Report, reconcile};

@@ -1,27 +1,22 @@
 //! Pages through the ledgers and the coordinator and collects the differences. It keeps one page of each in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use covenant_client::v1::{self, ListTransactionsRequest, Outcome};
-use covenant_client::{Client, Error, Link, Operators, UnixMillis, View, from_timestamp, unix_now};
+use covenant_client::{Client, Error, Operators, UnixMillis, View, from_timestamp, unix_now};
 use covenant_codec::ids;
 use covenant_kit::READ_PATIENCE;
 use covenant_kit::ledger_client;
 use covenant_kit::progress::Progress;
 use covenant_kit::table::{Column, Table, column};
-use covenant_proto::ledger::v1::{Attempt, Effect, Hold, Movement};
+use covenant_proto::ledger::v1::{Attempt, Hold};
 use covenant_rules::Xid;
 use serde::Serialize;
 
-use crate::correction::{self, Remedy};
-use crate::difference::{Difference, is_correction};
+use crate::correction::{self, MAX_CORRECTIONS, Remedy};
+use crate::difference::{self, ALL_LEDGERS, Difference, is_correction};
 use crate::judge::{self, CLOCKS_MS, Owed, Verdict};
-
-/// How many items a page has.
-const PAGE_SIZE: u32 = 1_000;
-
-/// How many transactions or attempts one call looks up.
-const LOOKED_UP: usize = 256;
+use crate::ledgers::{Done, LOOKED_UP, Ledger, PAGE_SIZE, corrections, is_since, one_sided};
 
 /// The most differences that are shown: with more, nobody settles them one by one.
 const MAX_DIFFERENCES: usize = 1_000;
@@ -36,21 +31,13 @@ const DIFFERENCES: &[Column] = &[
     column("DETAIL", "detail"),
 ];
 
-/// A ledger to compare.
-pub struct Ledger {
-    /// The name under which it joins.
-    pub name: String,
-    /// Its own address.
-    pub link: Link,
-}
-
 /// What was found.
 #[derive(Default, Serialize)]
 pub struct Report {
     /// Empty if the books agree with the decisions.
     pub differences: Vec<Difference>,
     /// There are more of them than are shown, and the rest was not looked at.
-    is_cut: bool,
+    pub is_cut: bool,
     /// Committed transactions that were looked for at the ledgers.
     transactions: u64,
     /// Effects at ledgers whose decision was looked for.
@@ -77,27 +64,6 @@ impl Report {
     }
 }
 
-/// By ledger and transaction: a ledger does each once, whichever attempt it was (P2).
-#[derive(Default)]
-struct Done {
-    effects: BTreeMap<(usize, String), Effect>,
-    withheld: BTreeMap<(usize, String), Effect>,
-}
-
-impl Done {
-    /// What this ledger did for these attempts, and what it would have done.
-    async fn look_up(&mut self, ledgers: &[Ledger], at: usize, attempts: &[Attempt]) -> Result<(), Error> {
-        for attempts in attempts.chunks(LOOKED_UP) {
-            let link = &ledgers[at].link;
-            let page = ledger_client::effects_page(link, attempts.to_vec(), 0, String::new()).await?;
-            let by_id = |one: Effect| ((at, one.transaction_id.clone()), one);
-            self.effects.extend(page.effects.into_iter().map(by_id));
-            self.withheld.extend(page.withheld.into_iter().map(by_id));
-        }
-        Ok(())
-    }
-}
-
 struct Scan<'a> {
     client: Client,
     operators: Operators,
@@ -110,12 +76,20 @@ struct Scan<'a> {
     damage: BTreeSet<(Xid, String)>,
     /// The ids of the corrections that ledgers have done; people make them, so they are few.
     corrected: BTreeSet<String>,
+    /// From when on effects are compared between ledgers even if their outcome is no longer retained.
+    since: Option<UnixMillis>,
     report: Report,
     progress: Progress,
 }
 
 /// Compares these ledgers with the coordinator. `endpoint` is the `--endpoint` option for the commands that it proposes.
-pub async fn reconcile(client: Client, ledgers: &[Ledger], endpoint: String) -> Result<Report, Error> {
+/// With `since`, effects from then on are compared between the ledgers even if the coordinator no longer knows them.
+pub async fn reconcile(
+    client: Client,
+    ledgers: &[Ledger],
+    endpoint: String,
+    since: Option<UnixMillis>,
+) -> Result<Report, Error> {
     let operators = client.operators();
     let home = operators.status(READ_PATIENCE, READ_PATIENCE).await?.lineage;
     let heuristics = operators.all_heuristics(READ_PATIENCE).await?.into_iter();
@@ -128,7 +102,8 @@ pub async fn reconcile(client: Client, ledgers: &[Ledger], endpoint: String) -> 
         endpoint,
         home,
         damage: damage.collect(),
-        corrected: BTreeSet::new(),
+        corrected: corrections(ledgers, since).await?,
+        since,
         report: Report::default(),
         progress: Progress::default(),
     };
@@ -146,6 +121,25 @@ pub async fn reconcile(client: Client, ledgers: &[Ledger], endpoint: String) -> 
 }
 
 impl Scan<'_> {
+    /// Whether the transaction of these differences has a correction under an id that none of them would propose. That is
+    /// so if it was settled while the coordinator still knew its outcome.
+    fn is_settled_otherwise(&self, differences: &[Difference]) -> bool {
+        let proposed = |name| {
+            differences
+                .iter()
+                .any(|one| one.participant.as_deref().unwrap_or(ALL_LEDGERS) == name)
+        };
+        let id = |name, number| difference::correction(&differences[0].transaction_id, name, number);
+        let mut names = self
+            .ledgers
+            .iter()
+            .map(|ledger| &*ledger.name)
+            .chain([ALL_LEDGERS]);
+        names.any(|name| {
+            !proposed(name) && (1..=MAX_CORRECTIONS).any(|number| self.corrected.contains(&id(name, number)))
+        })
+    }
+
     fn show(&self) {
         let (effects, transactions) = (self.report.effects, self.report.transactions);
         self.progress.show(&format!(
@@ -164,7 +158,14 @@ impl Scan<'_> {
     }
 
     /// Keeps those that no correction has settled, and says how each is.
-    async fn add(&mut self, found: Vec<Difference>) -> Result<(), Error> {
+    async fn add(&mut self, mut found: Vec<Difference>) -> Result<(), Error> {
+        // All corrections since then were read, so none of theirs can be hidden by retention.
+        for one in found
+            .iter_mut()
+            .filter(|one| self.since.is_some_and(|since| since <= one.since))
+        {
+            one.since = UnixMillis::MAX;
+        }
         let known = async |ids: Vec<String>| self.known(ids.iter()).await;
         let unsettled = correction::unsettled(found, &self.corrected, known).await?;
         for (mut one, way) in unsettled {
@@ -202,6 +203,7 @@ impl Scan<'_> {
             for (effect, known) in page.effects.iter().zip(known.await?) {
                 let is_damage = self.is_damage(effect.xid, &ledger.name);
                 match judge::effect(effect, &ledger.name, self.home, &known) {
+                    Verdict::Expired if !is_damage && is_since(effect, self.since) => lost.push(effect),
                     // Of some it has no record, and knows nevertheless that they are wrong.
                     Verdict::Expired if !is_damage => continue,
                     Verdict::Decided => {}
@@ -217,7 +219,14 @@ impl Scan<'_> {
             self.report.effects += told;
             self.show();
             self.report.untold += lost.len() as u64;
-            found.extend(one_sided(self.ledgers, at, &lost).await?);
+            let halves = one_sided(self.ledgers, at, &lost, self.since).await?;
+            let halves = halves.chunk_by(|one, next| one.transaction_id == next.transaction_id);
+            found.extend(
+                halves
+                    .filter(|of_one| !self.is_settled_otherwise(of_one))
+                    .flatten()
+                    .cloned(),
+            );
             if found.len() > MAX_DIFFERENCES {
                 self.add(std::mem::take(found)).await?;
             }
@@ -354,101 +363,5 @@ impl Scan<'_> {
 
     fn is_damage(&self, xid: Option<v1::Xid>, ledger: &str) -> bool {
         xid.is_some_and(|xid| self.damage.contains(&(ids::from_xid(xid), ledger.to_owned())))
-    }
-}
-
-/// Checks effects whose decision the coordinator has lost: each must have its other side at another ledger.
-async fn one_sided(ledgers: &[Ledger], at: usize, lost: &[&Effect]) -> Result<Vec<Difference>, Error> {
-    // A correction has one side by its nature, and undoing it would bring back what it mended.
-    let lost = lost.iter().copied();
-    let lost: Vec<&Effect> = lost.filter(|one| !is_correction(&one.transaction_id)).collect();
-    // One ledger alone cannot say what another one did.
-    if lost.is_empty() || ledgers.len() == 1 {
-        return Ok(Vec::new());
-    }
-    // First who still holds: whoever does not any more has its effect by now, or never will.
-    let held = held(ledgers).await?;
-    let mut done = Done::default();
-    let attempt = |effect: &&Effect| Attempt {
-        xid: effect.xid,
-        transaction_id: effect.transaction_id.clone(),
-    };
-    let attempts: Vec<Attempt> = lost.iter().map(attempt).collect();
-    for of in 0..ledgers.len() {
-        done.look_up(ledgers, of, &attempts).await?;
-    }
-    let mut halves = Vec::new();
-    for effect in lost {
-        let Some(xid) = effect.xid.map(ids::from_xid) else {
-            continue;
-        };
-        let (all, part) = (0..ledgers.len(), |of| (of, effect.transaction_id.clone()));
-        let did: Vec<usize> = all
-            .clone()
-            .filter(|of| done.effects.contains_key(&part(*of)))
-            .collect();
-        let moved: Vec<Movement> = did
-            .iter()
-            .flat_map(|of| done.effects[&part(*of)].movements.iter().cloned())
-            .collect();
-        // It is told once, at the first ledger that did it.
-        if held.contains(&xid) || did.first() != Some(&at) || judge::net_amounts(&moved).is_empty() {
-            continue;
-        }
-        let (id, names) = (&effect.transaction_id, |of: &usize| &*ledgers[*of].name);
-        // Another attempt may have done there what this one was kept from.
-        let lacking = all.filter(|of| !did.contains(of));
-        let withheld = lacking.filter_map(|of| Some((of, done.withheld.get(&part(of))?)));
-        let missing = withheld.map(|(of, withheld)| {
-            let one = Difference::missing(names(&of), (id, effect.xid), Some(withheld), &moved, false);
-            one.since(effect.prepared_at.as_ref())
-        });
-        let missing: Vec<Difference> = missing.collect();
-        if missing.is_empty() {
-            let names: Vec<&str> = did.iter().map(names).collect();
-            let half = Difference::half(id, effect.xid, &names, &moved);
-            halves.push(half.since(effect.prepared_at.as_ref()));
-        }
-        halves.extend(missing);
-    }
-    Ok(halves)
-}
-
-/// The attempts for which any ledger holds something.
-async fn held(ledgers: &[Ledger]) -> Result<BTreeSet<Xid>, Error> {
-    let mut held = BTreeSet::new();
-    for ledger in ledgers {
-        let mut token = String::new();
-        loop {
-            let page = ledger_client::holds_page(&ledger.link, PAGE_SIZE, token).await?;
-            held.extend(page.holds.iter().filter_map(|hold| hold.xid).map(ids::from_xid));
-            token = page.next_page_token;
-            if token.is_empty() {
-                break;
-            }
-        }
-    }
-    Ok(held)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn no_other_side_is_looked_for_with_one_ledger_or_for_a_correction() {
-        // This socket never answers, so any call to a ledger would fail.
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let ledgers = ["a", "b"].map(|name| Ledger {
-            name: name.to_owned(),
-            link: Link::new(&format!("http://{}", silent.local_addr().unwrap())).unwrap(),
-        });
-        for (ledgers, id) in [(&ledgers[..1], "T"), (&ledgers, "correction:a:T")] {
-            let lost = Effect {
-                transaction_id: id.to_owned(),
-                ..Effect::default()
-            };
-            assert!(one_sided(ledgers, 0, &[&lost]).await.unwrap().is_empty());
-        }
     }
 }

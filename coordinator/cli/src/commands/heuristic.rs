@@ -7,7 +7,9 @@ use covenant_kit::table::{Column, column};
 
 use crate::args::{ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::order::CoordinatorOrder;
+use crate::order::{CoordinatorOrder, PATIENCE};
+use crate::output::say;
+use crate::progress::Progress;
 use crate::view::{heuristic, text, xid};
 
 const COLUMNS: &[Column] = &[
@@ -38,11 +40,14 @@ Examples:
   covenant heuristic forget T100 --participant ledger-b --reason 'corrected by T101'")]
     Forget {
         /// The transaction's id, or the XID that the list shows.
-        #[arg(value_name = "ID|XID")]
-        id: String,
+        #[arg(value_name = "ID|XID", required_unless_present = "unjudged")]
+        id: Option<String>,
         /// The participant of the branch.
-        #[arg(long, value_name = "NAME")]
-        participant: String,
+        #[arg(long, value_name = "NAME", required_unless_present = "unjudged")]
+        participant: Option<String>,
+        /// After a lost log: all whose decision the coordinator does not know (DAMAGE is empty). Reconcile first.
+        #[arg(long, conflicts_with_all = ["id", "etag"])]
+        unjudged: bool,
         #[command(flatten)]
         args: CoordinatorOrder,
     },
@@ -52,10 +57,14 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
         Verb::List(args) => list(args).await,
         Verb::Forget {
-            id,
-            participant,
+            id: Some(id),
+            participant: Some(participant),
             args,
+            ..
         } => forget(&id, participant, args).await,
+        Verb::Forget {
+            participant, args, ..
+        } => forget_unjudged(participant, args).await,
     }
 }
 
@@ -66,16 +75,7 @@ async fn list(args: ListArgs) -> Result<Exit, Failure> {
     };
     let operators = args.endpoint.client()?.operators();
     let page = operators.heuristics(&request, READ_PATIENCE).await?;
-    let rows = page.heuristics.iter().map(|one| {
-        Object::default()
-            .with("participant", &one.participant)
-            .with("transaction_id", text(&one.transaction_id))
-            .with("what", heuristic(one.what))
-            .with("damage", one.damage)
-            .with("forgetting", one.forgetting)
-            .with("xid", xid(one.xid))
-            .with("etag", &one.etag)
-    });
+    let rows = page.heuristics.iter().map(row);
     args.output
         .rows("heuristics", COLUMNS, rows, &page.next_page_token)
 }
@@ -96,4 +96,40 @@ async fn forget(id: &str, participant: String, args: CoordinatorOrder) -> Result
     };
     args.give(Order::Forget(ForgetOrder { xid, participant }), etag)
         .await
+}
+
+/// Gives one order per branch. It stops at the first failure; running it again goes on with the rest.
+async fn forget_unjudged(only: Option<String>, args: CoordinatorOrder) -> Result<Exit, Failure> {
+    let (operators, confirm) = (args.endpoint.client()?.operators(), &args.order.confirm);
+    let mut all = operators.all_heuristics(READ_PATIENCE).await?;
+    all.retain(|one| {
+        one.damage.is_none() && !one.forgetting && only.iter().all(|only| *only == one.participant)
+    });
+    let count = all.len();
+    if confirm.dry_run || count == 0 {
+        say(&format!("nothing was done; {count} would be forgotten"));
+    } else if confirm.agrees(&format!("{count} decisions by hand will be forgotten"))? {
+        let progress = Progress::default();
+        for (done, one) in all.iter_mut().enumerate() {
+            progress.show(&format!("{done} of {count} forgotten"));
+            let (xid, participant) = (one.xid, one.participant.clone());
+            let request = args.request(Order::Forget(ForgetOrder { xid, participant }), one.etag.clone());
+            operators.operate(&request, PATIENCE).await?;
+            one.forgetting = true;
+        }
+    } else {
+        return Ok(Exit::Negative);
+    }
+    args.output.rows("heuristics", COLUMNS, all.iter().map(row), "")
+}
+
+fn row(one: &HeuristicStatus) -> Object {
+    Object::default()
+        .with("participant", &one.participant)
+        .with("transaction_id", text(&one.transaction_id))
+        .with("what", heuristic(one.what))
+        .with("damage", one.damage)
+        .with("forgetting", one.forgetting)
+        .with("xid", xid(one.xid))
+        .with("etag", &one.etag)
 }

@@ -20,7 +20,7 @@ Correct under no other id: nobody could see that it is done, and it would be don
   AMOUNTS_DIFFER      what the ledgers did does not add up to 0; name them all
   HOLD_LEFT           the ledger holds money for a transaction that is over
 
-Only what the coordinator still retains is compared (retention, 7 days by default): run it more often than that. What a damaged
+Without --since, only what the coordinator still retains is compared (retention, 7 days by default): run it more often than that. What a damaged
 log has lost is compared between the ledgers, if more than one is named. Damage that nobody forgot is shown for longer, but with the
 entries to look at in the place of a transfer: whether that was made is past retention.
 
@@ -34,6 +34,9 @@ pub(crate) struct Args {
     /// the others say.
     #[arg(long = "ledger", value_name = "NAME=URL", required = true, value_parser = parse::named_url)]
     ledgers: Vec<NamedUrl>,
+    /// After a loss: also compare between the ledgers what the coordinator no longer knows, back to this RFC 3339 time. Name all ledgers.
+    #[arg(long, value_name = "TIME", value_parser = parse::time)]
+    since: Option<covenant_client::UnixMillis>,
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
@@ -48,11 +51,20 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         participant_client::check_name(&link, &name, &url).await?;
         ledgers.push(Ledger { name, link });
     }
-    let report = reconcile(args.endpoint.client()?, &ledgers, args.endpoint.to_option()).await?;
+    let report = reconcile(
+        args.endpoint.client()?,
+        &ledgers,
+        args.endpoint.to_option(),
+        args.since,
+    )
+    .await?;
     args.output.one(&report, |_| report.tables())?;
     if !args.output.is_for_programs() {
         let next = report.differences.iter().flat_map(|one| &one.next);
         next.for_each(|next| say(&format!("next: {next}")));
+    }
+    if report.is_cut {
+        say("there are more differences: settle these, and run it again");
     }
     Ok(Exit::done_if(report.differences.is_empty()))
 }

@@ -1,0 +1,190 @@
+//! Reads the ledgers and compares them with each other, for transactions that the coordinator has no record of.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use covenant_client::{Error, Link, UnixMillis, from_timestamp};
+use covenant_codec::ids;
+use covenant_kit::ledger_client;
+use covenant_kit::progress::Progress;
+use covenant_proto::ledger::v1::{Attempt, Effect, Movement};
+use covenant_rules::Xid;
+
+use crate::difference::{Difference, is_correction};
+use crate::judge::{self, CLOCKS_MS};
+
+/// How many items a page has.
+pub(crate) const PAGE_SIZE: u32 = 1_000;
+
+/// How many transactions or attempts one call looks up.
+pub(crate) const LOOKED_UP: usize = 256;
+
+/// A ledger to compare.
+pub struct Ledger {
+    /// The name under which it joins.
+    pub name: String,
+    /// Its own address.
+    pub link: Link,
+}
+
+/// By ledger and transaction: a ledger does each once, whichever attempt it was (P2).
+#[derive(Default)]
+pub(crate) struct Done {
+    pub(crate) effects: BTreeMap<(usize, String), Effect>,
+    pub(crate) withheld: BTreeMap<(usize, String), Effect>,
+}
+
+impl Done {
+    /// What this ledger did for these attempts, and what it would have done.
+    pub(crate) async fn look_up(
+        &mut self,
+        ledgers: &[Ledger],
+        at: usize,
+        attempts: &[Attempt],
+    ) -> Result<(), Error> {
+        for attempts in attempts.chunks(LOOKED_UP) {
+            let link = &ledgers[at].link;
+            let page = ledger_client::effects_page(link, attempts.to_vec(), 0, String::new()).await?;
+            let by_id = |one: Effect| ((at, one.transaction_id.clone()), one);
+            self.effects.extend(page.effects.into_iter().map(by_id));
+            self.withheld.extend(page.withheld.into_iter().map(by_id));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn is_since(effect: &Effect, since: Option<UnixMillis>) -> bool {
+    since.is_some() && effect.prepared_at.as_ref().and_then(from_timestamp) >= since
+}
+
+/// The ids of all corrections since then. The coordinator may have forgotten them, so they are read from the ledgers first.
+pub(crate) async fn corrections(
+    ledgers: &[Ledger],
+    since: Option<UnixMillis>,
+) -> Result<BTreeSet<String>, Error> {
+    let (mut found, progress) = (BTreeSet::new(), Progress::default());
+    let since = since.map(|since| since.saturating_sub(CLOCKS_MS));
+    for ledger in ledgers.iter().filter(|_| since.is_some()) {
+        let mut token = String::new();
+        for number in 1.. {
+            progress.show(&format!(
+                "{}: page {number} searched for corrections",
+                ledger.name
+            ));
+            let page = ledger_client::effects_page(&ledger.link, Vec::new(), PAGE_SIZE, token).await?;
+            let is_past = !page.effects.is_empty() && !page.effects.iter().any(|one| is_since(one, since));
+            let ids = page.effects.into_iter().map(|effect| effect.transaction_id);
+            found.extend(ids.filter(|id| is_correction(id)));
+            token = page.next_page_token;
+            if token.is_empty() || is_past {
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Checks effects whose decision the coordinator has lost: each must have its other side at another ledger.
+pub(crate) async fn one_sided(
+    ledgers: &[Ledger],
+    at: usize,
+    lost: &[&Effect],
+    since: Option<UnixMillis>,
+) -> Result<Vec<Difference>, Error> {
+    // A correction has one side by its nature, and undoing it would bring back what it mended.
+    let lost = lost.iter().copied();
+    let lost: Vec<&Effect> = lost.filter(|one| !is_correction(&one.transaction_id)).collect();
+    // One ledger alone cannot say what another one did.
+    if lost.is_empty() || ledgers.len() == 1 {
+        return Ok(Vec::new());
+    }
+    // First who still holds: whoever does not any more has its effect by now, or never will.
+    let held = held(ledgers).await?;
+    let mut done = Done::default();
+    let attempt = |effect: &&Effect| Attempt {
+        xid: effect.xid,
+        transaction_id: effect.transaction_id.clone(),
+    };
+    let attempts: Vec<Attempt> = lost.iter().map(attempt).collect();
+    for of in 0..ledgers.len() {
+        done.look_up(ledgers, of, &attempts).await?;
+    }
+    let mut halves = Vec::new();
+    for effect in lost {
+        let Some(xid) = effect.xid.map(ids::from_xid) else {
+            continue;
+        };
+        let (all, part) = (0..ledgers.len(), |of| (of, effect.transaction_id.clone()));
+        let did: Vec<usize> = all
+            .clone()
+            .filter(|of| done.effects.contains_key(&part(*of)))
+            .collect();
+        let moved: Vec<Movement> = did
+            .iter()
+            .flat_map(|of| done.effects[&part(*of)].movements.iter().cloned())
+            .collect();
+        // It is told once, at the first ledger that did it.
+        if held.contains(&xid) || did.first() != Some(&at) || judge::net_amounts(&moved).is_empty() {
+            continue;
+        }
+        let (id, names) = (&effect.transaction_id, |of: &usize| &*ledgers[*of].name);
+        // Another attempt may have done there what this one was kept from.
+        let lacking = Vec::from_iter(all.filter(|of| !did.contains(of)));
+        let withheld = lacking
+            .iter()
+            .filter_map(|&of| Some((of, done.withheld.get(&part(of))?)));
+        let missing = withheld.map(|(of, withheld)| {
+            let one = Difference::missing(names(&of), (id, effect.xid), Some(withheld), &moved, false);
+            one.since(effect.prepared_at.as_ref())
+        });
+        let missing: Vec<Difference> = missing.collect();
+        if missing.is_empty() {
+            let names: Vec<&str> = did.iter().map(names).collect();
+            let mut half = Difference::half(id, effect.xid, &names, &moved);
+            if let ([only], true) = (&lacking[..], is_since(effect, since)) {
+                half = half.lacking_at(&ledgers[*only].name, &moved);
+            }
+            halves.push(half.since(effect.prepared_at.as_ref()));
+        }
+        halves.extend(missing);
+    }
+    Ok(halves)
+}
+
+/// The attempts for which any ledger holds something.
+async fn held(ledgers: &[Ledger]) -> Result<BTreeSet<Xid>, Error> {
+    let mut held = BTreeSet::new();
+    for ledger in ledgers {
+        let mut token = String::new();
+        loop {
+            let page = ledger_client::holds_page(&ledger.link, PAGE_SIZE, token).await?;
+            held.extend(page.holds.iter().filter_map(|hold| hold.xid).map(ids::from_xid));
+            token = page.next_page_token;
+            if token.is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(held)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_other_side_is_looked_for_with_one_ledger_or_for_a_correction() {
+        // This socket never answers, so any call to a ledger would fail.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let ledgers = ["a", "b"].map(|name| Ledger {
+            name: name.to_owned(),
+            link: Link::new(&format!("http://{}", silent.local_addr().unwrap())).unwrap(),
+        });
+        for (ledgers, id) in [(&ledgers[..1], "T"), (&ledgers, "correction:a:T")] {
+            let lost = Effect {
+                transaction_id: id.to_owned(),
+                ..Effect::default()
+            };
+            assert!(one_sided(ledgers, 0, &[&lost], None).await.unwrap().is_empty());
+        }
+    }
+}
