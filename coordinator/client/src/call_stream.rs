@@ -31,7 +31,7 @@ const BARE_CALL_BYTES: usize = 256;
 /// What a branch takes beside its operation.
 const BARE_BRANCH_BYTES: usize = 144;
 
-type Answered = Result<Option<View>, Status>;
+type CallResult = Result<Option<View>, Status>;
 
 /// The stream of one client, if there is one. Dropped, it ends it.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Calls {
         service: TransactionServiceClient<Channel>,
         request: ExecuteRequest,
         until: Instant,
-    ) -> Answered {
+    ) -> CallResult {
         let (stream, (number, answered)) = {
             let mut current = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
             let live = current.take().filter(|stream| !stream.queue.lock().has_ended);
@@ -118,7 +118,7 @@ struct State {
     /// Calls that have not left, by rising numbers.
     queue: VecDeque<NumberedCall>,
     /// Who waits for which number, those in the queue among them.
-    waiting: HashMap<u64, oneshot::Sender<Answered>>,
+    waiting: HashMap<u64, oneshot::Sender<CallResult>>,
     /// Numbers that left, and of which nobody waits for the answer any more.
     left: Vec<u64>,
     has_ended: bool,
@@ -173,7 +173,7 @@ impl CallStream {
     }
 
     /// The number of the call, and where its answer will be. On a stream that has ended there is none.
-    fn put(&self, request: ExecuteRequest) -> (u64, oneshot::Receiver<Answered>) {
+    fn put(&self, request: ExecuteRequest) -> (u64, oneshot::Receiver<CallResult>) {
         let (answer, answered) = oneshot::channel();
         let mut state = self.queue.lock();
         state.last += 1;

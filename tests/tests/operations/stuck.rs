@@ -235,3 +235,29 @@ async fn a_stop_past_its_bound_exits_with_8_and_lists_what_is_left() -> Result<(
     cluster.ledger_b.restart().await?;
     cluster.ends_with(5).await
 }
+
+#[tokio::test]
+async fn a_transfer_within_one_ledger_is_not_aborted_because_no_peer_knows_it() -> Result<()> {
+    let plan = Plan::new()?.with(Who::LedgerA, |launch| {
+        launch.open("carol=0:THB").crash_at("p.vote.sent:T")
+    });
+    let mut cluster = plan.start().await?;
+    cluster
+        .exits(
+            0,
+            "transfer --from ledger-a/alice --to ledger-a/carol --amount 5 --id T",
+        )
+        .await?;
+    cluster.ledger_a.died_at("p.vote.sent").await?;
+    cluster.coordinator.kill()?;
+    cluster.ledger_a.restart().await?;
+    let (a, b) = (&cluster.ledger_a, &cluster.ledger_b);
+    resolve(a, b, "--all --as-peers")
+        .json(6)
+        .await?
+        .has("branches.0.result=PEERS_IN_DOUBT")?;
+    resolve(a, b, "--all --commit")
+        .json(0)
+        .await?
+        .has("branches.0.result=DONE")
+}

@@ -61,8 +61,14 @@ pub(super) async fn run(
     let link = target.participant.link()?;
     let mut rows = select(&link, selection, wanted).await?;
     ask_peers(&link, peers, &mut rows).await?;
+    let self_contained = peers::self_contained(&link).await?;
     for row in to_send(&mut rows) {
-        let decided = peers::decide(&Vec::from_iter(row.peers.values().copied()), wanted);
+        let needs_peers = !self_contained.contains(&row.branch.xid);
+        let telling = row
+            .peers
+            .values()
+            .filter(|seen| needs_peers || **seen != AtPeer::NoTrace);
+        let decided = peers::decide(&Vec::from_iter(telling.copied()), wanted);
         row.action = decided.ok();
         row.result = match (decided, row.branch.state()) {
             (Ok(Action::Commit), BranchState::HeuristicCommit)

@@ -1,10 +1,10 @@
 //! Asks the other ledgers how the same attempts ended there, and says which decision agrees with them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use covenant_client::{Error, Link};
-use covenant_proto::ledger::v1::Attempt;
-use covenant_proto::v1::{BranchState, LocalBranch};
+use covenant_proto::ledger::v1::{Attempt, Direction};
+use covenant_proto::v1::{BranchState, LocalBranch, Xid};
 
 use super::request::Action;
 use crate::{ledger_client, participant_client};
@@ -52,6 +52,30 @@ pub(super) async fn ask(peer: &Link, branches: &[&LocalBranch]) -> Result<Vec<At
     Ok(found)
 }
 
+/// The prepared branches whose movements add up to 0 within this ledger. They need no other ledger, so it proves nothing
+/// that the peers have no trace of them.
+pub(super) async fn self_contained(link: &Link) -> Result<HashSet<Option<Xid>>, Error> {
+    let holds = match ledger_client::holds(link).await {
+        Err(Error::WrongServer { .. }) => Vec::new(),
+        listed => listed?.items,
+    };
+    let mut sums = HashMap::<_, HashMap<_, i128>>::new();
+    for hold in holds.into_iter().filter(|hold| !hold.account.starts_with('@')) {
+        let sign = if hold.direction() == Direction::Debit {
+            -1
+        } else {
+            1
+        };
+        *sums
+            .entry(hold.xid)
+            .or_default()
+            .entry(hold.currency)
+            .or_default() += sign * i128::from(hold.amount);
+    }
+    sums.retain(|_, sums| sums.values().all(|sum| *sum == 0));
+    Ok(sums.into_keys().collect())
+}
+
 /// The decision to carry out, or a code and the reason why there is none. Without `wanted`, the peers decide.
 pub(super) fn decide(
     peers: &[AtPeer],
@@ -64,7 +88,7 @@ pub(super) fn decide(
         (true, true) => return Err(("PEERS_DISAGREE", "one peer committed it and another aborted it")),
         (true, false) => (Action::Commit, "a peer committed it"),
         (false, false) if peers.is_empty() || peers.contains(&AtPeer::Prepared) => {
-            let why = "it is in doubt at a peer too: choose --commit or --abort";
+            let why = "no peer knows how it ended: choose --commit or --abort";
             return wanted.ok_or(("PEERS_IN_DOUBT", why));
         }
         (false, _) => (Action::Abort, "the peers aborted it or do not know it"),
