@@ -1,7 +1,9 @@
 //! Those who watch the processes: what they see, the alerts that wake them, and the runbook that they follow then.
 
 mod alerts;
+mod codes;
 mod dashboard;
+mod drills;
 mod outage;
 mod pages;
 mod runbook;

@@ -1,16 +1,9 @@
 //! The runbook: it knows every code, its commands are right, and following them mends what an alert was about.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
-use covenant_rules::{coordinator, participant};
-use covenant_tests::binary::{binary, repository};
-use covenant_tests::cluster::{LEDGER_B, PATIENCE};
-use covenant_tests::process::covenant;
+use covenant_tests::prelude::*;
 use covenant_tests::prometheus::Prometheus;
-use covenant_tests::{Cluster, Ran, Transfer, Who, wait_until};
-use tokio::task::{JoinSet, LocalSet};
 
 use crate::{watched_cluster, watched_plan};
 
@@ -39,30 +32,37 @@ impl Runbook {
     }
 }
 
-/// The commands of a text, each a line of a block.
-fn commands(text: &str) -> Vec<&str> {
-    text.lines()
-        .filter(|line| line.starts_with("covenant "))
-        .collect()
+/// Runs one `sh` block of a section against this cluster, confirming every order.
+pub(crate) async fn follow(cluster: &Cluster, section: &str, block: usize) -> Result<Ran> {
+    let runbook = Runbook::read()?;
+    let block = runbook.section(section)?.split("```sh\n").nth(block + 1);
+    let lines = block
+        .context("no such block")?
+        .lines()
+        .take_while(|line| *line != "```");
+    let confirmed = lines.map(|line| match line.starts_with("covenant restore") {
+        true => format!("{line}\n"),
+        false => line.replace("--reason", "--yes --reason") + "\n",
+    });
+    let script = String::from_iter(confirmed)
+        .replace("http://127.0.0.1:7410", &cluster.ledger_a.url())
+        .replace("http://127.0.0.1:7411", &cluster.ledger_b.url())
+        .replace("data/c1", &cluster.coordinator.data_dir().to_string_lossy())
+        .replace("data/ledger-b", &cluster.ledger_b.data_dir().to_string_lossy());
+    shell(script)
+        .env("COVENANT_ENDPOINT", cluster.coordinator.url())
+        .dir(cluster.directory())
+        .await
 }
 
 #[tokio::test]
-async fn every_code_that_a_process_shows_has_a_heading() -> Result<()> {
+async fn every_label_of_the_metrics_has_an_entry() -> Result<()> {
     let runbook = Runbook::read()?;
-    for code in coordinator::AlarmCode::ALL {
-        runbook.section(code.as_str())?;
-    }
-    for code in participant::AlarmCode::ALL {
-        runbook.section(code.as_str())?;
-    }
     let cluster = watched_cluster().await?;
     let checks = runbook.section("CovenantNotReady")?;
     let refusals = runbook.section("Refusals")?.lines();
     let refusals = refusals.filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
     let refusals: BTreeSet<&str> = refusals.flat_map(|codes| codes.split(", ")).collect();
-    for code in covenant_ledger::Refusal::CODES {
-        ensure!(refusals.contains(code), "Refusals says nothing of {code}");
-    }
     let mut seen = 0;
     for server in [&cluster.coordinator, &cluster.ledger_a] {
         for sample in server.samples().await?.0.keys() {
@@ -92,37 +92,35 @@ async fn every_code_that_a_process_shows_has_a_heading() -> Result<()> {
     Ok(())
 }
 
-/// A command of the runbook as a shell runs it, against these servers.
-async fn run(line: &str, coordinator: &str, ledger_b: &str) -> Result<Ran> {
-    let directory = binary()?.parent().context("a binary lies in a directory")?;
-    let path = format!(
-        "{}:{}",
-        directory.display(),
-        std::env::var("PATH").unwrap_or_default()
-    );
-    let mut command = Command::new("sh");
-    command.args(["-c", &line.replace("http://127.0.0.1:7411", ledger_b)]);
-    command.env("PATH", path).env("COVENANT_ENDPOINT", coordinator);
-    command.env("XID", "00000000-0000-0000-0000-000000000001/1.0000000000000001/1");
-    Ran::to_end(line, &mut command).await
-}
-
+/// The drills run the commands for backups and losses; this covers all the others.
 #[tokio::test]
 async fn every_command_line_of_the_runbook_is_one_that_the_command_takes() -> Result<()> {
     let text = std::fs::read_to_string(repository().join("deploy/RUNBOOK.md"))?;
-    let lines = commands(&text);
-    ensure!(lines.len() > 20, "{lines:?}");
-    // Nobody listens there: what is taken goes as far as that.
-    let nobody = "http://127.0.0.1:1";
-    let (mut runs, here) = (JoinSet::new(), LocalSet::new());
-    for line in lines {
-        let line = line.replace("http://127.0.0.1:7410", nobody);
-        runs.spawn_local_on(
-            async move { run(&line, nobody, nobody).await?.exits(4).map(drop) },
-            &here,
+    let is_online = |line: &&str| {
+        line.starts_with("covenant ")
+            && !["backup", "--data-dir", "--file"]
+                .iter()
+                .any(|word| line.contains(word))
+    };
+    // Nobody listens there, so a command that is taken ends with NEVER_SENT.
+    let (address, _reserved) = covenant_tests::server::free_port()?;
+    let (nobody, directory, mut runs) = (format!("http://{address}"), scratch()?, Vec::new());
+    std::fs::write(directory.path().join("committed.txt"), "T100")?;
+    for line in text.lines().filter(is_online) {
+        let line = line
+            .replace("http://127.0.0.1:7410", &nobody)
+            .replace("http://127.0.0.1:7411", &nobody);
+        let run = shell(line).env("COVENANT_ENDPOINT", &nobody).dir(&directory);
+        runs.push(
+            run.env("XID", "00000000-0000-0000-0000-000000000001/1.0000000000000001/1")
+                .spawn()?,
         );
     }
-    here.run_until(runs.join_all()).await.into_iter().collect()
+    ensure!(runs.len() > 20);
+    for mut run in runs {
+        run.finished(PATIENCE).await?.exits(4)?;
+    }
+    Ok(())
 }
 
 /// T100, 1,000.00 for bob: it was committed, and ledger B aborted it by hand while the coordinator was away.
@@ -133,10 +131,10 @@ async fn damaged() -> Result<Cluster> {
     cluster.ledger_b.died_at("p.vote.sent").await?;
     cluster.coordinator.kill()?;
     cluster.ledger_b.restart().await?;
-    let at_b = cluster.ledger_b.url();
-    let resolve = "branch resolve T100 --abort --reason test --yes --participant-endpoint";
-    let words: Vec<&str> = resolve.split(' ').chain([at_b.as_str()]).collect();
-    covenant(&words).await?.exits(0)?;
+    cluster
+        .ledger_b
+        .exits(0, "branch resolve T100 --abort --reason test --yes")
+        .await?;
     Ok(cluster)
 }
 
@@ -155,19 +153,10 @@ async fn from_the_alert_to_settled_books_by_the_commands_of_the_runbook_alone() 
     .await?;
     let code = "HEURISTIC_DAMAGE";
     ensure!(runbook.section(&alert)?.contains(code));
-    for line in commands(runbook.section(code)?) {
-        // Nobody sits at a terminal here.
-        let line = line.replace("--reason", "--yes --reason");
-        run(&line, &cluster.coordinator.url(), &cluster.ledger_b.url())
-            .await?
-            .exits(0)?;
+    for block in 0..3 {
+        follow(&cluster, code, block).await?.exits(0)?;
     }
-    let ledger = cluster.ledger(Who::LedgerB).await?;
-    let bob = ledger.accounts.iter().find(|account| account.account == "bob");
-    ensure!(
-        bob.context("bob has an account")?.posted == 100_000,
-        "{LEDGER_B}: {bob:?}"
-    );
+    ensure!(cluster.bob().await? == 100_000);
     // It sees that this is done, and does not have it done once more.
     cluster.reconcile().await?.exits(0)?;
     wait_until("the end of the alert", PATIENCE, async || {

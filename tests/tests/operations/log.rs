@@ -267,3 +267,47 @@ fn zeroed(bytes: &[u8], range: std::ops::Range<usize>) -> Vec<u8> {
     bytes[range.start..end].fill(0);
     bytes
 }
+
+/// Checkpoints make sled reuse its segments, so a search finds old records, and finds them out of order.
+#[tokio::test]
+async fn a_well_used_log_with_a_destroyed_segment_gives_one_message_and_lists_little() -> Result<()> {
+    const SEGMENT_BYTES: usize = 512 * 1024;
+    let plan = covenant_tests::cluster::Plan::new()?.set("log.checkpoint_records", 1_000);
+    let mut cluster = plan.start().await?;
+    for round in 0..60 {
+        let send = |n| {
+            cluster.send(
+                Transfer::new(format!("T{round}.{n}"), 1)
+                    .completed()
+                    .transaction(),
+            )
+        };
+        for caller in Vec::from_iter((0..100).map(send)) {
+            caller.await??;
+        }
+    }
+    cluster.coordinator.stop_cleanly().await?;
+    let (directory, whole) = (cluster.coordinator.data_dir(), cluster.directory().join("whole"));
+    let searched = log("log dump --unfinished --search -o jsonl", &directory).await?;
+    ensure!(ids(&searched)?.is_empty(), "{searched}");
+    fs::rename(&directory, &whole)?;
+    let (file, mut refused) = (fs::read(whole.join("db"))?, 0);
+    for at in (0..file.len() - 100).step_by(SEGMENT_BYTES) {
+        let directory = cluster.directory().join(at.to_string());
+        copy(&whole, &directory)?;
+        fs::write(directory.join("db"), zeroed(&file, at + 100..at + 4096))?;
+        let serve = covenant_tests::covenant("serve --listen 127.0.0.1:0 --stop-with-stdin --data-dir");
+        let ran = serve
+            .arg(&directory)
+            .env("COVENANT_LOG__OPEN_TIMEOUT_MS", "10000")
+            .await?;
+        ensure!(!ran.stderr.contains("panicked"), "{ran}");
+        if ran.code != Some(0) {
+            ran.exits(70)?
+                .says(&["records are still readable", "next: covenant log dump"])?;
+            refused += 1;
+        }
+    }
+    ensure!(refused > 0, "no segment held anything that was needed");
+    Ok(())
+}
