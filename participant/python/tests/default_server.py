@@ -26,7 +26,7 @@ def watch(name: str, session: Session) -> None:
 
 
 coordinator = Coordinator()
-calls = {"GetFigures": grpc.unary_unary_rpc_method_handler(count)}
+calls: "dict[str, grpc.RpcMethodHandler[bytes, bytes]]" = {"GetFigures": grpc.unary_unary_rpc_method_handler(count)}
 coordinator.server.add_generic_rpc_handlers(
     [grpc.method_handlers_generic_handler("covenant.ledger.v1.LedgerService", calls)]
 )
