@@ -45,7 +45,8 @@ const MAX_OTHER_LINES: usize = 30;
 async fn load(cluster: &Cluster, phase: &str, until: Instant) -> Result<()> {
     let mut pace = interval(LOAD_PERIOD);
     for number in 0.. {
-        if timeout_at(until, pace.tick()).await.is_err() {
+        pace.tick().await;
+        if Instant::now() >= until && number > 50 {
             break;
         }
         cluster
