@@ -1,6 +1,7 @@
 //! Opens one connection to a server that accepts writes, and sets the time-outs of its session.
 
 use std::str::FromStr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -44,8 +45,13 @@ const SESSION_SETTINGS: [(&str, u64); 8] = [
     ("tcp_user_timeout", SILENCE_MS),
 ];
 
-/// The hosts of an address, in the order in which they are tried. Never empty.
-pub(crate) struct Hosts(Vec<Config>);
+/// The hosts of an address.
+pub(crate) struct Hosts {
+    /// Never empty.
+    all: Vec<Config>,
+    /// The index of the host that last accepted a connection. It is tried first, because a dead host costs seconds.
+    last_good: AtomicUsize,
+}
 
 impl Hosts {
     pub(crate) fn parse(url: &str) -> Result<Self, Error> {
@@ -67,15 +73,22 @@ impl Hosts {
                 .keepalives_idle(Duration::from_secs(PROBE_AFTER_S))
                 .keepalives_interval(Duration::from_secs(1));
         }
-        Ok(Self(hosts))
+        Ok(Self {
+            all: hosts,
+            last_good: AtomicUsize::new(0),
+        })
     }
 
-    /// Connects to the first host that accepts writes. Of several errors it returns one that waiting does not cure.
+    /// Connects to a host that accepts writes. Of several errors it returns one that waiting does not cure.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         let mut failure = Error::Silent;
-        for host in &self.0 {
-            match bounded(log_in(host.clone())).await {
-                Ok(connection) => return Ok(connection),
+        let first = self.last_good.load(Ordering::Relaxed);
+        for index in (first..self.all.len()).chain(0..first) {
+            match bounded(log_in(self.all[index].clone())).await {
+                Ok(connection) => {
+                    self.last_good.store(index, Ordering::Relaxed);
+                    return Ok(connection);
+                }
                 Err(error) if failure.is_away() => failure = error,
                 Err(_) => {}
             }
@@ -102,11 +115,12 @@ impl Hosts {
         Err(last.unwrap_or(Error::Silent))
     }
 
-    /// Completes when the server stops answering. A frozen server enforces none of the session's time-outs.
+    /// Completes when the host in use stops answering. A frozen server enforces none of the session's time-outs.
     pub(crate) async fn fall_silent(&self) -> Error {
+        let host = &self.all[self.last_good.load(Ordering::Relaxed)];
         loop {
             sleep(Duration::from_millis(CONNECT_TIMEOUT_MS)).await;
-            if let Err(Error::Silent) = self.connect().await {
+            if let Err(Error::Silent) = bounded(log_in(host.clone())).await {
                 return Error::Silent;
             }
         }

@@ -28,6 +28,12 @@ pub enum Error {
         "the address of PostgreSQL has more than one '@'; in user and password write @ as %40 and % as %25, or put the password in PGPASSWORD as it is"
     )]
     UnescapedPassword,
+    /// The server asks for a password, and none was given.
+    #[error("PostgreSQL asks for a password, and none was given; {way}")]
+    MissingPassword {
+        /// Where to put it.
+        way: String,
+    },
     /// The server, or a pooler before it, does not answer.
     #[error(
         "PostgreSQL did not answer within {CONNECT_TIMEOUT_MS} ms: the server or its pooler hangs or is overloaded"

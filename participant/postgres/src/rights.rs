@@ -12,15 +12,17 @@ use crate::schema::COVENANT;
 pub(crate) fn refused(config: &Config, error: tokio_postgres::Error, advice: String) -> Error {
     let (code, said) = (error.code().map_or("", SqlState::code), said(&error));
     // PgBouncer has one code for all its errors, and the driver has none.
-    let says = |words: [&str; 2]| ["08P01", ""].contains(&code) && words.iter().any(|one| said.contains(one));
-    let way = if code.starts_with("28") || says(["authentication failed", "password missing"]) {
+    let says = |words: &[&str]| ["08P01", ""].contains(&code) && words.iter().any(|one| said.contains(one));
+    let way = if code.is_empty() && says(&["password missing"]) {
+        return Error::MissingPassword { way: advice };
+    } else if code.starts_with("28") || says(&["authentication failed"]) {
         advice
     } else if code == SqlState::INSUFFICIENT_PRIVILEGE.code() {
         let user = config.get_user().unwrap_or("USER");
         let database = config.get_dbname().unwrap_or(user);
         format!("run as its owner: GRANT CONNECT ON DATABASE {database} TO {user}")
     } else if code == SqlState::INVALID_CATALOG_NAME.code()
-        || says(["no such", "unsupported startup parameter"])
+        || says(&["no such", "unsupported startup parameter"])
         || (code.is_empty() && !is_away(&error))
     {
         return Error::Address(error);

@@ -88,7 +88,10 @@ async fn a_host_that_accepts_and_says_nothing_is_skipped_or_ends_the_start_in_ti
     let (alone, first_of_two) = tokio::join!(shop.start_at(&alone), shop.start_at(&first_of_two));
     ensure!(matches!(alone, Err(Error::Silent)), "{:?}", alone.err());
     ensure!(began.elapsed() < Duration::from_millis(START_WAIT_MS + 3_000));
-    prepares(&first_of_two?, 1..=1, SALE).await
+    // The readiness check opens a connection, and has no time to wait for the silent host again.
+    let participant = first_of_two?;
+    participant.answers().await.map_err(anyhow::Error::msg)?;
+    prepares(&participant, 1..=1, SALE).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +150,7 @@ async fn a_password_with_odd_characters_works_and_changes_without_a_restart() ->
     let with = |password| url.replace("///", &format!("//anne:{password}@/"));
     shop.start_at(&with("p%40s/s#?%2541 ü")).await?;
     refuses(&with("p%40s/s#?%41 ü"), 5, &["write % as %25"]).await?;
-    refuses(&url, 5, &["PGPASSWORD", "PGPASSFILE"]).await?;
+    refuses(&url, 2, &["PGPASSWORD", "PGPASSFILE"]).await?;
 
     let mut plan = Plan::new()?;
     let file = plan.directory().join("passwords");
@@ -182,7 +185,10 @@ async fn a_server_that_freezes_after_the_login_ends_the_start() -> Result<()> {
         frozen.push(eventually(async || Ok(client.query_one(waiting, &[]).await?.get(0))).await?);
         frozen.iter().try_for_each(|id| signal(*id, Signal::STOP))
     };
-    let (started, froze) = tokio::join!(tokio::time::timeout(PATIENCE, shop.start()), freezing);
+    // The error of a second host, where no server runs, must not hide the silence of the first.
+    let empty = scratch()?;
+    let both = format!("{}&host={}", shop.url, empty.path().display());
+    let (started, froze) = tokio::join!(tokio::time::timeout(PATIENCE, shop.start_at(&both)), freezing);
     frozen.iter().try_for_each(|id| signal(*id, Signal::CONT))?;
     ensure!(matches!(started?, Err(Error::Silent)));
     froze

@@ -384,7 +384,9 @@ fn postgres_failure(error: &covenant_postgres::Error) -> Failure {
             let why = format!("{message}; start it, or correct --postgres");
             Failure::new(Exit::NeverSent, "POSTGRES", why)
         }
-        Pg::Address(_) | Pg::UnescapedPassword | Pg::OtherName { .. } => Failure::usage("POSTGRES", message),
+        Pg::Address(_) | Pg::UnescapedPassword | Pg::MissingPassword { .. } | Pg::OtherName { .. } => {
+            Failure::usage("POSTGRES", message)
+        }
         Pg::NotAllowed { .. } => Failure::new(Exit::NotAllowed, "POSTGRES", message),
         Pg::Setting { .. }
         | Pg::InUse { .. }
