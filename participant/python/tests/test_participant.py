@@ -207,26 +207,31 @@ def test_a_code_that_is_none_is_said_in_the_detail_and_texts_are_cut() -> None:
 def test_a_busy_database_delays_the_start_and_a_commit_and_ends_nothing(
     coordinator: Coordinator, tally: Tally, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def unlock_when_logged(words: str) -> None:
+    def wait_until_logged(words: str) -> None:
         until = time.monotonic() + WAIT_S
         while words not in caplog.text:
             assert time.monotonic() < until, caplog.text
             time.sleep(0.01)
-        other.execute("ROLLBACK")
 
     monkeypatch.setattr(sqlite, "BUSY_TIMEOUT_S", 0.3)
     other = sqlite3.connect(tally.path, isolation_level=None)
     other.executescript("PRAGMA journal_mode=WAL; CREATE TABLE other (x); BEGIN IMMEDIATE")
     starting = coordinator.pool.submit(Participant, "tally", coordinator.url, tally)
-    unlock_when_logged("waiting for a transaction")
-    with starting.result(WAIT_S):
+    wait_until_logged("waiting for a transaction")
+    other.execute("ROLLBACK")
+    with starting.result(WAIT_S) as participant:
         _, session = coordinator.joined()
         session.send("prepare", 1)
         assert session.next() == ("VOTE_KIND_YES", 1)
         other.execute("BEGIN IMMEDIATE")
         tally.floor(LINEAGE, Floor(1, 1), [branch(2).xid] * sqlite.FLOOR_TOMBSTONES)
         session.send("commit", 1)
-        unlock_when_logged("STORE_BUSY")
+        wait_until_logged("STORE_BUSY")
+        for asked in (coordinator.pool.submit(participant.in_doubt), coordinator.pool.submit(participant.branches)):
+            with pytest.raises(RuntimeError, match="the store is busy"):
+                asked.result(WAIT_S)
+        other.execute("ROLLBACK")
         while (said := session.next()) == ("inquiry", 1):
             pass
         assert said == ("ack", 1) and tally.sums() == (0, 1)
+        assert participant.branches() == []

@@ -37,6 +37,8 @@ WELCOME_TIMEOUT_MS = 5_000
 """How long dialling and joining may take together."""
 BUSY_PAUSE_MS = 200
 """The least time between two attempts to make a call at a store that is busy."""
+READ_TIMEOUT_S = 5.0
+"""How long a question that changes nothing waits for the store; then it raises `RuntimeError`."""
 LINGER_S = 0.5
 """How long a participant that leaves waits for what it said to leave, too."""
 MAX_ALARM_LINES = 20
@@ -128,11 +130,11 @@ class Participant:
 
     def in_doubt(self) -> list[tuple[Xid, str]]:
         """The branches that voted YES and do not know the decision, with their transaction ids."""
-        return self._ask(self._machine.in_doubt)
+        return self._read(self._machine.in_doubt)
 
     def branches(self) -> list[OpenBranch]:
         """The branches that wait for a decision, or for FORGET; in the order of their xids."""
-        return self._ask(lambda: self._machine.open_branches(self._now()))
+        return self._read(lambda: self._machine.open_branches(self._now()))
 
     @property
     def away(self) -> str:
@@ -158,7 +160,7 @@ class Participant:
 
     def may_forget(self, xid: Xid) -> None:
         """Whether `forget` would be carried out now; raises `Refused` if not."""
-        if refusal := self._ask(lambda: self._machine.forget_refusal(xid)):
+        if refusal := self._read(lambda: self._machine.forget_refusal(xid)):
             raise Refused(refusal)
 
     def _decide(self, xid: Xid, what: Decision, by: Operator | None) -> None:
@@ -173,6 +175,21 @@ class Participant:
         answer: Future[T] = Future()
         self._inputs.put((None, (question, answer)))
         return self._answer(answer)
+
+    def _read(self, question: Callable[[], T]) -> T:
+        """Like `_ask`, with a time limit. Only for questions that change nothing: a time-out is no outcome."""
+        answer: Future[T] = Future()
+        until = time.monotonic() + READ_TIMEOUT_S
+        if self.is_running:
+            with suppress(queue.Full, TimeoutError):
+                self._inputs.put((None, (question, answer)), timeout=READ_TIMEOUT_S)
+                return answer.result(max(0, until - time.monotonic()))
+        answer.cancel()
+        if not self.is_running:
+            raise RuntimeError("the participant has stopped")
+        raise RuntimeError(
+            f"no answer within {READ_TIMEOUT_S:g} s: the store is busy or failing; see the log, and ask again"
+        )
 
     def _answer(self, answer: Future[T]) -> T:
         while self._thread.is_alive():
@@ -212,10 +229,12 @@ class Participant:
         self._machine.tick(now)
         self._questions.tick(now)
         self._perform(now)
+        self._answers = [(answer, value) for answer, value in self._answers if not answer.cancelled()]
         if not self._again:
             # Whatever came of the questions is durable.
             for answer, value in self._answers:
-                answer.set_result(value)
+                if answer.set_running_or_notify_cancel():
+                    answer.set_result(value)
             self._answers.clear()
 
     def _take(self) -> list[tuple[Session | None, Any]]:
