@@ -29,7 +29,7 @@ pub(crate) enum Source {
     Checkpoint,
     /// In the log, by a start.
     Log,
-    /// Header to be appended, and checked against this very state.
+    /// About to be appended, and checked against this very state.
     Checked,
     /// Appended by the live side, which has made its entry, and durable.
     Folded,

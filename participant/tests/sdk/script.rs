@@ -125,6 +125,7 @@ impl ParticipantService for Service {
             outbound,
             floor: None,
             waiting: VecDeque::new(),
+            released: Vec::new(),
         });
         Ok(Response::new(ReceiverStream::new(frames)))
     }
@@ -138,6 +139,8 @@ pub(crate) struct Session {
     /// Sent with every frame.
     pub(crate) floor: Option<u64>,
     waiting: VecDeque<String>,
+    /// The attempts whose abort was confirmed in the frames read so far.
+    pub(crate) released: Vec<u64>,
 }
 
 impl Session {
@@ -153,13 +156,21 @@ impl Session {
         self.outbound.send(Ok(frame)).await.is_ok()
     }
 
+    /// Reads one frame; `None` when the session has ended.
+    pub(crate) async fn read_frame(&mut self) -> Option<()> {
+        let request = soon(self.inbound.message()).await.ok()??;
+        self.released.extend(request.released.iter().map(|xid| xid.seq));
+        for message in request.messages {
+            self.waiting
+                .push_back(show(frame::from_participant(message).unwrap()));
+        }
+        Some(())
+    }
+
     /// The participant's next message; `None` when the session has ended.
     pub(crate) async fn next(&mut self) -> Option<String> {
         while self.waiting.is_empty() {
-            for message in soon(self.inbound.message()).await.ok()??.messages {
-                self.waiting
-                    .push_back(show(frame::from_participant(message).unwrap()));
-            }
+            self.read_frame().await?;
         }
         self.waiting.pop_front()
     }

@@ -52,6 +52,8 @@ pub(crate) struct Shelf {
     holds: Mutex<BTreeMap<Xid, i64>>,
     /// A permit lets one force return; without a semaphore each returns at once.
     forces: Option<Semaphore>,
+    /// No abort returns while a test holds this.
+    pub(crate) abort_gate: tokio::sync::Mutex<()>,
     pub(crate) log: Option<Log>,
 }
 
@@ -219,6 +221,7 @@ impl Resource for Shelf {
 
     async fn abort(&self, xid: Xid) -> Result<(), Error> {
         self.note("abort", xid)?;
+        let _open = self.abort_gate.lock().await;
         if self.fault != Fault::KeepsAborted {
             self.disk().rows.remove(&xid);
         }

@@ -124,3 +124,20 @@ async fn a_no_with_a_malformed_code_is_replaced() {
     let (_, _handle, mut session, _) = joined(Shelf::default().reopen(Fault::BadCode)).await;
     session.asks("prepare 1 -1", "INVALID_REASON_CODE 1").await;
 }
+
+#[tokio::test]
+async fn an_abort_is_confirmed_only_after_the_resource_has_aborted() {
+    let (shelf, _handle, mut session, _) = joined(Shelf::default()).await;
+    session.asks("prepare 1 +5", "YES 1").await;
+    let gate = shelf.abort_gate.lock().await;
+    session.asks("abort 1, prepare 2 ?", "READ_ONLY 2").await;
+    // An early confirmation would arrive before the answer to a later frame.
+    session.asks("prepare 3 ?", "READ_ONLY 3").await;
+    assert!(shelf.calls().contains(&"abort 1".into()));
+    assert!(session.released.is_empty());
+    drop(gate);
+    while session.released.is_empty() {
+        session.read_frame().await.unwrap();
+    }
+    assert_eq!(session.released, [1]);
+}

@@ -3,6 +3,8 @@
 //! covenant-sim checks honest clusters. Here the coordinator must keep its own promises against any peer: one decision
 //! per attempt, nothing told before it is durable, floors that only rise, no failed assertion, and an end to everything.
 
+use core::cell::RefCell;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -40,7 +42,9 @@ fn check(bench: &Bench) {
     }
 }
 
-fn run(start: Bench, choices: &[[usize; 3]]) {
+/// Returns the records that the script itself added, without those of the start and of the clean-up.
+fn run(start: Bench, choices: &[[usize; 3]]) -> Vec<Record> {
+    let before = start.log.len();
     let (mut bench, mut attempts) = (start, vec!["1/1".to_string()]);
     let steps: Vec<&str> = STEPS.split(", ").collect();
     for [step, session, attempt] in choices {
@@ -54,6 +58,7 @@ fn run(start: Bench, choices: &[[usize; 3]]) {
             attempts.push(format!("{}/{}", xid.incarnation.counter, xid.seq));
         }
     }
+    let added = bench.log.iter().skip(before).cloned().collect();
     attempts.sort();
     attempts.dedup();
     // Each lineage in turn joins and acknowledges everything.
@@ -72,15 +77,32 @@ fn run(start: Bench, choices: &[[usize; 3]]) {
     let fold = bench.machine.fold();
     assert_eq!(bench.machine.in_progress(), 0, "L1, L3");
     assert!(fold.open.is_empty() && fold.heuristics.is_empty(), "L4");
+    added
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn no_script_breaks_a_promise(choices in prop::collection::vec([0..900_usize, 0..3, 0..900], 1..80)) {
+#[test]
+fn no_script_breaks_a_promise() {
+    let config = ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    };
+    let scripts = prop::collection::vec([0..900_usize, 0..3, 0..900], 1..80);
+    let added = RefCell::new(Vec::new());
+    proptest!(config, |(choices in scripts)| {
         for start in [preparing(), deciding(), committing()] {
-            run(start, &choices);
+            let records = run(start, &choices);
+            added.borrow_mut().extend(records);
         }
-    }
+    });
+    // Scripts that decide nothing would keep every promise.
+    let count = |is: fn(&Record) -> bool| added.borrow().iter().filter(|record| is(record)).count();
+    let reached = [
+        count(|record| matches!(record, Record::Commit(_))),
+        count(|record| matches!(record, Record::Abort(_))),
+        count(|record| matches!(record, Record::Heuristic { .. })),
+    ];
+    assert!(
+        reached.iter().all(|count| *count >= 5),
+        "too few commits, aborts or heuristics: {reached:?}"
+    );
 }
