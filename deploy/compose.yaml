@@ -34,7 +34,7 @@ x-healthcheck: &healthcheck
 services:
   coordinator:
     <<: *covenant
-    command: ["serve", "--name", "c1", "--data-dir", "/data/c1", "--listen", "0.0.0.0:7400", "--metrics-listen", "0.0.0.0:7401"]
+    command: ["serve", "--name", "c1", "--data-dir", "/data/c1", "--listen", "0.0.0.0:7400", "--default-metrics-listen", "0.0.0.0:7401"]
     volumes: ["coordinator:/data"]
     ports: ["127.0.0.1:7400:7400", "127.0.0.1:7401:7401"]
     healthcheck:

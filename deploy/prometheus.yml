@@ -1,4 +1,4 @@
-# Scrapes the ports that compose.yaml publishes and systemd/*.env open. The alerts need job names that begin with "covenant".
+# Scrapes the ports that compose.yaml publishes and the packages open. The alerts need job names that begin with "covenant".
 global: { scrape_interval: 15s, evaluation_interval: 15s }
 rule_files: [alerts/covenant.yml]
 scrape_configs:

@@ -38,6 +38,9 @@ pub(crate) struct ConfigArgs {
     /// The HTTP address of /metrics, /livez and /readyz (port 0 takes a free one), or off. Default: off.
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<String>,
+    /// Like --metrics-listen, but the file and the environment override it; for container images.
+    #[arg(long, value_name = "ADDRESS")]
+    default_metrics_listen: Option<String>,
     /// The collector of traces, over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: off.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String>,
@@ -53,6 +56,9 @@ impl ConfigArgs {
 
     fn load_with(&self, variables: &BTreeMap<String, String>) -> Result<Settings, Failure> {
         let mut settings = Settings::default();
+        if let Some(text) = &self.default_metrics_listen {
+            settings.set("metrics_listen", text, "flag --default-metrics-listen".to_owned())?;
+        }
         if let Some(path) = &self.config {
             settings.read_file(path)?;
         }

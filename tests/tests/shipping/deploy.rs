@@ -174,5 +174,29 @@ async fn the_command_of_the_image_serves_on_exposed_ports() -> Result<()> {
     let arguments: Vec<Value> = serde_json::from_str(instruction("CMD ")?)?;
     let _running = start(machine.in_container(&arguments, &ports)?).await?;
     let metrics = page(&machine.localize("127.0.0.1:7401"), "/metrics").await?;
-    contains(&metrics.text, &["/data/c1"])
+    contains(&metrics.text, &["/data/c1"])?;
+    keeps_existing_metrics_settings(|machine| machine.in_container(&arguments, &ports)).await
+}
+
+#[tokio::test]
+async fn the_unit_keeps_an_existing_metrics_address() -> Result<()> {
+    let file = read_to_string(repository().join("deploy/systemd/coordinator.env"))?;
+    let options = file.split_once("\nCOORDINATOR_OPTIONS=").context("no options")?.1;
+    let line = format!("serve --data-dir data --listen 127.0.0.1:7400 {options}");
+    keeps_existing_metrics_settings(|machine| Ok(covenant(machine.localize(&line)).dir(&machine.root))).await
+}
+
+/// The command serves metrics where a variable or a configuration file says.
+async fn keeps_existing_metrics_settings(serve: impl Fn(&Machine) -> Result<Cmd>) -> Result<()> {
+    for (variable, value) in [
+        ("COVENANT_METRICS_LISTEN", "127.0.0.1:7422"),
+        ("COVENANT_CONFIG", "own.toml"),
+    ] {
+        let machine = Machine::new()?;
+        let own = machine.localize("127.0.0.1:7422");
+        std::fs::write(machine.path("own.toml"), format!("metrics_listen = {own:?}"))?;
+        let (_running, ready) = start(serve(&machine)?.env(variable, machine.localize(value))).await?;
+        ensure!(ready.text("metrics_listen")? == own, "{variable}: {ready}");
+    }
+    Ok(())
 }
