@@ -71,6 +71,14 @@ pub(crate) fn correction(transaction_id: &str, participant: &str, number: u32) -
     format!("{CORRECTION}{hash}{again}")
 }
 
+/// The first correction that this one stands for. A restored ledger that lacks a correction gets a correction of that.
+pub(crate) fn innermost(id: &str) -> &str {
+    match id.strip_prefix(CORRECTION).and_then(|rest| rest.split_once(':')) {
+        Some((_, inner)) if is_correction(inner) => innermost(inner),
+        _ => id,
+    }
+}
+
 /// Whether a transaction was made to settle a difference.
 pub(crate) fn is_correction(transaction_id: &str) -> bool {
     transaction_id.starts_with(CORRECTION)

@@ -9,7 +9,8 @@ use covenant_kit::progress::Progress;
 use covenant_proto::ledger::v1::{Attempt, Effect, Movement};
 use covenant_rules::Xid;
 
-use crate::difference::{Difference, is_correction};
+use crate::correction::MAX_CORRECTIONS;
+use crate::difference::{ALL_LEDGERS, Difference, correction, innermost, is_correction};
 use crate::judge::{self, CLOCKS_MS};
 
 /// How many items a page has.
@@ -56,31 +57,62 @@ pub(crate) fn is_since(effect: &Effect, since: Option<UnixMillis>) -> bool {
     since.is_some() && effect.prepared_at.as_ref().and_then(from_timestamp) >= since
 }
 
-/// The ids of all corrections since then. The coordinator may have forgotten them, so they are read from the ledgers first.
-pub(crate) async fn corrections(
-    ledgers: &[Ledger],
-    since: Option<UnixMillis>,
-) -> Result<BTreeSet<String>, Error> {
-    let (mut found, progress) = (BTreeSet::new(), Progress::default());
-    let since = since.map(|since| since.saturating_sub(CLOCKS_MS));
-    for ledger in ledgers.iter().filter(|_| since.is_some()) {
-        let mut token = String::new();
-        for number in 1.. {
-            progress.show(&format!(
-                "{}: page {number} searched for corrections",
-                ledger.name
-            ));
-            let page = ledger_client::effects_page(&ledger.link, Vec::new(), PAGE_SIZE, token).await?;
-            let is_past = !page.effects.is_empty() && !page.effects.iter().any(|one| is_since(one, since));
-            let ids = page.effects.into_iter().map(|effect| effect.transaction_id);
-            found.extend(ids.filter(|id| is_correction(id)));
-            token = page.next_page_token;
-            if token.is_empty() || is_past {
-                break;
+/// The corrections that the ledgers have booked since some time. The coordinator may have forgotten them.
+#[derive(Default)]
+pub(crate) struct Corrections {
+    /// `None`: only what the coordinator retains is compared, and nothing is read.
+    pub(crate) since: Option<UnixMillis>,
+    /// By the correction's id.
+    pub(crate) movements: BTreeMap<String, Vec<Movement>>,
+}
+
+impl Corrections {
+    /// What all corrections of a transaction moved, whichever ledger their ids name.
+    fn of(&self, transaction_id: &str, ledgers: &[Ledger]) -> Vec<Movement> {
+        let names = ledgers.iter().map(|ledger| &*ledger.name).chain([ALL_LEDGERS]);
+        let ids =
+            names.flat_map(|name| (1..=MAX_CORRECTIONS).map(move |n| correction(transaction_id, name, n)));
+        ids.filter_map(|id| self.movements.get(&id))
+            .flatten()
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) async fn read(ledgers: &[Ledger], since: Option<UnixMillis>) -> Result<Self, Error> {
+        let (mut found, progress) = (
+            Self {
+                since,
+                ..Self::default()
+            },
+            Progress::default(),
+        );
+        let since = since.map(|since| since.saturating_sub(CLOCKS_MS));
+        for ledger in ledgers.iter().filter(|_| since.is_some()) {
+            let mut token = String::new();
+            for number in 1.. {
+                progress.show(&format!(
+                    "{}: page {number} searched for corrections",
+                    ledger.name
+                ));
+                let page = ledger_client::effects_page(&ledger.link, Vec::new(), PAGE_SIZE, token).await?;
+                let is_past =
+                    !page.effects.is_empty() && !page.effects.iter().any(|one| is_since(one, since));
+                for one in page
+                    .effects
+                    .into_iter()
+                    .filter(|one| is_correction(&one.transaction_id))
+                {
+                    let id = innermost(&one.transaction_id).to_owned();
+                    found.movements.entry(id).or_default().extend(one.movements);
+                }
+                token = page.next_page_token;
+                if token.is_empty() || is_past {
+                    break;
+                }
             }
         }
+        Ok(found)
     }
-    Ok(found)
 }
 
 /// Checks effects whose decision the coordinator has lost: each must have its other side at another ledger.
@@ -88,7 +120,7 @@ pub(crate) async fn one_sided(
     ledgers: &[Ledger],
     at: usize,
     lost: &[&Effect],
-    since: Option<UnixMillis>,
+    booked: &Corrections,
 ) -> Result<Vec<Difference>, Error> {
     // A correction has one side by its nature, and undoing it would bring back what it mended.
     let lost = lost.iter().copied();
@@ -118,12 +150,16 @@ pub(crate) async fn one_sided(
             .clone()
             .filter(|of| done.effects.contains_key(&part(*of)))
             .collect();
-        let moved: Vec<Movement> = did
+        let mut moved: Vec<Movement> = did
             .iter()
             .flat_map(|of| done.effects[&part(*of)].movements.iter().cloned())
             .collect();
         // It is told once, at the first ledger that did it.
         if held.contains(&xid) || did.first() != Some(&at) || judge::net_amounts(&moved).is_empty() {
+            continue;
+        }
+        moved.extend(booked.of(&effect.transaction_id, ledgers));
+        if judge::net_amounts(&moved).is_empty() {
             continue;
         }
         let (id, names) = (&effect.transaction_id, |of: &usize| &*ledgers[*of].name);
@@ -140,7 +176,7 @@ pub(crate) async fn one_sided(
         if missing.is_empty() {
             let names: Vec<&str> = did.iter().map(names).collect();
             let mut half = Difference::half(id, effect.xid, &names, &moved);
-            if let ([only], true) = (&lacking[..], is_since(effect, since)) {
+            if let ([only], true) = (&lacking[..], is_since(effect, booked.since)) {
                 half = half.lacking_at(&ledgers[*only].name, &moved);
             }
             halves.push(half.since(effect.prepared_at.as_ref()));
@@ -184,7 +220,12 @@ mod tests {
                 transaction_id: id.to_owned(),
                 ..Effect::default()
             };
-            assert!(one_sided(ledgers, 0, &[&lost], None).await.unwrap().is_empty());
+            assert!(
+                one_sided(ledgers, 0, &[&lost], &Corrections::default())
+                    .await
+                    .unwrap()
+                    .is_empty()
+            );
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Pages through the ledgers and the coordinator and collects the differences. It keeps one page of each in memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use covenant_client::v1::{self, ListTransactionsRequest, Outcome};
 use covenant_client::{Client, Error, Operators, UnixMillis, View, from_timestamp, unix_now};
@@ -13,10 +13,10 @@ use covenant_proto::ledger::v1::{Attempt, Hold};
 use covenant_rules::Xid;
 use serde::Serialize;
 
-use crate::correction::{self, MAX_CORRECTIONS, Remedy};
-use crate::difference::{self, ALL_LEDGERS, Difference, is_correction};
+use crate::correction::{self, Remedy};
+use crate::difference::{Difference, is_correction};
 use crate::judge::{self, CLOCKS_MS, Owed, Verdict};
-use crate::ledgers::{Done, LOOKED_UP, Ledger, PAGE_SIZE, corrections, is_since, one_sided};
+use crate::ledgers::{Corrections, Done, LOOKED_UP, Ledger, PAGE_SIZE, is_since, one_sided};
 
 /// The most differences that are shown: with more, nobody settles them one by one.
 const MAX_DIFFERENCES: usize = 1_000;
@@ -73,11 +73,11 @@ struct Scan<'a> {
     /// The coordinator's log; what others decided it cannot know.
     home: Option<v1::Lineage>,
     /// Branches that were decided by hand or lost and are not forgotten; at most the coordinator's `max_heuristics`.
-    damage: BTreeSet<(Xid, String)>,
+    /// The value says whether the coordinator could judge it against a decision.
+    damage: BTreeMap<(Xid, String), bool>,
     /// The ids of the corrections that ledgers have done; people make them, so they are few.
     corrected: BTreeSet<String>,
-    /// From when on effects are compared between ledgers even if their outcome is no longer retained.
-    since: Option<UnixMillis>,
+    booked: Corrections,
     report: Report,
     progress: Progress,
 }
@@ -94,7 +94,9 @@ pub async fn reconcile(
     let home = operators.status(READ_PATIENCE, READ_PATIENCE).await?.lineage;
     let heuristics = operators.all_heuristics(READ_PATIENCE).await?.into_iter();
     let damage = heuristics.filter(|one| one.damage != Some(false));
-    let damage = damage.filter_map(|one| Some((ids::from_xid(one.xid?), one.participant)));
+    let damage =
+        damage.filter_map(|one| Some(((ids::from_xid(one.xid?), one.participant), one.damage.is_some())));
+    let booked = Corrections::read(ledgers, since).await?;
     let mut scan = Scan {
         client,
         operators,
@@ -102,8 +104,8 @@ pub async fn reconcile(
         endpoint,
         home,
         damage: damage.collect(),
-        corrected: corrections(ledgers, since).await?,
-        since,
+        corrected: booked.movements.keys().cloned().collect(),
+        booked,
         report: Report::default(),
         progress: Progress::default(),
     };
@@ -121,25 +123,6 @@ pub async fn reconcile(
 }
 
 impl Scan<'_> {
-    /// Whether the transaction of these differences has a correction under an id that none of them would propose. That is
-    /// so if it was settled while the coordinator still knew its outcome.
-    fn is_settled_otherwise(&self, differences: &[Difference]) -> bool {
-        let proposed = |name| {
-            differences
-                .iter()
-                .any(|one| one.participant.as_deref().unwrap_or(ALL_LEDGERS) == name)
-        };
-        let id = |name, number| difference::correction(&differences[0].transaction_id, name, number);
-        let mut names = self
-            .ledgers
-            .iter()
-            .map(|ledger| &*ledger.name)
-            .chain([ALL_LEDGERS]);
-        names.any(|name| {
-            !proposed(name) && (1..=MAX_CORRECTIONS).any(|number| self.corrected.contains(&id(name, number)))
-        })
-    }
-
     fn show(&self) {
         let (effects, transactions) = (self.report.effects, self.report.transactions);
         self.progress.show(&format!(
@@ -162,7 +145,7 @@ impl Scan<'_> {
         // All corrections since then were read, so none of theirs can be hidden by retention.
         for one in found
             .iter_mut()
-            .filter(|one| self.since.is_some_and(|since| since <= one.since))
+            .filter(|one| self.booked.since.is_some_and(|since| since <= one.since))
         {
             one.since = UnixMillis::MAX;
         }
@@ -178,7 +161,7 @@ impl Scan<'_> {
                 }
                 Remedy::ByItself => {}
             }
-            if self.is_damage(one.attempt, &participant) {
+            if self.damage(one.attempt, &participant).is_some() {
                 one.then_forget(&self.endpoint);
             }
             self.report.differences.push(one);
@@ -201,11 +184,15 @@ impl Scan<'_> {
             let known = self.known(page.effects.iter().map(|effect| &effect.transaction_id));
             let (mut lost, mut told) = (Vec::new(), 0);
             for (effect, known) in page.effects.iter().zip(known.await?) {
-                let is_damage = self.is_damage(effect.xid, &ledger.name);
+                let is_judged = self.damage(effect.xid, &ledger.name);
                 match judge::effect(effect, &ledger.name, self.home, &known) {
-                    Verdict::Expired if !is_damage && is_since(effect, self.since) => lost.push(effect),
+                    Verdict::Expired if is_judged.is_none() && is_since(effect, self.booked.since) => {
+                        lost.push(effect)
+                    }
+                    // Decided by hand after a lost log: it may well be right.
+                    Verdict::Expired if is_judged == Some(false) => lost.push(effect),
                     // Of some it has no record, and knows nevertheless that they are wrong.
-                    Verdict::Expired if !is_damage => continue,
+                    Verdict::Expired if is_judged.is_none() => continue,
                     Verdict::Decided => {}
                     Verdict::Untold => self.report.untold += 1,
                     Verdict::Lost => lost.push(effect),
@@ -219,14 +206,7 @@ impl Scan<'_> {
             self.report.effects += told;
             self.show();
             self.report.untold += lost.len() as u64;
-            let halves = one_sided(self.ledgers, at, &lost, self.since).await?;
-            let halves = halves.chunk_by(|one, next| one.transaction_id == next.transaction_id);
-            found.extend(
-                halves
-                    .filter(|of_one| !self.is_settled_otherwise(of_one))
-                    .flatten()
-                    .cloned(),
-            );
+            found.extend(one_sided(self.ledgers, at, &lost, &self.booked).await?);
             if found.len() > MAX_DIFFERENCES {
                 self.add(std::mem::take(found)).await?;
             }
@@ -361,7 +341,9 @@ impl Scan<'_> {
         Vec::new()
     }
 
-    fn is_damage(&self, xid: Option<v1::Xid>, ledger: &str) -> bool {
-        xid.is_some_and(|xid| self.damage.contains(&(ids::from_xid(xid), ledger.to_owned())))
+    fn damage(&self, xid: Option<v1::Xid>, ledger: &str) -> Option<bool> {
+        self.damage
+            .get(&(ids::from_xid(xid?), ledger.to_owned()))
+            .copied()
     }
 }

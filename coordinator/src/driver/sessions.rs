@@ -70,6 +70,9 @@ impl Driver {
         // A participant that asks about an aborted transaction still holds its branch.
         if let (ToCoordinator::Inquire(_), Some(outcome)) = (&message, &known)
             && outcome.aborted.is_some()
+            // Otherwise the answer is UNKNOWN, and no confirmation would ever come.
+            && outcome.xid.lineage == self.machine.lineage()
+            && !self.machine.is_suspect()
             && let Some(asker) = self.sessions.get(&session)
         {
             self.unconfirmed.track(outcome, Some(&asker.name));

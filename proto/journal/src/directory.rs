@@ -93,6 +93,7 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
     make_directory(path)?;
     require_ours(path)?;
     let lock = take_lock(path)?;
+    let file_system = file_system.probe(&lock, path);
     let making = match read_format(path, role)? {
         Some(format) if !format.making && role != RESTORING => None,
         Some(_) | None => Some(begin_making(path, role)?),
@@ -110,7 +111,7 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
         newest = found.newest;
     } else {
         // The warning about a file system that cannot tell should come before anything is promised on it.
-        if file_system == FileSystem::Other {
+        if file_system == FileSystem::Inexact {
             lock.sync_data().map_err(Error::io("sync", path))?;
             file_system.drop_from_cache(&lock, path)?;
         }

@@ -38,12 +38,14 @@ pub(crate) enum FileSystem {
     Memory,
     /// ext2 to ext4, XFS: a page that looks cached is cached.
     Exact,
-    /// Any other.
+    /// ZFS, btrfs: a page may look cached although it was read from the disk.
+    Inexact,
+    /// Any other, such as an overlay: [`FileSystem::probe`] finds out.
     Other,
 }
 
 impl FileSystem {
-    /// That of a path, or of the nearest directory above it that exists. The numbers are from statfs(2).
+    /// That of a path, or of the nearest directory above it that exists. The numbers are from statfs(2) and OpenZFS.
     pub(crate) fn of(path: &Path) -> Self {
         let found = Path::new(".")
             .join(path)
@@ -52,7 +54,19 @@ impl FileSystem {
         match found.map(|found| found.f_type as u32) {
             Some(0x0102_1994 | 0x8584_58f6 | 0x9584_58f6) => Self::Memory,
             Some(0xef53 | 0x5846_5342) => Self::Exact,
+            Some(0x2fc1_2fc1 | 0x9123_683e) => Self::Inexact,
             _ => Self::Other,
+        }
+    }
+
+    /// Takes an unknown file system as exact if a file that was just written there can be shown to leave the cache.
+    pub(crate) fn probe(self, file: &File, path: &Path) -> Self {
+        let can_tell =
+            || file.sync_data().is_ok() && drop_from_cache(file, path, DROP_CACHE_ATTEMPTS).is_ok();
+        match self {
+            Self::Other if can_tell() => Self::Exact,
+            Self::Other => Self::Inexact,
+            known => known,
         }
     }
 
@@ -255,7 +269,11 @@ mod tests {
         let mut file = tempfile::tempfile_in(path).unwrap();
         file.write_all(&[7; 3 * 4096]).unwrap();
         assert!(drop_from_cache(&file, path, 1).is_err());
-        assert_eq!(FileSystem::Other.drop_from_cache(&file, path).unwrap(), (0, 1));
+        let on_disk = tempfile::tempfile().unwrap();
+        on_disk.write_all_at(b"1", 0).unwrap();
+        assert_eq!(FileSystem::Other.probe(&on_disk, path), FileSystem::Exact);
+        assert_eq!(FileSystem::Other.probe(&file, path), FileSystem::Inexact);
+        assert_eq!(FileSystem::Inexact.drop_from_cache(&file, path).unwrap(), (0, 1));
         assert_eq!(FileSystem::of(&path.join("not/there")), FileSystem::Memory);
     }
 

@@ -9,9 +9,17 @@ use crate::runbook::follow;
 
 const AFTER: &str = "After a lost log";
 
+/// A cluster in which one ledger dates its entries eight days back, which is past retention.
+async fn with_old_entries(plan: Plan, who: Who) -> Result<Cluster> {
+    let clock = Clock::new(&clock::build(plan.directory())?, &plan.directory().join("clock"))?;
+    clock.step(-8 * 24 * 3_600_000)?;
+    plan.with(who, |launch| clock.governs(launch)).start().await
+}
+
 /// Backups are taken after a first transfer. Then LATE commits, and one server dies at this point.
 async fn crashed_after_backups(who: Who, point: &str) -> Result<Cluster> {
-    let mut cluster = Cluster::crashing(who, &format!("{point}:LATE")).await?;
+    let plan = Plan::new()?.crash_at(who, &format!("{point}:LATE"));
+    let mut cluster = with_old_entries(plan, Who::LedgerB).await?;
     cluster.commits(&Transfer::new("EARLY", 1).completed()).await?;
     follow(&cluster, "Backup", 0).await?.exits(0)?;
     let caller = cluster.send(Transfer::new("LATE", 20).transaction());
@@ -97,13 +105,7 @@ async fn a_decision_in_a_damaged_log_is_carried_out_while_nothing_serves() -> Re
 /// OLD is past what the coordinator knows, as it would be after a week; NEW is not.
 #[tokio::test]
 async fn a_ledger_from_last_weeks_backup_gets_each_missing_transfer_once() -> Result<()> {
-    let plan = Plan::new()?;
-    let clock = Clock::new(&clock::build(plan.directory())?, &plan.directory().join("clock"))?;
-    clock.step(-8 * 24 * 3_600_000)?;
-    let mut cluster = plan
-        .with(Who::LedgerA, |launch| clock.governs(launch))
-        .start()
-        .await?;
+    let mut cluster = with_old_entries(Plan::new()?, Who::LedgerA).await?;
     let forget_outcomes = async |cluster: &mut Cluster| {
         cluster.coordinator.kill()?;
         fs::remove_dir_all(cluster.coordinator.data_dir())?;
@@ -133,6 +135,20 @@ async fn a_ledger_from_last_weeks_backup_gets_each_missing_transfer_once() -> Re
     }
     ensure!(cluster.bob().await? == 21, "{found}");
     follow(&cluster, section, 1).await?.exits(0)?;
+    // The same backup once more: now the ledger lacks the corrections.
+    cluster.ledger_b.kill()?;
+    fs::remove_dir_all(cluster.ledger_b.data_dir())?;
+    follow(&cluster, section, 0).await?.exits(0)?;
+    cluster.ledger_b.restart().await?;
+    cluster.wait_joined().await?;
+    for (lost, amount) in [("correction:all:OLD", 1), ("correction:ledger-b:NEW", 20)] {
+        let again = format!("--id correction:ledger-b:{lost}");
+        follow(&cluster, section, 1).await?.says(&[&again])?;
+        let transfer = "transfer --from ledger-b/@clearing --to ledger-b/bob --wait completed";
+        cluster
+            .exits(0, &format!("{transfer} --amount {amount} {again}"))
+            .await?;
+    }
     // NEW is now found another way, and must not be corrected again under another id.
     forget_outcomes(&mut cluster).await?;
     follow(&cluster, section, 1).await?.exits(0).map(drop)

@@ -168,6 +168,12 @@ impl<'a> NewFile<'a> {
         Ok(BackupFile::check(self.temporary.path(), mebibytes("checked"))?)
     }
 
+    /// From here on a failure leaves the file under this temporary name.
+    pub(super) fn keep(&mut self) -> PathBuf {
+        self.temporary.disable_cleanup(true);
+        self.temporary.path().to_owned()
+    }
+
     pub(super) fn publish(self) -> Result<(), Failure> {
         let named = self
             .temporary

@@ -183,11 +183,18 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
         if !confirm(args.yes, directory)? {
             return Ok(Exit::Negative);
         }
-        let file = NewFile::create(path)?;
+        let mut file = NewFile::create(path)?;
         let backup = file.copy_stopped(directory, true).await?;
         // In this order: a final file never has its name beside a directory that can still start.
         stopped.retire(&backup.header.role)?;
-        file.publish()?;
+        let kept = file.keep();
+        file.publish().map_err(|mut failure| {
+            failure.message += &format!(
+                ". The directory is retired, so rename {} yourself",
+                kept.display()
+            );
+            failure
+        })?;
         return Summary::of(path, &backup).show(output);
     }
     let path = args.from.unwrap_or_default();

@@ -142,7 +142,7 @@ pub enum Effect {
         /// What to say.
         message: ToParticipant,
     },
-    /// InquiryAnswer a caller.
+    /// Answer a caller.
     Reply {
         /// Whom.
         request: RequestId,
