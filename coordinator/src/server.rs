@@ -230,8 +230,8 @@ async fn recover(config: Config, crash: Crash) -> Result<recovery::Recovered, Er
         tracing::error!(
             code = "SUSPECT",
             "the log is SUSPECT: it was restored from a backup, or its last records are gone. Decisions that it has are \
-             carried out; nothing new is run, and every other question is answered UNKNOWN. Make sure that no other copy \
-             of this coordinator runs, then run `covenant coordinator clear-suspect` (RUNBOOK.md, SUSPECT)"
+             carried out; nothing new is run, and every other question is answered UNKNOWN. Follow RUNBOOK.md, SUSPECT, \
+             before you run `covenant coordinator clear-suspect`"
         );
     }
     Ok(recovered)

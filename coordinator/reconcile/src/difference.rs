@@ -50,6 +50,9 @@ pub struct Difference {
     /// The only ledger that can lack the other side of an AMOUNTS_DIFFER.
     #[serde(skip)]
     lacking: Option<String>,
+    /// How many of its correction ids were used without settling it.
+    #[serde(skip)]
+    pub(crate) ids_used: u32,
     /// What to run, in this order.
     pub next: Vec<String>,
 }
@@ -223,6 +226,10 @@ impl Difference {
         }
     }
 
+    pub(crate) fn is_debit(&self) -> bool {
+        self.wanted.iter().any(|(_, _, amount)| *amount < 0)
+    }
+
     pub(crate) fn since(self, since: Option<&Timestamp>) -> Self {
         Self {
             since: since.and_then(from_timestamp).unwrap_or_default(),
@@ -233,7 +240,8 @@ impl Difference {
     /// The id of the transaction that settles it, or of a later try; `None` if it takes none.
     pub(crate) fn correction(&self, number: u32) -> Option<String> {
         let participant = self.participant.as_deref().unwrap_or(ALL_LEDGERS);
-        (self.kind != HOLD_LEFT).then(|| correction(&self.transaction_id, participant, number))
+        (self.kind != HOLD_LEFT)
+            .then(|| correction(&self.transaction_id, participant, self.ids_used + number))
     }
 
     /// Says how it is settled: by one transaction with this id.

@@ -68,7 +68,7 @@ pub(crate) struct Corrections {
 
 impl Corrections {
     /// What all corrections of a transaction moved, whichever ledger their ids name.
-    fn of(&self, transaction_id: &str, ledgers: &[Ledger]) -> Vec<Movement> {
+    pub(crate) fn of(&self, transaction_id: &str, ledgers: &[Ledger]) -> Vec<Movement> {
         let names = ledgers.iter().map(|ledger| &*ledger.name).chain([ALL_LEDGERS]);
         let ids =
             names.flat_map(|name| (1..=MAX_CORRECTIONS).map(move |n| correction(transaction_id, name, n)));
@@ -76,6 +76,16 @@ impl Corrections {
             .flatten()
             .cloned()
             .collect()
+    }
+
+    /// Gives what remains after these corrections the next free id: the earlier ones are counted in it and do not settle it.
+    pub(crate) fn after(&self, mut rest: Difference) -> Difference {
+        let is_booked = |n: &u32| {
+            rest.correction(*n)
+                .is_some_and(|id| self.movements.contains_key(&id))
+        };
+        rest.ids_used = (1..MAX_CORRECTIONS).rfind(is_booked).unwrap_or(0);
+        rest
     }
 
     pub(crate) async fn read(ledgers: &[Ledger], since: Option<UnixMillis>) -> Result<Self, Error> {
@@ -179,7 +189,7 @@ pub(crate) async fn one_sided(
             if let ([only], true) = (&lacking[..], is_since(effect, booked.since)) {
                 half = half.lacking_at(&ledgers[*only].name, &moved);
             }
-            halves.push(half.since(effect.prepared_at.as_ref()));
+            halves.push(booked.after(half).since(effect.prepared_at.as_ref()));
         }
         halves.extend(missing);
     }

@@ -56,7 +56,7 @@ impl Report {
             ("committed transactions", self.transactions),
             ("effects at ledgers", self.effects),
             ("old holds at ledgers", self.holds),
-            ("not to be told", self.untold),
+            ("effects without a known decision", self.untold),
         ] {
             table.row(vec![what.to_owned(), count.to_string()]);
         }
@@ -119,6 +119,8 @@ pub async fn reconcile(
         scan.holds(ledger).await?;
     }
     scan.transactions().await?;
+    // A debit may need the money that a credit brings.
+    scan.report.differences.sort_by_key(Difference::is_debit);
     Ok(scan.report)
 }
 
@@ -328,6 +330,14 @@ impl Scan<'_> {
             }
         }
         let id = &view.transaction_id;
+        // Operators edit corrections by hand, so an amount may be wrong.
+        if let ([(ledger, _)], true) = (&missing[..], is_whole && parts > 1)
+            && let booked @ [_, ..] = &self.booked.of(id, self.ledgers)[..]
+        {
+            moved.extend_from_slice(booked);
+            let rest = Difference::amounts(id, view.xid, &moved).lacking_at(ledger, &moved);
+            return Vec::from_iter((!judge::net_amounts(&moved).is_empty()).then(|| self.booked.after(rest)));
+        }
         if !missing.is_empty() {
             let missing = missing.into_iter().map(|(ledger, withheld)| {
                 Difference::missing(ledger, (id, view.xid), withheld, &moved, is_whole)

@@ -69,8 +69,8 @@ pub enum Error {
     },
     /// The directory was retired, or moved elsewhere.
     #[error(
-        "data directory {} was retired or moved, and no server starts on it; use its successor, or if that is lost, \
-         back this one up with `covenant backup --data-dir` and restore it",
+        "data directory {} was retired or moved, and no server starts on it; use its successor. A move that was \
+         killed leaves its file as .covenant-backup-* in the folder of --to. If both are lost, back this one up with `covenant backup --data-dir` and restore it",
         path.display()
     )]
     Retired {
@@ -243,7 +243,7 @@ pub enum Error {
         why: String,
     },
     /// The operating system refused.
-    #[error("cannot {action} {}: {source}; check that the path exists and its owner and mode", path.display())]
+    #[error("cannot {action} {}: {source}; check that the path exists and its owner and mode, and that its disk has room", path.display())]
     Io {
         /// What was tried.
         action: &'static str,

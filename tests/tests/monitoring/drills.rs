@@ -102,10 +102,19 @@ async fn a_decision_in_a_damaged_log_is_carried_out_while_nothing_serves() -> Re
     settle(&cluster, [0, 1, 3]).await
 }
 
+async fn restore_ledger(cluster: &mut Cluster) -> Result<()> {
+    cluster.ledger_b.kill()?;
+    fs::remove_dir_all(cluster.ledger_b.data_dir())?;
+    follow(cluster, "Restore a ledger", 0).await?.exits(0)?;
+    cluster.ledger_b.restart().await?;
+    cluster.wait_joined().await
+}
+
 /// OLD is past what the coordinator knows, as it would be after a week; NEW is not.
 #[tokio::test]
 async fn a_ledger_from_last_weeks_backup_gets_each_missing_transfer_once() -> Result<()> {
     let mut cluster = with_old_entries(Plan::new()?, Who::LedgerA).await?;
+    let section = "Restore a ledger";
     let forget_outcomes = async |cluster: &mut Cluster| {
         cluster.coordinator.kill()?;
         fs::remove_dir_all(cluster.coordinator.data_dir())?;
@@ -116,13 +125,7 @@ async fn a_ledger_from_last_weeks_backup_gets_each_missing_transfer_once() -> Re
     cluster.commits(&Transfer::new("OLD", 1).completed()).await?;
     forget_outcomes(&mut cluster).await?;
     cluster.commits(&Transfer::new("NEW", 20).completed()).await?;
-    cluster.ledger_b.kill()?;
-    fs::remove_dir_all(cluster.ledger_b.data_dir())?;
-
-    let section = "Restore a ledger";
-    follow(&cluster, section, 0).await?.exits(0)?;
-    cluster.ledger_b.restart().await?;
-    cluster.wait_joined().await?;
+    restore_ledger(&mut cluster).await?;
     let found = follow(&cluster, section, 1).await?.exits(1)?;
     for next in found
         .stderr
@@ -136,11 +139,7 @@ async fn a_ledger_from_last_weeks_backup_gets_each_missing_transfer_once() -> Re
     ensure!(cluster.bob().await? == 21, "{found}");
     follow(&cluster, section, 1).await?.exits(0)?;
     // The same backup once more: now the ledger lacks the corrections.
-    cluster.ledger_b.kill()?;
-    fs::remove_dir_all(cluster.ledger_b.data_dir())?;
-    follow(&cluster, section, 0).await?.exits(0)?;
-    cluster.ledger_b.restart().await?;
-    cluster.wait_joined().await?;
+    restore_ledger(&mut cluster).await?;
     for (lost, amount) in [("correction:all:OLD", 1), ("correction:ledger-b:NEW", 20)] {
         let again = format!("--id correction:ledger-b:{lost}");
         follow(&cluster, section, 1).await?.says(&[&again])?;
@@ -173,4 +172,24 @@ async fn a_coordinator_is_moved_and_then_retired() -> Result<()> {
         .exits(6)
         .await?
         .says(&["retired"])
+}
+
+#[tokio::test]
+async fn a_correction_of_the_wrong_amount_leaves_the_rest_open() -> Result<()> {
+    let (mut cluster, section) = (Cluster::start().await?, "Restore a ledger");
+    follow(&cluster, "Backup", 0).await?.exits(0)?;
+    cluster.commits(&Transfer::new("T", 100).completed()).await?;
+    restore_ledger(&mut cluster).await?;
+    for (proposed, typed) in [
+        ("--amount 100", "--amount 10"),
+        ("--amount 90", "--amount 9"),
+        ("--amount 81", "--amount 81"),
+    ] {
+        let found = follow(&cluster, section, 1).await?.exits(1)?;
+        found.says(&[proposed])?;
+        let line = found.next()?.replace("ACCOUNT", "bob").replace(proposed, typed);
+        shell(line + " --wait completed").exits(0).await?;
+    }
+    ensure!(cluster.bob().await? == 100);
+    follow(&cluster, section, 1).await?.exits(0).map(drop)
 }

@@ -12,7 +12,8 @@ use crate::participant_client;
 #[command(after_help = "\
 It may run at any time, also under load, and changes nothing; schedule it. Each difference comes with the commands that settle
 it, and is gone once they have run: a correction is a transfer whose id follows from the difference, so it is made only once.
-Correct under no other id: nobody could see that it is done, and it would be done again. Whatever commits under that id settles it.
+Correct under no other id: nobody could see that it is done, and it would be done again. Whatever commits under that id settles it;
+only --since checks its amount.
 @clearing stands for what came from another ledger, or should have gone there.
 
   EFFECT_MISSING      it was committed, and the ledger has not done it (put in yourself what stands in capitals, as ACCOUNT)

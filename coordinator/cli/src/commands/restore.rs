@@ -152,7 +152,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
         (format!("lineage {new}, former {former}"), next)
     } else {
         restore.open()?.journal.close()?;
-        let next = "make sure that the old ledger has stopped, start this one, and run `covenant status`";
+        let next = "make sure that the old ledger has stopped, run `covenant participant retire`, start this one, and settle what `covenant reconcile --since` lists";
         ("same lineage".to_owned(), next)
     };
     restore.finish(&args.by.entry("Restore", &backup, &after))?;

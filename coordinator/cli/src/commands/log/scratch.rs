@@ -1,5 +1,6 @@
 //! The directory to which a log is copied, and which goes when the command ends.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Duration;
@@ -38,8 +39,12 @@ impl Scratch {
     /// In this directory, or in that for temporary files; not within `data_dir`, whose copy would then hold itself.
     pub(super) fn new(within: Option<&Path>, data_dir: &Path) -> Result<Self, Failure> {
         let within = within.map_or_else(std::env::temp_dir, Path::to_path_buf);
-        let refused =
-            |why: String| Failure::usage("SCRATCH", format!("--scratch {}: {why}", within.display()));
+        let refused = |why: String| {
+            Failure::usage(
+                "SCRATCH",
+                format!("no temporary copy can be made in {}: {why}", within.display()),
+            )
+        };
         let found = |path: &Path| path.canonicalize().map_err(|error| refused(error.to_string()));
         if found(&within)?.starts_with(found(data_dir)?) {
             let why = format!("it lies in --data-dir {}; give another", data_dir.display());
@@ -47,6 +52,7 @@ impl Scratch {
         }
         let made = tempfile::Builder::new()
             .prefix("covenant-log-")
+            .permissions(PermissionsExt::from_mode(0o700))
             .tempdir_in(&within);
         Ok(Self {
             directory: made.map_err(|error| refused(error.to_string()))?,
