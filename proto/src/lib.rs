@@ -17,6 +17,7 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 #[allow(
     missing_docs,
     clippy::all,
+    clippy::too_many_lines,
     reason = "generated: modules of oneofs and code of tonic carry no docs"
 )]
 pub mod v1 {
@@ -29,6 +30,7 @@ pub mod ledger {
     #[allow(
         missing_docs,
         clippy::all,
+        clippy::too_many_lines,
         reason = "generated: modules of oneofs and code of tonic carry no docs"
     )]
     pub mod v1 {
@@ -42,6 +44,7 @@ pub mod log {
     #[allow(
         missing_docs,
         clippy::all,
+        clippy::too_many_lines,
         reason = "generated: modules of oneofs carry no docs"
     )]
     pub mod v1 {

@@ -257,16 +257,3 @@ impl Drop for Family {
         }
     }
 }
-
-impl Ran {
-    /// Runs a command of the standard library to its end. Prefer [`Cmd`].
-    pub async fn to_end(line: &str, command: &mut Command) -> Result<Self> {
-        let mut process = Process::start(line, command.stdin(Stdio::null()))?;
-        process.finished(crate::command::COMMAND_TIMEOUT).await
-    }
-}
-
-/// [`crate::covenant`] with a list of arguments.
-pub async fn covenant(arguments: &[&str]) -> Result<Ran> {
-    crate::covenant("").args(arguments).await
-}

@@ -65,7 +65,9 @@ async fn a_bench_at_a_fixed_rate_drives_servers_that_run_and_leaves_them_running
 #[tokio::test]
 async fn a_bench_that_is_killed_takes_its_processes_with_it() -> Result<()> {
     let family = Family::new()?;
-    let mut bench = family.adopt(covenant("bench --warm-up 60s")).spawn()?;
+    let mut bench = family
+        .adopt(covenant("bench --warm-up 60s --accounts 2"))
+        .spawn()?;
     family.counts(5..=5).await?;
     bench.kill()?;
     family.counts(0..=0).await

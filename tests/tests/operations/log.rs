@@ -4,15 +4,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
-use covenant_tests::binary::binary;
-use covenant_tests::cluster::PATIENCE;
-use covenant_tests::process::covenant;
-use covenant_tests::{Cluster, Ran, Transfer, wait_until};
+use covenant_tests::prelude::*;
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 
 /// How many transfers are in the logs.
 const TRANSFERS: usize = 40;
@@ -20,10 +15,8 @@ const TRANSFERS: usize = 40;
 /// Runs a command of the log on a directory, which must stay as it is.
 async fn log(verb: &str, directory: &Path) -> Result<Ran> {
     let before = files(directory)?;
-    let path = directory.to_str().context("a path is text")?;
-    let words = verb.split(' ').chain(["--data-dir", path]);
-    let ran = covenant(&words.collect::<Vec<_>>()).await?;
-    ensure!(files(directory)? == before, "`log {verb}` changed {path}");
+    let ran = covenant(verb).arg("--data-dir").arg(directory).await?;
+    ensure!(files(directory)? == before, "it changed the directory: {ran}");
     Ok(ran)
 }
 
@@ -75,8 +68,11 @@ async fn a_stopped_log_is_shown_and_checked_and_one_in_use_is_refused() -> Resul
     let too_much = "transfer --from ledger-a/alice --to ledger-a/@clearing --amount 999999999 --id V";
     cluster.covenant(too_much).await?.exits(1)?;
     let directory = cluster.coordinator.launch().data_dir().to_path_buf();
-    let refused = covenant(&["log", "verify", "--data-dir", directory.to_str().context("text")?]).await?;
-    ensure!(refused.exits(6)?.stderr.contains("in use"), "it says why");
+    covenant("log verify --data-dir")
+        .arg(&directory)
+        .exits(6)
+        .await?
+        .says(&["in use"])?;
     cluster.coordinator.kill()?;
 
     log("log verify", &directory).await?.exits(0)?;
@@ -178,32 +174,19 @@ async fn a_damaged_copy_is_named_by_place_and_what_is_left_is_shown() -> Result<
 /// Whatever is no log may be all that a disk holds, the copy itself included.
 #[tokio::test]
 async fn nothing_is_copied_of_what_is_no_log() -> Result<()> {
-    let directory = covenant_tests::binary::scratch()?;
-    let (data, scratch) = (
-        directory.path().join("data"),
-        directory.path().join("data/scratch"),
-    );
-    fs::create_dir_all(&scratch)?;
-    let words = |path: &Path| Some(path.to_str()?.to_owned());
-    let (data, scratch) = words(&data).zip(words(&scratch)).context("paths are text")?;
-    let verify = ["log", "verify", "--data-dir", &data, "--scratch", &scratch];
-    let ran = covenant(&verify).await?.exits(2)?;
-    ensure!(ran.stderr.contains("this is no log"), "{}", ran.stderr);
-    fs::write(Path::new(&data).join("db"), "")?;
-    let ran = covenant(&verify).await?.exits(2)?;
-    ensure!(ran.stderr.contains("give --role"), "{}", ran.stderr);
-    let named = [
-        "log",
-        "verify",
-        "--data-dir",
-        &data,
-        "--scratch",
-        &scratch,
-        "--role",
-        "ledger",
-    ];
-    let ran = covenant(&named).await?.exits(2)?;
-    ensure!(ran.stderr.contains("lies in --data-dir"), "{}", ran.stderr);
+    let data = scratch()?;
+    let scratch = data.path().join("scratch");
+    fs::create_dir(&scratch)?;
+    let verify = |more| {
+        covenant("log verify --data-dir . --scratch scratch")
+            .words(more)
+            .dir(&data)
+            .exits(2)
+    };
+    verify("").await?.says(&["this is no log"])?;
+    fs::write(data.path().join("db"), "")?;
+    verify("").await?.says(&["give --role"])?;
+    verify("--role ledger").await?.says(&["lies in --data-dir"])?;
     ensure!(fs::read_dir(&scratch)?.next().is_none(), "nothing is left there");
     Ok(())
 }
@@ -218,8 +201,8 @@ async fn an_interrupted_look_leaves_no_copy() -> Result<()> {
     let scratch = cluster.directory().join("scratch");
     fs::create_dir(&scratch)?;
     // Nobody reads what it says, so it does not end by itself.
-    let mut dump = Command::new(binary()?)
-        .args(["log", "dump", "-o", "jsonl", "--data-dir"])
+    let mut dump = covenant("log dump -o jsonl --data-dir")
+        .into_std()
         .arg(cluster.coordinator.launch().data_dir())
         .arg("--scratch")
         .arg(&scratch)
@@ -272,7 +255,7 @@ fn zeroed(bytes: &[u8], range: std::ops::Range<usize>) -> Vec<u8> {
 #[tokio::test]
 async fn a_well_used_log_with_a_destroyed_segment_gives_one_message_and_lists_little() -> Result<()> {
     const SEGMENT_BYTES: usize = 512 * 1024;
-    let plan = covenant_tests::cluster::Plan::new()?.set("log.checkpoint_records", 1_000);
+    let plan = Plan::new()?.set("log.checkpoint_records", 1_000);
     let mut cluster = plan.start().await?;
     for round in 0..60 {
         let send = |n| {
@@ -296,7 +279,7 @@ async fn a_well_used_log_with_a_destroyed_segment_gives_one_message_and_lists_li
         let directory = cluster.directory().join(at.to_string());
         copy(&whole, &directory)?;
         fs::write(directory.join("db"), zeroed(&file, at + 100..at + 4096))?;
-        let serve = covenant_tests::covenant("serve --listen 127.0.0.1:0 --stop-with-stdin --data-dir");
+        let serve = covenant("serve --listen 127.0.0.1:0 --stop-with-stdin --data-dir");
         let ran = serve
             .arg(&directory)
             .env("COVENANT_LOG__OPEN_TIMEOUT_MS", "10000")

@@ -186,13 +186,7 @@ impl Fold {
                 let finished = outcome.filter(|_| !self.open.contains_key(&xid));
                 return finished.and_then(|outcome| self.open(outcome, true));
             }
-            Record::Forget { xid, participant, by } => {
-                let branch = (xid, participant);
-                if let Some(entry) = self.heuristics.get_mut(&branch) {
-                    entry.forget = Some(by);
-                    self.reporters.insert(&branch.1, entry.lineage, xid, true);
-                }
-            }
+            Record::Forget { xid, participant, by } => self.forget(xid, participant, by),
             Record::ForgetDone { xid, participant } => return self.forget_done(xid, participant),
             Record::Resolved {
                 xid,
@@ -209,16 +203,7 @@ impl Fold {
                 participant,
                 position,
             } => self.suspect = Some((participant, position)),
-            Record::SuspectCleared { at, start, by } => {
-                let position = self.known_lost();
-                self.cleared = Some(Cleared {
-                    position,
-                    at,
-                    start,
-                    by,
-                });
-                self.suspect = None;
-            }
+            Record::SuspectCleared { at, start, by } => self.clear_suspect(at, start, by),
             Record::Control { what, by } => self.control(what, by),
             Record::Quarantined(quarantined) => self.quarantined.push(quarantined),
         }
@@ -232,6 +217,25 @@ impl Fold {
         self.suspect
             .as_ref()
             .map_or(cleared, |(_, position)| cleared.max(*position))
+    }
+
+    fn forget(&mut self, xid: Xid, participant: Name, by: Option<Operator>) {
+        let branch = (xid, participant);
+        if let Some(entry) = self.heuristics.get_mut(&branch) {
+            entry.forget = Some(by);
+            self.reporters.insert(&branch.1, entry.lineage, xid, true);
+        }
+    }
+
+    fn clear_suspect(&mut self, at: UnixMillis, start: u64, by: Operator) {
+        let position = self.known_lost();
+        self.cleared = Some(Cleared {
+            position,
+            at,
+            start,
+            by,
+        });
+        self.suspect = None;
     }
 
     fn control(&mut self, what: Control, by: Operator) {
