@@ -4,19 +4,26 @@
 //! |---|---|
 //! | `server` | starts and stops everything; begin here |
 //! | `config`, `error` | the settings with their bounds; why the server ended |
-//! | `recovery` | replays the log into the machine |
-//! | `restore` | gives a log that was restored from a backup a new lineage |
+//! | `recovery` | replays the log into the machine and quarantines damaged records; also encodes every record that is appended |
+//! | `restore` | gives a log that was restored from a backup a new lineage, and marks it SUSPECT |
 //! | `driver` | the one loop that owns the machine: `handle` reaches it; `requests`, `orders` and `sessions` feed it; `effects` carries out what it asks for; `traced` records spans; `stopping` ends it |
-//! | `grpc` | the services `transaction` (with `many`, `listing`), `participant` and `operator` (with `operator_views`, `orders`, `consequences`); their helpers `convert` and `page`; the limits `connections`, `partial_messages` and `unread_pages` |
+//! | `grpc` | the services `transaction`, `participant` and `operator` |
+//! | `grpc::many`, `grpc::listing` | serve ExecuteMany, the stream that callers share; filter and list transactions |
+//! | `grpc::operator_views`, `grpc::orders`, `grpc::consequences` | answer operators' queries; check an order (`driver::orders` gives and audits it); describe what it would do |
+//! | `grpc::convert`, `grpc::page` | validate requests and build wire types; page sizes and tokens |
+//! | `grpc::connections`, `grpc::partial_messages`, `grpc::unread_pages` | limit the sockets and memory that peers can hold |
 //! | `outbox`, `answers` | queue outgoing frames: for a participant; for a stream of callers |
 //! | `refusal` | builds the gRPC status of every refusal |
-//! | `archive`, `damage` | keep finished outcomes, found by id or through the index `attempts`; track those that do not decode |
-//! | `unconfirmed` | tracks the aborts that participants have not confirmed |
+//! | `archive` | keeps finished outcomes, found by the caller's id or, through `attempts`, by xid |
+//! | `damage` | tracks archived outcomes that do not decode; unrelated to heuristic damage |
+//! | `unconfirmed` | tracks the aborts that participants have not confirmed; defines `Reported`, a transaction as callers and operators see it |
 //! | `needs` | finds what needs an operator |
 //! | `etag` | hashes the state that an operator looked at |
 //! | `tally`, `monitor` | count what the loop does; report metrics and readiness |
 //! | `crash` | ends the process at a named crash point, for tests |
 //! | `clock` | reads the wall clock |
+//!
+//! Section numbers and rule names in comments, such as "section 5", R3 or Q1, are those of `proto/PROTOCOL.md`.
 //!
 //! *Architecture invariant:* nothing that must finish lives in a handler. A handler puts an input into the
 //! loop and waits for the answer; a caller that goes away changes nothing.

@@ -1,4 +1,6 @@
 //! Recovery: the log becomes the machine (section 2).
+//!
+//! Records that do not decode are quarantined. The other direction is here too: `push_record` encodes a record for the journal.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;

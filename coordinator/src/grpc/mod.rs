@@ -1,6 +1,6 @@
 //! The gRPC server: its services, health and reflection, and the limits on connections and memory.
 //!
-//! Wire types end here. A handler validates its request, hands it to the loop and waits.
+//! Wire types end here and in `outbox`. A handler validates its request, hands it to the loop and waits.
 
 mod connections;
 mod consequences;
