@@ -274,23 +274,20 @@ async fn a_well_used_log_with_a_destroyed_segment_gives_one_message_and_lists_li
     let searched = log("log dump --unfinished --search -o jsonl", &directory).await?;
     ensure!(ids(&searched)?.is_empty(), "{searched}");
     fs::rename(&directory, &whole)?;
-    let (file, mut refused) = (fs::read(whole.join("db"))?, 0);
-    for at in (0..file.len() - 100).step_by(SEGMENT_BYTES) {
+    let mut file = fs::read(whole.join("db"))?;
+    // Which segments are needed differs from run to run, so one more is destroyed until the start fails.
+    for at in (0..file.len() - 24).step_by(SEGMENT_BYTES) {
+        file = zeroed(&file, at + 24..at + 4096);
         let directory = cluster.directory().join(at.to_string());
         copy(&whole, &directory)?;
-        fs::write(directory.join("db"), zeroed(&file, at + 100..at + 4096))?;
-        let serve = covenant("serve --listen 127.0.0.1:0 --stop-with-stdin --data-dir");
-        let ran = serve
-            .arg(&directory)
-            .env("COVENANT_LOG__OPEN_TIMEOUT_MS", "10000")
-            .await?;
-        ensure!(!ran.stderr.contains("panicked"), "{ran}");
-        if ran.code != Some(0) {
-            ran.exits(70)?
-                .says(&["records are still readable", "next: covenant log dump"])?;
-            refused += 1;
+        fs::write(directory.join("db"), &file)?;
+        let launch = Launch::coordinator(&directory)?.variable("COVENANT_LOG__OPEN_TIMEOUT_MS", 10_000);
+        let mut server = launch.spawn()?;
+        if server.wait_ready().await.is_err() {
+            let ran = server.process().finished(PATIENCE).await?.exits(70)?;
+            ensure!(!ran.stderr.contains("panicked"), "{ran}");
+            return ran.says(&["records are still readable", "next: covenant log dump"]);
         }
     }
-    ensure!(refused > 0, "no segment held anything that was needed");
-    Ok(())
+    bail!("it started although every segment is destroyed")
 }
