@@ -323,7 +323,8 @@ impl Cluster {
 
     /// Stops the three by SIGTERM; each must exit with 0.
     pub async fn stop(&mut self) -> Result<()> {
-        for who in Who::ALL {
+        // The coordinator first: it waits for acknowledgements, which a stopped ledger cannot send.
+        for who in [Who::Coordinator, Who::LedgerA, Who::LedgerB] {
             self.server(who).stop_cleanly().await?;
         }
         Ok(())
