@@ -26,6 +26,9 @@ fn main() -> Result<()> {
     // Operations pass from a socket to a resource: `Bytes` shares them instead of copying.
     tonic_prost_build::configure()
         .bytes(".covenant.v1")
+        .bytes(".covenant.log.v1.AddedEvents")
+        // Sorted, so that equal events have equal bytes and one fingerprint.
+        .btree_map(".covenant.v1.Event")
         .codec_path("crate::codec::WholeMessages")
         .compile_fds(descriptors.clone())?;
 

@@ -4,10 +4,11 @@
 //! service; [`log::v1`] is what logs store. The .proto files beside this crate say what each field means, its
 //! unit and its bound, and those sentences stand here too.
 //!
-//! Nothing here checks a bound: a value of these types is what somebody else wrote. `covenant-codec` turns it
+//! Only [`events`] checks bounds here: a value of these types is what somebody else wrote. `covenant-codec` turns it
 //! into the types of `covenant-rules`, or says what is wrong with it.
 
 pub mod codec;
+pub mod events;
 pub mod frames;
 
 /// All files with their imports as an encoded `google.protobuf.FileDescriptorSet`, for server reflection.

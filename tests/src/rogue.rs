@@ -58,6 +58,7 @@ pub fn vote(kind: VoteKind) -> Content {
     Content::Vote(Vote {
         kind: kind.into(),
         reason: (kind == VoteKind::No).then(no),
+        events: Vec::new(),
     })
 }
 

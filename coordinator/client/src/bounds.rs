@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::{Error, Transaction};
+use crate::{Error, Event, Refusal, RefusalKind, Transaction};
 
 /// The longest transaction id, and the longest name of a participant, in bytes; the shortest is 1.
 pub const MAX_ID_BYTES: usize = 128;
@@ -36,6 +36,16 @@ pub(crate) fn check(transaction: &Transaction) -> Result<(), Error> {
     let execute = ("MAX_EXECUTE_BYTES", MAX_EXECUTE_BYTES);
     let what = format_args!("the list of all operations");
     within(what, together, "bytes", 0, execute)
+}
+
+/// Refuses bad events as the coordinator would.
+pub(crate) fn check_events(events: &[Event]) -> Result<(), Refusal> {
+    covenant_proto::events::check(events).map_err(|message| Refusal {
+        kind: RefusalKind::InvalidArgument,
+        reason: "INVALID_ARGUMENT".to_owned(),
+        message,
+        metadata: [("field".to_owned(), "events".to_owned())].into(),
+    })
 }
 
 /// Checks the length of a transaction id.

@@ -1,24 +1,25 @@
 //! Runs, looks up, aborts, lists and watches transactions.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use covenant_proto::v1::transaction_service_client::TransactionServiceClient;
 use covenant_proto::v1::{
-    AbortTransactionRequest, ExecuteRequest, GetFiguresResponse, GetTransactionRequest,
+    AbortTransactionRequest, Event, ExecuteRequest, GetFiguresResponse, GetTransactionRequest,
     ListParticipantsResponse, ListTransactionsRequest, StateFilter, WatchTransactionsRequest,
     WatchTransactionsResponse,
 };
 use tokio::time::Instant;
 use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Streaming};
 
 use crate::call_stream::Calls;
 use crate::error::is_wrong_server;
 use crate::link::{Ended, bounded};
 use crate::{
-    Error, LAST_LOOK_MS, Link, MAX_RESPONSE_BYTES, Outcome, Refusal, RefusalKind, Transaction, UnixMillis,
-    View, Why, bounds, to_timestamp,
+    Error, Feed, LAST_LOOK_MS, Link, MAX_RESPONSE_BYTES, Outcome, RefusalKind, Transaction, UnixMillis, View,
+    Why, bounds, to_timestamp,
 };
 
 /// A caller of one coordinator. Cheap to clone; clones share the connection, and one stream for what they execute.
@@ -28,6 +29,7 @@ use crate::{
 pub struct Client {
     link: Link,
     calls: Arc<Calls>,
+    has_feed: Arc<AtomicBool>,
 }
 
 /// One page of transactions.
@@ -41,7 +43,7 @@ pub struct TransactionPage {
 
 /// Transactions as they change. Dropping it ends the watch.
 pub struct Watch {
-    endpoint: String,
+    link: Link,
     stream: Streaming<WatchTransactionsResponse>,
 }
 
@@ -60,6 +62,7 @@ impl Client {
         Self {
             link,
             calls: Arc::default(),
+            has_feed: Arc::default(),
         }
     }
 
@@ -72,9 +75,43 @@ impl Client {
     /// # Errors
     /// [`Error::OutOfBounds`], [`Error::NeverSent`] and [`Error::Refused`]: no send of this call ran anything.
     pub async fn execute(&self, transaction: &Transaction, patience: Duration) -> Result<Outcome, Error> {
+        self.execute_with_events(transaction, &[], patience).await
+    }
+
+    /// As [`Client::execute`], with events that are published if, and only if, the transaction commits. They are part of its
+    /// content: give the same ones in every retry.
+    ///
+    /// # Errors
+    /// Also [`Error::WrongServer`] from a coordinator that is too old to publish events; nothing was run.
+    pub async fn execute_with_events(
+        &self,
+        transaction: &Transaction,
+        events: &[Event],
+        mut patience: Duration,
+    ) -> Result<Outcome, Error> {
         bounds::check(transaction)?;
+        bounds::check_events(events)?;
+        // An older coordinator would commit and drop the events, as protobuf drops every field that it does not know.
+        if !events.is_empty() && !self.has_feed.load(Ordering::Relaxed) {
+            let began = Instant::now();
+            Box::pin(self.feed().get(patience))
+                .await
+                .map_err(|error| match error {
+                    Error::Unanswered { endpoint, source } => Error::NeverSent {
+                        endpoint,
+                        tries: 1,
+                        source,
+                    },
+                    other => other,
+                })?;
+            self.has_feed.store(true, Ordering::Relaxed);
+            patience = patience.saturating_sub(began.elapsed());
+        }
         let last_look = Duration::from_millis(LAST_LOOK_MS).min(patience / 8);
-        let call = |to, until| self.calls.execute(service(to), transaction.to_request(), until);
+        let call = |to, until| {
+            self.calls
+                .execute(service(to), transaction.to_request(events), until)
+        };
         let why = match self
             .link
             .persist(patience.saturating_sub(last_look), call)
@@ -96,7 +133,7 @@ impl Client {
             Ok(Outcome::Committed(_) | Outcome::Aborted(_)) => {
                 let decided = ExecuteRequest {
                     wait: covenant_proto::v1::Wait::Decided.into(),
-                    ..transaction.to_request()
+                    ..transaction.to_request(events)
                 };
                 let call = |to, until| self.calls.execute(service(to), decided.clone(), until);
                 Ok(match self.link.persist(last_look / 2, call).await {
@@ -220,7 +257,7 @@ impl Client {
         };
         let stream = self.link.ask(patience, call).await?.into_inner();
         Ok(Watch {
-            endpoint: self.link.endpoint().to_owned(),
+            link: self.link.clone(),
             stream,
         })
     }
@@ -242,6 +279,14 @@ impl Client {
         self.operators().figures(patience).await
     }
 
+    /// The same coordinator's feed of events.
+    #[must_use]
+    pub fn feed(&self) -> Feed {
+        Feed {
+            link: self.link.clone(),
+        }
+    }
+
     pub(crate) fn link(&self) -> &Link {
         &self.link
     }
@@ -256,17 +301,7 @@ impl Watch {
         match self.stream.message().await {
             Ok(Some(change)) => Ok(Some(change.transaction.unwrap_or_default())),
             Ok(None) => Ok(None),
-            Err(status) => Err(self.failed(status)),
-        }
-    }
-
-    fn failed(&self, status: Status) -> Error {
-        match Refusal::from_status(&status) {
-            Some(refusal) => Error::Refused(refusal),
-            None => Error::Unanswered {
-                endpoint: self.endpoint.clone(),
-                source: Box::new(status),
-            },
+            Err(status) => Err(self.link.stream_failed(status)),
         }
     }
 }

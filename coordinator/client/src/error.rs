@@ -41,7 +41,7 @@ pub enum Error {
     /// The server there does not have the call, which changes nothing: it is another kind of server. From `get`, lists and
     /// watches only; for `execute` and `abort` this is `Outcome::Unknown` (section 7).
     #[error(
-        "{endpoint} does not have this call, so it is another kind of server: correct the address; nothing was changed"
+        "{endpoint} does not have this call, so it is another kind of server: correct the address (or it is an older version: upgrade it); nothing was changed"
     )]
     WrongServer {
         /// Where to.

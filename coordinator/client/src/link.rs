@@ -98,6 +98,16 @@ impl Link {
         }
     }
 
+    pub(crate) fn stream_failed(&self, status: Status) -> Error {
+        match Refusal::from_status(&status) {
+            Some(refusal) => Error::Refused(refusal),
+            None => Error::Unanswered {
+                endpoint: self.endpoint.to_string(),
+                source: Box::new(status),
+            },
+        }
+    }
+
     /// Asks something that changes nothing, again and again until there is an answer or `patience` ends; it returns at
     /// most [`CONNECT_TIMEOUT_MS`] after that.
     ///

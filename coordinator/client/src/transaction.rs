@@ -31,7 +31,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    pub(crate) fn to_request(&self) -> v1::ExecuteRequest {
+    pub(crate) fn to_request(&self, events: &[v1::Event]) -> v1::ExecuteRequest {
         let wait = match self.wait {
             Wait::Decided => v1::Wait::Decided,
             Wait::Completed => v1::Wait::Completed,
@@ -53,6 +53,7 @@ impl Transaction {
             }),
             wait: wait.into(),
             trace: self.trace.clone(),
+            events: events.to_vec(),
         }
     }
 }

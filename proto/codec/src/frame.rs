@@ -255,6 +255,7 @@ pub fn welcome(welcome: &Welcome) -> v1::Welcome {
         lineage: Some(ids::lineage(welcome.lineage)),
         incarnation: Some(ids::incarnation(welcome.incarnation)),
         max_frame_bytes: welcome.max_frame_bytes,
+        takes_events: true,
     }
 }
 

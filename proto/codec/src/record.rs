@@ -127,7 +127,8 @@ pub fn decode(
     let known = Kind::try_from(i32::from(kind)).map_err(|_| Error::Kind { kind })?;
     let attempt = || required("the envelope's xid", xid);
     match known {
-        Kind::Unspecified => Err(Error::Kind { kind }),
+        // CONSUMER belongs to the feed, and never reaches the rules.
+        Kind::Unspecified | Kind::Consumer => Err(Error::Kind { kind }),
         Kind::Lineage => from_lineage_record(&read("LineageRecord", payload)?),
         Kind::Incarnation => from_incarnation_record(read("IncarnationRecord", payload)?),
         Kind::Participant => from_participant_record(&read("ParticipantRecord", payload)?),

@@ -127,6 +127,7 @@ pub fn vote(vote: &Vote) -> v1::Vote {
         Vote::ReadOnly => (v1::VoteKind::ReadOnly, None),
     };
     v1::Vote {
+        events: Vec::new(),
         kind: kind.into(),
         reason,
     }

@@ -81,6 +81,7 @@ fn participant_frame(payload_bytes: usize) -> JoinRequest {
     let content = Some(participant_message::Content::Vote(Vote {
         kind: 2,
         reason: Some(reason),
+        events: Vec::new(),
     }));
     JoinRequest {
         messages: vec![ParticipantMessage { xid: None, content }],

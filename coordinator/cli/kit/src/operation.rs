@@ -1,6 +1,7 @@
-//! Encodes operations for the demo ledger.
+//! Encodes operations for the demo ledger, and the event of a transfer.
 
 use covenant_proto::ledger::v1::{Assertion, Direction, Leg, Operation};
+use covenant_proto::v1::Event;
 use prost::Message;
 
 /// Adds each amount to its account; a negative amount is a debit.
@@ -31,4 +32,30 @@ pub fn read(account: &str, currency: &str) -> Vec<u8> {
         currency: currency.to_owned(),
     });
     operation.encode_to_vec()
+}
+
+/// The event of a transfer between two `PARTICIPANT/ACCOUNT`s; its subject is the one that pays.
+pub fn transfer_completed(from: &str, to: &str, amount: i64, currency: &str) -> Event {
+    #[derive(serde::Serialize)]
+    struct Data<'a> {
+        from: &'a str,
+        to: &'a str,
+        amount: i64,
+        currency: &'a str,
+    }
+    let data = Data {
+        from,
+        to,
+        amount,
+        currency,
+    };
+    Event {
+        r#type: "TransferCompleted".to_owned(),
+        subject: from.to_owned(),
+        content_type: "application/json".to_owned(),
+        data: serde_json::to_vec(&data)
+            .expect("texts and a number are JSON")
+            .into(),
+        ..Event::default()
+    }
 }

@@ -66,6 +66,9 @@ pub(crate) struct Args {
     /// The first time this id was sent (RFC 3339 with milliseconds), the same in every repetition; without it now.
     #[arg(long, value_name = "TIME", requires = "id", value_parser = parse::time)]
     created: Option<UnixMillis>,
+    /// Publish the event TransferCompleted if it commits; the same in every repetition.
+    #[arg(long)]
+    event: bool,
     /// When to answer.
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
@@ -126,7 +129,11 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     ));
     let again = again(&args, &id, created);
     let patience = args.timeout.saturating_add(Duration::from_millis(GRACE_MS));
-    let executed = client.execute(&transaction, patience);
+    let (from, to) = (args.from.to_string(), args.to.to_string());
+    let event = args
+        .event
+        .then(|| operation::transfer_completed(&from, &to, args.amount, args.currency.as_str()));
+    let executed = client.execute_with_events(&transaction, event.as_slice(), patience);
     let outcome = match tx::unless_interrupted(stop, executed).await {
         Ok(outcome) => confirmed(&client, &id, outcome).await,
         Err(error) => {
@@ -208,6 +215,9 @@ fn again(args: &Args, id: &str, created: UnixMillis) -> String {
         quoted(id),
         time_text(created),
     );
+    if args.event {
+        command.push_str(" --event");
+    }
     if args.wait == Wait::Completed {
         command.push_str(" --wait completed");
     }
@@ -259,7 +269,7 @@ mod tests {
 
     #[test]
     fn the_repetition_is_the_same_command() {
-        for options in ["", " --wait completed --timeout 1500ms", " --timeout 60s"] {
+        for options in ["", " --wait completed --timeout 1500ms", " --event --timeout 60s"] {
             let line = format!(
                 "covenant transfer --from=-a/x --to b/y --amount 5 --currency THB --id=T1 \
                  --created 2026-11-30T22:00:00.123Z{options} --endpoint http://a:1"

@@ -20,6 +20,7 @@ const OUTGOING_FRAMES: usize = 64;
 const YES: Vote = Vote {
     kind: VoteKind::Yes as i32,
     reason: None,
+    events: Vec::new(),
 };
 
 pub(super) async fn run(name: &str, coordinator: String, mut log: Log<ParticipantMessage>) -> Result<()> {

@@ -73,7 +73,13 @@ fn prepare_beyond_its_bounds_is_refused() {
 #[test]
 fn invalid_votes_and_reports_are_refused() {
     let (yes, no) = (v1::VoteKind::Yes as i32, v1::VoteKind::No as i32);
-    let vote = |kind, reason| from_participant(Some(Content::Vote(v1::Vote { kind, reason })));
+    let vote = |kind, reason| {
+        from_participant(Some(Content::Vote(v1::Vote {
+            kind,
+            reason,
+            events: vec![],
+        })))
+    };
     let with = |kind, code: &str, detail| {
         let (code, detail) = (code.to_owned(), "d".repeat(detail));
         vote(kind, Some(v1::NoReason { code, detail }))

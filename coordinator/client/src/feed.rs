@@ -1,0 +1,106 @@
+//! Reads the feed of events, and keeps a consumer's position and dead letters (PROTOCOL.md, section 12).
+
+use std::time::Duration;
+
+use covenant_proto::v1::event_service_client::EventServiceClient;
+use covenant_proto::v1::{
+    AcknowledgeRequest, DeadLetter, FeedChange, GetFeedRequest, GetFeedResponse, ListDeadLettersRequest,
+    OperateFeedRequest, SubscribeRequest, SubscribeResponse, UpdateDeadLettersRequest,
+};
+use tonic::{Status, Streaming};
+
+use crate::{Error, Link, bounded};
+
+/// The feed of one coordinator. Cheap to clone. Calls fail as [`Link::ask`] does, after at most `patience`.
+#[derive(Clone)]
+pub struct Feed {
+    pub(crate) link: Link,
+}
+
+/// An open stream of the feed.
+pub struct Subscription {
+    link: Link,
+    stream: Streaming<SubscribeResponse>,
+}
+
+impl Feed {
+    /// Opens a stream. An earlier subscriber with the same name loses its own.
+    pub async fn subscribe(
+        &self,
+        request: &SubscribeRequest,
+        patience: Duration,
+    ) -> Result<Subscription, Error> {
+        // No deadline goes with it: the stream lasts as long as it is read.
+        let call = async |to, _| EventServiceClient::new(to).subscribe(request.clone()).await;
+        Ok(Subscription {
+            stream: self.link.ask(patience, call).await?.into_inner(),
+            link: self.link.clone(),
+        })
+    }
+
+    /// Moves the consumer's position, durably.
+    pub async fn acknowledge(&self, request: &AcknowledgeRequest, patience: Duration) -> Result<(), Error> {
+        let call = async |to, until| {
+            let request = bounded(request.clone(), until);
+            EventServiceClient::new(to).acknowledge(request).await
+        };
+        self.link.ask(patience, call).await.map(drop)
+    }
+
+    /// What the feed keeps, and its consumers.
+    pub async fn get(&self, patience: Duration) -> Result<GetFeedResponse, Error> {
+        let call = async |to, until| {
+            let request = bounded(GetFeedRequest {}, until);
+            EventServiceClient::new(to).get_feed(request).await
+        };
+        Ok(self.link.ask(patience, call).await?.into_inner())
+    }
+
+    /// Stores and removes dead letters, durably. After an error, list them to see which there are.
+    pub async fn update_dead_letters(
+        &self,
+        request: &UpdateDeadLettersRequest,
+        patience: Duration,
+    ) -> Result<(), Error> {
+        let call = async |to, until| {
+            let request = bounded(request.clone(), until);
+            EventServiceClient::new(to).update_dead_letters(request).await
+        };
+        self.link.ask(patience, call).await.map(drop)
+    }
+
+    /// All dead letters of a consumer, oldest first.
+    pub async fn dead_letters(&self, consumer: &str, patience: Duration) -> Result<Vec<DeadLetter>, Error> {
+        let call = async |to, until| {
+            let consumer = consumer.to_owned();
+            let request = bounded(ListDeadLettersRequest { consumer }, until);
+            EventServiceClient::new(to).list_dead_letters(request).await
+        };
+        Ok(self.link.ask(patience, call).await?.into_inner().letters)
+    }
+
+    /// Gives an operator's order. It fails as [`Link::order`] does.
+    pub async fn operate(
+        &self,
+        request: &OperateFeedRequest,
+        patience: Duration,
+    ) -> Result<Vec<FeedChange>, Error> {
+        let call = async |to, until| {
+            let request = bounded(request.clone(), until);
+            EventServiceClient::new(to).operate_feed(request).await
+        };
+        Ok(self.link.order(patience, call).await?.into_inner().changes)
+    }
+}
+
+impl Subscription {
+    /// The next frame. Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// The stream has ended. Subscribe again after [`Error::Unanswered`] and after a refusal that is transient.
+    pub async fn next(&mut self) -> Result<SubscribeResponse, Error> {
+        let ended = || Err(Status::unavailable("the coordinator ended the stream"));
+        let frame = self.stream.message().await.transpose().unwrap_or_else(ended);
+        frame.map_err(|status| self.link.stream_failed(status))
+    }
+}

@@ -1,0 +1,1 @@
+//! An outbox and an inbox in a service's own database.

@@ -1,0 +1,1 @@
+//! Events with real processes: the feed, relays, the outbox and the inbox, and notifications.
