@@ -45,6 +45,34 @@ const SESSION_SETTINGS: [(&str, u64); 8] = [
     ("tcp_user_timeout", SILENCE_MS),
 ];
 
+/// Opens plain connections with the passwords, fail-over and session time-outs of a participant.
+pub struct Connector(Hosts);
+
+impl Connector {
+    /// Reads an address, and connects nowhere yet.
+    ///
+    /// # Errors
+    /// If it does not parse. The message never holds the password.
+    pub fn new(url: &str) -> Result<Self, Error> {
+        Hosts::parse(url).map(Self)
+    }
+
+    /// Tries each host once.
+    ///
+    /// # Errors
+    /// [`Error::is_away`] tells whether a later attempt may succeed.
+    pub async fn connect(&self) -> Result<Connection, Error> {
+        let connection = self.0.connect().await?;
+        bounded(configure(&connection)).await?;
+        Ok(connection)
+    }
+
+    /// Completes when the host in use no longer answers a login. Race it with statements: a frozen server ends none.
+    pub async fn fall_silent(&self) -> Error {
+        self.0.fall_silent().await
+    }
+}
+
 /// The hosts of an address.
 pub(crate) struct Hosts {
     /// Never empty.

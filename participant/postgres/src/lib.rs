@@ -75,7 +75,9 @@ pub mod sql;
 mod start;
 mod work;
 
-pub use connect::{CONNECT_TIMEOUT_MS, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS, STATEMENT_TIMEOUT_MS};
+pub use connect::{
+    CONNECT_TIMEOUT_MS, Connector, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS, STATEMENT_TIMEOUT_MS,
+};
 pub use endings::EARLIER_CALLS_MS;
 pub use error::{CONFLICT, Error, OPERATION_FAILED};
 pub use floors::FLOOR_ROWS;
