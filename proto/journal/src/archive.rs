@@ -160,6 +160,7 @@ impl CachedBlock {
 /// Reads the archive; clones are cheap and independent of the journal's handle.
 #[derive(Clone)]
 pub struct ArchiveReader {
+    space: Space,
     image: Arc<dyn Image>,
     bounds: Arc<Bounds>,
     /// What was read last: whoever gets one item after the other mostly wants neighbours, and a block costs a search of
@@ -168,8 +169,9 @@ pub struct ArchiveReader {
 }
 
 impl ArchiveReader {
-    pub(crate) fn new(image: Arc<dyn Image>, bounds: Arc<Bounds>) -> Self {
+    pub(crate) fn new(image: Arc<dyn Image>, space: Space, bounds: Arc<Bounds>) -> Self {
         Self {
+            space,
             image,
             bounds,
             kept: Arc::default(),
@@ -224,7 +226,7 @@ impl ArchiveReader {
         };
         let mut back = self
             .image
-            .scan_back(Space::Archive, &BlockKey { first: index }.key(u16::MAX));
+            .scan_back(self.space, &BlockKey { first: index }.key(u16::MAX));
         let (key, value) = back
             .next()
             .transpose()?
@@ -233,7 +235,7 @@ impl ArchiveReader {
         let bytes = if part == 0 {
             value
         } else {
-            let mut parts = Assembler::<BlockKey>::new(self.image.scan(Space::Archive, &block.key(0)));
+            let mut parts = Assembler::<BlockKey>::new(self.image.scan(self.space, &block.key(0)));
             match parts.next().transpose()? {
                 Some(found) if found.key == block && found.whole => found.bytes,
                 _ => return Err(damaged("a part of its block is missing")),
@@ -292,14 +294,14 @@ impl ArchiveReader {
         let next = from.max(self.start());
         let mut back = self
             .image
-            .scan_back(Space::Archive, &BlockKey { first: next }.key(u16::MAX));
+            .scan_back(self.space, &BlockKey { first: next }.key(u16::MAX));
         // The block that holds `next` may start before it.
         let first = match back.next() {
             Some(Ok((key, _))) => BlockKey::parse(&key).map_or(next, |(block, _)| block.first),
             Some(Err(_)) | None => next,
         };
         ArchiveScan {
-            blocks: Assembler::new(self.image.scan(Space::Archive, &BlockKey { first }.key(0))),
+            blocks: Assembler::new(self.image.scan(self.space, &BlockKey { first }.key(0))),
             bounds: Arc::clone(&self.bounds),
             end: self.end(),
             next,

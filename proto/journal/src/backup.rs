@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 
 use crate::checkpoint::Manifest;
 use crate::committer::Shared;
-use crate::directory::FORMAT;
+use crate::directory::{FORMAT, FORMAT_WITH_FEED};
 use crate::error::Error;
 use crate::image::{Image, ImageError, Key, Space};
 use crate::sweep::{first_kept_block, first_kept_entry};
@@ -89,13 +89,23 @@ impl Backup {
             if Manifest::load(image)? != manifest {
                 continue;
             }
-            let first = first_kept_block(image, &manifest)?.unwrap_or(manifest.archive_end);
-            let growing = values(image, Space::Archive, first, manifest.archive_end);
-            let growing = growing.chain(values(image, Space::Chain, 0, links));
+            let mut growing = Vec::new();
+            for (space, items) in manifest.archives() {
+                let first = first_kept_block(image, space, &items)?.unwrap_or(items.end);
+                growing.push(values(image, space, first, items.end));
+            }
+            let growing = growing
+                .into_iter()
+                .flatten()
+                .chain(values(image, Space::Chain, 0, links));
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             return Ok(Self {
                 header: Some(BackupHeader {
-                    format: FORMAT,
+                    format: if image.has_feed() {
+                        FORMAT_WITH_FEED
+                    } else {
+                        FORMAT
+                    },
                     role: shared.options.role.clone(),
                     position,
                     taken_unix_ms: now.as_millis() as u64,

@@ -5,6 +5,8 @@
 //! forced, (4) what the switch made stale goes, in bounded slices (`sweep`). A crash at any point leaves the
 //! old checkpoint or the new one whole. What the fold contains is the caller's.
 
+use std::ops::Range;
+
 use crate::archive::{self, BlockKey};
 use crate::entry::{self, SliceKey};
 use crate::envelope::{Records, read_u32};
@@ -24,6 +26,15 @@ pub struct Checkpoint {
     pub archive: Vec<Vec<u8>>,
     /// Archive items below this number go; at most the archive's end with the items added.
     pub archive_drop_before: u64,
+}
+
+/// What a checkpoint does to the feed.
+#[derive(Debug, Default)]
+pub struct FeedUpdate {
+    /// Items to append, each at most `MAX_ITEM_BYTES`.
+    pub items: Vec<Vec<u8>>,
+    /// Items below this number go.
+    pub drop_before: u64,
 }
 
 /// How far checkpoints are; an observable value.
@@ -47,55 +58,63 @@ pub(crate) struct Manifest {
     pub(crate) records: u64,
     pub(crate) archive_start: u64,
     pub(crate) archive_end: u64,
+    pub(crate) feed_start: u64,
+    pub(crate) feed_end: u64,
 }
 
-const MANIFEST_VERSION: u8 = 1;
-const MANIFEST_BYTES: usize = 1 + 5 * 8 + 4;
+/// Each version with its number of fields. Without a feed the first is written, which format 1 has.
+const MANIFEST_VERSIONS: [(u8, usize); 2] = [(1, 5), (2, 7)];
 
 impl Manifest {
     fn key() -> Key {
         Key::from_parts(&[b"checkpoint"])
     }
 
-    fn encode(&self) -> [u8; MANIFEST_BYTES] {
-        let mut bytes = [0; MANIFEST_BYTES];
-        bytes[0] = MANIFEST_VERSION;
+    /// The numbers of the items that the archive and the feed keep.
+    pub(crate) fn archives(&self) -> [(Space, Range<u64>); 2] {
+        [
+            (Space::Archive, self.archive_start..self.archive_end),
+            (Space::Feed, self.feed_start..self.feed_end),
+        ]
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let (version, count) = MANIFEST_VERSIONS[usize::from(self.feed_end > 0)];
         let fields = [
             self.generation,
             self.lsn,
             self.records,
             self.archive_start,
             self.archive_end,
+            self.feed_start,
+            self.feed_end,
         ];
-        for (place, field) in bytes[1..].chunks_exact_mut(8).zip(fields) {
-            place.copy_from_slice(&field.to_le_bytes());
-        }
-        let crc = crc32c::crc32c(&bytes[..MANIFEST_BYTES - 4]);
-        bytes[MANIFEST_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
+        let mut bytes = vec![version];
+        bytes.extend(fields[..count].iter().flat_map(|field| field.to_le_bytes()));
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        let bytes: &[u8; MANIFEST_BYTES] = bytes.try_into().map_err(|_| "it has another length")?;
-        let (body, crc) = bytes.split_at(MANIFEST_BYTES - 4);
+        let Some((body @ [version, ..], crc)) = bytes.split_last_chunk::<4>() else {
+            return Err("it has another length");
+        };
         if crc32c::crc32c(body) != read_u32(crc) {
             return Err("its checksum does not hold");
         }
-        if body[0] != MANIFEST_VERSION {
+        let fields = body[1..].as_chunks::<8>().0;
+        if !MANIFEST_VERSIONS.contains(&(*version, fields.len())) {
             return Err("it was written by an unknown version");
         }
-        let field = |number: usize| {
-            let start = 1 + 8 * number;
-            body[start..]
-                .first_chunk::<8>()
-                .map_or(0, |chunk| u64::from_le_bytes(*chunk))
-        };
+        let field = |number: usize| fields.get(number).copied().map_or(0, u64::from_le_bytes);
         Ok(Self {
             generation: field(0),
             lsn: field(1),
             records: field(2),
             archive_start: field(3),
             archive_end: field(4),
+            feed_start: field(5),
+            feed_end: field(6),
         })
     }
 
@@ -133,6 +152,7 @@ pub(crate) enum Progress {
 
 enum Phase {
     Items { next: usize },
+    Feed { next: usize },
     Records { next: usize, offset: usize },
     Switch,
     Switched,
@@ -143,6 +163,7 @@ enum Phase {
 /// One running checkpoint, advanced slice by slice by the committer.
 pub(crate) struct Job {
     work: Checkpoint,
+    feed: Vec<Vec<u8>>,
     new: Manifest,
     archive_end: u64,
     phase: Phase,
@@ -151,7 +172,8 @@ pub(crate) struct Job {
 impl Job {
     /// # Panics
     /// If the checkpoint lies below the current one, or drops items that it does not have.
-    pub(crate) fn new(current: &Manifest, work: Checkpoint) -> Self {
+    pub(crate) fn new(current: &Manifest, work: Checkpoint, feed: FeedUpdate) -> Self {
+        let feed_end = current.feed_end + feed.items.len() as u64;
         let archive_end = current.archive_end + work.archive.len() as u64;
         assert!(
             work.lsn >= current.lsn,
@@ -174,9 +196,12 @@ impl Job {
             records: work.records.len() as u64,
             archive_start: work.archive_drop_before.max(current.archive_start),
             archive_end,
+            feed_start: feed.drop_before.clamp(current.feed_start, feed_end),
+            feed_end,
         };
         Self {
             work,
+            feed: feed.items,
             new,
             archive_end: current.archive_end,
             phase: Phase::Items { next: 0 },
@@ -192,6 +217,11 @@ impl Job {
         if let Phase::Items { next } = self.phase
             && next == self.work.archive.len()
         {
+            self.phase = Phase::Feed { next: 0 };
+        }
+        if let Phase::Feed { next } = self.phase
+            && next == self.feed.len()
+        {
             self.phase = Phase::Records { next: 0, offset: 0 };
         }
         if let Phase::Records { next, .. } = self.phase
@@ -203,9 +233,14 @@ impl Job {
             Phase::Items { next } => {
                 *next += put_items(
                     image,
+                    Space::Archive,
                     &self.work.archive[*next..],
                     self.archive_end + *next as u64,
                 )?;
+            }
+            Phase::Feed { next } => {
+                let left = &self.feed[*next..];
+                *next += put_items(image, Space::Feed, left, self.new.feed_end - left.len() as u64)?;
             }
             Phase::Records { next, offset } => {
                 let (bytes, lens) = self.work.records.slice(*next, *offset);
@@ -242,20 +277,22 @@ impl Job {
         match self.phase {
             Phase::Switched => {
                 // The fold is on disk: its memory can go before the sweep.
-                self.work = Checkpoint::default();
+                (self.work, self.feed) = Default::default();
                 self.phase = Phase::Sweep(Sweep::new(image, &self.new, backup_runs)?);
                 Ok(Progress::Switched(self.new))
             }
             Phase::Done => Ok(Progress::Done),
-            Phase::Items { .. } | Phase::Records { .. } | Phase::Switch | Phase::Sweep(_) => {
-                Ok(Progress::Running)
-            }
+            Phase::Items { .. }
+            | Phase::Feed { .. }
+            | Phase::Records { .. }
+            | Phase::Switch
+            | Phase::Sweep(_) => Ok(Progress::Running),
         }
     }
 }
 
 /// Writes blocks of the first items, about an entry's worth; how many items.
-fn put_items(image: &dyn Image, items: &[Vec<u8>], first: u64) -> Result<usize, ImageError> {
+fn put_items(image: &dyn Image, space: Space, items: &[Vec<u8>], first: u64) -> Result<usize, ImageError> {
     let mut blocks = Vec::new();
     let mut taken = 0;
     let mut bytes = 0;
@@ -276,7 +313,7 @@ fn put_items(image: &dyn Image, items: &[Vec<u8>], first: u64) -> Result<usize, 
     }
     let mut batch = Batch::new();
     for (key, block) in &blocks {
-        entry::put_chunks(&mut batch, Space::Archive, block, |part| key.key(part));
+        entry::put_chunks(&mut batch, space, block, |part| key.key(part));
     }
     // Nothing counts before the switch.
     image.apply_in_order(&batch)?;

@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     pub(crate) backlog_bytes: AtomicUsize,
     pub(crate) counters: Counters,
     pub(crate) bounds: Arc<Bounds>,
+    pub(crate) feed_bounds: Arc<Bounds>,
+    pub(crate) uses_feed: AtomicBool,
     /// How many links of the chain are durable.
     pub(crate) links: Arc<AtomicU64>,
     pub(crate) options: Options,
@@ -67,6 +69,8 @@ impl Shared {
         } = *survey;
         let bounds = Arc::new(Bounds::default());
         bounds.publish(manifest.archive_start, manifest.archive_end);
+        let feed_bounds = Arc::new(Bounds::default());
+        feed_bounds.publish(manifest.feed_start, manifest.feed_end);
         let counters = Counters {
             log_bytes: AtomicU64::new(log_bytes),
             ..Counters::default()
@@ -80,6 +84,8 @@ impl Shared {
             backlog_bytes: AtomicUsize::new(0),
             counters,
             bounds,
+            feed_bounds,
+            uses_feed: AtomicBool::new(false),
             links: Arc::new(AtomicU64::new(links)),
             options,
             backup_runs: AtomicBool::new(false),
@@ -205,8 +211,8 @@ impl Committer {
             if queue.stopped.is_some() {
                 return None;
             }
-            if let Some(work) = queue.checkpoint.take() {
-                self.job = Some(Job::new(&self.manifest, work));
+            if let Some((work, feed)) = queue.checkpoint.take() {
+                self.job = Some(Job::new(&self.manifest, work, feed));
             }
             // A checkpoint that a close cuts short leaves the old one or the new one whole.
             let ride = self.job.is_some() && !queue.closing;
@@ -236,6 +242,9 @@ impl Committer {
 
     fn round(&mut self, group: Option<Group>) -> Result<(), FatalCause> {
         let shared = Arc::clone(&self.shared);
+        if shared.uses_feed.load(Ordering::Acquire) {
+            self.image.mark_feed().map_err(FatalCause::Write)?;
+        }
         let span = group.as_ref().map(|group| (group.first, group.last()));
         if let Some(group) = &group {
             shared.counters.batch_records.add(group.lens.len() as u64);
@@ -358,6 +367,9 @@ impl Committer {
             Progress::Switched(manifest) => {
                 self.image.force_end().map_err(FatalCause::Force)?;
                 self.manifest = manifest;
+                self.shared
+                    .feed_bounds
+                    .publish(manifest.feed_start, manifest.feed_end);
                 self.shared
                     .bounds
                     .publish(manifest.archive_start, manifest.archive_end);

@@ -16,8 +16,10 @@ use crate::page_cache::FileSystem;
 use crate::snapshot::{self, Snapshots};
 use crate::tail::Tail;
 
-/// The format that this version writes, and the newest that it reads.
+/// The format of a new directory.
 pub const FORMAT: u32 = 1;
+/// The format of a directory once it has a feed, and the newest that this version reads.
+pub const FORMAT_WITH_FEED: u32 = 2;
 
 pub(crate) const LOCK: &str = "lock";
 const FORMAT_FILE: &str = "format";
@@ -292,11 +294,11 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
         format: u32,
     }
     let Number { format: found } = serde_json::from_slice(&text).map_err(damaged)?;
-    if found > FORMAT {
+    if found > FORMAT_WITH_FEED {
         return Err(Error::NewerFormat {
             path: path.to_path_buf(),
             found,
-            supported: FORMAT,
+            supported: FORMAT_WITH_FEED,
         });
     }
     serde_json::from_slice(&text).map(Some).map_err(damaged)
@@ -304,7 +306,26 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
 
 /// Gives a finished directory to another role, durably.
 pub(crate) fn set_role(path: &Path, role: &str) -> Result<(), Error> {
-    write_format(path, &Format::ready(role))
+    let format = any_format(path)?.map_or(FORMAT, |found| found.format);
+    write_format(
+        path,
+        &Format {
+            format,
+            ..Format::ready(role)
+        },
+    )
+}
+
+pub(crate) fn has_feed(path: &Path) -> Result<bool, Error> {
+    Ok(any_format(path)?.is_some_and(|found| found.format == FORMAT_WITH_FEED))
+}
+
+/// The whole migration from format 1 to 2: everything else that is stored stays as it is.
+pub(crate) fn mark_feed(path: &Path) -> Result<(), Error> {
+    let missing = || Error::io("read", &path.join(FORMAT_FILE))(io::ErrorKind::NotFound.into());
+    let mut found = any_format(path)?.ok_or_else(missing)?;
+    found.format = FORMAT_WITH_FEED;
+    write_format(path, &found)
 }
 
 fn write_format(path: &Path, format: &Format) -> Result<(), Error> {

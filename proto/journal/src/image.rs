@@ -24,15 +24,18 @@ pub enum Space {
     Meta = 4,
     /// The links of the chain.
     Chain = 5,
+    /// The feed's blocks.
+    Feed = 6,
 }
 
 impl Space {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::Log,
         Self::Checkpoint,
         Self::Archive,
         Self::Meta,
         Self::Chain,
+        Self::Feed,
     ];
 }
 
@@ -242,6 +245,16 @@ pub trait Image: Send + Sync + 'static {
 
     /// The live keys of a space up to and with `to`, descending.
     fn scan_back(&self, space: Space, to: &Key) -> Scan;
+
+    /// Whether the store is marked as one with a feed.
+    fn has_feed(&self) -> bool {
+        false
+    }
+
+    /// Marks it so, durably, to keep out versions that would drop the feed. Cheap when it is marked already.
+    fn mark_feed(&self) -> Result<(), ImageError> {
+        Ok(())
+    }
 
     /// Checks what the image believes of itself: on disk, that `blobs/` is empty.
     fn verify(&self) -> Result<(), ImageError>;

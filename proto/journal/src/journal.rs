@@ -13,11 +13,11 @@ use tokio::sync::watch;
 use crate::archive::ArchiveReader;
 use crate::backup::Backup;
 use crate::chain::{ChainEnd, ChainReader};
-use crate::checkpoint::{Checkpoint, CheckpointStatus, Manifest};
+use crate::checkpoint::{Checkpoint, CheckpointStatus, FeedUpdate, Manifest};
 use crate::committer::{Committer, Shared, watch_rounds};
 use crate::envelope::Records;
 use crate::error::Error;
-use crate::image::Image;
+use crate::image::{Image, Space};
 use crate::limits::MAX_BACKLOG_BYTES;
 use crate::spread::Spread;
 
@@ -77,7 +77,7 @@ impl Journal {
         end: ChainEnd,
     ) -> Result<Self, Error> {
         let shared = Arc::new(shared);
-        let archive = ArchiveReader::new(Arc::clone(&image), Arc::clone(&shared.bounds));
+        let archive = ArchiveReader::new(Arc::clone(&image), Space::Archive, Arc::clone(&shared.bounds));
         let chain = ChainReader::new(Arc::clone(&image), Arc::clone(&shared.links));
         let (alive, watched) = mpsc::channel::<()>();
         let (running, ended) = mpsc::channel::<()>();
@@ -171,6 +171,14 @@ impl Journal {
     /// If its LSN is not durable (*a checkpoint is the fold of durable records*) or lies below that of the
     /// current one, or if it drops archive items that there are not.
     pub fn checkpoint(&self, checkpoint: Checkpoint) -> Result<(), Error> {
+        self.checkpoint_with_feed(checkpoint, FeedUpdate::default())
+    }
+
+    /// As [`Journal::checkpoint`]. The same switch lets the log go and makes the feed's new items count.
+    pub fn checkpoint_with_feed(&self, checkpoint: Checkpoint, feed: FeedUpdate) -> Result<(), Error> {
+        if !feed.items.is_empty() {
+            self.use_feed();
+        }
         let durable = self.durable_lsn();
         let shared = &self.inner.shared;
         assert!(
@@ -205,7 +213,7 @@ impl Journal {
             shared.checkpoints.send_modify(|status| status.running = None);
             return Err(Error::Stopped { why });
         }
-        queue.checkpoint = Some(checkpoint);
+        queue.checkpoint = Some((checkpoint, feed));
         drop(queue);
         shared.wake.notify_one();
         Ok(())
@@ -227,6 +235,22 @@ impl Journal {
     /// The archive's reader.
     pub fn archive(&self) -> ArchiveReader {
         self.inner.archive.clone()
+    }
+
+    /// A reader of the feed.
+    pub fn feed(&self) -> ArchiveReader {
+        let bounds = Arc::clone(&self.inner.shared.feed_bounds);
+        ArchiveReader::new(Arc::clone(&self.inner.image), Space::Feed, bounds)
+    }
+
+    /// Raises the directory to [`FORMAT_WITH_FEED`](crate::FORMAT_WITH_FEED) before the next record is written.
+    pub fn use_feed(&self) {
+        self.inner.shared.uses_feed.store(true, Ordering::Release);
+    }
+
+    /// Whether that ever happened to this directory.
+    pub fn has_feed(&self) -> bool {
+        self.inner.image.has_feed()
     }
 
     /// The chain's reader.

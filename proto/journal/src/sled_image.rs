@@ -36,6 +36,7 @@ pub struct SledImage {
     path: PathBuf,
     /// Whether the directory says that a record was forced.
     begun: AtomicBool,
+    has_feed: AtomicBool,
     _lock: File,
 }
 
@@ -76,6 +77,7 @@ impl SledImage {
             log_file,
             end,
             begun,
+            has_feed: directory::has_feed(&path)?.into(),
             path,
             _lock: lock,
         })
@@ -290,6 +292,19 @@ impl Image for SledImage {
         let start = [space as u8];
         let range = IVec::from(&start[..])..=sled_key(space, to);
         self.caught_scan(self.db.range(range).rev(), LOOKUP_TOUCHES)
+    }
+
+    fn has_feed(&self) -> bool {
+        self.has_feed.load(Ordering::Acquire)
+    }
+
+    fn mark_feed(&self) -> Result<(), ImageError> {
+        if !self.has_feed() {
+            directory::mark_feed(&self.path)
+                .map_err(|error| ImageError::caused("raising the format", error))?;
+            self.has_feed.store(true, Ordering::Release);
+        }
+        Ok(())
     }
 
     fn verify(&self) -> Result<(), ImageError> {

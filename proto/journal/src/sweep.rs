@@ -4,6 +4,8 @@
 //! below the archive's start, and blocks from its end on, which a half-written checkpoint left. The same
 //! sweep runs after a switch and at every open; it is safe to stop and begin again anywhere.
 
+use std::ops::Range;
+
 use crate::archive::BlockKey;
 use crate::checkpoint::Manifest;
 use crate::entry::{ChunkKey, LogKey};
@@ -48,10 +50,12 @@ impl Sweep {
             range(Space::Checkpoint, 0, Some(manifest.generation)),
             range(Space::Checkpoint, manifest.generation + 1, None),
         ];
-        if !backup_runs {
-            stale.push(range(Space::Archive, 0, first_kept_block(image, manifest)?));
+        for (space, items) in manifest.archives() {
+            if !backup_runs {
+                stale.push(range(space, 0, first_kept_block(image, space, &items)?));
+            }
+            stale.push(range(space, items.end, None));
         }
-        stale.push(range(Space::Archive, manifest.archive_end, None));
         Ok(Self { stale })
     }
 
@@ -106,20 +110,19 @@ pub(crate) fn first_kept_entry(image: &dyn Image, lsn: u64) -> Result<u64, Image
 }
 
 /// First item of the block that holds the archive's start; `None` if every block may go.
-pub(crate) fn first_kept_block(image: &dyn Image, manifest: &Manifest) -> Result<Option<u64>, ImageError> {
-    if manifest.archive_start >= manifest.archive_end {
+pub(crate) fn first_kept_block(
+    image: &dyn Image,
+    space: Space,
+    items: &Range<u64>,
+) -> Result<Option<u64>, ImageError> {
+    if items.is_empty() {
         return Ok(None);
     }
-    let start = BlockKey {
-        first: manifest.archive_start,
-    };
-    let block = image
-        .scan_back(Space::Archive, &start.key(u16::MAX))
-        .next()
-        .transpose()?;
+    let start = BlockKey { first: items.start };
+    let block = image.scan_back(space, &start.key(u16::MAX)).next().transpose()?;
     Ok(Some(
         block
             .and_then(|(key, _)| BlockKey::parse(&key))
-            .map_or(manifest.archive_start, |(block, _)| block.first),
+            .map_or(items.start, |(block, _)| block.first),
     ))
 }

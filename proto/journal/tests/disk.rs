@@ -85,12 +85,12 @@ fn a_newer_format_another_role_and_a_damaged_format_are_refused() {
     assert!(matches!(refusal(&store.path, "other"), Error::OtherRole { found, .. } if found == ROLE));
     let format = store.path.join("format");
     let good = fs::read(&format).unwrap();
-    fs::write(&format, br#"{"format": 2, "something": "new"}"#).unwrap();
+    fs::write(&format, br#"{"format": 3, "something": "new"}"#).unwrap();
     assert!(matches!(
         refusal(&store.path, ROLE),
         Error::NewerFormat {
-            found: 2,
-            supported: 1,
+            found: 3,
+            supported: 2,
             ..
         }
     ));
