@@ -27,6 +27,8 @@ pub struct Config {
     pub transactions: Transactions,
     /// How long outcomes stay.
     pub retention: Retention,
+    /// How long events stay.
+    pub events: Events,
     /// The forced log.
     pub log: Log,
     /// Connections and sessions.
@@ -67,6 +69,16 @@ pub struct Retention {
     pub max_fences: u64,
 }
 
+/// How long events stay in the feed, whether or not they are acknowledged (section 12).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Events {
+    /// Older ones go.
+    pub retention_ms: u64,
+    /// The oldest go when all together are larger.
+    pub max_bytes: u64,
+}
+
 /// The forced log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -103,6 +115,7 @@ impl Default for Config {
             otlp_endpoint: String::from(OFF),
             transactions: Transactions::default(),
             retention: Retention::default(),
+            events: Events::default(),
             log: Log::default(),
             sessions: Sessions::default(),
         }
@@ -132,6 +145,15 @@ impl Default for Retention {
             retention_ms: limits.retention_ms,
             max_retained_outcomes: limits.max_retained_outcomes,
             max_fences: limits.max_fences,
+        }
+    }
+}
+
+impl Default for Events {
+    fn default() -> Self {
+        Self {
+            retention_ms: 7 * 86_400_000,
+            max_bytes: 1 << 30,
         }
     }
 }
@@ -203,6 +225,8 @@ impl Config {
         within!(retention.retention_ms, 300_000, 10 * 365 * 86_400_000);
         within!(retention.max_retained_outcomes, 1, 100_000_000);
         within!(retention.max_fences, 1, 100_000_000);
+        within!(events.retention_ms, 1_000, 10 * 365 * 86_400_000);
+        within!(events.max_bytes, 64 << 10, 64 << 30);
         within!(log.open_timeout_ms, 100, 3_600_000);
         within!(log.force_timeout_ms, 100, 3_600_000);
         within!(log.checkpoint_records, 1, 10_000_000);

@@ -15,6 +15,8 @@
 //! | `outbox`, `answers` | queue outgoing frames: for a participant; for a stream of callers |
 //! | `refusal` | builds the gRPC status of every refusal |
 //! | `archive` | keeps finished outcomes, found by the caller's id or, through `attempts`, by xid |
+//! | `feed` | keeps events from the request to the end of their retention, and consumers' positions and dead letters |
+//! | `grpc::events`, `grpc::subscription`, `grpc::feed_orders` | serve EventService; stream the feed to one subscriber; check operators' orders about consumers |
 //! | `damage` | tracks archived outcomes that do not decode; unrelated to heuristic damage |
 //! | `unconfirmed` | tracks the aborts that participants have not confirmed; defines `Reported`, a transaction as callers and operators see it |
 //! | `needs` | finds what needs an operator |
@@ -37,6 +39,7 @@ mod damage;
 mod driver;
 mod error;
 mod etag;
+mod feed;
 mod grpc;
 mod monitor;
 mod needs;

@@ -5,6 +5,7 @@ use covenant_rules::coordinator::{AlarmCode, ParticipantView};
 
 use crate::clock::unix_millis;
 use crate::driver::{Driver, Handle, Phase, TOO_LONG_MS};
+use crate::feed::ConsumerView;
 use crate::needs::{self, Needs};
 use crate::refusal::disk_full_text;
 use crate::tally::{ABORTS, MESSAGES, REFUSALS, Tally};
@@ -61,6 +62,7 @@ fn measure(mut report: Report, phase: Phase, driver: &mut Driver) -> Report {
     check(&mut report, phase, driver);
     transactions(&mut report, driver, &needs);
     participants(&mut report, driver, &views);
+    feed(&mut report, driver);
     tally(&mut report, &driver.tally);
     if let Some(traced) = &driver.traced {
         let help = covenant_trace::Figures::HELP;
@@ -143,6 +145,39 @@ fn participants(report: &mut Report, driver: &Driver, views: &[ParticipantView])
     let help = "Branches whose ABORT is decided and not confirmed: they may still hold what they reserved.";
     sums("covenant_unconfirmed_aborts", help, &|one| {
         driver.unconfirmed.count(&one.name)
+    });
+}
+
+fn feed(report: &mut Report, driver: &Driver) {
+    let feed = driver.feed.view(unix_millis());
+    let help = "Events of committed transactions, each once, since the log began.";
+    report.counter("covenant_events", help, feed.newest);
+    report.gauge(
+        "covenant_feed_bytes",
+        "The size of the events that are kept.",
+        feed.bytes as f64,
+    );
+    let mut gauges = |name, help, value: fn(&ConsumerView) -> Option<f64>| {
+        let values = feed
+            .consumers
+            .iter()
+            .filter_map(|one| Some((&*one.name, value(one)?)));
+        report.gauges(name, help, "consumer", values);
+    };
+    let help = "Events that the consumer has not acknowledged.";
+    gauges("covenant_consumer_lag", help, |one| Some(one.lag as f64));
+    let help = "When the oldest of them was decided, in Unix time; absent without any.";
+    gauges("covenant_consumer_oldest_timestamp_seconds", help, |one| {
+        Some(one.oldest_unacknowledged?.seconds as f64)
+    });
+    let help =
+        "The share of the retention that the oldest of them has used; at 1 events are lost to the consumer.";
+    gauges("covenant_consumer_retention_used_ratio", help, |one| {
+        Some(one.retention_used)
+    });
+    let help = "Events that the consumer has put aside.";
+    gauges("covenant_consumer_dead_letters", help, |one| {
+        Some(one.dead_letters as f64)
     });
 }
 

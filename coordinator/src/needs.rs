@@ -13,7 +13,7 @@ use crate::refusal::disk_full_text;
 const MAX_NEEDS: usize = 100;
 
 /// The stable codes; each has an entry in the runbook.
-const CODES: [&str; 15] = [
+const CODES: [&str; 18] = [
     "SUSPECT",
     "SUSPECT_CLEARED",
     "DISK_FULL",
@@ -29,6 +29,9 @@ const CODES: [&str; 15] = [
     "LINEAGE_CHANGED",
     "DRAINED",
     "RETRIES_PAUSED",
+    "CONSUMER_BEHIND",
+    "EVENTS_EXPIRED",
+    "DEAD_LETTERS",
 ];
 
 pub(crate) struct Need {
@@ -59,6 +62,7 @@ impl Needs {
         for participant in participants {
             needs.of_participant(driver, participant, now, too_long_ms);
         }
+        needs.of_consumers(driver, now);
         needs
     }
 
@@ -90,6 +94,28 @@ impl Needs {
         if let count @ 1.. = quarantined(driver) {
             let detail = format!("{count} stored records do not decode; what they may be about is UNKNOWN");
             add("QUARANTINED", &detail);
+        }
+    }
+
+    fn of_consumers(&mut self, driver: &Driver, now: UnixMillis) {
+        for one in driver.feed.view(now).consumers {
+            let mut add =
+                |code, what: String| self.add(code, &format!("consumer {} {what}", one.name), None, None);
+            if one.missed > 0 {
+                add(
+                    "EVENTS_EXPIRED",
+                    format!("missed {} events that are no longer kept", one.missed),
+                );
+            } else if one.retention_used >= 0.5 {
+                let (lag, percent) = (one.lag, 100.0 * one.retention_used);
+                add(
+                    "CONSUMER_BEHIND",
+                    format!("is {lag} events behind, {percent:.0}% of the retention"),
+                );
+            }
+            if one.dead_letters > 0 {
+                add("DEAD_LETTERS", format!("has {} dead letters", one.dead_letters));
+            }
         }
     }
 

@@ -14,12 +14,14 @@ use covenant_journal::{
 };
 use covenant_rules::coordinator::{Effect, Identity};
 use covenant_rules::{Coordinator, Lineage, Quarantined, Record, TransactionId, Xid};
+use prost::Message;
 use tokio::time::Instant;
 
 use crate::archive::OutcomeArchive;
 use crate::clock::unix_millis;
 use crate::crash::Crash;
 use crate::damage::MAX_QUARANTINED;
+use crate::feed::{CONSUMER_KIND, CommitEvents, Feed};
 use crate::{Config, Error};
 
 /// Quarantined bytes are carried on in pieces of this size.
@@ -34,6 +36,7 @@ pub(crate) struct Recovered {
     /// From where the machine counts its time.
     pub(crate) started: Instant,
     pub(crate) archive: OutcomeArchive,
+    pub(crate) feed: Feed,
     /// Records replayed, and what the start did on disk.
     pub(crate) replayed: u64,
     pub(crate) checkpoint: u64,
@@ -63,7 +66,7 @@ pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error
         quarantined: archive.damage().shown().cloned().collect(),
     };
     // One record at a time: a log of millions must not stand in memory as a whole.
-    let mut reader = Reader::new(opened.replay);
+    let mut reader = Reader::new(opened.replay, &opened.journal);
     let (machine, effects) = Coordinator::recover(config.limits(), identity, &mut reader, last);
     if let Some(failed) = reader.failed {
         return Err(failed);
@@ -82,15 +85,17 @@ pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error
         effects,
         started,
         archive,
+        feed: reader.feed,
         replayed: reader.replayed,
         checkpoint,
         report: opened.report,
     })
 }
 
-/// The records of a replay, decoded or quarantined; it ends early when it fails.
+/// The records of a replay, decoded or quarantined; it ends early when it fails. Events and consumers go to the feed.
 pub(crate) struct Reader {
     replay: Replay,
+    pub(crate) feed: Feed,
     /// Pieces of quarantined bytes that come next.
     pieces: VecDeque<Record>,
     replayed: u64,
@@ -100,8 +105,9 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(replay: Replay) -> Self {
+    pub(crate) fn new(replay: Replay, journal: &Journal) -> Self {
         Self {
+            feed: Feed::new(journal),
             replay,
             pieces: VecDeque::new(),
             replayed: 0,
@@ -124,6 +130,9 @@ impl Reader {
             self.failed = Some(Error::TooManyQuarantined { found, bound });
             return;
         }
+        if lsns.is_some() {
+            self.feed.replay_damaged(head.map(|head| head.kind));
+        }
         let xid = head.and_then(|head| head.xid.as_ref()).map(Xid::from_bytes);
         let shown = head.and_then(|head| head.transaction_id.as_deref());
         let transaction_id = shown.and_then(|id| TransactionId::new(id).ok());
@@ -143,16 +152,26 @@ impl Reader {
         self.pieces.extend(rest.chunks(QUARANTINE_PIECE_BYTES).map(piece));
     }
 
+    fn read(&mut self, head: &Head, payload: &[u8]) -> Result<Option<Record>, Box<dyn std::error::Error>> {
+        if head.kind == CONSUMER_KIND {
+            self.feed.replay_consumer(payload)?;
+            return Ok(None);
+        }
+        let xid = head.xid.as_ref().map(Xid::from_bytes);
+        let record = record::decode(head.kind, xid, head.transaction_id.as_deref(), payload)?;
+        if let Record::Commit(outcome) = &record {
+            self.feed.replay_commit(outcome, payload)?;
+        }
+        Ok(Some(record))
+    }
+
     fn decode(&mut self, replayed: Replayed) -> Option<Record> {
         let lsns = replayed.lsns.as_ref();
         match replayed.record {
-            Ok(Envelope { head, payload }) => {
-                let xid = head.xid.as_ref().map(Xid::from_bytes);
-                match record::decode(head.kind, xid, head.transaction_id.as_deref(), &payload) {
-                    Ok(record) => return Some(record),
-                    Err(why) => self.quarantine(lsns, Some(&head), &payload, &why.to_string()),
-                }
-            }
+            Ok(Envelope { head, payload }) => match self.read(&head, &payload) {
+                Ok(record) => return record,
+                Err(why) => self.quarantine(lsns, Some(&head), &payload, &why.to_string()),
+            },
             Err(Damaged { head, bytes, why, .. }) => self.quarantine(lsns, head.as_ref(), &bytes, why),
         }
         None
@@ -170,7 +189,11 @@ impl Iterator for Reader {
             if self.failed.is_some() {
                 return None;
             }
-            match self.replay.next()? {
+            let Some(next) = self.replay.next() else {
+                self.feed.replayed();
+                return None;
+            };
+            match next {
                 Ok(replayed) => {
                     self.replayed += 1;
                     if let Some(record) = self.decode(replayed) {
@@ -185,8 +208,16 @@ impl Iterator for Reader {
 }
 
 /// Puts a record behind those that are to be handed to the journal.
-pub(crate) fn push_record(records: &mut Records, record: &Record, force: bool) {
-    let (kind, payload) = record::encode(record);
+pub(crate) fn push_record(
+    records: &mut Records,
+    record: &Record,
+    force: bool,
+    events: Option<&CommitEvents>,
+) {
+    let (kind, mut payload) = record::encode(record);
+    if let Some(events) = events {
+        payload.extend(events.encode_to_vec());
+    }
     let xid = record.xid().map(|xid| xid.to_bytes());
     let head = HeadRef {
         kind,
@@ -225,7 +256,7 @@ mod tests {
         opened.journal.close().unwrap();
         drop(opened);
         let opened = Journal::open_image(image, Options::new("test")).unwrap();
-        Reader::new(opened.replay).collect()
+        Reader::new(opened.replay, &opened.journal).collect()
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub(crate) fn by_machine(why: Refusal) -> Status {
             new(Code::Unavailable, "RECOVERING", message)
         }
         Refusal::OtherContent => {
-            let message = "this transaction id is known with other branches or operations; use a new id for new content";
+            let message = "this transaction id is known with other branches or operations or events; use a new id for new content";
             new(Code::AlreadyExists, "OTHER_CONTENT", message)
         }
         Refusal::CreatedAhead {

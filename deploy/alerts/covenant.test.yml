@@ -23,6 +23,32 @@ tests:
           - exp_labels: { severity: page, job: covenant-ledger, instance: a }
             exp_annotations: { summary: "a started 4 times within 15 minutes" }
 
+  - name: a consumer that does not keep up
+    interval: 1m
+    input_series:
+      - { series: 'covenant_consumer_oldest_timestamp_seconds{consumer="c"}', values: "0x20" }
+      - { series: 'covenant_consumer_retention_used_ratio{consumer="c"}', values: "0 0.4 0.5" }
+      - { series: 'covenant_consumer_dead_letters{consumer="c"}', values: "0 0 2" }
+    alert_rule_test:
+      - { alertname: CovenantConsumerBehind, eval_time: 15m }
+      - alertname: CovenantConsumerBehind
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { severity: warning, consumer: c }
+            exp_annotations: { summary: "An event has waited for the consumer c for more than 15 minutes" }
+      - { alertname: CovenantEventsExpiring, eval_time: 1m }
+      - alertname: CovenantEventsExpiring
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: page, consumer: c }
+            exp_annotations: { summary: "The consumer c is behind by 50% of what the feed keeps" }
+      - { alertname: CovenantDeadLetters, eval_time: 1m }
+      - alertname: CovenantDeadLetters
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, consumer: c }
+            exp_annotations: { summary: "The consumer c has put 2 events aside" }
+
   - name: a process that does no work
     interval: 1m
     input_series:

@@ -82,6 +82,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses transactions because a bound is reached"
 
+      - alert: CovenantConsumerBehind
+        expr: time() - covenant_consumer_oldest_timestamp_seconds > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "An event has waited for the consumer {{ $labels.consumer }} for more than 15 minutes"
+
+      - alert: CovenantEventsExpiring
+        expr: covenant_consumer_retention_used_ratio >= 0.5
+        labels: { severity: page }
+        annotations:
+          summary: "The consumer {{ $labels.consumer }} is behind by {{ $value | humanizePercentage }} of what the feed keeps"
+
+      - alert: CovenantDeadLetters
+        expr: covenant_consumer_dead_letters > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The consumer {{ $labels.consumer }} has put {{ $value }} events aside"
+
       - alert: CovenantClock
         expr: |
           rate(covenant_refused_calls_total{reason="CREATED_AHEAD"}[5m]) > 0

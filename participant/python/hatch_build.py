@@ -18,6 +18,7 @@ PROTO_FILES = [
     "v1/participant.proto",
     "v1/participant_admin.proto",
     "v1/transaction.proto",
+    "v1/event.proto",
     "ledger/v1/ledger.proto",
 ]
 

@@ -39,5 +39,5 @@ pub use handle::{AgedBranch, BranchPage, Handle, InDoubtBranch, InDoubtList, Joi
 pub use logged::{Logged, Position};
 pub use monitor::Monitor;
 pub use participant::Participant;
-pub use resource::{InDoubt, Resource};
+pub use resource::{Event, InDoubt, Resource};
 pub use tally::Figures;

@@ -5,6 +5,7 @@
 //! the [`Resource`], and a call that completed *is* the durable event. The driver decides when to call; the
 //! rules ([`covenant_rules::Participant`]) decide what.
 
+pub use covenant_proto::v1::Event;
 use covenant_rules::participant::{Branch, Recovered};
 use covenant_rules::{Decision, Floor, Lineage, Operator, TransactionId, Vote, Xid};
 
@@ -76,6 +77,15 @@ pub trait Resource: Send + Sync + 'static {
 
     /// Validates, holds, appends PREPARED, forces it; or says NO or READ_ONLY (P2, P4, P5, P6, RC14).
     fn prepare(&self, branch: Branch) -> impl Future<Output = Result<Vote, Error>> + Send;
+
+    /// The events that go with the YES of a prepared branch; they are published if the transaction commits. None by default.
+    ///
+    /// It is called for every YES, also for one repeated after a restart, and must not block. So make them only from what
+    /// PREPARED holds: the operation, and whatever else `prepare` forced. Events beyond the bounds of [`Event`] abort the
+    /// transaction with `INVALID_EVENTS`.
+    fn events(&self, _xid: Xid, _operation: &[u8]) -> Vec<Event> {
+        Vec::new()
+    }
 
     /// Applies a prepared branch; completes when effect and COMMITTED are durable (P12, P15).
     fn commit(&self, xid: Xid) -> impl Future<Output = Result<(), Error>> + Send;

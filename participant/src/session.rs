@@ -12,7 +12,7 @@ use covenant_codec::{FRAME_OVERHEAD_BYTES, MAX_FRAME_BYTES, frame::Welcome};
 use covenant_fault::metered::{Meter, MeteredConnector, frame_bytes};
 use covenant_proto::frames::fitting;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
-use covenant_proto::v1::{JoinRequest, JoinResponse};
+use covenant_proto::v1::{self, JoinRequest, JoinResponse, participant_message::Content};
 use covenant_rules::participant::Event;
 use covenant_rules::{Hello, ToCoordinator, Xid};
 use prost::Message;
@@ -30,9 +30,16 @@ use crate::config::{DIAL_TIMEOUT_MS, OUTGOING_FRAMES};
 const MAX_RELEASED: usize = 1_024;
 const RELEASED_BYTES: usize = 64;
 
+/// A message, and the events that go with it if it is a YES.
+pub(crate) type Outgoing = (ToCoordinator, Vec<v1::Event>);
+
+/// The most bytes of tags and lengths that an event adds to a frame.
+const EVENT_OVERHEAD_BYTES: usize = 8;
+
 /// A session that is up.
 pub(crate) struct Session {
     pub(crate) welcome: Welcome,
+    takes_events: bool,
     /// The frame that brought the Welcome: it may carry more.
     pub(crate) first: Option<JoinResponse>,
     pub(crate) inbound: Streaming<JoinResponse>,
@@ -74,10 +81,12 @@ async fn join(endpoint: Endpoint, hello: Hello) -> Result<Session, Error> {
     let first = inbound.message().await.map_err(Error::Status)?;
     let first = first.ok_or(Error::Ended)?;
     let welcome = first.welcome.as_ref().ok_or(Error::NoWelcome)?;
+    let takes_events = welcome.takes_events;
     let welcome = frame::from_welcome(welcome).map_err(Error::Frame)?;
     let meter = connector.meter();
     Ok(Session {
         welcome,
+        takes_events,
         first: Some(first),
         inbound,
         outbound: PollSender::new(outbound),
@@ -94,15 +103,33 @@ impl Session {
         self.outbound.send_item(frame).map_err(|_| Error::Ended)
     }
 
+    pub(crate) fn can_send(&self, events: &[v1::Event]) -> Result<(), String> {
+        if !events.is_empty() && !self.takes_events {
+            return Err("the coordinator is too old to publish events; upgrade it".to_owned());
+        }
+        covenant_proto::events::check(events)
+    }
+
     /// Takes the messages of one frame off the queue: those that fit, and none after one that `ends` it.
     pub(crate) fn next_frame(
         &self,
-        queue: &mut VecDeque<ToCoordinator>,
-        ends: impl FnMut(&ToCoordinator) -> bool,
+        queue: &mut VecDeque<Outgoing>,
+        mut ends: impl FnMut(&ToCoordinator) -> bool,
     ) -> JoinRequest {
-        let (fit, _) = fitting(queue.iter().map(frame::to_coordinator_bytes), self.room());
-        let count = queue.iter().take(fit).position(ends).map_or(fit, |last| last + 1);
-        let messages = queue.drain(..count).map(|one| frame::to_coordinator(&one));
+        let sizes = queue.iter().map(|(message, events)| {
+            let events = events.iter().map(|one| one.encoded_len() + EVENT_OVERHEAD_BYTES);
+            frame::to_coordinator_bytes(message) + events.sum::<usize>()
+        });
+        let (fit, _) = fitting(sizes, self.room());
+        let last = queue.iter().take(fit).position(|(message, _)| ends(message));
+        let count = last.map_or(fit, |last| last + 1);
+        let messages = queue.drain(..count).map(|(message, events)| {
+            let mut wire = frame::to_coordinator(&message);
+            if let Some(Content::Vote(vote)) = &mut wire.content {
+                vote.events = events;
+            }
+            wire
+        });
         JoinRequest {
             messages: messages.collect(),
             ..JoinRequest::default()

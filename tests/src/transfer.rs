@@ -115,7 +115,14 @@ pub fn assert_branch(ledger: &str, account: &str, at_least: i64) -> Branch {
         currency: CURRENCY.to_owned(),
     };
     let (legs, assertions) = (Vec::new(), vec![assertion]);
-    branch(ledger, Operation { legs, assertions })
+    branch(
+        ledger,
+        Operation {
+            legs,
+            assertions,
+            ..Operation::default()
+        },
+    )
 }
 
 /// A debit or credit of one account.

@@ -183,3 +183,13 @@ async fn comparison() -> Result<Value> {
     ensure!(compared.number("record_sizes.prepared")? >= 20.0);
     Ok(compared)
 }
+
+#[tokio::test]
+async fn a_bench_with_events_gets_one_for_each_commit() -> Result<()> {
+    let bench = covenant("bench --events --duration 200ms --warm-up 100ms --aborts 20 --accounts 9");
+    let report = bench.json(0).await?;
+    for figure in ["events", "with_event_to_plain", "feed_to_plain"] {
+        ensure!(report.number(figure)? > 0.0, "{report}");
+    }
+    Ok(())
+}

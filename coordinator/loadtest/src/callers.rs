@@ -90,9 +90,12 @@ pub(crate) async fn run_job(name: &str, job: Job) -> Result<(), Failure> {
     let execute = move |number: u64, start: Instant| {
         let (clients, tally) = (Arc::clone(&clients), Arc::clone(&shared));
         let (intent, transaction) = workload.transaction(&name, number);
+        let workload = Arc::clone(&workload);
         async move {
             let client = &clients[number as usize % CONNECTIONS];
-            let outcome = client.execute(&transaction, PATIENCE).await;
+            let outcome = client
+                .execute_with_events(&transaction, workload.events(number), PATIENCE)
+                .await;
             let latency = start.elapsed();
             lock(&tally).record(intent, outcome, latency);
         }

@@ -7,6 +7,7 @@
 
 mod callers;
 mod compare;
+mod events;
 mod floor;
 mod options;
 mod pace;
@@ -20,6 +21,7 @@ mod workload;
 use covenant_kit::exit::Failure;
 
 pub use compare::{Comparison, compare};
+pub use events::measure_events;
 pub use options::Options;
 pub use report::{Report, measure};
 

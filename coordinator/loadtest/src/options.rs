@@ -57,6 +57,8 @@ pub(crate) struct Load {
     /// The random seed: the same seed gives the same load.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
+    #[arg(skip)]
+    pub(crate) with_event: bool,
 }
 
 fn within(text: &str, least: f64, most: f64) -> Result<f64, String> {

@@ -3,7 +3,7 @@
 //! The first ledger pays and every other one receives 1, so the outcomes alone say how much money must have moved.
 
 use bytes::Bytes;
-use covenant_client::{Branch, Transaction, Wait, unix_now};
+use covenant_client::{Branch, Event, Transaction, Wait, unix_now};
 use covenant_kit::operation;
 use fastrand::Rng;
 
@@ -32,6 +32,8 @@ pub(crate) struct Workload {
     weights: Vec<f64>,
     /// The usual debit and credit of each account, encoded once to keep the callers cheap.
     usual: Vec<[Bytes; 2]>,
+    /// Likewise one event for each account, if the load has events.
+    events: Vec<Event>,
 }
 
 impl Workload {
@@ -41,12 +43,25 @@ impl Workload {
             Some(*sum)
         });
         let usual = |number| [post(number, 1 - ledgers.len() as i64), post(number, 1)];
+        let event = |number| {
+            let [from, to] = [0, 1].map(|at| format!("{}/{}", ledgers[at], account(number)));
+            operation::transfer_completed(&from, &to, 1, CURRENCY)
+        };
         Self {
+            events: (0..load.accounts as usize)
+                .filter(|_| load.with_event)
+                .map(event)
+                .collect(),
             weights: weights.collect(),
             usual: (0..load.accounts as usize).map(usual).collect(),
             load,
             ledgers,
         }
+    }
+
+    pub(crate) fn events(&self, number: u64) -> &[Event] {
+        let at = (number % u64::from(self.load.accounts)) as usize;
+        self.events.get(at..=at).unwrap_or_default()
     }
 
     pub(crate) fn transaction(&self, prefix: &str, number: u64) -> (Intent, Transaction) {

@@ -73,7 +73,7 @@ impl Driver {
         if let Record::Abort(outcome) = record {
             self.unconfirmed.track(outcome, None);
         }
-        push_record(&mut self.records, record, force);
+        push_record(&mut self.records, record, force, self.feed.appended(lsn, record));
         if record.by().is_some()
             && let Some(order) = self.audit_entry.take()
         {

@@ -72,9 +72,12 @@ impl Caller {
     }
 }
 
+/// A request for the machine, and its encoded events.
+pub(crate) type ExecuteCall = (Execute, Vec<bytes::Bytes>);
+
 pub(crate) enum Call {
     /// The hot path, which allocates nothing.
-    Execute(Execute, Caller),
+    Execute(ExecuteCall, Caller),
     Other(Box<dyn FnOnce(&mut Driver) + Send>),
 }
 
@@ -160,7 +163,7 @@ impl Handle {
         pending.wait().await
     }
 
-    pub(crate) fn execute(&self, execute: Execute, caller: Caller) {
+    pub(crate) fn execute(&self, execute: ExecuteCall, caller: Caller) {
         match self.reserve() {
             Ok(place) => place.send(Call::Execute(execute, caller)),
             Err(status) => caller.answer(Err(status)),

@@ -12,6 +12,7 @@
 //! as one batch, and releases all sends for one participant together.
 
 mod effects;
+mod events;
 mod handle;
 mod orders;
 mod requests;
@@ -34,12 +35,13 @@ use tonic::Status;
 use crate::archive::OutcomeArchive;
 use crate::clock::unix_millis;
 use crate::crash::Crash;
+use crate::feed::Feed;
 use crate::recovery::{Recovered, push_record};
 use crate::tally::Tally;
 use crate::unconfirmed::UnconfirmedAborts;
 use crate::{Config, Error};
 use handle::{Call, Inputs};
-pub(crate) use handle::{Caller, Handle, MAX_WATCH_LAG, Pending, Phase, channel};
+pub(crate) use handle::{Caller, ExecuteCall, Handle, MAX_WATCH_LAG, Pending, Phase, channel};
 pub(crate) use sessions::{FromSession, Session};
 pub use stopping::Unfinished;
 use traced::Traced;
@@ -70,6 +72,7 @@ enum Line {
 pub(crate) struct Driver {
     pub(crate) machine: Coordinator,
     pub(crate) archive: OutcomeArchive,
+    pub(crate) feed: Feed,
     pub(crate) journal: Journal,
     pub(crate) sessions: HashMap<SessionId, Session>,
     /// When and how the last session of each known participant failed.
@@ -122,6 +125,7 @@ impl Driver {
         Self {
             machine: recovered.machine,
             archive: recovered.archive,
+            feed: recovered.feed.retaining(config.events.clone()),
             journal: recovered.journal,
             crash,
             crashing: None,
@@ -178,6 +182,7 @@ impl Driver {
                     // The journal outlives the loop.
                     if changed.is_err() { break; }
                     let lsn = *durable.borrow_and_update();
+                    self.feed.durable(lsn);
                     self.step(Event::Durable(lsn));
                 }
                 taken = self.inputs.frames.recv_many(&mut frames, MAX_ROUND) => {
@@ -188,7 +193,7 @@ impl Driver {
                     if taken == 0 { break; }
                     for call in calls.drain(..) {
                         match call {
-                            Call::Execute(execute, caller) => self.execute(execute, caller),
+                            Call::Execute(call, caller) => self.execute(call, caller),
                             Call::Other(work) => work(&mut self),
                         }
                     }
@@ -228,6 +233,7 @@ impl Driver {
     fn every_second(&mut self) {
         let wall = unix_millis();
         self.complain_of_clock(wall);
+        self.feed.store.expire(wall);
         self.update_participants(wall);
         self.settle_delivered_aborts(wall);
         if self.machine.is_serving() {
@@ -296,7 +302,7 @@ impl Driver {
         self.archive.checkpointed(status.archive_end);
         let mut records = Records::new();
         for record in self.machine.fold().records() {
-            push_record(&mut records, &record, false);
+            push_record(&mut records, &record, false, None);
         }
         let (archive, archive_drop_before) = self.archive.checkpoint();
         let lsn = self.machine.position();
@@ -306,12 +312,14 @@ impl Driver {
             outcomes = archive.len(),
             "checkpoint"
         );
-        Ok(self.journal.checkpoint(Checkpoint {
+        let feed = self.feed.checkpoint(&mut records);
+        let checkpoint = Checkpoint {
             lsn,
             records,
             archive,
             archive_drop_before,
-        })?)
+        };
+        Ok(self.journal.checkpoint_with_feed(checkpoint, feed)?)
     }
 }
 

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use covenant_fault::CrashPoint;
-use covenant_rules::coordinator::{Event, Execute, Reply, RequestId};
+use covenant_rules::coordinator::{Event, Reply, RequestId};
 use covenant_rules::{AbortReason, Outcome, TransactionId, UnixMillis, Xid};
 use tonic::Status;
 
 use super::Driver;
-use super::handle::{Caller, Pending};
+use super::handle::{Caller, ExecuteCall, Pending};
 use crate::archive::Found;
 use crate::unconfirmed::Reported;
 use crate::{Error, refusal};
 
 impl Driver {
-    pub(super) fn execute(&mut self, mut execute: Execute, caller: Caller) {
-        let known = match self.admit(&execute.transaction_id) {
+    pub(super) fn execute(&mut self, (mut execute, events): ExecuteCall, caller: Caller) {
+        let has_room = self.feed.undecided.admit(&events);
+        let known = match has_room.and_then(|()| self.admit(&execute.transaction_id)) {
             Ok(known) => known,
             Err(status) => return caller.answer(Err(status)),
         };
@@ -23,11 +24,20 @@ impl Driver {
         if let Some(traced) = &mut self.traced {
             traced.called(request, &mut execute);
         }
+        let before =
+            (!events.is_empty()).then(|| (execute.transaction_id.clone(), self.machine.in_progress()));
         self.step(Event::Execute {
             request,
             execute,
             known,
         });
+        // A repeat, and a request that is refused, begin nothing.
+        if let Some((id, running)) = before
+            && self.machine.in_progress() > running
+            && let Some(xid) = self.machine.attempt_of(&id)
+        {
+            self.feed.undecided.begin(xid, events);
+        }
     }
 
     /// Checks that new work is taken, and returns the archived outcome of the id, if it has one.
@@ -35,6 +45,14 @@ impl Driver {
         if self.stop_at.is_some() {
             return Err(refusal::stopping());
         }
+        self.check_room()?;
+        self.crash.at(CrashPoint::CExecuteReceived, Some(id.as_str()));
+        self.detach_gone_callers(id);
+        self.checked(self.archive.by_id(id))
+    }
+
+    /// Refuses new records while the log is behind or the disk is full.
+    pub(crate) fn check_room(&self) -> Result<(), Status> {
         if self.journal.is_backlogged() {
             let bound = covenant_journal::limits::MAX_BACKLOG_BYTES;
             let what = "the log does not keep up";
@@ -43,9 +61,7 @@ impl Driver {
         if self.room.is_full() {
             return Err(refusal::disk_full(self.room.path()));
         }
-        self.crash.at(CrashPoint::CExecuteReceived, Some(id.as_str()));
-        self.detach_gone_callers(id);
-        self.checked(self.archive.by_id(id))
+        Ok(())
     }
 
     /// What is known of an id now (section 7).

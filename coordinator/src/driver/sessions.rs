@@ -30,8 +30,8 @@ pub(crate) struct Session {
 /// What the task that reads a session tells the loop.
 pub(crate) enum FromSession {
     Joined(Box<(Hello, Session)>),
-    /// Messages, and the attempts whose ABORT is confirmed.
-    Frame(Vec<ToCoordinator>, Vec<Xid>),
+    /// Messages, each with its events, and the attempts whose ABORT is confirmed.
+    Frame(Vec<(ToCoordinator, Vec<crate::feed::Event>)>, Vec<Xid>),
     Left(Option<Status>),
 }
 
@@ -45,7 +45,10 @@ impl Driver {
             }
             FromSession::Frame(messages, released) => {
                 self.tally.received += messages.len() as u64;
-                for message in messages {
+                for (message, events) in messages {
+                    if !events.is_empty() {
+                        self.take_events(session, &message, &events);
+                    }
                     if self.message(session, message).is_err() {
                         return;
                     }

@@ -15,11 +15,13 @@ use prost_types::{Duration, Timestamp};
 use tonic::Status;
 
 use crate::clock::{timestamp, unix_millis};
+use crate::driver::ExecuteCall;
+use crate::feed;
 use crate::refusal::invalid;
 use crate::unconfirmed::Reported;
 
 /// A caller's Execute, within all bounds.
-pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<Execute, Status> {
+pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<ExecuteCall, Status> {
     let transaction_id = transaction_id(&request.transaction_id)?;
     let missing = || invalid("created", "it is required: the caller's first time for this id");
     let created = created(request.created)?.ok_or_else(missing)?;
@@ -31,15 +33,17 @@ pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<Ex
     let timeout_ms = timeout(request.timeout, limits)?;
     let branches = branches(request.branches, limits)?;
     let fingerprint = fingerprint(branches.iter().map(|(name, operation)| (name, &**operation)));
-    Ok(Execute {
+    let events = feed::encode(&request.events).map_err(|why| invalid("events", why))?;
+    let execute = Execute {
         transaction_id,
         created,
-        fingerprint,
+        fingerprint: covenant_codec::fingerprint_with_events(fingerprint, &events),
         branches,
         timeout_ms,
         wait,
         trace: trace::from_context(request.trace.as_ref()),
-    })
+    };
+    Ok((execute, events))
 }
 
 /// Participants with their operations, sorted.

@@ -5,6 +5,8 @@
 mod connections;
 mod consequences;
 mod convert;
+mod events;
+mod feed_orders;
 mod listing;
 mod many;
 mod operator;
@@ -13,6 +15,7 @@ mod orders;
 mod page;
 mod partial_messages;
 mod participant;
+mod subscription;
 mod transaction;
 mod unread_pages;
 
@@ -101,6 +104,7 @@ pub(crate) async fn serve(
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions.max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(participants)
+        .add_service(events::service(handle.clone()))
         .add_service(OperatorServiceServer::new(operator::OperatorApi { handle }))
         .serve_with_incoming_shutdown(connections, stopped.map(drop));
     Ok(server.await?)
@@ -116,6 +120,7 @@ async fn set_health(reporter: &HealthReporter, phase: Phase) {
         "covenant.v1.TransactionService",
         "covenant.v1.ParticipantService",
         "covenant.v1.OperatorService",
+        "covenant.v1.EventService",
     ] {
         reporter.set_service_status(service, status).await;
     }

@@ -61,6 +61,7 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         joined: participants.iter().filter(|one| one.session.is_some()).count() as u64,
         participants: participants.len() as u64,
         needs: listed.collect(),
+        consumers: driver.feed.view(crate::clock::unix_millis()).consumers,
         total_needs: needs.by_code.values().sum::<usize>() as u64,
         etag: etag::of_server(machine),
         store: driver.store.clone(),

@@ -26,10 +26,7 @@ pub(super) fn operate(
     driver: &mut Driver,
     request: v1::OperateRequest,
 ) -> Result<(Vec<v1::Consequence>, Option<Pending<()>>), Status> {
-    let by = Operator {
-        who: words_of("actor", &request.actor, MAX_OPERATOR_WHO_BYTES)?,
-        why: words_of("reason", &request.reason, MAX_OPERATOR_WHY_BYTES)?,
-    };
+    let by = operator(&request.actor, &request.reason)?;
     if request.etag.is_empty() && !request.validate_only {
         let why = "it is required: the etag of the state that you looked at";
         return Err(invalid("etag", why));
@@ -46,6 +43,13 @@ pub(super) fn operate(
     let consequences = consequences::of(&driver.machine, &order);
     let result = (!request.validate_only).then(|| driver.operate(order, by));
     Ok((consequences, result))
+}
+
+pub(super) fn operator(actor: &str, reason: &str) -> Result<Operator, Status> {
+    Ok(Operator {
+        who: words_of("actor", actor, MAX_OPERATOR_WHO_BYTES)?,
+        why: words_of("reason", reason, MAX_OPERATOR_WHY_BYTES)?,
+    })
 }
 
 /// A text that must say something, within its bound.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use covenant_codec::{frame, ids};
 use covenant_fault::metered::{Meter, MeterInfo};
 use covenant_proto::frames::FrameStream;
-use covenant_proto::v1::JoinRequest;
 use covenant_proto::v1::participant_service_server::ParticipantService;
+use covenant_proto::v1::{JoinRequest, participant_message::Content};
 use covenant_rules::Lineage;
 use covenant_rules::coordinator::{JoinRefusal, SessionId};
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -117,7 +117,13 @@ impl Reader {
             if request.hello.is_some() {
                 return Err(invalid("hello", "a session says it once"));
             }
-            let messages = request.messages.into_iter().map(frame::from_participant);
+            let messages = request.messages.into_iter().map(|mut message| {
+                let events = match &mut message.content {
+                    Some(Content::Vote(vote)) => std::mem::take(&mut vote.events),
+                    _ => Vec::new(),
+                };
+                Ok((frame::from_participant(message)?, events))
+            });
             let messages = messages.collect::<Result<_, _>>().map_err(bad_frame)?;
             if request.released.len() > MAX_RELEASED {
                 let count = request.released.len();

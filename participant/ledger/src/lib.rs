@@ -57,4 +57,4 @@ pub use record::Quarantined;
 pub use refusal::Refusal;
 pub use service::LedgerService;
 pub use store::{CHECKPOINT_BYTES, CHECKPOINT_RECORDS, Clock, Ledger, Options};
-pub use wire::{decode, encode};
+pub use wire::{decode, encode, posted_events};

@@ -9,7 +9,9 @@
 
 use std::pin::Pin;
 
-use covenant_participant::{Branch, Error, InDoubt, Logged, Position, Recovered, RecoveredBranch, Resource};
+use covenant_participant::{
+    Branch, Error, Event, InDoubt, Logged, Position, Recovered, RecoveredBranch, Resource,
+};
 use covenant_rules::participant::Identity;
 use covenant_rules::{Decision, Floor, Lineage, Lsn, Operator, Vote, Xid};
 
@@ -45,6 +47,10 @@ impl Resource for Ledger {
         let (vote, lsn) = voted.map_err(Error::resource)?.told();
         self.inner.wait_durable(lsn).await;
         Ok(vote)
+    }
+
+    fn events(&self, _xid: Xid, operation: &[u8]) -> Vec<Event> {
+        crate::wire::posted_events(operation)
     }
 
     async fn commit(&self, xid: Xid) -> Result<(), Error> {

@@ -4,6 +4,7 @@
 //! with a decoded operation whatever the balances are is found by [`Movements::of`].
 
 use covenant_proto::ledger::v1 as proto;
+use covenant_proto::v1::Event;
 use prost::Message;
 
 use crate::account::AccountName;
@@ -16,6 +17,31 @@ use crate::refusal::Refusal;
 /// A [`Refusal`] that holds whatever the balances are.
 pub(crate) fn movements(payload: &[u8]) -> Result<Movements, Refusal> {
     Movements::of(&decode(payload)?)
+}
+
+/// What an encoded operation posts to customers' accounts, as events, if it asks for them.
+#[must_use]
+pub fn posted_events(payload: &[u8]) -> Vec<Event> {
+    /// Only this field of an operation: every YES looks at it, and the legs would cost allocations.
+    #[derive(Message)]
+    struct Asks(#[prost(bool, tag = "3")] bool);
+    if !matches!(Asks::decode(payload), Ok(Asks(true))) {
+        return Vec::new();
+    }
+    let all = movements(payload).unwrap_or_default().movements;
+    let customers = all.into_iter().filter(|one| !one.account.is_system());
+    let events = customers.map(|one| {
+        let (account, currency) = (one.account.to_string(), one.currency.as_str());
+        let data = serde_json::json!({"account": account, "amount": one.amount, "currency": currency});
+        Event {
+            r#type: "EntryPosted".to_owned(),
+            subject: account,
+            content_type: "application/json".to_owned(),
+            data: data.to_string().into(),
+            ..Event::default()
+        }
+    });
+    events.collect()
 }
 
 /// Reads a payload.
@@ -61,6 +87,7 @@ pub fn encode(operation: &Operation) -> Vec<u8> {
     };
     let legs = operation.legs.iter().map(leg).collect();
     proto::Operation {
+        emit_events: false,
         legs,
         assertions: operation.assertions.iter().map(assertion).collect(),
     }

@@ -292,6 +292,10 @@ fn ended(what: Decision, found: Decision) -> Result<(), SdkError> {
 }
 
 impl<W: Work> Resource for Postgres<W> {
+    fn events(&self, _xid: Xid, operation: &[u8]) -> Vec<covenant_participant::Event> {
+        self.0.branches.work.events(operation)
+    }
+
     async fn start(&self) -> Result<Recovered, SdkError> {
         Ok(self.recovered().await?)
     }

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use covenant_participant::Branch;
+use covenant_participant::{Branch, Event};
 use covenant_rules::{NoReason, UnixMillis};
 pub use deadpool_postgres::ClientWrapper as Connection;
 
@@ -70,6 +70,12 @@ pub trait Work: Send + Sync + 'static {
         connection: &Connection,
         branch: &Branch,
     ) -> impl Future<Output = Result<Answer, Error>> + Send;
+
+    /// The events that go with the YES for this operation: the same every time, without blocking. An event that depends on
+    /// rows belongs in an outbox instead, written by [`Work::perform`].
+    fn events(&self, _operation: &[u8]) -> Vec<Event> {
+        Vec::new()
+    }
 
     /// Ends what [`Work::hold`] took, after the branch has: once, in a short transaction of its own.
     ///

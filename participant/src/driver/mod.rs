@@ -26,7 +26,9 @@ use std::time::Duration;
 
 use covenant_fault::crash;
 use covenant_rules::participant::{AlarmCode, Effect, Event};
-use covenant_rules::{Backoff, Floor, Lineage, Millis, Participant, RepeatedLines, ToCoordinator};
+use covenant_rules::{
+    Backoff, Floor, Lineage, Millis, NoReason, Participant, RepeatedLines, ToCoordinator, Vote, Xid,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
 
@@ -49,7 +51,7 @@ pub(crate) struct Driver<R> {
     started: Instant,
     calls: Calls<R>,
     link: Link,
-    outgoing: VecDeque<ToCoordinator>,
+    outgoing: VecDeque<session::Outgoing>,
     aborts: UnconfirmedAborts,
     floors: BTreeMap<Lineage, Floor>,
     commands: mpsc::Receiver<Command>,
@@ -274,7 +276,8 @@ impl<R: Resource> Driver<R> {
     fn perform(&mut self, cx: &mut Context<'_>, effect: Effect) {
         match effect {
             Effect::Hello(hello) => self.link.dial(hello),
-            Effect::Send(message) => self.outgoing.push_back(message),
+            Effect::Send(ToCoordinator::Vote(xid, Vote::Yes)) => self.vote_yes(xid),
+            Effect::Send(message) => self.outgoing.push_back((message, Vec::new())),
             Effect::Prepare(branch) => self.calls.make(cx, Call::Prepare(branch)),
             Effect::Commit(xid) => self.calls.make(cx, Call::Commit(xid)),
             Effect::Abort(xid) => self.calls.make(cx, Call::Abort(xid)),
@@ -296,6 +299,23 @@ impl<R: Resource> Driver<R> {
                 }
             }
         }
+    }
+
+    /// A YES never leaves without its events. If they cannot go, NO leaves instead, and the branch stays prepared until
+    /// the coordinator has answered ABORT (E3).
+    fn vote_yes(&mut self, xid: Xid) {
+        // Without an operation the decision came in the same frame, and this vote counts no more.
+        let operation = self.machine.prepared_operation(xid);
+        let events = operation.map_or_else(Vec::new, |operation| self.resource.events(xid, operation));
+        let checked = self.link.session().map_or(Ok(()), |up| up.can_send(&events));
+        let Err(why) = checked else {
+            return self
+                .outgoing
+                .push_back((ToCoordinator::Vote(xid, Vote::Yes), events));
+        };
+        let no = ToCoordinator::Vote(xid, Vote::No(NoReason::new("INVALID_EVENTS", &why)));
+        self.outgoing
+            .extend([no, ToCoordinator::Inquire(xid)].map(|message| (message, Vec::new())));
     }
 
     /// Hands over what waits, as far as the connection has room for it now.

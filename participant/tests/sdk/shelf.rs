@@ -212,6 +212,21 @@ impl Resource for Shelf {
         Ok(vote)
     }
 
+    /// Adding 1,000 or more is news, with that many bytes of data.
+    fn events(&self, xid: Xid, _operation: &[u8]) -> Vec<covenant_participant::Event> {
+        let amount = self.holds.lock().unwrap().get(&xid).copied();
+        Vec::from_iter(
+            amount
+                .filter(|amount| *amount >= 1_000)
+                .map(|bytes| covenant_participant::Event {
+                    r#type: "Restocked".into(),
+                    subject: "shelf".into(),
+                    data: vec![0; bytes as usize].into(),
+                    ..Default::default()
+                }),
+        )
+    }
+
     async fn commit(&self, xid: Xid) -> Result<(), Error> {
         self.note("commit", xid)?;
         self.force().await;

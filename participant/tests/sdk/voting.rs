@@ -141,3 +141,25 @@ async fn an_abort_is_confirmed_only_after_the_resource_has_aborted() {
     }
     assert_eq!(session.released, [1]);
 }
+
+#[tokio::test]
+async fn e3_a_yes_never_leaves_without_its_events() {
+    let (shelf, _handle, mut session, mut coordinator) = joined(Shelf::default()).await;
+    // Together they are more than one frame holds.
+    let each = |text: fn(u32) -> String| Vec::from_iter((1..=80).map(text)).join(", ");
+    session
+        .asks(
+            &each(|n| format!("prepare {n} +16000")),
+            &each(|n| format!("YES {n}")),
+        )
+        .await;
+    session
+        .asks("prepare 81 +17000", "INVALID_EVENTS 81, inquire 81")
+        .await;
+    coordinator.script().spoil = Some(|first| first.welcome.as_mut().unwrap().takes_events = false);
+    drop(session);
+    let mut old = coordinator.session().await;
+    old.asks("prepare 1 +16000, prepare 82 +1", "INVALID_EVENTS 1, YES 82")
+        .await;
+    assert!(shelf.calls().iter().all(|call| call.starts_with("prepare")));
+}

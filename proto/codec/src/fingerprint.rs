@@ -20,6 +20,24 @@ pub fn fingerprint<'a>(branches: impl IntoIterator<Item = (&'a Name, &'a [u8])>)
             hash.update(part);
         }
     }
+    finish(hash)
+}
+
+/// The fingerprint of the same branches with these encoded events, in this order. Without events it stays what it was.
+#[must_use]
+pub fn fingerprint_with_events(branches: Fingerprint, events: &[impl AsRef<[u8]>]) -> Fingerprint {
+    if events.is_empty() {
+        return branches;
+    }
+    let mut hash = Sha256::new_with_prefix(branches.0);
+    for event in events {
+        hash.update((event.as_ref().len() as u64).to_be_bytes());
+        hash.update(event);
+    }
+    finish(hash)
+}
+
+fn finish(hash: Sha256) -> Fingerprint {
     let mut first = [0; 16];
     first.copy_from_slice(&hash.finalize()[..16]);
     Fingerprint(first)

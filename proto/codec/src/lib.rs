@@ -27,7 +27,7 @@ mod tests;
 
 pub use audit::{AuditLink, Audited, forgotten_by_hand, resolved_by_hand};
 pub use error::Error;
-pub use fingerprint::fingerprint;
+pub use fingerprint::{fingerprint, fingerprint_with_events};
 pub use limits::{
     FRAME_OVERHEAD_BYTES, MAX_BRANCHES, MAX_EXECUTE_BYTES, MAX_FORMER_LINEAGES, MAX_FRAME_BYTES,
     MAX_OPERATION_BYTES, MAX_OPERATOR_WHO_BYTES, MAX_OPERATOR_WHY_BYTES, MAX_PROTOCOL_VERSIONS,

@@ -1,1 +1,5 @@
 //! Events with real processes: the feed, relays, the outbox and the inbox, and notifications.
+
+mod feed;
+mod keeping;
+mod votes;

@@ -17,6 +17,7 @@ pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
             "config",
             "crash",
             "error",
+            "feed",
             "outbox",
             "recovery",
             "refusal",
@@ -26,6 +27,7 @@ pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
     ),
     ("error", &["config"]),
     ("etag", &[]),
+    ("feed", &["clock", "config", "refusal"]),
     (
         "grpc",
         &[
@@ -36,6 +38,7 @@ pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
             "driver",
             "error",
             "etag",
+            "feed",
             "needs",
             "outbox",
             "refusal",
@@ -43,13 +46,16 @@ pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
         ],
     ),
     ("lib", &[]),
-    ("monitor", &["clock", "driver", "needs", "refusal", "tally"]),
+    (
+        "monitor",
+        &["clock", "driver", "feed", "needs", "refusal", "tally"],
+    ),
     ("needs", &["clock", "driver", "refusal"]),
     ("outbox", &[]),
     ("restore", &["error", "recovery"]),
     (
         "recovery",
-        &["archive", "clock", "config", "crash", "damage", "error"],
+        &["archive", "clock", "config", "crash", "damage", "error", "feed"],
     ),
     ("refusal", &["clock"]),
     (
@@ -102,10 +108,16 @@ pub(crate) const PARTICIPANT: &[(&str, &[&str])] = &[
     ("tally", &[]),
 ];
 
-/// Which files may name the wire types, by crate: they stop at the doors.
+/// Which files may name the wire types, by crate: they stop at the doors. Events and consumers have no other type.
 pub(crate) const DOORS: &[(&str, &[&str])] = &[
-    ("coordinator/src", &["grpc/", "outbox.rs", "answers.rs"]),
-    ("participant/src", &["admin.rs", "link.rs", "session.rs"]),
+    (
+        "coordinator/src",
+        &["grpc/", "outbox.rs", "answers.rs", "feed/", "driver/events.rs"],
+    ),
+    (
+        "participant/src",
+        &["admin.rs", "link.rs", "session.rs", "resource.rs"],
+    ),
     ("proto/rules/src", &[]),
     ("proto/journal/src", &[]),
 ];

@@ -24,6 +24,14 @@ async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
     let mut cluster = plan.start().await?;
     let prometheus = Prometheus::watching(&cluster).await?;
     cluster.commits(&Transfer::new("before", 1)).await?;
+    let consumer = covenant_client::v1::SubscribeRequest {
+        consumer: "idle".into(),
+        ..Default::default()
+    };
+    cluster.client().feed().subscribe(&consumer, PATIENCE).await?;
+    cluster
+        .exits(0, &format!("{TRANSFER} --amount 1 --event"))
+        .await?;
     // What is in doubt is shown only while something is.
     cluster.commits(&Transfer::new("T", 1)).await?;
     cluster.ledger_b.died_at("p.vote.sent").await?;

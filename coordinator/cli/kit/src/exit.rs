@@ -197,6 +197,7 @@ fn refused(refusal: &Refusal) -> Exit {
         RefusalKind::Unavailable => Exit::NeverSent,
         RefusalKind::NotFound => Exit::NotFound,
         RefusalKind::Other(Code::PermissionDenied | Code::Unauthenticated) => Exit::NotAllowed,
+        RefusalKind::Other(Code::OutOfRange | Code::DataLoss) => Exit::WrongState,
         RefusalKind::Other(_) => Exit::Internal,
     }
 }

@@ -39,6 +39,9 @@ pub(crate) struct Args {
     /// forced bytes without protocol), the floor over a bare file, and PostgreSQL's two-phase commit.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "concurrency", "branches", "aborts", "read_only"])]
     compare: bool,
+    /// Measure transfers without and with an event, in eight turns of --duration, and how fast the feed delivers.
+    #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare"])]
+    events: bool,
     /// Also write the result of --compare as an SVG plot.
     #[arg(long, value_name = "FILE", requires = "compare")]
     plot: Option<PathBuf>,
@@ -67,6 +70,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     args.options.check()?;
     let ended = if args.compare {
         unless_stopped(Stop::on_signal()?, compare(args)).await
+    } else if args.events {
+        unless_stopped(Stop::on_signal()?, events(args)).await
     } else {
         unless_stopped(Stop::on_signal()?, measure(args)).await
     };
@@ -89,6 +94,12 @@ async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
         say("covenant: did anybody else move money there meanwhile?");
     }
     Ok(Exit::done_if(report.decided() > 0 && report.adds_up()))
+}
+
+async fn events(args: Args) -> Result<Exit, Failure> {
+    let (report, table) = covenant_loadtest::measure_events(&args.options).await?;
+    args.output.one(&report, |_| vec![table])?;
+    Ok(Exit::Done)
 }
 
 async fn compare(args: Args) -> Result<Exit, Failure> {

@@ -11,6 +11,7 @@ pub(crate) mod conformance;
 pub(crate) mod coordinator;
 pub(crate) mod demo;
 pub(crate) mod entries;
+pub(crate) mod event;
 pub(crate) mod heuristic;
 pub(crate) mod in_doubt;
 pub(crate) mod ledger;
@@ -70,6 +71,9 @@ pub(crate) enum Command {
     /// Inspect, abort or retry transactions.
     #[command(subcommand, visible_alias = "transaction", arg_required_else_help = true)]
     Tx(tx::Verb),
+    /// Show the events of committed transactions, their consumers and dead letters.
+    #[command(subcommand, arg_required_else_help = true)]
+    Event(event::Verb),
     /// List, drain or retire participants.
     #[command(subcommand, arg_required_else_help = true)]
     Participant(participant::Verb),
@@ -134,6 +138,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Transfer(args) => transfer::run(args).await,
         Command::Tx(verb) => tx::run(verb).await,
         Command::Status(args) => status::run(args).await,
+        Command::Event(verb) => event::run(verb).await,
         Command::InDoubt(args) => in_doubt::run(args).await,
         Command::Participant(verb) => participant::run(verb).await,
         Command::Branch(verb) => branch::run(verb).await,

@@ -30,6 +30,28 @@ const NEEDS: &[Column] = &[
     column("NEXT", "next"),
 ];
 
+pub(crate) const CONSUMERS: &[Column] = &[
+    column("CONSUMER", "name"),
+    column("CONNECTED", "connected"),
+    column("POSITION", "position").right(),
+    column("LAG", "lag").right(),
+    column("OLDEST-UNACKNOWLEDGED", "oldest_unacknowledged"),
+    column("MISSED", "missed").right(),
+    column("DEAD-LETTERS", "dead_letters").right(),
+];
+
+pub(crate) fn consumer(one: &v1::Consumer) -> Object {
+    Object::default()
+        .with("name", &one.name)
+        .with("connected", one.connected)
+        .with("position", one.position)
+        .with("lag", one.lag)
+        .with("oldest_unacknowledged", time(one.oldest_unacknowledged))
+        .with("retention_used", one.retention_used)
+        .with("missed", one.missed)
+        .with("dead_letters", one.dead_letters)
+}
+
 /// `endpoint` is the `--endpoint` option for the commands that it proposes.
 pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
     let counts = one.counts.iter();
@@ -58,6 +80,7 @@ pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Ta
         .with("quarantined", one.quarantined)
         .with("joined", one.joined)
         .with("participants", one.participants)
+        .with_list("consumers", one.consumers.iter().map(consumer))
         .with_list("needs", one.needs.iter().map(need))
         .with("total_needs", one.total_needs)
         .with("etag", &one.etag);
@@ -65,6 +88,9 @@ pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Ta
     summary["transactions"] = counts.values().sum::<u64>().into();
     summary["joined"] = format!("{}/{}", one.joined, one.participants).into();
     let mut tables = vec![Table::of(SUMMARY, [summary], false)];
+    if !one.consumers.is_empty() {
+        tables.push(Table::of(CONSUMERS, shown.list("consumers"), false));
+    }
     if !one.needs.is_empty() {
         tables.push(Table::of(NEEDS, shown.list("needs"), false));
     }
@@ -74,6 +100,8 @@ pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Ta
 fn next_command(need: &v1::Need, endpoint: &str) -> String {
     match (&*need.code, &*need.transaction_id, &*need.participant) {
         ("QUARANTINED", ..) => format!("covenant quarantine list{endpoint}"),
+        ("CONSUMER_BEHIND" | "EVENTS_EXPIRED", ..) => format!("covenant event consumer list{endpoint}"),
+        ("DEAD_LETTERS", ..) => format!("covenant event dead list{endpoint}"),
         ("DISK_FULL", ..) => "df".to_owned(),
         ("SUSPECT_CLEARED", ..) => format!("covenant status{endpoint}"),
         ("PARTICIPANT_EXHAUSTED", _, name) => format!(

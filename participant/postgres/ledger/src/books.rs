@@ -1,7 +1,7 @@
 //! The ledger's operations as work of a PostgreSQL participant.
 
 use covenant_ledger::{Movements, Refusal, decode};
-use covenant_participant::Branch;
+use covenant_participant::{Branch, Event};
 use covenant_postgres::{Announced, Answer, Connection, Error, Work, sql};
 
 use crate::rows::{Lock, load, post, store, touched};
@@ -24,6 +24,10 @@ pub(crate) fn taken(branch: &Branch) -> Result<Movements, Error> {
 impl Work for Bookkeeping {
     async fn migrate(&self, connection: &Connection) -> Result<(), Error> {
         LEDGER.migrate(connection).await
+    }
+
+    fn events(&self, operation: &[u8]) -> Vec<Event> {
+        covenant_ledger::posted_events(operation)
     }
 
     async fn hold(&self, connection: &Connection, branch: &Branch) -> Result<Answer, Error> {

@@ -8,6 +8,12 @@ use crate::{Decision, Lsn, Name, Outcome, Record, Wait, Xid};
 const EFFECTS_PER_RECORD: usize = 4;
 
 impl Coordinator {
+    /// Takes the next LSN for a record that is none of the rules', such as a consumer's. The caller appends it at once.
+    pub fn reserve_lsn(&mut self) -> Lsn {
+        self.appended += 1;
+        self.appended
+    }
+
     /// All records up to `lsn` are forced.
     pub(super) fn durable(&mut self, lsn: Lsn) {
         assert!(

@@ -150,7 +150,8 @@ impl Coordinator {
     }
 
     /// The attempt of an id that is running, or else one that is decided and not finished.
-    pub(super) fn attempt_of(&self, id: &TransactionId) -> Option<Xid> {
+    #[must_use]
+    pub fn attempt_of(&self, id: &TransactionId) -> Option<Xid> {
         let attempts = self.ids.attempts(id);
         attempts.max_by_key(|xid| (self.transactions.contains_key(xid), *xid))
     }

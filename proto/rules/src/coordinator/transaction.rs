@@ -251,6 +251,15 @@ impl Coordinator {
         }
     }
 
+    /// Whether a vote of this lineage would be counted now (C2).
+    #[must_use]
+    pub fn awaits_vote(&self, xid: Xid, participant: &Name, lineage: Lineage) -> bool {
+        let is_awaited =
+            |b: &Branch| b.participant == *participant && b.lineage == Some(lineage) && b.vote.is_none();
+        let transaction = self.transactions.get(&xid);
+        transaction.is_some_and(|t| t.state == State::Preparing && t.branches.iter().any(is_awaited))
+    }
+
     /// C2, C4, C14, C15: a vote from the participant's live session.
     pub(super) fn vote(
         &mut self,

@@ -10,6 +10,15 @@ use crate::orders::BranchAt;
 use crate::{Heuristic, Millis, NoReason, ToCoordinator, ToParticipant, Trace, TransactionId, Vote, Xid};
 
 impl Participant {
+    /// The operation of a branch that is prepared and has no decision yet.
+    #[must_use]
+    pub fn prepared_operation(&self, xid: Xid) -> Option<&[u8]> {
+        let State::Prepared { operation } = &self.branches.get(&xid)?.state else {
+            return None;
+        };
+        Some(operation)
+    }
+
     pub(super) fn message(&mut self, now: Millis, message: ToParticipant) {
         match message {
             ToParticipant::Prepare {

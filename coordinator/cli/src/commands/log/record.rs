@@ -3,7 +3,9 @@
 use clap::ValueEnum;
 use covenant_codec::record;
 use covenant_journal::{Damaged, Envelope, Head};
-use covenant_proto::log::v1::{CoordinatorRecordKind, LedgerEntry, LedgerPrepared, LedgerRecordKind};
+use covenant_proto::log::v1::{
+    CommitEvents, ConsumerRecord, CoordinatorRecordKind, LedgerEntry, LedgerPrepared, LedgerRecordKind,
+};
 use covenant_rules::{Outcome, Record, TransactionId, Vote, Xid};
 use prost::Message;
 use serde::Serialize;
@@ -200,10 +202,24 @@ fn detail(role: Role, head: &Head, payload: &[u8]) -> Result<String, String> {
             Ok(legs.collect::<Vec<_>>().join(", "))
         }
         Role::Ledger => Ok(String::new()),
+        Role::Coordinator if head.kind == CoordinatorRecordKind::Consumer as u8 => {
+            Ok(ConsumerRecord::decode(payload)
+                .map_err(|error| error.to_string())?
+                .consumer)
+        }
         Role::Coordinator => {
             let xid = head.xid.as_ref().map(Xid::from_bytes);
             let record = record::decode(head.kind, xid, head.transaction_id.as_deref(), payload);
-            Ok(said(&record.map_err(|error| error.to_string())?))
+            let said = said(&record.map_err(|error| error.to_string())?);
+            Ok(
+                match CommitEvents::decode(payload)
+                    .map_err(|error| error.to_string())?
+                    .first_position
+                {
+                    0 => said,
+                    first => format!("{said}; events from position {first}"),
+                },
+            )
         }
     }
 }

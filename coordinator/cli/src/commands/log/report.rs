@@ -40,7 +40,7 @@ pub(super) struct Report {
 /// Something that cannot be read.
 #[derive(Serialize)]
 struct Fault {
-    /// `record N`, `archive N to M`, `audit N` or `byte N`.
+    /// `record N`, `archive N to M`, `feed N to M`, `audit N` or `byte N`.
     place: String,
     transaction_id: Option<String>,
     why: String,
@@ -64,7 +64,8 @@ impl Report {
             }
         }
         if let Some(journal) = journal {
-            report.archive(&journal.archive())?;
+            report.archived = report.archive("archive", &journal.archive())?;
+            report.archive("feed", &journal.feed())?;
             report.chain(&journal.chain())?;
         }
         if !knows_its_end {
@@ -100,17 +101,19 @@ impl Report {
         }
     }
 
-    fn archive(&mut self, archive: &ArchiveReader) -> Result<(), Failure> {
+    /// Returns how many items are whole.
+    fn archive(&mut self, name: &str, archive: &ArchiveReader) -> Result<u64, Failure> {
+        let mut whole = 0;
         for item in archive.scan(archive.start()) {
             match item {
-                Ok(_) => self.archived += 1,
+                Ok(_) => whole += 1,
                 Err(Error::ArchiveDamaged { first, last, why }) => {
-                    self.fault(format!("archive {first} to {last}"), None, why.to_owned());
+                    self.fault(format!("{name} {first} to {last}"), None, why.to_owned());
                 }
                 Err(error) => return Err(journal_failure(&error)),
             }
         }
-        Ok(())
+        Ok(whole)
     }
 
     fn chain(&mut self, chain: &ChainReader) -> Result<(), Failure> {

@@ -1,0 +1,309 @@
+//! `covenant event`: shows the feed, and lets an operator look after its consumers and dead letters.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use covenant_client::v1::feed_place::Place;
+use covenant_client::v1::operate_feed_request::Order;
+use covenant_client::v1::{self, DeadLetterState, EventIds, FeedPlace};
+use covenant_client::{to_timestamp, unix_now};
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, Table, column};
+
+use crate::args::{EndpointArgs, READ_PATIENCE};
+use crate::exit::{Exit, Failure};
+use crate::order::{CoordinatorOrder, PATIENCE, answered, unless_stopped};
+use crate::output::{Output, Reader, say};
+use crate::parse;
+use crate::servers::Stop;
+use crate::view::status::{CONSUMERS, consumer};
+use crate::view::{strip, text, time};
+
+const EVENTS: &[Column] = &[
+    column("POSITION", "position"),
+    column("TIME", "time"),
+    column("ID", "id"),
+    column("TYPE", "type"),
+    column("SUBJECT", "subject"),
+    column("PARTICIPANT", "participant").wide(),
+    column("DATA", "data"),
+];
+
+const LETTERS: &[Column] = &[
+    column("CONSUMER", "consumer"),
+    column("ID", "id"),
+    column("SUBJECT", "subject"),
+    column("STATE", "state"),
+    column("SINCE", "since"),
+    column("REASON", "reason"),
+    column("DATA", "data").wide(),
+];
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Show the newest events; no consumer's position moves.
+    Tail(TailArgs),
+    /// List, reset or delete consumers.
+    #[command(subcommand, arg_required_else_help = true)]
+    Consumer(ConsumerVerb),
+    /// List, retry or drop the events that consumers have put aside.
+    #[command(subcommand, arg_required_else_help = true)]
+    Dead(DeadVerb),
+}
+
+#[derive(clap::Args)]
+pub(crate) struct TailArgs {
+    /// Where to begin: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position [default: ten before the end].
+    #[arg(long, value_name = "PLACE", value_parser = place)]
+    from: Option<FeedPlace>,
+    /// Wait for more events, until interrupted.
+    #[arg(long, short)]
+    follow: bool,
+    /// Only events of this type; may be repeated.
+    #[arg(long = "type", value_name = "TYPE")]
+    types: Vec<String>,
+    /// Only events whose subject begins so.
+    #[arg(long, value_name = "TEXT")]
+    subject_prefix: Option<String>,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct ReadArgs {
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(clap::Subcommand)]
+pub(crate) enum ConsumerVerb {
+    /// List the consumers, and how far each is behind.
+    List(ReadArgs),
+    /// Move a consumer back, to get events again under the same ids, or forward, to skip them.
+    Reset {
+        /// Where it goes on: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position.
+        #[arg(long, value_name = "PLACE", value_parser = place)]
+        to: FeedPlace,
+        #[command(flatten)]
+        about: ConsumerOrder,
+    },
+    /// Forget a consumer that is gone for good.
+    Delete(ConsumerOrder),
+}
+
+#[derive(clap::Subcommand)]
+pub(crate) enum DeadVerb {
+    /// List dead letters: DEAD was refused, WAITING stands behind one of its subject, RETRY is about to be tried.
+    List {
+        /// Only this consumer's.
+        consumer: Option<String>,
+        #[command(flatten)]
+        read: ReadArgs,
+    },
+    /// Let the consumer try DEAD letters again.
+    Retry(LetterArgs),
+    /// Give letters up; those that waited behind them are then delivered.
+    Drop(LetterArgs),
+}
+
+#[derive(clap::Args)]
+#[command(mut_arg("etag", |etag| etag.hide(true)))]
+pub(crate) struct ConsumerOrder {
+    /// The consumer's name.
+    consumer: String,
+    #[command(flatten)]
+    options: CoordinatorOrder,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct LetterArgs {
+    #[command(flatten)]
+    about: ConsumerOrder,
+    /// The ids of the events.
+    #[arg(value_name = "ID", required_unless_present = "all")]
+    ids: Vec<String>,
+    /// All of the consumer's letters that are DEAD now.
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
+}
+
+fn place(text: &str) -> Result<FeedPlace, String> {
+    let ago = |_| parse::duration(text).map(|age| unix_now().saturating_sub(age.as_millis() as u64));
+    let place = match (text, text.parse(), parse::time(text).or_else(ago)) {
+        ("oldest", ..) => None,
+        ("newest", ..) => Some(Place::After(u64::MAX)),
+        (_, Ok(position), _) => Some(Place::After(position)),
+        (_, _, Ok(time)) => Some(Place::Time(to_timestamp(time))),
+        _ => {
+            return Err(
+                "give oldest, newest, a time (2026-11-30T12:00:00Z), an age (10m) or a position".into(),
+            );
+        }
+    };
+    Ok(FeedPlace { place })
+}
+
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    match verb {
+        Verb::Tail(args) if args.follow => unless_stopped(Stop::on_signal()?, tail(args))
+            .await
+            .unwrap_or(Ok(Exit::Done)),
+        Verb::Tail(args) => tail(args).await,
+        Verb::Consumer(ConsumerVerb::List(args)) => {
+            let feed = args.endpoint.client()?.feed().get(READ_PATIENCE).await?;
+            args.output
+                .rows("consumers", CONSUMERS, feed.consumers.iter().map(consumer), "")
+        }
+        Verb::Consumer(ConsumerVerb::Reset { to, about }) => about.give(Order::Reset(to), "consumer").await,
+        Verb::Consumer(ConsumerVerb::Delete(about)) => {
+            about.give(Order::Delete(v1::DeleteConsumer {}), "consumer").await
+        }
+        Verb::Dead(DeadVerb::List { consumer, read }) => list_letters(consumer, read).await,
+        Verb::Dead(DeadVerb::Retry(args)) => args.give(Order::Retry).await,
+        Verb::Dead(DeadVerb::Drop(args)) => args.give(Order::Drop).await,
+    }
+}
+
+fn shown(one: v1::CommittedEvent) -> Object {
+    let event = one.event.unwrap_or_default();
+    let data = str::from_utf8(&event.data).ok();
+    Object::default()
+        .with("id", one.id)
+        .with("position", one.position)
+        .with("time", time(one.time))
+        .with("type", event.r#type)
+        .with("subject", event.subject)
+        .with("participant", text(&one.participant))
+        .with("attributes", event.attributes)
+        .with("content_type", text(&event.content_type))
+        .with("data", data)
+        .with(
+            "data_base64",
+            data.is_none().then(|| BASE64_STANDARD.encode(&event.data)),
+        )
+}
+
+async fn tail(args: TailArgs) -> Result<Exit, Failure> {
+    let (feed, output) = (args.read.endpoint.client()?.feed(), args.read.output);
+    let kept = feed.get(READ_PATIENCE).await?;
+    let place = Some(Place::After(kept.newest.saturating_sub(10).max(kept.expired)));
+    let request = v1::SubscribeRequest {
+        consumer: String::new(),
+        filter: Some(v1::EventFilter {
+            types: args.types,
+            subject_prefix: args.subject_prefix.unwrap_or_default(),
+        }),
+        start: args.from.or(Some(FeedPlace { place })),
+    };
+    let mut subscription = feed.subscribe(&request, READ_PATIENCE).await?;
+    let is_one_list = output.is_one_object() && !args.follow;
+    let (mut list, mut is_first) = (Vec::new(), true);
+    loop {
+        let frame = subscription.next().await?;
+        for event in frame.events.into_iter().map(shown) {
+            let table = |wide| Table::of(EVENTS, [&event], wide).at_least(&[8, 24, 38, 17, 16]);
+            if is_one_list {
+                list.push(event);
+            } else if output.item(&event, std::mem::take(&mut is_first), table)? == Reader::Gone {
+                return Ok(Exit::Done);
+            }
+        }
+        if !args.follow && frame.position >= kept.newest {
+            break;
+        }
+    }
+    if is_first {
+        output.rows("events", EVENTS, list, "")?;
+    }
+    Ok(Exit::Done)
+}
+
+async fn list_letters(only: Option<String>, args: ReadArgs) -> Result<Exit, Failure> {
+    let feed = args.endpoint.client()?.feed();
+    let mut rows = Vec::new();
+    for one in feed.get(READ_PATIENCE).await?.consumers {
+        if one.dead_letters > 0 && only.as_ref().is_none_or(|name| *name == one.name) {
+            rows.extend(
+                feed.dead_letters(&one.name, READ_PATIENCE)
+                    .await?
+                    .into_iter()
+                    .map(|letter| {
+                        let state = strip(letter.state().as_str_name(), "DEAD_LETTER_STATE_");
+                        shown(letter.event.unwrap_or_default())
+                            .with("consumer", &one.name)
+                            .with("state", state)
+                            .with("since", time(letter.since))
+                            .with("reason", letter.reason)
+                    }),
+            );
+        }
+    }
+    args.output.rows("letters", LETTERS, rows, "")
+}
+
+impl LetterArgs {
+    async fn give(self, order: fn(EventIds) -> Order) -> Result<Exit, Failure> {
+        let (about, mut ids) = (self.about, self.ids);
+        if self.all {
+            let feed = about.options.endpoint.client()?.feed();
+            let letters = feed
+                .dead_letters(&about.consumer, READ_PATIENCE)
+                .await?
+                .into_iter();
+            let dead = letters.filter(|letter| letter.state() == DeadLetterState::Dead);
+            ids.extend(dead.filter_map(|letter| Some(letter.event?.id)));
+        }
+        if ids.is_empty() {
+            return Err(Failure::new(
+                Exit::NotFound,
+                "NOT_FOUND",
+                format!("{} has no DEAD letter", about.consumer),
+            ));
+        }
+        about.give(order(EventIds { ids }), "dead").await
+    }
+}
+
+impl ConsumerOrder {
+    /// `list` names the list that shows what the order did.
+    async fn give(self, order: Order, list: &str) -> Result<Exit, Failure> {
+        let (endpoint, confirm) = (self.options.endpoint, self.options.order.confirm);
+        if confirm.etag.is_some() {
+            return Err(Failure::usage(
+                "INVALID_ARGUMENT",
+                "a consumer moves all the time and has no etag; leave --etag out",
+            ));
+        }
+        let mut request = v1::OperateFeedRequest {
+            actor: confirm.actor(),
+            reason: self.options.order.reason,
+            validate_only: true,
+            consumer: self.consumer,
+            order: Some(order),
+        };
+        let feed = endpoint.client()?.feed();
+        let mut changes = feed.operate(&request, READ_PATIENCE).await?;
+        let lines = Vec::from_iter(
+            changes
+                .iter()
+                .map(|one| format!("{}; then {}", one.before, one.after)),
+        );
+        if confirm.dry_run {
+            say("nothing was done; these would be the changes");
+        } else if confirm.agrees(&lines.join("\n"))? {
+            request.validate_only = false;
+            let look = format!("covenant event {list} list{}", endpoint.to_option());
+            changes = answered(&look, feed.operate(&request, PATIENCE)).await?;
+        } else {
+            say("nothing was done");
+            return Ok(Exit::Negative);
+        }
+        let rows = changes.iter().map(|one| {
+            Object::default()
+                .with("before", &one.before)
+                .with("after", &one.after)
+        });
+        let columns = [column("BEFORE", "before"), column("AFTER", "after")];
+        self.options.output.rows("changes", &columns, rows, "")
+    }
+}

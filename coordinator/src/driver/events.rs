@@ -1,0 +1,39 @@
+//! The loop's side of the feed: takes the events of votes, and appends the records of consumers.
+
+use covenant_proto::log::v1::ConsumerRecord;
+use covenant_proto::log::v1::consumer_record::Change;
+use covenant_proto::v1;
+use covenant_rules::coordinator::{Event, SessionId};
+use covenant_rules::{NoReason, ToCoordinator, Vote};
+
+use super::Driver;
+
+impl Driver {
+    /// Called before the machine gets the vote. Events that cannot be taken count as a NO, and the YES that follows is then
+    /// answered with ABORT (E3, C14).
+    pub(super) fn take_events(&mut self, session: SessionId, message: &ToCoordinator, events: &[v1::Event]) {
+        if let (&ToCoordinator::Vote(xid, Vote::Yes), Some(voter)) = (message, self.sessions.get(&session))
+            && self.machine.awaits_vote(xid, &voter.name, voter.lineage)
+            && let Err(why) = self.feed.undecided.add(xid, &voter.name, events)
+        {
+            self.step(Event::Message {
+                session,
+                message: ToCoordinator::Vote(xid, Vote::No(NoReason::new("INVALID_EVENTS", &why))),
+                known: None,
+            });
+        }
+    }
+
+    /// Appends a change of a consumer, with its entry for the audit if an operator ordered it.
+    pub(crate) fn change_consumer(&mut self, consumer: &str, change: Change, audit: Option<Vec<u8>>) {
+        let record = ConsumerRecord {
+            consumer: consumer.to_owned(),
+            change: Some(change),
+        };
+        self.feed
+            .change(self.machine.reserve_lsn(), record, &mut self.records);
+        if let Some(entry) = audit {
+            self.records.keep(entry);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Keeps each consumer's position and dead letters, and who reads under its name.
+
+use std::collections::{BTreeMap, HashMap};
+
+use covenant_proto::log::v1::ConsumerRecord;
+use covenant_proto::log::v1::consumer_record::Change;
+use covenant_proto::v1::DeadLetter;
+use prost::Message;
+use tokio::sync::oneshot;
+use tonic::{Code, Status};
+
+use crate::refusal;
+
+const MAX_CONSUMERS: usize = 256;
+/// Every checkpoint writes all dead letters again, so they must stay few.
+const MAX_LETTERS: usize = 1_000;
+const MAX_LETTER_BYTES: usize = 2 * 1024 * 1024;
+const MAX_ALL_LETTER_BYTES: usize = 16 * 1024 * 1024;
+
+pub(crate) fn id_of(letter: &DeadLetter) -> &str {
+    letter.event.as_ref().map_or("", |event| &event.id)
+}
+
+/// Without its reason, so that a letter can always be stored again with another.
+fn size(letter: &DeadLetter) -> usize {
+    letter.event.as_ref().map_or(0, Message::encoded_len)
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Consumer {
+    pub(crate) position: Option<u64>,
+    /// By a number that rises with each new letter.
+    letters: BTreeMap<u64, DeadLetter>,
+    numbers: HashMap<String, u64>,
+    bytes: usize,
+}
+
+impl Consumer {
+    pub(crate) fn letters(&self) -> impl Iterator<Item = &DeadLetter> {
+        self.letters.values()
+    }
+
+    pub(crate) fn letter(&self, id: &str) -> Option<&DeadLetter> {
+        self.letters.get(self.numbers.get(id)?)
+    }
+
+    fn apply(&mut self, change: Change) {
+        let gone = match change {
+            Change::Position(position) => return self.position = Some(position),
+            Change::Deleted(_) => return self.position = None,
+            Change::Removed(id) => self.numbers.remove(&id).and_then(|n| self.letters.remove(&n)),
+            Change::Letter(letter) => {
+                let next = self.letters.last_key_value().map_or(0, |(last, _)| last + 1);
+                let number = *self.numbers.entry(id_of(&letter).to_owned()).or_insert(next);
+                self.bytes += size(&letter);
+                self.letters.insert(number, letter)
+            }
+        };
+        self.bytes -= gone.as_ref().map_or(0, size);
+    }
+}
+
+/// The fold of all CONSUMER records.
+#[derive(Clone, Default)]
+pub(crate) struct Consumers(pub(super) BTreeMap<String, Consumer>);
+
+impl Consumers {
+    pub(crate) fn get(&self, name: &str) -> Option<&Consumer> {
+        self.0.get(name)
+    }
+
+    pub(super) fn apply(&mut self, record: ConsumerRecord) {
+        let Some(change) = record.change else { return };
+        let mut consumer = self.0.remove(&record.consumer).unwrap_or_default();
+        consumer.apply(change);
+        if consumer.position.is_some() || !consumer.letters.is_empty() {
+            self.0.insert(record.consumer, consumer);
+        }
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = ConsumerRecord> {
+        self.0.iter().flat_map(|(name, consumer)| {
+            let letters = consumer.letters().cloned().map(Change::Letter);
+            letters
+                .chain(consumer.position.map(Change::Position))
+                .map(|change| ConsumerRecord {
+                    consumer: name.clone(),
+                    change: Some(change),
+                })
+        })
+    }
+
+    /// Whether there is room for this consumer with these letters.
+    pub(crate) fn admit(&self, name: &str, put: &[DeadLetter]) -> Result<(), Status> {
+        let consumer = self.get(name);
+        let (mut count, own) = consumer.map_or((0, 0), |one| (one.letters.len(), one.bytes));
+        let mut more = 0;
+        for letter in put {
+            let before = consumer.and_then(|one| one.letter(id_of(letter)));
+            count += usize::from(before.is_none());
+            more += size(letter).saturating_sub(before.map_or(0, size));
+        }
+        let all: usize = self.0.values().map(|one| one.bytes).sum();
+        let names = self.0.len() + usize::from(consumer.is_none());
+        for (bound, most, value, verb) in [
+            ("MAX_CONSUMERS", MAX_CONSUMERS, names, "consumer delete"),
+            ("MAX_LETTERS", MAX_LETTERS, count, "dead"),
+            ("MAX_LETTER_BYTES", MAX_LETTER_BYTES, own + more, "dead"),
+            ("MAX_ALL_LETTER_BYTES", MAX_ALL_LETTER_BYTES, all + more, "dead"),
+        ] {
+            if value > most {
+                let why = format!(
+                    "there would be {value}, and {bound} is {most}; make room with `covenant event {verb}`"
+                );
+                let code = Code::ResourceExhausted;
+                return Err(refusal::with_values(
+                    code,
+                    "BOUND_REACHED",
+                    why,
+                    &[("bound", &bound), ("value", &most)],
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The newest subscription of each consumer, and the way to end its stream. It may acknowledge after it has hung up.
+#[derive(Default)]
+pub(crate) struct Subscribers(HashMap<String, (u64, oneshot::Sender<Status>)>);
+
+impl Subscribers {
+    pub(crate) fn take_over(&mut self, name: &str, subscription: u64, end: oneshot::Sender<Status>) {
+        let why = format!("a newer subscriber reads as {name}; give each reader a name of its own");
+        self.end(name, refusal::new(Code::Aborted, "CONSUMER_TAKEN_OVER", why));
+        self.0.insert(name.to_owned(), (subscription, end));
+    }
+
+    pub(crate) fn end(&mut self, name: &str, why: Status) {
+        if let Some((_, end)) = self.0.remove(name) {
+            // It may have hung up.
+            let _ = end.send(why);
+        }
+    }
+
+    pub(crate) fn check(&self, name: &str, subscription: u64) -> Result<(), Status> {
+        if self
+            .0
+            .get(name)
+            .is_some_and(|(newest, _)| *newest == subscription)
+        {
+            return Ok(());
+        }
+        let why = format!(
+            "{subscription} is not the present subscription of {name}; subscribe, and give the number of its frames"
+        );
+        Err(refusal::new(Code::FailedPrecondition, "SUBSCRIPTION_ENDED", why))
+    }
+
+    pub(super) fn is_connected(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|(_, end)| !end.is_closed())
+    }
+}

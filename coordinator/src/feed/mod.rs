@@ -1,0 +1,200 @@
+//! Derives the feed of events and its consumers from the log (PROTOCOL.md, section 12).
+//!
+//! The machine never sees an event. They wait in `undecided`, are written into the COMMIT record, and enter the `store`
+//! when that record is durable. A replay takes the same way from the record on.
+
+mod consumers;
+mod store;
+mod undecided;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use covenant_journal::{FeedUpdate, Force, HeadRef, Journal, Records};
+pub(crate) use covenant_proto::log::v1::CommitEvents;
+use covenant_proto::log::v1::consumer_record::Change;
+use covenant_proto::log::v1::{ConsumerRecord, CoordinatorRecordKind as Kind};
+use covenant_proto::v1;
+pub(crate) use covenant_proto::v1::{Consumer as ConsumerView, Event};
+use covenant_rules::{Lsn, Outcome, Record, UnixMillis};
+use prost::{DecodeError, Message};
+use tokio::sync::watch;
+
+use crate::clock::timestamp;
+use crate::config;
+pub(crate) use consumers::{Consumer, Consumers, Subscribers, id_of};
+pub(crate) use store::Store;
+pub(crate) use undecided::{Undecided, encode};
+
+pub(crate) const CONSUMER_KIND: u8 = Kind::Consumer as u8;
+
+/// A record that is appended and not durable.
+enum Appended {
+    Commit(Arc<Outcome>, CommitEvents),
+    Consumer(Box<ConsumerRecord>),
+}
+
+pub(crate) struct Feed {
+    journal: Journal,
+    pub(crate) undecided: Undecided,
+    appended: VecDeque<(Lsn, Appended)>,
+    /// The position of the last event that is appended.
+    last_position: u64,
+    pub(crate) store: Store,
+    /// Wakes subscribers with the position of the last durable event.
+    pub(crate) newest: watch::Sender<u64>,
+    /// With every appended change, so that each request is checked against those before it.
+    pub(crate) consumers: Consumers,
+    /// The LSN of the last such change; no answer leaves before it is durable.
+    pub(crate) changed_at: Lsn,
+    /// With the durable changes only, for checkpoints.
+    durable_consumers: Consumers,
+    pub(crate) subscribers: Subscribers,
+}
+
+impl Feed {
+    /// The feed as of the last checkpoint; the replay follows.
+    pub(crate) fn new(journal: &Journal) -> Self {
+        Self {
+            journal: journal.clone(),
+            undecided: Undecided::default(),
+            appended: VecDeque::new(),
+            last_position: 0,
+            store: Store::open(journal.feed()),
+            newest: watch::Sender::new(0),
+            consumers: Consumers::default(),
+            changed_at: 0,
+            durable_consumers: Consumers::default(),
+            subscribers: Subscribers::default(),
+        }
+    }
+
+    pub(crate) fn retaining(mut self, retention: config::Events) -> Self {
+        self.store.retention = retention;
+        self
+    }
+
+    pub(crate) fn replay_commit(&mut self, outcome: &Outcome, payload: &[u8]) -> Result<(), DecodeError> {
+        let events = CommitEvents::decode(payload)?;
+        if !events.added.is_empty() {
+            self.store.add(outcome, &events);
+            self.last_position = self.store.end();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn replay_consumer(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
+        let record = ConsumerRecord::decode(payload)?;
+        if let Some(Change::Position(position)) = record.change {
+            self.last_position = self.last_position.max(position);
+        }
+        self.durable_consumers.apply(record);
+        Ok(())
+    }
+
+    /// A damaged COMMIT may have had events. Unless a later one shows how many, one position stands for them (E6).
+    pub(crate) fn replay_damaged(&mut self, kind: Option<u8>) {
+        if self.journal.has_feed() && kind.is_none_or(|kind| kind == Kind::Commit as u8) {
+            self.last_position = self.last_position.max(self.store.end() + 1);
+        }
+    }
+
+    pub(crate) fn replayed(&mut self) {
+        self.store.lose_up_to(self.last_position);
+        self.last_position = self.store.end();
+        self.newest.send_replace(self.last_position);
+        self.consumers = self.durable_consumers.clone();
+    }
+
+    /// Hears of a record of the machine, and returns the events that must be written into it.
+    pub(crate) fn appended(&mut self, lsn: Lsn, record: &Record) -> Option<&CommitEvents> {
+        let (Record::Commit(outcome) | Record::Abort(outcome)) = record else {
+            return None;
+        };
+        let added = self
+            .undecided
+            .take(outcome.xid)
+            .filter(|_| outcome.aborted.is_none())?;
+        let first_position = self.last_position + 1;
+        self.last_position += added.iter().map(|one| one.events.len() as u64).sum::<u64>();
+        self.journal.use_feed();
+        let commit = Appended::Commit(
+            Arc::clone(outcome),
+            CommitEvents {
+                first_position,
+                added,
+            },
+        );
+        match self.appended.push_back_mut((lsn, commit)) {
+            (_, Appended::Commit(_, events)) => Some(events),
+            (_, Appended::Consumer(_)) => None,
+        }
+    }
+
+    pub(crate) fn change(&mut self, lsn: Lsn, record: ConsumerRecord, records: &mut Records) {
+        self.journal.use_feed();
+        push(records, &record);
+        self.consumers.apply(record.clone());
+        self.changed_at = lsn;
+        self.appended
+            .push_back((lsn, Appended::Consumer(Box::new(record))));
+    }
+
+    pub(crate) fn durable(&mut self, lsn: Lsn) {
+        let before = self.store.end();
+        while let Some((_, record)) = self.appended.pop_front_if(|(at, _)| *at <= lsn) {
+            match record {
+                Appended::Commit(outcome, events) => self.store.add(&outcome, &events),
+                Appended::Consumer(record) => self.durable_consumers.apply(*record),
+            }
+        }
+        if self.store.end() > before {
+            self.newest.send_replace(self.store.end());
+        }
+    }
+
+    /// Adds the consumers to a checkpoint's records, and returns the events of the log that it replaces.
+    pub(crate) fn checkpoint(&mut self, records: &mut Records) -> FeedUpdate {
+        for record in self.durable_consumers.records() {
+            push(records, &record);
+        }
+        self.store.checkpoint()
+    }
+
+    pub(crate) fn view(&self, now: UnixMillis) -> v1::GetFeedResponse {
+        let (store, expired, newest) = (&self.store, self.store.start(), self.store.end());
+        let consumer = |(name, consumer): (&String, &Consumer)| {
+            let position = consumer.position.unwrap_or(newest);
+            let oldest = store.mark(position);
+            let used = oldest.map_or(0.0, |mark| store.retention_used(mark, now));
+            ConsumerView {
+                name: name.clone(),
+                position: consumer.position,
+                connected: self.subscribers.is_connected(name),
+                lag: newest - position,
+                oldest_unacknowledged: oldest.map(|mark| timestamp(mark.time)),
+                missed: expired.saturating_sub(position),
+                retention_used: if position < expired { 1.0 } else { used },
+                dead_letters: consumer.letters().count() as u64,
+            }
+        };
+        let oldest = store.mark(expired);
+        v1::GetFeedResponse {
+            expired,
+            newest,
+            bytes: oldest.map_or(0, |mark| store.bytes_from(mark)),
+            oldest: oldest.map(|mark| timestamp(mark.time)),
+            consumers: self.consumers.0.iter().map(consumer).collect(),
+        }
+    }
+}
+
+/// Lazy: under load it goes with the next decision's force, so consumers add none.
+fn push(records: &mut Records, record: &ConsumerRecord) {
+    let head = HeadRef {
+        kind: CONSUMER_KIND,
+        xid: None,
+        transaction_id: None,
+    };
+    records.push(head, Force::Lazy, &record.encode_to_vec());
+}

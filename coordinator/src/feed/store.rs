@@ -1,0 +1,261 @@
+//! Stores committed events in order, reads them by position, and lets the oldest go.
+//!
+//! Item `n` of the journal's feed is the event with the position `n + 1`, so a consumer's position is the number of its
+//! next item. An item is a [`Mark`] and a `CommittedEvent` without position and time; a mark alone stands for a lost event.
+//! Items since the last checkpoint are in memory, and their COMMITs in the log.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use covenant_journal::{ArchiveReader, Error, FeedUpdate};
+use covenant_proto::log::v1::CommitEvents;
+use covenant_proto::v1::CommittedEvent;
+use covenant_rules::{Outcome, UnixMillis};
+use prost::{Message, encoding};
+use tonic::{Code, Status};
+
+use crate::clock::timestamp;
+use crate::{config, refusal};
+
+const MARK_BYTES: usize = 16;
+const MAX_PAGE_EVENTS: usize = 1_024;
+const MAX_PAGE_BYTES: usize = 256 * 1024;
+
+/// Neither number ever falls from item to item, so a binary search needs no index.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Mark {
+    pub(crate) time: UnixMillis,
+    /// The bytes of all items before this one.
+    offset: u64,
+}
+
+impl Mark {
+    fn of(item: &[u8]) -> Option<Self> {
+        let [time, offset] = item.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
+        Some(Self { time, offset })
+    }
+}
+
+pub(crate) struct Store {
+    disk: ArchiveReader,
+    pub(super) retention: config::Events,
+    start: u64,
+    /// The number of the first item of `recent`.
+    written: u64,
+    recent: VecDeque<Vec<u8>>,
+    next: Mark,
+}
+
+impl Store {
+    pub(super) fn open(disk: ArchiveReader) -> Self {
+        let (start, written) = (disk.start(), disk.end());
+        let last = (start..written)
+            .rev()
+            .find_map(|n| disk.get(n).ok()?)
+            .unwrap_or_default();
+        let mut next = Mark::of(&last).unwrap_or_default();
+        next.offset += last.len() as u64;
+        Self {
+            disk,
+            retention: config::Events::default(),
+            start,
+            written,
+            recent: VecDeque::new(),
+            next,
+        }
+    }
+
+    /// The position up to which events have expired.
+    pub(crate) fn start(&self) -> u64 {
+        self.start
+    }
+
+    /// The position of the newest event.
+    pub(crate) fn end(&self) -> u64 {
+        self.written + self.recent.len() as u64
+    }
+
+    pub(super) fn add(&mut self, outcome: &Outcome, commit: &CommitEvents) {
+        self.next.time = self.next.time.max(outcome.decided);
+        self.lose_up_to(commit.first_position.saturating_sub(1));
+        let added = commit.added.iter();
+        let events = added.flat_map(|added| added.events.iter().map(|event| (&added.participant, event)));
+        for ((participant, event), number) in events.zip(1_u32..) {
+            let id = format!("{}/{number}", outcome.transaction_id.as_str());
+            // The fields of CommittedEvent, written one by one because the event is encoded already.
+            self.push(id.len() + participant.len() + event.len() + 12, |item| {
+                encoding::string::encode(1, &id, item);
+                encoding::string::encode(4, participant, item);
+                encoding::bytes::encode(5, event, item);
+            });
+        }
+    }
+
+    /// Keeps the positions of events whose COMMIT is damaged, so that no later event takes them.
+    pub(super) fn lose_up_to(&mut self, position: u64) {
+        while self.end() < position {
+            self.push(0, |_| ());
+        }
+    }
+
+    fn push(&mut self, capacity: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        let mut item = Vec::with_capacity(MARK_BYTES + capacity);
+        item.extend(self.next.time.to_le_bytes());
+        item.extend(self.next.offset.to_le_bytes());
+        write(&mut item);
+        self.next.offset += item.len() as u64;
+        self.recent.push_back(item);
+    }
+
+    fn drop_written(&mut self) {
+        let written = self.disk.end();
+        self.recent.drain(..(written - self.written) as usize);
+        self.written = written;
+    }
+
+    /// No other checkpoint may be running.
+    pub(super) fn checkpoint(&mut self) -> FeedUpdate {
+        self.drop_written();
+        FeedUpdate {
+            items: self.recent.iter().cloned().collect(),
+            drop_before: self.start,
+        }
+    }
+
+    /// The mark of the first readable item after a position.
+    pub(crate) fn mark(&self, position: u64) -> Option<Mark> {
+        let number = position.max(self.start);
+        if number < self.written {
+            let later = || Some(self.disk.scan(number).find_map(Result::ok)?.1);
+            if let Some(item) = self.disk.get(number).ok().flatten().or_else(later) {
+                return Mark::of(&item);
+            }
+        }
+        Mark::of(self.recent.get(number.saturating_sub(self.written) as usize)?)
+    }
+
+    /// The position of the last event for which `is_before` holds.
+    pub(crate) fn search(&self, is_before: impl Fn(Mark) -> bool) -> u64 {
+        let (mut low, mut high, mut step) = (self.start, self.end(), 0);
+        while low < high {
+            // Growing steps: retention mostly finds its answer in the first blocks.
+            let probe = low + step.min((high - low) / 2);
+            if self.mark(probe).is_some_and(&is_before) {
+                (low, step) = (probe + 1, step.saturating_mul(2) | 1);
+            } else {
+                high = probe;
+            }
+        }
+        low
+    }
+
+    pub(super) fn bytes_from(&self, mark: Mark) -> u64 {
+        self.next.offset.saturating_sub(mark.offset)
+    }
+
+    pub(super) fn retention_used(&self, mark: Mark, now: UnixMillis) -> f64 {
+        let by_time = now.saturating_sub(mark.time) as f64 / self.retention.retention_ms as f64;
+        by_time.max(self.bytes_from(mark) as f64 / self.retention.max_bytes as f64)
+    }
+
+    /// Expired items leave the disk with the next checkpoint.
+    pub(crate) fn expire(&mut self, now: UnixMillis) {
+        self.drop_written();
+        self.start = self.search(|mark| self.retention_used(mark, now) > 1.0);
+    }
+
+    /// The next events after a position. It reads no disk: the subscriber does, off the loop.
+    pub(crate) fn page(&self, position: u64) -> Result<Page, Status> {
+        if position < self.start {
+            return Err(expired(position, self.start));
+        }
+        let Some(slot) = position.checked_sub(self.written) else {
+            return Ok(Page::Disk(self.disk.clone()));
+        };
+        let items = self.recent.range(slot as usize..).cloned();
+        Ok(Page::Memory(one_page(items)))
+    }
+}
+
+fn one_page(items: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+    let mut bytes = 0;
+    let fits = |item: &Vec<u8>| {
+        bytes += item.len();
+        bytes <= MAX_PAGE_BYTES
+    };
+    items.take(MAX_PAGE_EVENTS).take_while(fits).collect()
+}
+
+/// Where the events after a position are.
+pub(crate) enum Page {
+    Memory(Vec<Vec<u8>>),
+    Disk(ArchiveReader),
+}
+
+impl Page {
+    /// The events up to the first gap, or the error that names the gap if it comes first.
+    pub(crate) async fn events(self, position: u64) -> Result<Vec<CommittedEvent>, Status> {
+        let items = match self {
+            Self::Memory(items) => items,
+            Self::Disk(disk) => {
+                let read = tokio::task::spawn_blocking(move || read(&disk, position));
+                read.await.map_err(refusal::unreadable)??
+            }
+        };
+        let mut decoded = items.into_iter().zip(position + 1..).map(decode);
+        let events: Vec<_> = decoded.by_ref().map_while(|event| event).collect();
+        if events.is_empty() {
+            let more = decoded.take_while(Option::is_none).count() as u64;
+            return Err(damaged(position, position + 1 + more));
+        }
+        Ok(events)
+    }
+}
+
+fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Vec<u8>>, Status> {
+    let mut scan = disk.scan(position).peekable();
+    match scan.peek() {
+        // A checkpoint may drop items at any time, and a scan then steps over them.
+        _ if position < disk.start() => Err(expired(position, disk.start())),
+        Some(Err(Error::ArchiveDamaged { last, .. })) => Err(damaged(position, last + 1)),
+        Some(Err(error)) => Err(refusal::unreadable(error)),
+        _ => {
+            let numbered = scan.map_while(Result::ok).zip(position..);
+            Ok(one_page(numbered.map_while(|((number, item), due)| {
+                (number == due).then_some(item)
+            })))
+        }
+    }
+}
+
+fn decode((item, position): (Vec<u8>, u64)) -> Option<CommittedEvent> {
+    let time = Some(timestamp(Mark::of(&item)?.time));
+    let stored = CommittedEvent::decode(Bytes::from(item).slice(MARK_BYTES..)).ok()?;
+    stored.event.is_some().then_some(CommittedEvent {
+        position,
+        time,
+        ..stored
+    })
+}
+
+fn expired(position: u64, last: u64) -> Status {
+    let why = "are no longer kept (events.retention_ms, events.max_bytes)";
+    gap(Code::OutOfRange, "EVENTS_EXPIRED", position + 1, last, why)
+}
+
+fn damaged(position: u64, last: u64) -> Status {
+    gap(
+        Code::DataLoss,
+        "EVENTS_DAMAGED",
+        position + 1,
+        last,
+        "are damaged on the disk",
+    )
+}
+
+fn gap(code: Code, reason: &str, first: u64, last: u64, why: &str) -> Status {
+    let message = format!(
+        "the events {first} to {last} {why}; to go on without them: covenant event consumer reset NAME --to {last}"
+    );
+    refusal::with_values(code, reason, message, &[("first", &first), ("last", &last)])
+}

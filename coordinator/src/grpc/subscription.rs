@@ -1,0 +1,139 @@
+//! Streams the feed to one subscriber. A frame is read only when the connection asks for it, so a slow reader costs nothing.
+
+use covenant_proto::log::v1::consumer_record::Change;
+use covenant_proto::v1::feed_place::Place;
+use covenant_proto::v1::{Event, EventFilter, FeedPlace, SubscribeRequest, SubscribeResponse};
+use futures_util::future::{Fuse, FutureExt};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tonic::{Code, Status};
+
+use super::convert::{created, optional_name};
+use crate::driver::{Driver, Handle};
+use crate::feed::Store;
+use crate::refusal::{self, invalid};
+
+const MAX_FILTER_TYPES: usize = 64;
+const MAX_FILTER_TEXT_BYTES: usize = 256;
+
+pub(super) type Frames = BoxStream<'static, Result<SubscribeResponse, Status>>;
+
+struct Subscription {
+    handle: Handle,
+    number: u64,
+    filter: EventFilter,
+    position: u64,
+    newest: watch::Receiver<u64>,
+    _place: OwnedSemaphorePermit,
+}
+
+/// The position that a place names.
+pub(super) fn position(store: &Store, place: FeedPlace) -> Result<u64, Status> {
+    Ok(match place.place {
+        None => store.start(),
+        Some(Place::After(position)) => position.min(store.end()),
+        Some(Place::Time(time)) => {
+            let time = created(Some(time)).map_err(|_| invalid("time", "give one between 1970 and 9999"))?;
+            store.search(|mark| Some(mark.time) < time)
+        }
+    })
+}
+
+pub(super) fn open(
+    driver: &mut Driver,
+    request: SubscribeRequest,
+    handle: Handle,
+    place: OwnedSemaphorePermit,
+) -> Result<Frames, Status> {
+    let (name, filter) = (&request.consumer, request.filter.unwrap_or_default());
+    let longest = filter
+        .types
+        .iter()
+        .map(String::len)
+        .fold(filter.subject_prefix.len(), usize::max);
+    if filter.types.len() > MAX_FILTER_TYPES || longest > MAX_FILTER_TEXT_BYTES {
+        let count = filter.types.len();
+        let why = format!(
+            "it has {count} types and a text of {longest} bytes; give at most {MAX_FILTER_TYPES} and {MAX_FILTER_TEXT_BYTES}"
+        );
+        return Err(invalid("filter", why));
+    }
+    let stored = driver.feed.consumers.get(name).and_then(|one| one.position);
+    let position = stored.map_or_else(
+        || position(&driver.feed.store, request.start.unwrap_or_default()),
+        Ok,
+    )?;
+    let (mut number, (end, ended)) = (0, oneshot::channel());
+    if optional_name("consumer", name)?.is_some() {
+        // Random, so that none from before a restart or a restore is valid; 53 bits, which JSON and JavaScript keep exact.
+        number = getrandom::u64().map_err(|error| Status::internal(error.to_string()))? >> 11 | 1;
+        if stored.is_none() {
+            driver.feed.consumers.admit(name, &[])?;
+            driver.change_consumer(name, Change::Position(position), None);
+        }
+        driver.feed.subscribers.take_over(name, number, end);
+    }
+    let subscription = Subscription {
+        handle,
+        number,
+        filter,
+        position,
+        newest: driver.feed.newest.subscribe(),
+        _place: place,
+    };
+    let first = stream::iter([Ok(subscription.empty_frame())]);
+    Ok(first
+        .chain(stream::try_unfold((subscription, ended.fuse()), next))
+        .boxed())
+}
+
+type State = (Subscription, Fuse<oneshot::Receiver<Status>>);
+
+async fn next((mut subscription, mut ended): State) -> Result<Option<(SubscribeResponse, State)>, Status> {
+    tokio::select! {
+        biased;
+        Ok(why) = &mut ended => Err(why),
+        frame = subscription.frame() => Ok(Some((frame?, (subscription, ended)))),
+    }
+}
+
+impl Subscription {
+    fn empty_frame(&self) -> SubscribeResponse {
+        SubscribeResponse {
+            events: Vec::new(),
+            position: self.position,
+            subscription: self.number,
+            newest: *self.newest.borrow(),
+        }
+    }
+
+    async fn frame(&mut self) -> Result<SubscribeResponse, Status> {
+        let stopped = || {
+            refusal::new(
+                Code::Unavailable,
+                "DRAINING",
+                "the coordinator stops; subscribe again",
+            )
+        };
+        let position = self.position;
+        self.newest
+            .wait_for(|newest| *newest > position)
+            .await
+            .map_err(|_| stopped())?;
+        let place = self.handle.calls.reserve().await.map_err(|_| stopped())?;
+        let page = Handle::call_with(place, move |driver| driver.feed.store.page(position)).await?;
+        let mut events = page.events(position).await?;
+        self.position += events.len() as u64;
+        events.retain(|one| one.event.as_ref().is_some_and(|event| self.fits(event)));
+        Ok(SubscribeResponse {
+            events,
+            ..self.empty_frame()
+        })
+    }
+
+    fn fits(&self, event: &Event) -> bool {
+        let types = &self.filter.types;
+        (types.is_empty() || types.contains(&event.r#type))
+            && event.subject.starts_with(&self.filter.subject_prefix)
+    }
+}
