@@ -5,6 +5,7 @@
 
 mod args;
 mod commands;
+mod consumer;
 mod init;
 mod logging;
 mod order;

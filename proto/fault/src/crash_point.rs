@@ -152,6 +152,10 @@ impl FromStr for CrashPoint {
 
 /// Writes `crash point NAME reached` to stderr and ends the process by `abort`: nothing unwinds, nothing is flushed.
 pub fn crash(point: CrashPoint) -> ! {
+    abort_at(point.name())
+}
+
+pub(crate) fn abort_at(point: &str) -> ! {
     // A stderr that is closed must not turn the crash into a panic, which would unwind.
     let _ = writeln!(std::io::stderr(), "crash point {point} reached");
     std::process::abort()

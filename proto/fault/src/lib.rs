@@ -7,11 +7,13 @@
 //!
 //! What is not here: where the points lie (the drivers, the journal's probe), and losing unsynced data.
 
+mod consumer;
 mod crash_point;
 mod error;
 pub mod metered;
 mod plan;
 
+pub use consumer::{ConsumerPlan, ConsumerPoint};
 pub use crash_point::{CrashPoint, Side, crash};
 pub use error::Error;
 pub use plan::CrashPlan;

@@ -19,6 +19,7 @@ pub(crate) mod log;
 pub(crate) mod participant;
 pub(crate) mod quarantine;
 pub(crate) mod reconcile;
+pub(crate) mod relay;
 pub(crate) mod restore;
 pub(crate) mod serve;
 pub(crate) mod status;
@@ -62,6 +63,7 @@ pub(crate) enum Command {
     Serve(serve::Args),
     /// Run a ledger, the demo participant.
     Ledger(ledger::Args),
+    Relay(relay::Args),
     /// Move money between two accounts, at one ledger or at two, all or nothing.
     Transfer(transfer::Args),
     /// Show the coordinator's state, and whether anything needs an operator.
@@ -135,6 +137,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
     let result = match command {
         Command::Serve(args) => serve::run(args).await,
         Command::Ledger(args) => ledger::run(args).await,
+        Command::Relay(args) => relay::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Tx(verb) => tx::run(verb).await,
         Command::Status(args) => status::run(args).await,

@@ -1,0 +1,119 @@
+//! `covenant relay` publishes events to Kafka, a webhook or stdout.
+
+use std::path::PathBuf;
+
+use clap::builder::NonEmptyStringValueParser;
+use covenant_proto::v1::EventFilter;
+use covenant_relay::{ConsumerPoint, KafkaSink, Source, StdoutSink, Webhook, WebhookSink};
+
+use crate::consumer::{Consumer, ConsumerArgs, misconfigured, read_text};
+use crate::exit::{Exit, Failure};
+
+const SECRET_VARIABLE: &str = "COVENANT_WEBHOOK_SECRET";
+
+/// Publish events to Kafka, a webhook or stdout, as CloudEvents.
+#[derive(clap::Args)]
+#[command(after_help = "\
+Each event is delivered at least once, in order within its subject. One that the receiver refuses becomes a dead letter: see
+`covenant event dead --help`. The relay waits for a source or receiver that is down. When it runs it prints one line on stdout
+(with --to - on stderr): {\"ready\":true,...}. SIGTERM and SIGINT stop it.
+
+Exit codes: 0 stopped; 2 a wrong argument; 6 a newer relay took the consumer's name, the next events have expired, or stdout was
+closed; 70 the next events are damaged.
+
+Examples:
+  covenant relay --consumer warehouse --to kafka://localhost:9092/transfers
+  covenant relay --consumer shop --to https://shop.example/events --secret-file shop.secret
+  covenant relay --consumer archive --to - >> events.jsonl")]
+pub(crate) struct Args {
+    /// Where to publish: `kafka://HOST:PORT,.../TOPIC`, an http or https URL, or - for JSON lines on stdout.
+    #[arg(long, value_name = "SINK")]
+    to: String,
+    /// Where to read: feed, the coordinator's events.
+    #[arg(long, value_name = "SOURCE", default_value = "feed")]
+    from: String,
+    /// Only the feed's events of this type; may be given many times.
+    #[arg(long = "type", value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
+    types: Vec<String>,
+    /// Only the feed's events whose subject begins with this.
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    subject_prefix: Option<String>,
+    /// The `source` attribute of the CloudEvents; /covenant for the feed. Set it if several coordinators share a receiver.
+    #[arg(long, value_name = "URI", value_parser = uri)]
+    source_uri: Option<String>,
+    /// The webhook's signing secret, whsec_BASE64; two lines during a rotation. Default: the variable COVENANT_WEBHOOK_SECRET.
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// Trust these certificate authorities (PEM) for the webhook, instead of the system's.
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Relay an outbox without a coordinator. There are no dead letters then: a refused event stays in the outbox.
+    #[arg(long)]
+    no_coordinator: bool,
+    #[command(flatten)]
+    shared: ConsumerArgs,
+}
+
+fn uri(text: &str) -> Result<String, &'static str> {
+    if !(1..=256).contains(&text.len()) || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("give a URI of 1 to 256 ASCII characters without space, such as /bank/payments");
+    }
+    Ok(text.to_owned())
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    let mut consumer = args.shared.start("relay", ConsumerPoint::RELAY)?;
+    if args.no_coordinator {
+        consumer.options.dead_letters = None;
+    }
+    let filter = EventFilter {
+        types: args.types.clone(),
+        subject_prefix: args.subject_prefix.clone().unwrap_or_default(),
+    };
+    match args.from.as_str() {
+        "feed" if args.no_coordinator => Err(misconfigured(
+            "--no-coordinator needs an outbox; name it with --from",
+        )),
+        "feed" => publish(consumer.feed_source(filter), consumer, &args).await,
+        _ if filter != EventFilter::default() => Err(misconfigured(
+            "--type and --subject-prefix only work on the feed; an outbox is published whole",
+        )),
+        _ => Err(misconfigured("--from names no known source; give feed")),
+    }
+}
+
+async fn publish(source: impl Source, mut consumer: Consumer, args: &Args) -> Result<Exit, Failure> {
+    let uri = args.source_uri.clone().unwrap_or_else(|| source.uri());
+    match args.to.split_once("://") {
+        Some(("kafka", _)) => {
+            let sink = KafkaSink::new(args.shared.kafka_topic(&args.to)?, uri);
+            consumer.run(source, sink.map_err(misconfigured)?).await
+        }
+        Some(("http" | "https", _)) => consumer.run(source, webhook(args, uri)?).await,
+        None if args.to == "-" => {
+            consumer.stdout_is_data = true;
+            consumer
+                .run(source, StdoutSink::new(uri).map_err(misconfigured)?)
+                .await
+        }
+        // The value is not repeated, because a URL may hold a password.
+        _ => Err(misconfigured(
+            "--to must begin with kafka://, https:// or http://, or be - for stdout",
+        )),
+    }
+}
+
+fn webhook(args: &Args, uri: String) -> Result<WebhookSink, Failure> {
+    let secrets = read_text("--secret-file", args.secret_file.as_deref())?;
+    let secrets = secrets
+        .or_else(|| std::env::var(SECRET_VARIABLE).ok())
+        .ok_or_else(|| {
+            misconfigured(format!(
+                "a webhook needs a signing secret in --secret-file or {SECRET_VARIABLE}; make one with: \
+             echo whsec_$(head -c 32 /dev/urandom | base64)"
+            ))
+        })?;
+    let authorities = read_text("--ca-file", args.ca_file.as_deref())?;
+    let webhook = Webhook::new(&args.to, Some(&secrets), authorities.as_deref()).map_err(misconfigured)?;
+    Ok(WebhookSink::new(webhook, uri))
+}

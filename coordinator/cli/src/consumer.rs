@@ -1,0 +1,187 @@
+//! The options and the process shell that `covenant relay` and `covenant notify` share.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use covenant_client::{Client, Feed};
+use covenant_monitor::{Monitored, Report};
+use covenant_proto::v1::EventFilter;
+use covenant_relay::{
+    ConsumerPlan, ConsumerPoint, Counters, Error, FeedSource, KafkaTopic, Metrics, OnDead, Options, Sink,
+    Source,
+};
+use serde_json::json;
+
+use crate::args::EndpointArgs;
+use crate::exit::{Exit, Failure};
+use crate::logging::LogArgs;
+use crate::servers::{self, Stop, StopArgs};
+use crate::{output, parse};
+
+/// How long a stop waits for attempts under way, and for their acknowledgement.
+const STOP_WAIT: Duration = Duration::from_secs(25);
+
+/// Options of every process that consumes events.
+#[derive(clap::Args)]
+pub(crate) struct ConsumerArgs {
+    /// The name under which its position and dead letters are kept; each destination needs its own. Default: the name of
+    /// the command.
+    #[arg(long, value_name = "NAME", value_parser = consumer_name)]
+    pub(crate) consumer: Option<String>,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    /// Whether later events of a subject wait behind its dead letter.
+    #[arg(long, value_name = "WHAT", default_value = "hold-subject", value_parser = on_dead())]
+    on_dead: OnDead,
+    /// How long an event may fail before it becomes a dead letter. An outage of the receiver does not count.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse::duration)]
+    retry_budget: Duration,
+    /// How many subjects are delivered at a time, 1 to 256.
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
+    concurrency: u16,
+    /// More properties for the Kafka client (librdkafka), one NAME=VALUE per line.
+    #[arg(long, value_name = "FILE")]
+    kafka_properties: Option<PathBuf>,
+    /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Without it there is none.
+    #[arg(long, value_name = "ADDRESS")]
+    metrics_listen: Option<SocketAddr>,
+    /// For tests: abort the process at a crash point.
+    #[arg(long, value_name = "NAME[:EVENT_ID]", hide = true)]
+    crash_at: Vec<String>,
+    #[command(flatten)]
+    log: LogArgs,
+    #[command(flatten)]
+    stop: StopArgs,
+}
+
+fn on_dead() -> impl TypedValueParser<Value = OnDead> {
+    PossibleValuesParser::new(["hold-subject", "continue"]).map(|word| match word.as_str() {
+        "continue" => OnDead::Continue,
+        _ => OnDead::HoldSubject,
+    })
+}
+
+fn consumer_name(name: &str) -> Result<String, &'static str> {
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
+    if !is_plain || !(1..=128).contains(&name.len()) {
+        return Err("give 1 to 128 printable ASCII characters without space and slash");
+    }
+    Ok(name.to_owned())
+}
+
+impl ConsumerArgs {
+    /// Starts the log and listens for signals. `points` are the crash points that this command reaches.
+    pub(crate) fn start(&self, default_name: &str, points: &[ConsumerPoint]) -> Result<Consumer, Failure> {
+        let crash = ConsumerPlan::parse(&self.crash_at, points)
+            .map_err(|why| Failure::usage("CRASH_AT", format!("--crash-at: {why}")))?;
+        self.log.start()?;
+        let feed = Client::new(&self.endpoint.endpoint)?.feed();
+        Ok(Consumer {
+            options: Options {
+                consumer: self.consumer.as_deref().unwrap_or(default_name).to_owned(),
+                dead_letters: Some(feed.clone()),
+                on_dead: self.on_dead,
+                concurrency: self.concurrency.into(),
+                retry_budget: self.retry_budget,
+                crash,
+                counters: Arc::default(),
+            },
+            metrics: Vec::new(),
+            stdout_is_data: false,
+            feed,
+            metrics_listen: self.metrics_listen,
+            stop: self.stop.start()?,
+        })
+    }
+
+    /// The topic of a `kafka://` URL, with `--kafka-properties`. `KafkaSource::new(&topic, group, filter)` reads it.
+    pub(crate) fn kafka_topic(&self, url: &str) -> Result<KafkaTopic, Failure> {
+        let properties = read_text("--kafka-properties", self.kafka_properties.as_deref())?;
+        KafkaTopic::new(url, &properties.unwrap_or_default()).map_err(misconfigured)
+    }
+}
+
+/// A process that consumes events, before it has its source and sink.
+pub(crate) struct Consumer {
+    pub(crate) options: Options,
+    /// Metrics beside those of the relay and its source.
+    pub(crate) metrics: Vec<Metrics>,
+    /// The ready line then goes to stderr.
+    pub(crate) stdout_is_data: bool,
+    feed: Feed,
+    metrics_listen: Option<SocketAddr>,
+    stop: Stop,
+}
+
+impl Consumer {
+    pub(crate) fn feed_source(&self, filter: EventFilter) -> FeedSource {
+        FeedSource::new(self.feed.clone(), &self.options.consumer, filter)
+    }
+
+    /// Serves metrics, prints the ready line, and delivers until a signal comes.
+    pub(crate) async fn run(mut self, source: impl Source, sink: impl Sink) -> Result<Exit, Failure> {
+        let listener = servers::bind_metrics(self.metrics_listen).await?;
+        let address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
+        if let Some(listener) = listener {
+            self.metrics.extend(source.metrics());
+            let pages = Pages(Arc::clone(&self.options.counters), self.metrics);
+            tokio::spawn(covenant_monitor::serve(listener, pages));
+        }
+        let mut about = json!({"consumer": self.options.consumer, "metrics_listen": address});
+        if self.stdout_is_data {
+            about["ready"] = true.into();
+            output::say(&about.to_string());
+        } else {
+            servers::print_ready(about)?;
+        }
+        let relay = covenant_relay::run(source, sink, self.options, self.stop.clone().wait());
+        self.stop
+            .bounded(STOP_WAIT, async { relay.await.map_err(failure) })
+            .await
+    }
+}
+
+#[derive(Clone)]
+struct Pages(Arc<Counters>, Vec<Metrics>);
+
+impl Monitored for Pages {
+    async fn report(&self) -> Report {
+        let mut report = Report::new(env!("CARGO_PKG_VERSION"));
+        self.0.report(&mut report);
+        self.1.iter().for_each(|add| add(&mut report));
+        report
+    }
+}
+
+/// Why a relay ended or its source did not open, with the exit code.
+pub(crate) fn failure(error: Error) -> Failure {
+    match error {
+        Error::Again(why) => Failure::new(Exit::NeverSent, "NEVER_SENT", why),
+        Error::Fatal { code, message } => Failure::new(Exit::WrongState, code, message),
+        Error::Coordinator(error) => {
+            let mut failure = Failure::from(error);
+            if ["CONSUMER_TAKEN_OVER", "CONSUMER_DELETED", "EVENTS_EXPIRED"].contains(&failure.code.as_str())
+            {
+                failure.exit = Exit::WrongState;
+            }
+            failure
+        }
+    }
+}
+
+pub(crate) fn misconfigured(why: impl Into<String>) -> Failure {
+    Failure::usage("CONFIG", why)
+}
+
+/// The text of the file that an option names, without a byte order mark and surrounding white space.
+pub(crate) fn read_text(option: &str, path: Option<&Path>) -> Result<Option<String>, Failure> {
+    let Some(path) = path else { return Ok(None) };
+    let bad = |why: &str| misconfigured(format!("{option} {}: {why}", path.display()));
+    let bytes = std::fs::read(path).map_err(|error| bad(&error.to_string()))?;
+    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| bad("it is not UTF-8 text (perhaps UTF-16); save it as UTF-8"))?;
+    Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned()))
+}

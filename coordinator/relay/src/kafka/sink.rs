@@ -1,0 +1,125 @@
+//! Publishes events to Kafka, with the subject as the key.
+//!
+//! A batch goes out at once through a producer that stops at its first failure, so no event overtakes a failed one. What
+//! is left goes through a second producer, one message per request: a broker refuses a request as a whole, and only so
+//! does the refusal name the right event.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use covenant_proto::v1::CommittedEvent;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{FutureProducer, FutureRecord, Producer};
+use tokio::time::{Instant, timeout_at};
+
+use super::topic::KafkaTopic;
+use crate::cloudevents::{self, content};
+use crate::{Sink, Undelivered};
+
+type Properties = &'static [(&'static str, &'static str)];
+
+const ALWAYS: Properties = &[
+    ("acks", "all"),
+    ("enable.idempotence", "true"),
+    // The partition that Java's client chooses for the same key.
+    ("partitioner", "murmur2_random"),
+];
+const BATCHES: Properties = &[
+    ("enable.gapless.guarantee", "true"),
+    // That guarantee does not cover messages that time out, nor requests that are already sent.
+    ("message.timeout.ms", "0"),
+    ("max.in.flight", "1"),
+];
+const SINGLES: Properties = &[("batch.num.messages", "1"), ("message.timeout.ms", "10000")];
+const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Confirms an event when all in-sync replicas have it.
+pub struct KafkaSink {
+    topic: KafkaTopic,
+    source: String,
+    batches: Slot,
+    singles: Slot,
+}
+
+/// A producer that is made when it is needed.
+struct Slot(Properties, Mutex<Option<FutureProducer>>);
+
+impl Slot {
+    fn get(&self, topic: &KafkaTopic) -> Result<FutureProducer, String> {
+        let mut slot = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*slot {
+            Some(producer) if producer.client().fatal_error().is_none() => Ok(producer.clone()),
+            _ => Ok(slot.insert(topic.client(&[ALWAYS, self.0].concat())?).clone()),
+        }
+    }
+
+    /// Ends the producer, and with it the messages that it has not sent.
+    async fn discard(&self) {
+        let producer = self.1.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let _ = tokio::task::spawn_blocking(|| drop(producer)).await;
+    }
+}
+
+impl KafkaSink {
+    /// `source` is the attribute of CloudEvents. The brokers need not be up.
+    ///
+    /// # Errors
+    /// The client refuses a property.
+    pub fn new(topic: KafkaTopic, source: String) -> Result<Self, String> {
+        let [batches, singles] = [BATCHES, SINGLES].map(|properties| Slot(properties, Mutex::default()));
+        batches.get(&topic).map(drop)?;
+        Ok(Self {
+            topic,
+            source,
+            batches,
+            singles,
+        })
+    }
+
+    fn record<'a>(&'a self, event: &'a CommittedEvent) -> FutureRecord<'a, String, [u8]> {
+        let mut headers = OwnedHeaders::new();
+        for (key, value) in &cloudevents::headers(event, &self.source, "ce_", str::to_owned) {
+            let value = Some(value);
+            headers = headers.insert(Header { key, value });
+        }
+        let record = FutureRecord::to(&self.topic.name).headers(headers);
+        // Empty data is an empty value: a missing one would delete the subject from a compacted topic.
+        record
+            .key(&content(event).subject)
+            .payload(&content(event).data[..])
+    }
+}
+
+impl Sink for KafkaSink {
+    async fn deliver(&self, event: &CommittedEvent) -> Result<(), Undelivered> {
+        use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
+        let producer = self.singles.get(&self.topic).map_err(Undelivered::Closed)?;
+        let Err((error, _)) = producer.send(self.record(event), Duration::ZERO).await else {
+            return Ok(());
+        };
+        let why = format!("Kafka topic {}: {error}", self.topic.name);
+        Err(match error {
+            KafkaError::MessageProduction(InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge) => {
+                Undelivered::Refused(why)
+            }
+            _ => Undelivered::Outage { why, after: None },
+        })
+    }
+
+    async fn deliver_many(&self, events: &[&CommittedEvent]) -> Option<usize> {
+        let producer = self.batches.get(&self.topic).ok()?;
+        let reports: Vec<_> = events
+            .iter()
+            .map_while(move |event| producer.send_result(self.record(event)).ok())
+            .collect();
+        let (until, queued) = (Instant::now() + BATCH_TIMEOUT, reports.len());
+        for (confirmed, report) in reports.into_iter().enumerate() {
+            if !matches!(timeout_at(until, report).await, Ok(Ok(Ok(_)))) {
+                self.batches.discard().await;
+                return Some(confirmed);
+            }
+        }
+        Some(queued)
+    }
+}

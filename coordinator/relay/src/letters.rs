@@ -1,0 +1,181 @@
+//! Stores a consumer's dead letters at the coordinator, and delivers those that an operator has released.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use covenant_client::{Feed, RefusalKind};
+use covenant_fault::ConsumerPoint;
+use covenant_proto::v1::{DeadLetter, DeadLetterState, UpdateDeadLettersRequest};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::cloudevents::content;
+use crate::delivery::{Delivery, Item, State};
+use crate::feed::PATIENCE;
+use crate::{Error, Options, Sink};
+
+/// How often the coordinator is asked for operators' orders while there are letters.
+pub(crate) const POLL: Duration = Duration::from_millis(500);
+/// The reason of a letter that only stands in for an unreadable message begins with this. It is never delivered.
+pub(crate) const MALFORMED: &str = "not a valid event: ";
+/// So many of the largest letters fit into one request.
+const LETTERS_PER_CALL: usize = 24;
+
+pub(crate) struct Letters<'a> {
+    feed: &'a Feed,
+    options: &'a Options,
+    subscription: u64,
+    known: Vec<DeadLetter>,
+    /// When `known` was read; `None` if it may have changed since.
+    listed: Option<Instant>,
+}
+
+impl<'a> Letters<'a> {
+    pub(crate) fn new(options: &'a Options) -> Option<Self> {
+        let feed = options.dead_letters.as_ref()?;
+        Some(Self {
+            feed,
+            options,
+            subscription: 0,
+            known: Vec::new(),
+            listed: None,
+        })
+    }
+
+    /// Notes the subscription of a batch. Without one, or before it, another process may have stored letters.
+    pub(crate) fn begin(&mut self, subscription: u64) {
+        if subscription == 0 || subscription != self.subscription {
+            (self.subscription, self.listed) = (subscription, None);
+        }
+    }
+
+    /// Reads the letters if it is time, and delivers those that are to be retried or no longer have to wait.
+    pub(crate) async fn serve(
+        &mut self,
+        delivery: &Delivery<'_, impl Sink>,
+        halt: &CancellationToken,
+    ) -> Result<(), Error> {
+        if self
+            .listed
+            .is_some_and(|at| self.known.is_empty() || at.elapsed() < POLL)
+        {
+            return Ok(());
+        }
+        self.list().await?;
+        let mut items: Vec<_> = self.known.iter().map(item).collect();
+        delivery.send(&mut items, HashSet::new(), halt).await?;
+        let delivered = items.iter().filter(|item| item.state == State::Delivered);
+        self.update(Vec::new(), delivered.map(|item| item.event.id.clone()).collect())
+            .await?;
+        for item in items.iter().filter(|item| matches!(item.state, State::Dead(_))) {
+            let mut letter = letter(item);
+            // A full store has no room for a longer reason, but the state must change.
+            while !self.update(vec![letter.clone()], Vec::new()).await? && !letter.reason.is_empty() {
+                letter.reason.clear();
+            }
+        }
+        if self.listed.is_none() {
+            self.list().await?;
+        }
+        Ok(())
+    }
+
+    /// Marks the items that are letters already, and returns the subjects of all other letters.
+    pub(crate) fn mark(&self, items: &mut [Item]) -> HashSet<String> {
+        let known = self.known.iter().flat_map(|letter| &letter.event);
+        let ids: HashSet<_> = known.clone().map(|event| &event.id).collect();
+        let mut marked = HashSet::new();
+        for item in items.iter_mut().filter(|item| ids.contains(&item.event.id)) {
+            item.state = State::Stored;
+            marked.insert(&item.event.id);
+        }
+        let others = known.filter(|event| !marked.contains(&event.id));
+        others.map(|event| content(event).subject.clone()).collect()
+    }
+
+    /// Stores the dead and waiting items in order, as far as there is room.
+    pub(crate) async fn store(&mut self, items: &mut [Item]) -> Result<(), Error> {
+        let is_new = |item: &&mut Item| matches!(item.state, State::Dead(_) | State::Waiting);
+        for size in [LETTERS_PER_CALL, 1] {
+            let mut new: Vec<_> = items.iter_mut().filter(is_new).collect();
+            for chunk in new.chunks_mut(size) {
+                if !self
+                    .update(chunk.iter().map(|item| letter(item)).collect(), Vec::new())
+                    .await?
+                {
+                    break;
+                }
+                chunk.iter_mut().for_each(|item| item.state = State::Stored);
+            }
+        }
+        Ok(())
+    }
+
+    async fn list(&mut self) -> Result<(), Error> {
+        self.known = self.feed.dead_letters(&self.options.consumer, PATIENCE).await?;
+        self.listed = Some(Instant::now());
+        self.options.counters.lock().dead_letters = self.known.len();
+        Ok(())
+    }
+
+    /// Returns false if the store is full.
+    async fn update(&mut self, put: Vec<DeadLetter>, delivered: Vec<String>) -> Result<bool, Error> {
+        if put.is_empty() && delivered.is_empty() {
+            return Ok(true);
+        }
+        self.listed = None;
+        let request = UpdateDeadLettersRequest {
+            consumer: self.options.consumer.clone(),
+            subscription: self.subscription,
+            put,
+            delivered,
+        };
+        match self.feed.update_dead_letters(&request, PATIENCE).await {
+            Err(covenant_client::Error::Refused(refusal))
+                if matches!(refusal.kind, RefusalKind::ResourceExhausted { .. }) =>
+            {
+                return Ok(false);
+            }
+            result => result?,
+        }
+        for letter in &request.put {
+            let event = letter.event.as_ref().map_or("", |event| &event.id);
+            self.options.crash.reach(ConsumerPoint::LetterStored, event);
+            if letter.state() == DeadLetterState::Dead {
+                tracing::error!(
+                    event,
+                    why = letter.reason,
+                    "stored as a dead letter; see `covenant event dead list`"
+                );
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn item(letter: &DeadLetter) -> Item {
+    let state = match letter.state() {
+        DeadLetterState::Retry if letter.reason.starts_with(MALFORMED) => State::Dead(letter.reason.clone()),
+        DeadLetterState::Retry => State::Retry,
+        DeadLetterState::Waiting => State::Unsent,
+        DeadLetterState::Dead | DeadLetterState::Unspecified => State::Stored,
+    };
+    let event = letter.event.clone().unwrap_or_default();
+    Item { event, state }
+}
+
+fn letter(item: &Item) -> DeadLetter {
+    let (state, reason) = match &item.state {
+        State::Dead(why) => (DeadLetterState::Dead, why.as_str()),
+        _ => (
+            DeadLetterState::Waiting,
+            "an earlier event of this subject is a dead letter",
+        ),
+    };
+    DeadLetter {
+        event: Some(item.event.clone()),
+        state: state.into(),
+        reason: reason.to_owned(),
+        since: None,
+    }
+}

@@ -1,0 +1,79 @@
+//! What a relay reads from.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use covenant_monitor::Report;
+use covenant_proto::v1::CommittedEvent;
+
+/// Adds metrics to a page. It is called for each request, and must not wait.
+pub type Metrics = Arc<dyn Fn(&mut Report) + Send + Sync>;
+
+/// Why a relay cannot go on, for now or for good.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The relay logs it, pauses, and calls [`Source::next`] again.
+    #[error("{0}")]
+    Again(String),
+    /// The relay ends: a person must act.
+    #[error("{message}")]
+    Fatal {
+        /// Its heading in the runbook.
+        code: &'static str,
+        /// What happened, and the way out.
+        message: String,
+    },
+    /// The relay ends with the coordinator's answer, such as a take-over or a gap.
+    #[error(transparent)]
+    Coordinator(covenant_client::Error),
+}
+
+impl From<covenant_client::Error> for Error {
+    fn from(error: covenant_client::Error) -> Self {
+        use covenant_client::Error::{NeverSent, Refused, Unanswered};
+        match &error {
+            NeverSent { .. } | Unanswered { .. } => Self::Again(error.to_string()),
+            Refused(refusal) if refusal.is_transient() || refusal.reason == "SUBSCRIPTION_ENDED" => {
+                Self::Again(error.to_string())
+            }
+            _ => Self::Coordinator(error),
+        }
+    }
+}
+
+/// Events that were read together.
+#[derive(Clone, Default, Debug)]
+pub struct Batch {
+    /// In order within each subject. The source bounds their number.
+    pub events: Vec<CommittedEvent>,
+    /// Indexes of `events` that only stand in for something that is no valid event, each with the reason. They become
+    /// dead letters without an attempt, so they must keep the bounds of an event.
+    pub malformed: BTreeMap<usize, String>,
+    /// The subscription of the feed; 0 from any other source.
+    pub subscription: u64,
+}
+
+/// A durable queue of events. Each `next` that succeeds is followed by one `done`.
+pub trait Source: Send {
+    /// The `source` attribute of its CloudEvents: a URI reference that is the same after a restart.
+    fn uri(&self) -> String;
+
+    /// Waits for the oldest events that are not done, and connects first if it has to. The future is dropped only when
+    /// the relay ends. A batch may be empty; the first after an error should come at once, because it ends the alarm.
+    fn next(&mut self) -> impl Future<Output = Result<Batch, Error>> + Send;
+
+    /// Stores durably which events of the last batch are delivered or dead letters; `finished` has one entry for each.
+    ///
+    /// `next` must return the others again. A source that only has a position moves it no further than the first `false`.
+    fn done(&mut self, finished: &[bool]) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Returns if the last batch now belongs to another reader. It runs during the delivery, and is dropped after it.
+    fn lost(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
+    /// The source's own metrics.
+    fn metrics(&self) -> Option<Metrics> {
+        None
+    }
+}
