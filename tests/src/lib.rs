@@ -26,6 +26,7 @@ pub mod power;
 pub mod process;
 pub mod prometheus;
 pub mod python;
+pub mod relay;
 pub mod report;
 pub mod rogue;
 pub mod server;

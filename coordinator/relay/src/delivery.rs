@@ -107,7 +107,9 @@ impl<'a, S: Sink> Delivery<'a, S> {
         let subjects = stream::iter(subjects.into_values()).map(Ok);
         subjects
             .try_for_each_concurrent(self.options.concurrency, |items| self.send_subject(items, halt))
-            .await
+            .await?;
+        self.options.counters.lock().failing = None;
+        Ok(())
     }
 
     async fn send_subject(&self, items: Vec<&mut Item>, halt: &CancellationToken) -> Result<(), Error> {
@@ -148,7 +150,6 @@ impl<'a, S: Sink> Delivery<'a, S> {
                 }
             };
             if is_dead {
-                self.options.counters.lock().failing = None;
                 item.state = State::Dead(why);
                 break;
             }

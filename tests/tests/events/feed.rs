@@ -3,6 +3,7 @@
 use covenant_client::v1::{self, CommittedEvent, DeadLetterState};
 use covenant_client::{Error, Event, Outcome, Subscription, Transaction};
 use covenant_tests::prelude::*;
+pub(crate) use covenant_tests::relay::publish;
 
 pub(crate) const ORDER: &str = "--yes --reason test";
 
@@ -21,12 +22,6 @@ pub(crate) async fn send(cluster: &Cluster, what: Transaction, events: &[Event])
         .client()
         .execute_with_events(&what, events, PATIENCE)
         .await
-}
-
-pub(crate) async fn publish(cluster: &Cluster, id: &str, events: &[Event]) -> Result<()> {
-    send(cluster, Transfer::new(id, 1).transaction(), events)
-        .await?
-        .is("COMMITTED")
 }
 
 /// The ids of all events that are kept.

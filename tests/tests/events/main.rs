@@ -2,4 +2,5 @@
 
 mod feed;
 mod keeping;
+mod relay;
 mod votes;
