@@ -6,3 +6,6 @@ scrape_configs:
     static_configs: [{ targets: ["127.0.0.1:7401"] }]
   - job_name: covenant-ledger
     static_configs: [{ targets: ["127.0.0.1:7421", "127.0.0.1:7422"] }]
+  # Add the --metrics-listen address of each relay and notification service.
+  - job_name: covenant-relay
+    static_configs: [{ targets: [] }]

@@ -56,12 +56,23 @@ impl Machine {
         self.sh(line).timeout(Duration::from_secs(300)).exits(0).await
     }
 
-    /// Starts the coordinator's and both ledgers' units, which are installed below this prefix.
+    /// Starts the units of the coordinator, both ledgers and a relay, which are installed below this prefix.
     pub(crate) async fn start_units(&self, prefix: &str) -> Result<Vec<Process>> {
         let config = self.path("etc/covenant/covenant.toml");
         std::fs::write(&config, self.localize(&read_to_string(&config)?))?;
+        // These transfers have no events, so nothing is posted.
+        let relay = "RELAY_OPTIONS=--endpoint http://127.0.0.1:7400 --to http://127.0.0.1:7401\nCOVENANT_WEBHOOK_SECRET=";
+        std::fs::write(
+            self.path("etc/covenant/relay-shop.env"),
+            [relay, covenant_tests::relay::SECRET].concat(),
+        )?;
         let mut running = Vec::new();
-        for (unit, instance) in [("coordinator", ""), ("ledger@", LEDGER_A), ("ledger@", LEDGER_B)] {
+        for (unit, instance) in [
+            ("coordinator", ""),
+            ("ledger@", LEDGER_A),
+            ("ledger@", LEDGER_B),
+            ("relay@", "shop"),
+        ] {
             let file = self.path(&format!("{prefix}/lib/systemd/system/covenant-{unit}.service"));
             let unit = read_to_string(file)?.replace("%i", instance);
             running.push(start(self.service(&unit)?).await?.0);

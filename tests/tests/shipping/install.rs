@@ -111,6 +111,7 @@ async fn check_installed(machine: &Machine, prefix: &str) -> Result<Vec<Process>
          cd {prefix}/share
          bash -c '. bash-completion/completions/covenant; complete -p covenant'
          test -s zsh/*/_covenant -a -s fish/vendor_completions.d/covenant.fish
+         zgrep 'librdkafka - Apache Kafka C' doc/covenant/third-party-licences.gz
          grep 'Apache License' doc/covenant/copyright"
     );
     machine.run(&checks).await?;
