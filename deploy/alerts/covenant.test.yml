@@ -3,6 +3,26 @@ rule_files: [covenant.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: notifications that do not go out
+    interval: 1m
+    input_series:
+      - { series: 'covenant_notify_held{channel="email"}', values: "0 2" }
+      - { series: 'covenant_notify_failed{channel="email"}', values: "0 1" }
+      - { series: 'covenant_notify_oldest_unsent_seconds{channel="push"}', values: "900 960" }
+    alert_rule_test:
+      - { alertname: CovenantNotificationsHeld, eval_time: 0m }
+      - alertname: CovenantNotificationsHeld
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: warning, channel: email }
+            exp_annotations: { summary: "3 email notifications wait for a person" }
+      - { alertname: CovenantNotificationsLate, eval_time: 0m }
+      - alertname: CovenantNotificationsLate
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: warning, channel: push }
+            exp_annotations: { summary: "A notification by push is unsent after 15 minutes" }
+
   - name: a process that is gone or comes and goes
     interval: 1m
     input_series:

@@ -56,6 +56,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} raised {{ $labels.code }}"
 
+      - alert: CovenantNotificationsHeld
+        expr: covenant_notify_held + covenant_notify_failed > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} {{ $labels.channel }} notifications wait for a person"
+
+      - alert: CovenantNotificationsLate
+        expr: covenant_notify_oldest_unsent_seconds > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "A notification by {{ $labels.channel }} is unsent after 15 minutes"
+
       - alert: CovenantSlowLog
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (rate(covenant_log_force_duration_seconds_bucket[5m]))) > 0.5

@@ -25,10 +25,17 @@ pub struct Prometheus {
 impl Prometheus {
     /// Watches the three processes once a second, at the addresses that they were started with.
     pub async fn watching(cluster: &Cluster) -> Result<Self> {
+        Self::watching_with(cluster, &[]).await
+    }
+
+    /// The same, and also consumers of events at these addresses.
+    pub async fn watching_with(cluster: &Cluster, consumers: &[&str]) -> Result<Self> {
+        let job =
+            format!("- job_name: covenant-consumer\n  static_configs: [{{ targets: {consumers:?} }}]\n");
         let directory = scratch()?;
         let (address, port) = free_port()?;
         let configuration = directory.path().join("prometheus.yml");
-        std::fs::write(&configuration, configuration_of(cluster)?)?;
+        std::fs::write(&configuration, configuration_of(cluster)? + &job)?;
         let command = program("prometheus --config.file=prometheus.yml --storage.tsdb.path=data");
         let listen = format!("--web.listen-address={address}");
         let process = command.arg(listen).dir(&directory).spawn()?;

@@ -26,10 +26,10 @@ pub(crate) const ALL_LEDGERS: &str = "all";
 /// One difference.
 #[derive(Clone, Default, Serialize)]
 pub struct Difference {
-    /// EFFECT_MISSING, EFFECT_NOT_DECIDED, AMOUNTS_DIFFER or HOLD_LEFT.
+    /// A code of the runbook, such as EFFECT_MISSING.
     pub(crate) kind: &'static str,
     pub(crate) transaction_id: String,
-    /// The ledger; null for AMOUNTS_DIFFER.
+    /// The ledger; null for AMOUNTS_DIFFER, events and notifications.
     pub(crate) participant: Option<String>,
     xid: Option<String>,
     #[serde(skip)]
@@ -128,7 +128,13 @@ fn listed(amounts: &[(String, String, i128)]) -> String {
 }
 
 impl Difference {
-    fn new(kind: &'static str, ledger: Option<&str>, id: &str, attempt: Option<Xid>, detail: String) -> Self {
+    pub(crate) fn new(
+        kind: &'static str,
+        ledger: Option<&str>,
+        id: &str,
+        attempt: Option<Xid>,
+        detail: String,
+    ) -> Self {
         Self {
             kind,
             transaction_id: id.to_owned(),

@@ -1,13 +1,15 @@
-//! Compares ledgers with their coordinator's decisions: the library behind `covenant reconcile`.
+//! Compares ledgers, events and notifications with their coordinator's decisions: the library behind `covenant reconcile`.
 //!
-//! It only reads, and may run under load. Each difference comes with the commands that settle it.
+//! It only reads, and may run under load. Each difference at a ledger comes with the commands that settle it.
 
 mod correction;
 mod difference;
+mod events;
 mod judge;
 mod ledgers;
 mod scan;
 
 pub use difference::Difference;
+pub use events::{EventScope, reconcile_events};
 pub use ledgers::Ledger;
 pub use scan::{Report, reconcile};

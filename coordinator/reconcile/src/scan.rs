@@ -19,7 +19,7 @@ use crate::judge::{self, CLOCKS_MS, Owed, Verdict};
 use crate::ledgers::{Corrections, Done, LOOKED_UP, Ledger, PAGE_SIZE, is_since, one_sided};
 
 /// The most differences that are shown: with more, nobody settles them one by one.
-const MAX_DIFFERENCES: usize = 1_000;
+pub(crate) const MAX_DIFFERENCES: usize = 1_000;
 
 /// A hold is looked at when it is so old, in milliseconds: its deadline has passed, and its participant was told since.
 const OLD_HOLD_MS: u64 = 2 * CLOCKS_MS;
@@ -46,18 +46,50 @@ pub struct Report {
     holds: u64,
     /// Effects of which the coordinator cannot say anything, or not yet.
     untold: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) events: Option<EventCounts>,
+}
+
+/// What the comparison of events has seen; [`Report::tables`] describes each count.
+#[derive(Default, Serialize)]
+pub(crate) struct EventCounts {
+    pub(crate) transfers: u64,
+    pub(crate) events: u64,
+    pub(crate) notifications: u64,
+    pub(crate) no_recipient: u64,
+    pub(crate) by_hand: u64,
+    pub(crate) possibly_repeated: u64,
+    pub(crate) under_way: u64,
+    pub(crate) not_comparable: u64,
 }
 
 impl Report {
     /// The report for people.
     pub fn tables(&self) -> Vec<Table> {
         let mut table = Table::new(&["COMPARED", "COUNT"]).right(&[1]);
-        for (what, count) in [
+        let mut counts = vec![
             ("committed transactions", self.transactions),
             ("effects at ledgers", self.effects),
             ("old holds at ledgers", self.holds),
             ("effects without a known decision", self.untold),
-        ] {
+        ];
+        if let Some(events) = &self.events {
+            counts.retain(|(_, count)| *count > 0);
+            counts.extend([
+                ("committed transfers", events.transfers),
+                ("events", events.events),
+                ("notifications", events.notifications),
+                ("notifications without address or channel", events.no_recipient),
+                ("notifications resent or settled by hand", events.by_hand),
+                (
+                    "notifications that may have arrived twice",
+                    events.possibly_repeated,
+                ),
+                ("not judged: within the grace period", events.under_way),
+                ("not judged: past retention, or lost", events.not_comparable),
+            ]);
+        }
+        for (what, count) in counts {
             table.row(vec![what.to_owned(), count.to_string()]);
         }
         vec![Table::of(DIFFERENCES, &self.differences, false), table]
@@ -124,6 +156,18 @@ pub async fn reconcile(
     Ok(scan.report)
 }
 
+/// What the coordinator knows of each of these ids.
+pub(crate) async fn known(
+    operators: &Operators,
+    ids: impl Iterator<Item = String>,
+) -> Result<Vec<View>, Error> {
+    let mut known = Vec::new();
+    for ids in Vec::from_iter(ids).chunks(LOOKED_UP) {
+        known.extend(operators.find(ids.to_vec(), READ_PATIENCE).await?);
+    }
+    Ok(known)
+}
+
 impl Scan<'_> {
     fn show(&self) {
         let (effects, transactions) = (self.report.effects, self.report.transactions);
@@ -132,14 +176,8 @@ impl Scan<'_> {
         ));
     }
 
-    /// What the coordinator knows of each of these ids.
     async fn known(&self, ids: impl Iterator<Item = &String>) -> Result<Vec<View>, Error> {
-        let ids: Vec<String> = ids.cloned().collect();
-        let mut known = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(LOOKED_UP) {
-            known.extend(self.operators.find(ids.to_vec(), READ_PATIENCE).await?);
-        }
-        Ok(known)
+        known(&self.operators, ids.cloned()).await
     }
 
     /// Keeps those that no correction has settled, and says how each is.

@@ -72,6 +72,16 @@ impl Webhook {
         headers: Vec<(String, String)>,
         body: &[u8],
     ) -> Result<(), Undelivered> {
+        self.post_with_status(id, headers, body).await.1
+    }
+
+    /// The same, with the HTTP status if an answer came.
+    pub async fn post_with_status(
+        &self,
+        id: &str,
+        headers: Vec<(String, String)>,
+        body: &[u8],
+    ) -> (Option<u16>, Result<(), Undelivered>) {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         // A full stop separates the signed parts, so the id must have none.
         let id = utf8_percent_encode(id, ENCODED).to_string().replace('.', "%2E");
@@ -86,8 +96,8 @@ impl Webhook {
             request = request.header(name, value);
         }
         let after = None;
-        match request.send().await {
-            Ok(response) => judge(response).await,
+        let unanswered = match request.send().await {
+            Ok(response) => return (Some(response.status().as_u16()), judge(response).await),
             Err(error) if error.is_builder() => Err(Undelivered::Refused(cause(error))),
             Err(error) if error.is_connect() => Err(Undelivered::Outage {
                 why: cause(error),
@@ -97,7 +107,8 @@ impl Webhook {
                 why: cause(error),
                 after,
             }),
-        }
+        };
+        (None, unanswered)
     }
 }
 

@@ -1,6 +1,9 @@
 //! Events with real processes: the feed, relays, the outbox and the inbox, and notifications.
 
+mod bank;
 mod feed;
 mod keeping;
+mod notify;
 mod relay;
+mod ten_thousand;
 mod votes;

@@ -103,6 +103,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
     (
         "covenant-reconcile",
         &[
+            "covenant-notify",
             "covenant-client",
             "covenant-codec",
             "covenant-kit",
@@ -132,7 +133,17 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "covenant-proto",
         ],
     ),
-    ("covenant-notify", &["covenant-outbox", "covenant-relay"]),
+    (
+        "covenant-notify",
+        &[
+            "covenant-client",
+            "covenant-kit",
+            "covenant-monitor",
+            "covenant-postgres",
+            "covenant-outbox",
+            "covenant-relay",
+        ],
+    ),
     ("covenant-outbox", &["covenant-proto"]),
     ("covenant-model", &["covenant-rules"]),
     (

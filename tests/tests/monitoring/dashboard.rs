@@ -22,7 +22,15 @@ async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
 
     let plan = watched_plan()?.with(Who::LedgerB, |launch| launch.crash_at("p.vote.sent:T"));
     let mut cluster = plan.start().await?;
-    let prometheus = Prometheus::watching(&cluster).await?;
+    std::fs::write(
+        cluster.directory().join("nobody"),
+        "account,name,email,push_token",
+    )?;
+    let (gateway, _port) = covenant_tests::server::free_port()?;
+    let notify = format!("notify --recipients nobody --push http://{gateway} --metrics-listen 127.0.0.1:0");
+    let mut notify = cluster.covenant(&notify).dir(cluster.directory()).spawn()?;
+    let ready: Value = serde_json::from_str(&notify.first_line(PATIENCE).await?)?;
+    let prometheus = Prometheus::watching_with(&cluster, &[ready.text("metrics_listen")?]).await?;
     cluster.commits(&Transfer::new("before", 1)).await?;
     let consumer = covenant_client::v1::SubscribeRequest {
         consumer: "idle".into(),

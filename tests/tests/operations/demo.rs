@@ -13,6 +13,7 @@ async fn the_demo_ends_well_says_so_last_and_leaves_no_process() -> Result<()> {
     let last = ran.stdout.lines().last().unwrap_or_default();
     ensure!(last.starts_with("Verdict: every check held"), "{last}");
     ran.prints(&["(a)", "(b)", "(c)", "(d)", "(e)", "(f)", "blocked by the crash"])?;
+    ran.prints(&["(g)", "got it 2 times", "1 e-mail and 1 push"])?;
     family.left_nothing()
 }
 

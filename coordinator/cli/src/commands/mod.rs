@@ -16,6 +16,8 @@ pub(crate) mod heuristic;
 pub(crate) mod in_doubt;
 pub(crate) mod ledger;
 pub(crate) mod log;
+pub(crate) mod notification;
+pub(crate) mod notify;
 pub(crate) mod participant;
 pub(crate) mod quarantine;
 pub(crate) mod reconcile;
@@ -88,7 +90,11 @@ pub(crate) enum Command {
     /// List unreadable log records, and decide the transactions that they block.
     #[command(subcommand, arg_required_else_help = true)]
     Quarantine(quarantine::Verb),
-    /// Compare what ledgers did and hold with what their coordinator decided.
+    Notify(Box<notify::Args>),
+    /// List notifications, and resend or settle them by hand.
+    #[command(subcommand, arg_required_else_help = true)]
+    Notification(notification::Verb),
+    /// Compare ledgers, events and notifications with what their coordinator decided.
     Reconcile(reconcile::Args),
     /// Look at the log of a server that has stopped, or check it.
     #[command(subcommand, arg_required_else_help = true)]
@@ -112,7 +118,7 @@ pub(crate) enum Command {
     Config(config::Verb),
     /// Print a completion script for a shell.
     Completion(completion::Args),
-    /// Watch transfers survive crashes: three processes on this machine, about ten seconds.
+    /// Watch transfers survive crashes: real processes on this machine, about ten seconds.
     Demo(demo::Args),
     /// Measure transfers over a coordinator and its ledgers, started here or already running.
     Bench(Box<bench::Args>),
@@ -147,6 +153,8 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Branch(verb) => branch::run(verb).await,
         Command::Heuristic(verb) => heuristic::run(verb).await,
         Command::Quarantine(verb) => quarantine::run(verb).await,
+        Command::Notify(args) => notify::run(*args).await,
+        Command::Notification(verb) => notification::run(verb).await,
         Command::Reconcile(args) => reconcile::run(args).await,
         Command::Log(verb) => log::run(verb).await,
         Command::Backup(args) => backup::run(args).await,

@@ -1,6 +1,6 @@
 //! `covenant reconcile`. The work is done by `covenant-reconcile`.
 
-use covenant_reconcile::{Ledger, reconcile};
+use covenant_reconcile::{EventScope, Ledger, Report, reconcile, reconcile_events};
 
 use crate::args::{EndpointArgs, talking};
 use crate::exit::{Exit, Failure};
@@ -25,19 +25,36 @@ Without --since, only what the coordinator still retains is compared (retention,
 log has lost is compared between the ledgers, if more than one is named. Damage that nobody forgot is shown for longer, but with the
 entries to look at in the place of a transfer: whether that was made is past retention.
 
+--events expects one TransferCompleted event from each committed transaction that changed something (with --ledger: at one of those),
+except corrections. What is younger than --grace, or past a retention, is counted and not judged. The runbook explains the findings:
+
+  EVENT_MISSING, EVENT_DOUBLE, EVENT_NOT_COMMITTED
+  NOTIFICATION_MISSING, NOTIFICATION_DOUBLE, NOTIFICATION_NOT_COMMITTED, NOTIFICATION_LATE, NOTIFICATION_HELD, NOTIFICATION_FAILED
+
 Exit codes: 0 no difference; 1 there is one; 2 a ledger has another name; 4 one of the servers was not reached.
 
 Examples:
   covenant reconcile --ledger ledger-a=http://127.0.0.1:7410 --ledger ledger-b=http://127.0.0.1:7411
-  covenant reconcile --ledger ledger-a=http://127.0.0.1:7410 --ledger ledger-b=http://127.0.0.1:7411 -o json")]
+  covenant reconcile --ledger ledger-a=http://127.0.0.1:7410 --ledger ledger-b=http://127.0.0.1:7411 -o json
+  covenant reconcile --events --notifications notifications.db")]
 pub(crate) struct Args {
     /// A ledger by the name under which it joins, and its address, as NAME=http://HOST:PORT; repeat it for each. What one lacks,
     /// the others say.
-    #[arg(long = "ledger", value_name = "NAME=URL", required = true, value_parser = parse::named_url)]
+    #[arg(long = "ledger", value_name = "NAME=URL", required_unless_present = "events", value_parser = parse::named_url)]
     ledgers: Vec<NamedUrl>,
     /// After a loss: also compare between the ledgers what the coordinator no longer knows, back to this RFC 3339 time. Name all ledgers.
+    /// With --events: leave out the transfers before this time.
     #[arg(long, value_name = "TIME", value_parser = parse::time)]
     since: Option<covenant_client::UnixMillis>,
+    /// Compare committed transfers with their TransferCompleted events.
+    #[arg(long)]
+    events: bool,
+    /// Also compare them with this database of `covenant notify`.
+    #[arg(long, value_name = "DATABASE", requires = "events")]
+    notifications: Option<String>,
+    /// How long an event or a notification may be on its way.
+    #[arg(long, value_name = "DURATION", default_value = "5m", requires = "events", value_parser = parse::duration)]
+    grace: std::time::Duration,
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
@@ -52,13 +69,19 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         participant_client::check_name(&link, &name, &url).await?;
         ledgers.push(Ledger { name, link });
     }
-    let report = reconcile(
-        args.endpoint.client()?,
-        &ledgers,
-        args.endpoint.to_option(),
-        args.since,
-    )
-    .await?;
+    let (client, mut report) = (args.endpoint.client()?, Report::default());
+    if !ledgers.is_empty() {
+        report = reconcile(client.clone(), &ledgers, args.endpoint.to_option(), args.since).await?;
+    }
+    if args.events {
+        let scope = EventScope {
+            ledgers: &ledgers,
+            notifications: args.notifications.as_deref(),
+            since: args.since.unwrap_or(0),
+            grace: args.grace,
+        };
+        reconcile_events(&client, scope, &mut report).await?;
+    }
     args.output.one(&report, |_| report.tables())?;
     if !args.output.is_for_programs() {
         let next = report.differences.iter().flat_map(|one| &one.next);

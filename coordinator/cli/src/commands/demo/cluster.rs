@@ -6,6 +6,7 @@ use covenant_client::Link;
 use covenant_kit::child::{self, Child, START_TIMEOUT};
 use covenant_kit::object::Object;
 use covenant_kit::temp_dir;
+use covenant_notify::Store;
 use covenant_postgres_server::Server;
 use tempfile::TempDir;
 
@@ -81,6 +82,29 @@ impl Cluster {
             None => self.running.push((child, url)),
         }
         Ok(())
+    }
+
+    /// Starts a relay or the notification service, which the caller owns. The words of `line` hold no spaces.
+    pub(super) fn consumer(&self, line: &str) -> Result<Child, Failure> {
+        let (words, directory) = (Vec::from_iter(line.split(' ')), self.directory.path());
+        let people = "account,name,email,push_token\nledger-a/alice,Alice,alice@example.com,alice-phone\n";
+        std::fs::write(directory.join("people.csv"), people)
+            .map_err(|error| Failure::internal("DIRECTORY", format!("cannot write people.csv: {error}")))?;
+        let mut command = child::covenant(&words)?;
+        command.args(["--stop-with-stdin", "--endpoint", &self.running[0].1]);
+        command.env(
+            "COVENANT_WEBHOOK_SECRET",
+            uuid::Uuid::new_v4().simple().to_string(),
+        );
+        Child::spawn(
+            command.current_dir(directory),
+            &directory.join(format!("{}.log", words[0])),
+        )
+    }
+
+    /// The database of the notification service.
+    pub(super) fn notifications(&self) -> Store {
+        Store::new(&self.directory.path().join("notifications.db").to_string_lossy())
     }
 
     pub(super) fn process(&mut self, node: Node) -> &mut Child {

@@ -10,6 +10,7 @@
 mod cluster;
 mod holds;
 mod ledger_kind;
+mod receivers;
 mod story;
 mod timeline;
 

@@ -1,4 +1,4 @@
-//! The demo's six steps, each with the checks that must hold after it.
+//! The demo's steps, each with the checks that must hold after it.
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
@@ -6,15 +6,17 @@ use std::time::Duration;
 use covenant_client::{
     Branch, Client, Error, Outcome, RefusalKind, Transaction, UnixMillis, Wait, from_timestamp, unix_now, v1,
 };
-use covenant_kit::child::poll;
+use covenant_kit::child::{Child, poll};
 use covenant_kit::progress::Progress;
 use covenant_kit::{READ_PATIENCE, ledger_client, operation};
+use covenant_notify::{State, amount_text};
 use covenant_proto::ledger::v1::Account;
 
 use super::cluster::Cluster;
 use super::cluster::Node::{self, Coordinator, LedgerA, LedgerB};
 use super::holds::{Hold, Outage};
 use super::ledger_kind::Kind;
+use super::receivers::{Protocol, Receiver};
 use super::timeline::{Part, Timeline};
 use crate::exit::Failure;
 use crate::view::millis;
@@ -77,6 +79,7 @@ pub(super) async fn tell(
     story.coordinator_dies_after_commit().await?;
     story.coordinator_dies_before_decision().await?;
     story.ledger_dies_after_yes().await?;
+    story.event_is_repeated().await?;
     story.adds_up().await?;
     story.report_holds().await
 }
@@ -182,6 +185,82 @@ impl Story<'_> {
         let text = "ledger-b is back from its log, in doubt about T300, with its hold";
         self.check(text, in_doubt);
         self.settled(4).await
+    }
+
+    async fn event_is_repeated(&mut self) -> Result {
+        self.timeline
+            .step("The event of T400 is delivered twice, and alice is told once");
+        let events = [operation::transfer_completed(
+            "ledger-a/alice",
+            "ledger-b/bob",
+            AMOUNT,
+            "THB",
+        )];
+        let client = self.client()?;
+        for (id, amount, expected) in [("T399", TOO_MUCH, "ABORTED"), ("T400", AMOUNT, "COMMITTED")] {
+            let word = client
+                .execute_with_events(&transfer(id, amount), &events, PATIENCE)
+                .await?
+                .word();
+            self.check(&format!("{id} is sent with an event: {word}"), word == expected);
+        }
+        let count = client.feed().get(PATIENCE).await?.newest;
+        self.check(
+            &format!("the feed has {count} event: an abort leaves none"),
+            count == 1,
+        );
+
+        let webhook = Receiver::start(Protocol::Http).await?;
+        self.deliver_twice("relay", &format!("--to http://{}", webhook.address))
+            .await?;
+        let count = webhook.count("ce-id: T400/1");
+        self.check(
+            &format!("the webhook got it {count} times, under the same id T400/1"),
+            count == 2,
+        );
+
+        let mail = Receiver::start(Protocol::Smtp).await?;
+        let push = Receiver::start(Protocol::Http).await?;
+        let flags = format!(
+            "--recipients people.csv --mail-from bank@example.com --smtp smtp+plain://{} --push http://{}",
+            mail.address, push.address
+        );
+        let _notify = self.deliver_twice("notify", &flags).await?;
+        let store = self.cluster.notifications();
+        let all_sent = async || {
+            let rows = store.list(None, None, 0, u32::MAX).await?;
+            Ok(rows.iter().all(|row| row.state == State::Sent).then_some(()))
+        };
+        wait_for("the notifications", all_sent).await?;
+        let title = format!("You sent {}", baht(AMOUNT));
+        let (mails, pushes) = (mail.count(&title), push.count(&title));
+        let text =
+            format!("the inbox knew the repeat: alice has {mails} e-mail and {pushes} push, {title:?}");
+        self.check(&text, (mails, pushes) == (1, 1));
+        self.settled(5).await
+    }
+
+    /// Lets a consumer die between delivery and acknowledgement, and starts it again.
+    async fn deliver_twice(&mut self, name: &str, flags: &str) -> Result<Child> {
+        let feed = self.client()?.feed();
+        let lag = async || -> Result<Option<u64>> {
+            let consumers = feed.get(PATIENCE).await?.consumers;
+            Ok(consumers.iter().find(|one| one.name == name).map(|one| one.lag))
+        };
+        let mut dying = self
+            .cluster
+            .consumer(&format!("{name} {flags} --crash-at e.event.published"))?;
+        let status = wait_for(&format!("the death of {name}"), async || Ok(dying.ended())).await?;
+        if status.signal() != Some(SIGABRT) {
+            return Err(Failure::internal("CHILD", dying.log_tail()));
+        }
+        let text = format!("`covenant {name}` handles the event, and is killed before it acknowledges");
+        self.check(&text, lag().await? == Some(1));
+        let again = self.cluster.consumer(&format!("{name} {flags}"))?;
+        let text = "it is restarted, gets the event again, and acknowledges";
+        wait_for(text, async || Ok(lag().await?.filter(|lag| *lag == 0))).await?;
+        self.check(text, true);
+        Ok(again)
     }
 
     async fn adds_up(&mut self) -> Result {
@@ -357,19 +436,5 @@ async fn wait_for<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<Option<T
 
 /// Formats minor units as `1,000.00 THB`.
 fn baht(minor: i64) -> String {
-    let mut whole = (minor / 100).abs().to_string();
-    for at in (1..whole.len().saturating_sub(2)).rev().step_by(3) {
-        whole.insert(at, ',');
-    }
-    let sign = if minor < 0 { "-" } else { "" };
-    format!("{sign}{whole}.{:02} THB", (minor % 100).abs())
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn thousands_are_grouped_and_minor_units_are_two_digits() {
-        let shown = [5, -99_999, 123_456_789].map(super::baht);
-        assert_eq!(shown, ["0.05 THB", "-999.99 THB", "1,234,567.89 THB"]);
-    }
+    amount_text(minor, "THB")
 }

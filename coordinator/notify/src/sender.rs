@@ -1,0 +1,162 @@
+//! Sends the pending notifications of one channel, in rounds: claim some, send them together, note the results.
+//!
+//! A claim is durable before anything leaves. So a row that is SENDING between two rounds has an unknown result.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use covenant_client::unix_now;
+use covenant_relay::{ConsumerPlan, ConsumerPoint, Webhook};
+use futures_util::future::join_all;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::attempt::{Cause, MAX_FAILURES, MAX_PAUSE, Unsent, conclude};
+use crate::message::Message;
+use crate::{CHANNELS, Error, Notification, Recipients, Smtp, State, Store, push};
+
+/// How often an idle sender looks for retries that are due, and for operators' orders.
+const POLL: Duration = Duration::from_millis(250);
+/// The longest pause in an outage, unless the server asks for more.
+const MAX_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
+/// The most copies of an e-mail that unknown results can cause. Unlike a push gateway, many mailboxes show each.
+const MAX_EMAIL_COPIES: u32 = 3;
+
+/// Where a channel's messages go.
+pub enum Transport {
+    /// To a mail server.
+    Email(Box<Smtp>),
+    /// To an HTTP gateway.
+    Push(Box<Webhook>),
+}
+
+/// What the senders share.
+pub(crate) struct Shared {
+    pub(crate) store: Store,
+    pub(crate) recipients: watch::Sender<Recipients>,
+    pub(crate) concurrency: usize,
+    pub(crate) crash: ConsumerPlan,
+    pub(crate) stopping: watch::Sender<bool>,
+}
+
+/// One channel.
+pub struct Sender {
+    transport: Transport,
+    max_unanswered: u32,
+    pub(crate) channel: &'static str,
+    pub(crate) wake: Notify,
+    pub(crate) attempts: AtomicU64,
+    pub(crate) sent: AtomicU64,
+    pub(crate) no_recipient: AtomicU64,
+}
+
+impl Sender {
+    /// With `hold`, a message whose result is unknown waits for a person; otherwise it is sent again.
+    pub fn new(transport: Transport, hold: bool) -> Self {
+        let (channel, copies) = match transport {
+            Transport::Email(_) => (CHANNELS[0], MAX_EMAIL_COPIES),
+            Transport::Push(_) => (CHANNELS[1], MAX_FAILURES),
+        };
+        Self {
+            transport,
+            max_unanswered: if hold { 1 } else { copies },
+            channel,
+            wake: Notify::new(),
+            attempts: 0.into(),
+            sent: 0.into(),
+            no_recipient: 0.into(),
+        }
+    }
+
+    /// Runs until the service stops, and finishes its round first.
+    pub(crate) async fn run(&self, shared: &Shared) {
+        let (mut stopping, mut pause) = (shared.stopping.subscribe(), Duration::ZERO);
+        while !*stopping.borrow() {
+            // In an outage one message probes the server.
+            let most = if pause.is_zero() { shared.concurrency } else { 1 };
+            let results = self
+                .round(shared, most)
+                .await
+                .unwrap_or_else(|error| vec![Err(Cause::Outage.with(error))]);
+            if results.is_empty() {
+                let _ = timeout(POLL, self.wake.notified()).await;
+                continue;
+            }
+            let unsent = results.iter().filter_map(|result| result.as_ref().err());
+            let outage = unsent
+                .filter(|one| one.cause == Cause::Outage)
+                .max_by_key(|one| one.after);
+            // A server that took some only limits its connections.
+            match outage.filter(|one| !one.after.is_zero() || results.iter().all(Result::is_err)) {
+                Some(Unsent { why, after, .. }) => {
+                    pause = (2 * pause)
+                        .clamp(POLL, MAX_OUTAGE_PAUSE)
+                        .max(*after)
+                        .min(MAX_PAUSE);
+                    tracing::warn!(
+                        channel = self.channel,
+                        "cannot send: {why}; trying again in {pause:?}"
+                    );
+                    let _ = timeout(pause, stopping.changed()).await;
+                }
+                None => pause = Duration::ZERO,
+            }
+        }
+    }
+
+    async fn round(&self, shared: &Shared, most: usize) -> Result<Vec<Result<(), Unsent>>, Error> {
+        let mut rows = shared.store.claimed(self.channel).await?;
+        let interrupted = |_| Err(Cause::Unknown.with("the service was interrupted while it sent this"));
+        let mut results = Vec::from_iter(rows.iter().map(interrupted));
+        if rows.is_empty() {
+            rows = shared.store.claim(self.channel, most).await?;
+            results = join_all(rows.iter().map(|row| self.send(shared, row))).await;
+        }
+        for (row, result) in rows.iter_mut().zip(&results) {
+            conclude(row, result, self.max_unanswered, unix_now());
+        }
+        // Giving up would turn known results into unknown ones. The service logs that the database is away.
+        while !rows.is_empty() && shared.store.note(rows.clone()).await.is_err() {
+            sleep(POLL).await;
+        }
+        for row in &rows {
+            if matches!(row.state, State::Held | State::Failed) {
+                tracing::warn!(
+                    channel = self.channel,
+                    event = row.event_id,
+                    "a message needs a person: {}",
+                    row.detail
+                );
+            } else if row.state == State::Sent {
+                shared.crash.reach(ConsumerPoint::MessageNoted, &row.event_id);
+            }
+        }
+        Ok(results)
+    }
+
+    async fn send(&self, shared: &Shared, row: &Notification) -> Result<(), Unsent> {
+        let recipient = shared.recipients.borrow().0.get(&row.account).cloned();
+        let recipient = recipient.map(|one| match self.transport {
+            Transport::Email(_) => (one.name, one.email),
+            Transport::Push(_) => (one.name, one.push_token),
+        });
+        let Some((name, to)) = recipient.filter(|(_, to)| !to.is_empty()) else {
+            self.no_recipient.fetch_add(1, Relaxed);
+            return Err(
+                Cause::NoRecipient.with("the recipients file has no address for this account and channel")
+            );
+        };
+        let transfer = serde_json::from_str(&row.transfer).map_err(|error| Cause::Refused.with(error))?;
+        let message = Message::new(&row.event_id, row.time_ms, transfer, &name, &to);
+        self.attempts.fetch_add(1, Relaxed);
+        let accepted = match &self.transport {
+            Transport::Email(server) => server.send(&message).await.map(|()| ConsumerPoint::MailAccepted),
+            Transport::Push(gateway) => push::send(gateway, &message)
+                .await
+                .map(|()| ConsumerPoint::PushAccepted),
+        };
+        shared.crash.reach(accepted?, &row.event_id);
+        self.sent.fetch_add(1, Relaxed);
+        Ok(())
+    }
+}

@@ -1,0 +1,253 @@
+//! Keeps the table of notifications: one row for each event and channel.
+
+use std::sync::Arc;
+
+use covenant_client::{UnixMillis, unix_now};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::sync::Mutex;
+
+use crate::database::{Database, Error, INBOX};
+use crate::message::{Received, one_line};
+
+/// The names of the channels.
+pub const CHANNELS: [&str; 2] = ["email", "push"];
+
+/// The fields of [`Notification`], in their order.
+const COLUMNS: &str = "id, event_id, channel, time_ms, account, transfer, state, due_ms, attempts, failures, unanswered, detail, by_hand";
+
+/// Where a notification stands.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum State {
+    /// It waits for its next attempt.
+    Pending,
+    /// An attempt is under way, or was when the process ended.
+    Sending,
+    /// The server took it.
+    Sent,
+    /// It may have arrived or not, and waits for a person.
+    Held,
+    /// The server refused it, and it waits for a person.
+    Failed,
+    /// The account has no address for this channel.
+    NoRecipient,
+    /// The channel was not configured when the event came.
+    Off,
+    /// The server took it after a person ordered another attempt.
+    SentByHand,
+    /// A person closed it without another attempt.
+    SettledByHand,
+}
+
+/// One message for one event on one channel.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Notification {
+    /// The row's number.
+    pub id: u64,
+    /// `TRANSACTION_ID/NUMBER`.
+    pub event_id: String,
+    /// One of [`CHANNELS`].
+    pub channel: String,
+    /// The event's time.
+    pub time_ms: UnixMillis,
+    /// The `PARTICIPANT/ACCOUNT` that paid.
+    pub account: String,
+    #[serde(skip_serializing)]
+    pub(crate) transfer: String,
+    /// Where it stands.
+    pub state: State,
+    /// When a pending one is tried; otherwise when it last changed.
+    #[serde(skip_serializing)]
+    pub(crate) due_ms: UnixMillis,
+    /// How often sending began.
+    pub attempts: u32,
+    /// Attempts that used its budget: an outage does not.
+    #[serde(skip_serializing)]
+    pub(crate) failures: u32,
+    /// Attempts with an unknown result. Each may have delivered a copy.
+    pub unanswered: u32,
+    /// Why the last attempt did not succeed.
+    pub detail: String,
+    /// The orders that people gave, with name, time and reason.
+    pub by_hand: String,
+}
+
+/// State, channel, count and oldest event time of notifications that are not finished.
+pub(crate) type Unfinished = (State, String, u64, UnixMillis);
+
+/// The database of notifications. After an error it connects again.
+pub struct Store {
+    address: Arc<str>,
+    is_sender: bool,
+    connection: Arc<Mutex<Option<Database>>>,
+}
+
+impl Store {
+    /// For operators: an existing SQLite file or a `postgresql://` URL, also while the service runs. It connects at first use.
+    pub fn new(address: &str) -> Self {
+        Self {
+            address: address.into(),
+            is_sender: false,
+            connection: Arc::default(),
+        }
+    }
+
+    pub(crate) fn for_sender(address: &str) -> Self {
+        Self {
+            is_sender: true,
+            ..Self::new(address)
+        }
+    }
+
+    async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Database) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let mut connection = Arc::clone(&self.connection).lock_owned().await;
+        let (address, is_sender) = (Arc::clone(&self.address), self.is_sender);
+        let task = tokio::task::spawn_blocking(move || {
+            let db = connection
+                .take()
+                .map_or_else(|| Database::open(&address, is_sender), Ok)?;
+            work(&db).inspect(|_| *connection = Some(db))
+        });
+        task.await.expect("database work does not panic")
+    }
+
+    /// Writes events to the inbox with their rows in these states, in one commit. For each it tells whether it was new.
+    /// It stops at the first event that the inbox refuses, and returns the reason too.
+    pub(crate) async fn take(
+        &self,
+        events: Vec<Received>,
+        states: [State; 2],
+    ) -> Result<(Vec<bool>, Option<String>), Error> {
+        use covenant_outbox::Error::{Invalid, TooOld};
+        let sql = "INSERT INTO covenant_notifications (event_id, time_ms, account, transfer, due_ms, channel, state) \
+                   VALUES ($1, $2, $3, $4, $5, 'email', $6), ($1, $2, $3, $4, $5, 'push', $7) \
+                   ON CONFLICT DO NOTHING RETURNING id";
+        let write = |db: &Database, [email, push]: [State; 2]| {
+            let mut are_new = Vec::new();
+            for one in events {
+                let values = json!([
+                    one.id,
+                    one.time,
+                    one.account,
+                    one.transfer,
+                    unix_now(),
+                    email,
+                    push
+                ]);
+                match db.once(&one.id, one.time, sql, &values) {
+                    Err(Error::Inbox(why @ (Invalid(_) | TooOld { .. }))) => {
+                        return Ok((are_new, Some(why.to_string())));
+                    }
+                    is_new => are_new.push(is_new?),
+                }
+            }
+            Ok((are_new, None))
+        };
+        self.with(move |db| db.transaction(|| write(db, states))).await
+    }
+
+    /// Durably marks up to `most` due messages as SENDING.
+    pub(crate) async fn claim(&self, channel: &str, most: usize) -> Result<Vec<Notification>, Error> {
+        let sql = format!(
+            "UPDATE covenant_notifications SET state = 'SENDING', attempts = attempts + 1 WHERE id IN (\
+             SELECT id FROM covenant_notifications WHERE state = 'PENDING' AND channel = $1 AND due_ms <= $2 \
+             ORDER BY due_ms LIMIT $3) AND state <> 'SETTLED_BY_HAND' RETURNING {COLUMNS}"
+        );
+        let values = json!([channel, unix_now(), most]);
+        self.with(move |db| db.query(&sql, &values)).await
+    }
+
+    /// The messages that are SENDING.
+    pub(crate) async fn claimed(&self, channel: &str) -> Result<Vec<Notification>, Error> {
+        let sql =
+            format!("SELECT {COLUMNS} FROM covenant_notifications WHERE state = 'SENDING' AND channel = $1");
+        let values = json!([channel]);
+        self.with(move |db| db.query(&sql, &values)).await
+    }
+
+    /// Stores the results of attempts in one commit, except where another process has taken the message over.
+    pub(crate) async fn note(&self, rows: Vec<Notification>) -> Result<(), Error> {
+        let sql = "UPDATE covenant_notifications SET state = $3, due_ms = $4, failures = $5, unanswered = $6, detail = $7 \
+                   WHERE id = $1 AND attempts = $2 AND state = 'SENDING'";
+        let mut values = rows.into_iter().map(|row| {
+            json!([
+                row.id,
+                row.attempts,
+                row.state,
+                row.due_ms,
+                row.failures,
+                row.unanswered,
+                row.detail
+            ])
+        });
+        self.with(move |db| db.transaction(|| values.try_for_each(|values| db.execute(sql, &values))))
+            .await
+    }
+
+    pub(crate) async fn unfinished(&self) -> Result<Vec<Unfinished>, Error> {
+        let sql = "SELECT state, channel, count(*), min(time_ms) FROM covenant_notifications \
+                   WHERE state IN ('PENDING', 'SENDING', 'HELD', 'FAILED') GROUP BY state, channel";
+        self.with(|db| db.query(sql, &json!([]))).await
+    }
+
+    /// Deletes what was finished before this time. The inbox goes first, and from then on refuses such old events.
+    pub(crate) async fn prune(&self, before: UnixMillis) -> Result<(), Error> {
+        let sql = "DELETE FROM covenant_notifications WHERE due_ms < $1 AND time_ms < $1 AND channel IN ('email', 'push') \
+                   AND state IN ('SENT', 'NO_RECIPIENT', 'OFF', 'SENT_BY_HAND', 'SETTLED_BY_HAND')";
+        self.with(move |db| {
+            db.prune_inbox(before)
+                .and_then(|_| db.execute(sql, &json!([before])))
+        })
+        .await
+    }
+
+    /// Notifications of events before this time may have been deleted.
+    pub async fn horizon(&self) -> Result<UnixMillis, Error> {
+        let sql = "SELECT time_ms FROM covenant_inbox_horizon WHERE consumer = $1";
+        let rows = self.with(|db| db.query(sql, &json!([INBOX]))).await?;
+        Ok(rows.first().map_or(0, |(time,)| *time))
+    }
+
+    /// Up to `most` rows with an id above `after`, oldest first; only those of this state and event, if given.
+    pub async fn list(
+        &self,
+        state: Option<State>,
+        event_id: Option<&str>,
+        after: u64,
+        most: u32,
+    ) -> Result<Vec<Notification>, Error> {
+        let of_state = state.map_or("$1 IS NULL", |_| "state = $1");
+        let of_event = event_id.map_or("$2 IS NULL", |_| "event_id = $2");
+        let sql = format!(
+            "SELECT {COLUMNS} FROM covenant_notifications WHERE {of_state} AND {of_event} AND id > $3 ORDER BY id LIMIT $4"
+        );
+        let values = json!([state, event_id, after, most]);
+        self.with(move |db| db.query(&sql, &values)).await
+    }
+
+    /// Carries out a person's order, and appends `record` to the row. `None` if the row has changed since it was read.
+    pub async fn order(
+        &self,
+        seen: &Notification,
+        to: State,
+        record: &str,
+    ) -> Result<Option<Notification>, Error> {
+        let sql = format!(
+            "UPDATE covenant_notifications SET state = $4, due_ms = $5, failures = 0, by_hand = ltrim(by_hand || '; ' || $6, '; ') \
+             WHERE id = $1 AND state = $2 AND attempts = $3 RETURNING {COLUMNS}"
+        );
+        let values = json!([
+            seen.id,
+            seen.state,
+            seen.attempts,
+            to,
+            unix_now(),
+            one_line(record)
+        ]);
+        Ok(self.with(move |db| db.query(&sql, &values)).await?.pop())
+    }
+}
