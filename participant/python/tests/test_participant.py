@@ -16,7 +16,7 @@ from covenant.v1 import participant_pb2 as pb
 from covenant.v1 import participant_pb2_grpc
 from test_sqlite import Tally, branch
 
-from covenant_participant import Decision, Floor, No, Operator, Participant, Refused, sqlite, wire
+from covenant_participant import Decision, Event, Floor, No, Operator, Participant, Refused, sqlite, wire
 from covenant_participant.machine import Say
 
 LINEAGE = UUID(int=7)
@@ -235,3 +235,18 @@ def test_a_busy_database_delays_the_start_and_a_commit_and_ends_nothing(
             pass
         assert said == ("ack", 1) and tally.sums() == (0, 1)
         assert participant.branches() == []
+
+
+@pytest.mark.parametrize(("subject", "why"), [("", "subject has 0 bytes"), ("a", "too old")])
+def test_a_yes_whose_events_cannot_go_is_a_no(
+    coordinator: Coordinator, tally: Tally, monkeypatch: pytest.MonkeyPatch, subject: str, why: str
+) -> None:
+    monkeypatch.setattr(tally, "vote_events", lambda *_: [Event(type="Counted", subject=subject)])
+    with Participant("tally", coordinator.url, tally) as participant:
+        _, session = coordinator.joined()
+        session.send("prepare", 1)
+        frame = session.frames.get(timeout=WAIT_S)
+        assert frame is not None
+        no, question = frame.messages
+        assert no.vote.reason.code == "INVALID_EVENTS" and why in no.vote.reason.detail
+        assert question.HasField("inquiry") and len(participant.in_doubt()) == 1

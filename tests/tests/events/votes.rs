@@ -15,6 +15,17 @@ async fn e3_a_yes_that_is_first_sent_after_a_restart_has_its_events() -> Result<
     let plan = Plan::new()?.with(Who::LedgerB, |launch| {
         launch.in_database(&postgres.server.url("postgres"))
     });
+    restarts_before_its_yes(plan).await?.ends_with(7).await
+}
+
+#[tokio::test]
+async fn e3_the_python_ledger_has_the_same_events_after_a_restart() -> Result<()> {
+    let words = covenant_tests::python::ledger().await?;
+    let plan = Plan::new()?.with(Who::LedgerA, |launch| launch.program(words));
+    restarts_before_its_yes(plan).await?.check(&[]).await.map(drop)
+}
+
+async fn restarts_before_its_yes(plan: Plan) -> Result<Cluster> {
     let point = "p.prepared.forced";
     let mut cluster = plan
         .crash_at(Who::LedgerA, point)
@@ -50,7 +61,7 @@ async fn e3_a_yes_that_is_first_sent_after_a_restart_has_its_events() -> Result<
         r#"{"account":"bob","amount":7,"currency":"THB"}"#,
     ];
     assert_eq!(feed.column("events", "data")?, data);
-    cluster.ends_with(7).await
+    Ok(cluster)
 }
 
 #[tokio::test]

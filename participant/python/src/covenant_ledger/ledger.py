@@ -7,6 +7,7 @@ keeps its amount available. So whatever subset of the prepared branches commits,
 
 from __future__ import annotations
 
+import json
 import re
 import sqlite3
 from collections import defaultdict
@@ -16,7 +17,7 @@ from typing import NamedTuple
 from covenant.ledger.v1 import ledger_pb2 as pb
 from google.protobuf.message import DecodeError
 
-from covenant_participant import Branch, No, SqliteResource, Vote
+from covenant_participant import Branch, Event, No, SqliteResource, Vote, Xid
 from covenant_participant.sqlite import now_ms
 
 MAX_LEGS = 64
@@ -107,6 +108,18 @@ class Ledger(SqliteResource):
         rows = [(since, xid, number, branch.transaction_id, *line) for number, line in enumerate(lines)]
         db.executemany("INSERT INTO held VALUES (?, ?, ?, ?, ?, ?, ?, ?)", rows)
         return None
+
+    def vote_events(self, xid: Xid, operation: bytes) -> list[Event]:
+        """One EntryPosted for each customer's account that moves, if the operation asks for them."""
+        decoded = pb.Operation.FromString(operation)
+        events = []
+        for account, (currency, amount) in sorted(_movements(decoded).items()) if decoded.emit_events else ():
+            if not account.startswith("@"):
+                data = json.dumps(
+                    {"account": account, "amount": amount, "currency": currency}, separators=(",", ":")
+                ).encode()
+                events.append(Event(type="EntryPosted", subject=account, content_type="application/json", data=data))
+        return events
 
     def apply(self, db: sqlite3.Connection, branch: Branch) -> None:
         """Turns what is held into entries."""

@@ -3,6 +3,8 @@
 Subclass `SqliteResource` (or `Resource`, for another store) and give it to `Participant`. The README has a whole one.
 """
 
+from covenant.v1.types_pb2 import Event
+
 from .participant import Participant, Refused
 from .resource import Busy, Resource
 from .sqlite import SqliteResource, StoreError
@@ -27,6 +29,7 @@ __all__ = [
     "Branch",
     "Busy",
     "Decision",
+    "Event",
     "Floor",
     "Incarnation",
     "Kept",

@@ -191,6 +191,10 @@ class Machine:
         entry = self._branches.get(xid)
         return entry.state if entry else None
 
+    def prepared_operation(self, xid: Xid) -> bytes | None:
+        """The operation of a branch in doubt; None in any other state."""
+        return self._branches[xid].operation if self.state(xid) is State.PREPARED else None
+
     def transaction_id(self, xid: Xid) -> str:
         """The caller's id of a branch; empty if it is not known here."""
         entry = self._branches.get(xid)

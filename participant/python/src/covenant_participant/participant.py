@@ -19,9 +19,11 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from covenant.v1 import participant_pb2 as pb
+from covenant.v1.types_pb2 import Event
 
 from . import wire
 from .consulting import Question, Questions
+from .events import check
 from .machine import Alarm, Call, Heard, Machine, RaiseFloor, Say, pause_ms
 from .resource import Busy, Resource
 from .session import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Session
@@ -87,6 +89,7 @@ class Participant:
         self._inputs: queue.Queue[tuple[Session | None, Any]] = queue.Queue(MAX_INPUTS)
         self._session: Session | None = None
         self._longest_frame = 0
+        self._takes_events = False
         self._keep_alive_ms = KEEP_ALIVE_MS
         self._session_since = self._dial_at = 0
         self._connection = self._failures = 0
@@ -275,6 +278,7 @@ class Participant:
         try:
             if not self._joined.is_set():
                 lineage, self._longest_frame = wire.from_welcome(what)
+                self._takes_events = what.welcome.takes_events
                 log.info("joined the coordinator %s", lineage)
                 self._session_since, self._away = now, ""
                 self._joined.set()
@@ -323,11 +327,12 @@ class Participant:
         failures = {call: count for at, count, call in self._again if at <= now}
         self._again = [waiting for waiting in self._again if waiting[0] > now]
         said: list[Say] = []
+        events: dict[Xid, list[Event]] = {}
         while calls or self._machine.effects:
             effects, self._machine.effects = self._machine.effects, []
             for effect in effects:
                 if isinstance(effect, Say):
-                    said.append(effect)
+                    said += self._vote_yes(effect, events) if effect.value is Vote.YES else [effect]
                 elif isinstance(effect, Call):
                     calls.append(effect)
                 elif isinstance(effect, RaiseFloor):
@@ -351,10 +356,27 @@ class Participant:
         released = [xid for xid in self._unconfirmed_aborts if self._machine.state(xid) in _HOLDS_NOTHING]
         self._unconfirmed_aborts.difference_update(released)
         if self._session:
-            for frame in (*wire.frames(said, self._longest_frame), *wire.confirmations(released, self._longest_frame)):
+            frames = wire.frames(said, self._longest_frame, events)
+            for frame in (*frames, *wire.confirmations(released, self._longest_frame)):
                 if not self._session.send(frame):
                     return self._lost("the coordinator does not take what is sent")
         return None
+
+    def _vote_yes(self, yes: Say, events: dict[Xid, list[Event]]) -> list[Say]:
+        """Adds the branch's events to `events`. If they cannot go, it votes NO and stays prepared until ABORT comes."""
+        operation = self._machine.prepared_operation(yes.xid)
+        if operation is None:
+            # It was decided in the same round, and a YES must not leave without its events.
+            return []
+        try:
+            added = list(self._resource.vote_events(yes.xid, operation))
+            check(added)
+            if added and not self._takes_events:
+                raise ValueError("the coordinator is too old to publish events; upgrade it")
+        except Exception as error:
+            return [Say("vote", yes.xid, No("INVALID_EVENTS", f"{type(error).__name__}: {error}")), Say("inquiry", yes.xid)]
+        events[yes.xid] = added
+        return [yes]
 
     def _call(self, now: int, call: Call, failures: int) -> Vote | No | Exception | None:
         try:

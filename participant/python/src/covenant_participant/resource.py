@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from uuid import UUID
+
+from covenant.v1.types_pb2 import Event
 
 from .values import Branch, Decision, Floor, Operator, Recovered, Vote, Xid
 
@@ -44,6 +46,14 @@ class Resource(ABC):
     @abstractmethod
     def prepare(self, branch: Branch) -> Vote:
         """Holds what the branch needs and records PREPARED, or raises `No`; READ_ONLY and NO leave no trace."""
+
+    def vote_events(self, xid: Xid, operation: bytes) -> Sequence[Event]:
+        """The events that go with the YES of a prepared branch; they are published if the transaction commits.
+
+        It is called outside a batch for every YES, also after a restart, so make them only from what `prepare` stored. An
+        exception, or events out of bounds, abort the transaction with INVALID_EVENTS.
+        """
+        return ()
 
     @abstractmethod
     def commit(self, xid: Xid) -> None:

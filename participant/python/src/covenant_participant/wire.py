@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from uuid import UUID
 
 from covenant.v1 import participant_pb2 as pb
@@ -123,10 +123,15 @@ def from_frame(frame: pb.JoinResponse) -> tuple[list[Heard], Floor | None, int]:
     return heard, floor, frame.position
 
 
-def frames(said: Iterable[Say], longest: int) -> Iterator[pb.JoinRequest]:
-    """The messages in their order, in frames of at most so many bytes."""
+def frames(
+    said: Iterable[Say], longest: int, events: Mapping[Xid, Sequence[types.Event]] | None = None
+) -> Iterator[pb.JoinRequest]:
+    """The messages in their order, in frames of at most so many bytes. `events` go with the YES of their branch."""
     frame, size = pb.JoinRequest(), 0
-    for message in map(_say, said):
+    for say in said:
+        message = _say(say)
+        if events and say.value is Vote.YES:
+            message.vote.events.extend(events.get(say.xid, ()))
         # Tag and length of the message take 4 bytes at most.
         more = message.ByteSize() + 4
         if frame.messages and size + more > longest:
