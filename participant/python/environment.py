@@ -14,6 +14,7 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parent
 SOURCES = [PACKAGE / "src", PACKAGE / "pyproject.toml", PACKAGE / "hatch_build.py", PACKAGE.parent.parent / "proto/covenant"]
+SOURCES.append(PACKAGE.parent / "outbox/sql/outbox.sql")
 
 
 def digest() -> str:
@@ -21,7 +22,7 @@ def digest() -> str:
     total = hashlib.sha256(sys.version.encode())
     for source in SOURCES:
         for path in sorted([source, *source.rglob("*.p*")]):
-            if path.suffix in (".py", ".toml", ".proto"):
+            if path.suffix in (".py", ".toml", ".proto", ".sql"):
                 total.update(str(path.relative_to(PACKAGE.parent.parent)).encode() + path.read_bytes())
     return total.hexdigest()
 
