@@ -23,6 +23,19 @@ tests:
           - exp_labels: { severity: warning, channel: push }
             exp_annotations: { summary: "A notification by push is unsent after 15 minutes" }
 
+  - name: a slot that is held back
+    interval: 1m
+    input_series:
+      - { series: 'covenant_outbox_slot_retained_bytes{instance="r1"}', values: "0 2147483648x5" }
+      - { series: 'covenant_outbox_slot_retained_bytes{instance="r2"}', values: "50000000x6" }
+    alert_rule_test:
+      - { alertname: CovenantOutboxSlot, eval_time: 2m }
+      - alertname: CovenantOutboxSlot
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: r1 }
+            exp_annotations: { summary: "PostgreSQL keeps 2GiB of WAL for the slot of r1" }
+
   - name: a process that is gone or comes and goes
     interval: 1m
     input_series:

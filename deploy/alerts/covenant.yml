@@ -112,6 +112,13 @@ groups:
         annotations:
           summary: "The consumer {{ $labels.consumer }} has put {{ $value }} events aside"
 
+      - alert: CovenantOutboxSlot
+        expr: covenant_outbox_slot_retained_bytes > 2 ^ 30
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "PostgreSQL keeps {{ $value | humanize1024 }}B of WAL for the slot of {{ $labels.instance }}"
+
       - alert: CovenantClock
         expr: |
           rate(covenant_refused_calls_total{reason="CREATED_AHEAD"}[5m]) > 0

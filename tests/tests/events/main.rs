@@ -2,8 +2,10 @@
 
 mod bank;
 mod feed;
+mod inbox;
 mod keeping;
 mod notify;
+mod outbox;
 mod relay;
 mod ten_thousand;
 mod votes;

@@ -130,6 +130,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "covenant-fault",
             "covenant-monitor",
             "covenant-outbox",
+            "covenant-postgres",
             "covenant-proto",
         ],
     ),

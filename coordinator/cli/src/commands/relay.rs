@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use covenant_proto::v1::EventFilter;
-use covenant_relay::{ConsumerPoint, KafkaSink, Source, StdoutSink, Webhook, WebhookSink};
+use covenant_relay::{
+    ConsumerPoint, KafkaSink, QueueSource, SlotSource, Source, StdoutSink, Webhook, WebhookSink,
+};
 
 use crate::consumer::{Consumer, ConsumerArgs, misconfigured, read_text};
 use crate::exit::{Exit, Failure};
@@ -24,14 +26,18 @@ closed; 70 the next events are damaged.
 Examples:
   covenant relay --consumer warehouse --to kafka://localhost:9092/transfers
   covenant relay --consumer shop --to https://shop.example/events --secret-file shop.secret
+  covenant relay --consumer orders --from postgres://relay@db/shop --to kafka://localhost:9092/orders
   covenant relay --consumer archive --to - >> events.jsonl")]
 pub(crate) struct Args {
     /// Where to publish: `kafka://HOST:PORT,.../TOPIC`, an http or https URL, or - for JSON lines on stdout.
     #[arg(long, value_name = "SINK")]
     to: String,
-    /// Where to read: feed, the coordinator's events.
+    /// Where to read: feed (the coordinator's events), or a service's outbox: `postgres://USER@HOST/DATABASE` or sqlite:PATH.
     #[arg(long, value_name = "SOURCE", default_value = "feed")]
     from: String,
+    /// Read this logical slot of PostgreSQL instead of the outbox table. It is created at the first start.
+    #[arg(long, value_name = "NAME", conflicts_with = "no_coordinator")]
+    slot: Option<String>,
     /// Only the feed's events of this type; may be given many times.
     #[arg(long = "type", value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
     types: Vec<String>,
@@ -70,7 +76,12 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         types: args.types.clone(),
         subject_prefix: args.subject_prefix.clone().unwrap_or_default(),
     };
+    let is_postgres = matches!(args.from.split_once("://"), Some(("postgres" | "postgresql", _)));
+    let bad = |error: covenant_relay::Error| misconfigured(error.to_string());
     match args.from.as_str() {
+        _ if args.slot.is_some() && !is_postgres => {
+            Err(misconfigured("--slot needs --from postgres://USER@HOST/DATABASE"))
+        }
         "feed" if args.no_coordinator => Err(misconfigured(
             "--no-coordinator needs an outbox; name it with --from",
         )),
@@ -78,7 +89,16 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         _ if filter != EventFilter::default() => Err(misconfigured(
             "--type and --subject-prefix only work on the feed; an outbox is published whole",
         )),
-        _ => Err(misconfigured("--from names no known source; give feed")),
+        url if is_postgres => match &args.slot {
+            Some(slot) => publish(SlotSource::new(url, slot).map_err(bad)?, consumer, &args).await,
+            None => publish(QueueSource::postgres(url).map_err(bad)?, consumer, &args).await,
+        },
+        other => match other.strip_prefix("sqlite:") {
+            Some(path) => publish(QueueSource::sqlite(path.as_ref()).map_err(bad)?, consumer, &args).await,
+            None => Err(misconfigured(
+                "--from must be feed, or begin with postgres:// or sqlite:",
+            )),
+        },
     }
 }
 

@@ -1,0 +1,223 @@
+//! Reads the table `covenant_outbox` as a queue: the oldest visible rows are published, then deleted.
+//!
+//! There is no position, because the rows of a prepared transaction appear after rows with higher numbers. No
+//! transaction stays open during a delivery, so an outage of the sink does not hold VACUUM back.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use covenant_proto::events::MAX_EVENTS_BYTES;
+use covenant_proto::v1::{CommittedEvent, Event};
+use prost::Message;
+use tokio::time::sleep;
+
+use super::postgres::Session;
+use super::sqlite::Database;
+use super::{BATCH_EVENTS, Backlog, Entry, IDLE_PAUSE, MEASURE_EVERY, uri};
+use crate::{Batch, Error, Metrics, Source};
+
+/// The most undelivered rows that are passed over to reach the rows behind them.
+const MAX_PASSED_ROWS: usize = 10_000;
+/// In the year 9999, the last that CloudEvents can express.
+const MAX_TIME_MS: i64 = 253_400_000_000_000;
+
+/// A locked row is returned too, so that later rows of its subject wait for it.
+const READ_POSTGRES: &str = "
+    SELECT seq, id, time_ms, substr(event, 1, $3::int8::int4),
+        EXISTS (SELECT FROM covenant_outbox WHERE seq = head.seq FOR UPDATE SKIP LOCKED)
+    FROM (SELECT * FROM covenant_outbox WHERE seq <> ALL($1) ORDER BY seq LIMIT $2) AS head ORDER BY seq";
+/// A column of SQLite can hold any type.
+const READ_SQLITE: &str = "
+    SELECT seq, CAST(id AS BLOB), CAST(time_ms AS INTEGER), coalesce(substr(CAST(event AS BLOB), 1, ?3), x'')
+    FROM covenant_outbox WHERE seq NOT IN (SELECT value FROM json_each(?1)) ORDER BY seq LIMIT ?2";
+const COUNT: &str = "SELECT count(*) FROM (SELECT 1 FROM covenant_outbox LIMIT 100000) AS waiting";
+
+/// The outbox table of a service's database.
+pub struct QueueSource {
+    table: Table,
+    uri: String,
+    /// Number and subject of each row of the last batch.
+    batch: Vec<(i64, String)>,
+    /// Undelivered rows, which are read again once the end of the table was reached.
+    passed: Vec<(i64, String)>,
+    at_end: bool,
+    backlog: Backlog,
+}
+
+enum Table {
+    Postgres(Box<Session>),
+    Sqlite(Database),
+}
+
+impl QueueSource {
+    /// The outbox of a PostgreSQL database. It connects at the first read.
+    ///
+    /// # Errors
+    /// If the address does not parse.
+    pub fn postgres(url: &str) -> Result<Self, Error> {
+        let session = Session::new(url)?;
+        Ok(Self::new(uri(&session.database), Table::Postgres(session.into())))
+    }
+
+    /// The outbox of an SQLite file.
+    ///
+    /// # Errors
+    /// If the file is missing or cannot be written.
+    pub fn sqlite(path: &Path) -> Result<Self, Error> {
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        Ok(Self::new(uri(&name), Table::Sqlite(Database::open(path)?)))
+    }
+
+    fn new(uri: String, table: Table) -> Self {
+        Self {
+            table,
+            uri,
+            batch: Vec::new(),
+            passed: Vec::new(),
+            at_end: false,
+            backlog: Backlog::default(),
+        }
+    }
+
+    /// The oldest rows that were not passed over, each with whether it is unlocked. None while standing by.
+    async fn read(&mut self) -> Result<Vec<(i64, Entry, bool)>, Error> {
+        let passed: Vec<i64> = self.passed.iter().map(|(seq, _)| *seq).collect();
+        let (rows, bytes) = (BATCH_EVENTS as i64, MAX_EVENTS_BYTES as i64 + 1);
+        match &mut self.table {
+            Table::Postgres(session) => {
+                if !session.lock("'covenant_outbox'::regclass::oid::int4").await? {
+                    return Ok(Vec::new());
+                }
+                let rows = session.query(READ_POSTGRES, &[&passed, &rows, &bytes]).await?;
+                let read = rows.iter().map(|row| {
+                    let seq = row.get(0);
+                    (seq, entry(seq, row.get(1), row.get(2), row.get(3)), row.get(4))
+                });
+                Ok(read.collect())
+            }
+            Table::Sqlite(database) if !database.lock()? => Ok(Vec::new()),
+            Table::Sqlite(database) => {
+                let read = |row: &rusqlite::Row| {
+                    let (seq, id, time_ms, raw): (_, Vec<u8>, _, Vec<u8>) = row.try_into()?;
+                    Ok((
+                        seq,
+                        entry(seq, &String::from_utf8_lossy(&id), time_ms, &raw),
+                        true,
+                    ))
+                };
+                let values = (format!("{passed:?}"), rows, bytes);
+                database
+                    .with(move |db| db.prepare_cached(READ_SQLITE)?.query_map(values, read)?.collect())
+                    .await
+            }
+        }
+    }
+
+    async fn measure(&mut self) -> Result<(), Error> {
+        if self.backlog.is_due() {
+            self.backlog.set(match &mut self.table {
+                Table::Postgres(session) => session.query(COUNT, &[]).await?[0].get(0),
+                Table::Sqlite(database) => {
+                    database
+                        .with(|db| db.query_row(COUNT, [], |row| row.get(0)))
+                        .await?
+                }
+            });
+        }
+        Ok(())
+    }
+}
+
+fn entry(seq: i64, id: &str, time_ms: i64, raw: &[u8]) -> Entry {
+    let decoded = match Event::decode(raw) {
+        _ if raw.len() > MAX_EVENTS_BYTES => Err(format!("it has more than {MAX_EVENTS_BYTES} bytes")),
+        _ if !(0..=MAX_TIME_MS).contains(&time_ms) => {
+            Err(format!("time_ms is {time_ms}, not 0 to {MAX_TIME_MS}"))
+        }
+        Err(error) => Err(error.to_string()),
+        Ok(event) => Ok(CommittedEvent {
+            id: id.into(),
+            time: Some((UNIX_EPOCH + Duration::from_millis(time_ms.unsigned_abs())).into()),
+            event: Some(event),
+            ..CommittedEvent::default()
+        }),
+    };
+    Entry::new(
+        &format!("row-{seq}"),
+        raw,
+        decoded.map_err(|why| format!("{id:?}: {why}")),
+    )
+}
+
+impl Source for QueueSource {
+    fn uri(&self) -> String {
+        self.uri.clone()
+    }
+
+    async fn next(&mut self) -> Result<Batch, Error> {
+        if self.at_end {
+            self.passed.clear();
+            if self.batch.is_empty() {
+                sleep(IDLE_PAUSE).await;
+            }
+        }
+        let rows = self.read().await?;
+        self.measure().await?;
+        self.at_end = rows.len() < BATCH_EVENTS || self.passed.len() >= MAX_PASSED_ROWS;
+        self.batch.clear();
+        let mut waiting: HashSet<_> = self.passed.iter().map(|(_, subject)| subject.clone()).collect();
+        let mut batch = Batch::default();
+        for (seq, entry, is_unlocked) in rows {
+            let subject = entry
+                .event
+                .event
+                .as_ref()
+                .map_or("", |event| &event.subject)
+                .to_owned();
+            if is_unlocked && !waiting.contains(&subject) {
+                self.batch.push((seq, subject));
+                entry.add_to(&mut batch);
+            } else {
+                waiting.insert(subject.clone());
+                self.passed.push((seq, subject));
+            }
+        }
+        Ok(batch)
+    }
+
+    async fn done(&mut self, finished: &[bool]) -> Result<(), Error> {
+        let mut gone = Vec::new();
+        for (row, is_finished) in self.batch.iter().zip(finished) {
+            match is_finished {
+                true => gone.push(row.0),
+                false => self.passed.push(row.clone()),
+            }
+        }
+        match &mut self.table {
+            _ if gone.is_empty() => Ok(()),
+            Table::Postgres(session) => {
+                let delete = "DELETE FROM covenant_outbox WHERE seq = ANY($1)";
+                session.query(delete, &[&gone]).await.map(drop)
+            }
+            Table::Sqlite(database) => {
+                let delete = "DELETE FROM covenant_outbox WHERE seq IN (SELECT value FROM json_each(?1))";
+                database
+                    .with(move |db| db.execute(delete, [format!("{gone:?}")]).map(drop))
+                    .await
+            }
+        }
+    }
+
+    /// Also keeps the metric current while the sink is down.
+    async fn lost(&mut self) {
+        while self.measure().await.is_ok() {
+            sleep(MEASURE_EVERY).await;
+        }
+    }
+
+    fn metrics(&self) -> Option<Metrics> {
+        let help = "Committed events that wait in the outbox table, counted up to 100,000.";
+        Some(self.backlog.gauge("covenant_outbox_waiting_events", help))
+    }
+}
