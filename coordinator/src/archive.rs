@@ -12,13 +12,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use covenant_codec::Error as CodecError;
-use covenant_codec::outcome::{decode_outcome, encode_outcome, summarize_outcome};
+use covenant_codec::outcome::{decode_outcome, encode_outcome, summarize_with_abort};
 use covenant_journal::{ArchiveReader, Error as JournalError, Filling, IdIndex, Tag, Tags};
 use covenant_rules::coordinator::Archived;
 use covenant_rules::{Outcome, TransactionId, UnixMillis, Xid};
 
 use crate::Error;
 use crate::damage::{Damage, DamagedItem, shown};
+use crate::unconfirmed::UnconfirmedAborts;
 use attempts::Attempts;
 
 /// How many outcomes one pass of [`OutcomeArchive::expire`] looks at, so that the loop is never held up.
@@ -48,17 +49,21 @@ struct Indexed {
     retained_by: UnixMillis,
     decided: UnixMillis,
     fence: bool,
+    abort: Option<Box<Outcome>>,
 }
 
 impl Indexed {
     fn of(item: &[u8], tags: &Tags) -> Result<Self, CodecError> {
-        let summary = summarize_outcome(item)?;
+        let (summary, is_abort) = summarize_with_abort(item)?;
         Ok(Self {
             id: tags.of(summary.transaction_id.as_bytes()),
             xid: summary.xid,
             retained_by: summary.retained_by,
             decided: summary.decided,
             fence: summary.fence,
+            abort: is_abort
+                .then(|| decode_outcome(item).ok().map(Box::new))
+                .flatten(),
         })
     }
 }
@@ -68,6 +73,8 @@ pub(crate) struct OutcomeArchive {
     ids: IdIndex,
     attempts: Attempts,
     damage: Damage,
+    /// The aborts that the first scan met; the loop takes them over.
+    pub(crate) aborts_at_start: UnconfirmedAborts,
     /// Number of the first item that is not expired.
     start: u64,
     /// Number of the first waiting item: what the last finished checkpoint wrote up to.
@@ -85,6 +92,7 @@ impl OutcomeArchive {
             ids: IdIndex::new(start),
             attempts: Attempts::default(),
             damage: Damage::default(),
+            aborts_at_start: UnconfirmedAborts::default(),
             start,
             written: reader.end(),
             waiting: VecDeque::new(),
@@ -114,6 +122,9 @@ impl OutcomeArchive {
         match seen {
             Ok(seen) => {
                 archived.add(seen.retained_by, seen.decided, seen.fence);
+                if let Some(abort) = &seen.abort {
+                    self.aborts_at_start.track(abort, None, None);
+                }
                 ids.insert(seen.id, index);
                 self.attempts.insert(seen.xid, index);
                 Ok(())

@@ -1,10 +1,12 @@
 //! Tracks the branches whose ABORT is decided but not confirmed: their participant may still hold money or locks.
 //!
 //! Presumed abort needs no acknowledgement, so no decision depends on this and nothing of it is stored. It exists so that
-//! callers and operators are not told that a frozen participant has let go (PROTOCOL.md, section 8).
+//! callers and operators are not told that a frozen participant has let go (PROTOCOL.md, section 8). A start rebuilds
+//! it from the stored outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use covenant_rules::coordinator::{BranchView, View};
 use covenant_rules::{BranchState, Coordinator, Limits, Lineage, Name, Outcome, UnixMillis, Vote, Xid};
@@ -26,9 +28,10 @@ struct Abort {
     lineage: Lineage,
     decided: UnixMillis,
     sent: Instant,
+    operation: Option<Arc<[u8]>>,
 }
 
-/// Has an entry for each participant that joined since this start.
+/// Has an entry for each participant whose unconfirmed aborts are known.
 #[derive(Default)]
 pub(crate) struct UnconfirmedAborts(BTreeMap<Name, BTreeMap<Xid, Abort>>);
 
@@ -48,23 +51,63 @@ impl UnconfirmedAborts {
         }
     }
 
-    /// Tracks the branches of an aborted transaction that may be prepared: all of them, or `only` one.
-    pub(crate) fn track(&mut self, outcome: &Outcome, only: Option<&Name>) {
+    /// Tracks the branches of an aborted transaction that may be prepared: all of them, or `only` one. At the bound the
+    /// oldest makes room.
+    pub(crate) fn track(&mut self, outcome: &Outcome, only: Option<&Name>, machine: Option<&Coordinator>) {
         for branch in &outcome.branches {
+            let name = &branch.participant;
             // Without a lineage it was never sent PREPARE.
             if let (Some(lineage), None | Some(Vote::Yes)) = (branch.lineage, &branch.vote)
-                && only.is_none_or(|only| *only == branch.participant)
-                && let Some(aborts) = self.0.get_mut(&branch.participant)
-                && aborts.len() < MAX_UNCONFIRMED
+                && only.is_none_or(|only| only == name)
             {
+                let operation = machine.and_then(|machine| machine.operation(outcome.xid, name));
                 let abort = Abort {
                     lineage,
                     decided: outcome.decided,
                     sent: Instant::now(),
+                    operation: operation.or_else(|| self.operation(outcome.xid, name)),
                 };
+                let aborts = self.0.entry(name.clone()).or_default();
                 aborts.insert(outcome.xid, abort);
+                if aborts.len() > MAX_UNCONFIRMED {
+                    aborts.pop_first();
+                }
             }
         }
+    }
+
+    /// At a start, after every stored abort was tracked: drops those that their participant has received. Messages arrive in
+    /// order, so it has if it acknowledged a COMMIT that was decided later. `decided` looks up that time.
+    pub(crate) fn drop_delivered(
+        &mut self,
+        machine: &Coordinator,
+        decided: impl Fn(Xid) -> Option<UnixMillis>,
+    ) {
+        if machine.is_suspect() {
+            return self.0.clear();
+        }
+        for (name, aborts) in &mut self.0 {
+            let holder = machine.fold().participants.get(name);
+            let above = holder
+                .map(|one| one.acknowledged.of(one.lineage))
+                .unwrap_or_default();
+            aborts.retain(|xid, _| {
+                xid.lineage == machine.lineage() && xid.incarnation.counter >= above.counter
+            });
+            if let Some(&earlier) = aborts.keys().next().filter(|xid| xid.is_below(above)) {
+                let last_commit = decided(Xid {
+                    seq: above.seq - 1,
+                    ..earlier
+                });
+                aborts.retain(|xid, abort| !xid.is_below(above) || Some(abort.decided) >= last_commit);
+            }
+        }
+        self.drop_replaced(machine);
+    }
+
+    /// What a tracked branch holds for, if that is known.
+    pub(crate) fn operation(&self, xid: Xid, name: &Name) -> Option<Arc<[u8]>> {
+        self.0.get(name)?.get(&xid)?.operation.clone()
     }
 
     /// Ends the tracking of a branch; returns whether it was tracked.
@@ -108,7 +151,7 @@ impl UnconfirmedAborts {
     pub(crate) fn report(&self, machine: &Coordinator, view: Box<View>) -> Reported {
         let is_unconfirmed = |branch: &&BranchView| match self.0.get(&branch.participant) {
             Some(aborts) => view.xid.is_some_and(|xid| aborts.contains_key(&xid)),
-            // It has not joined since this start, which does not know what it confirmed before.
+            // It has not joined since a SUSPECT start, which cannot know what it confirmed.
             None => {
                 let holder = machine.fold().participants.get(&branch.participant);
                 holder.is_some_and(|holder| branch.lineage == Some(holder.lineage))

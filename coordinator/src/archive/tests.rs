@@ -139,7 +139,7 @@ fn shown_only(seq: u64, id: &str) -> Vec<u8> {
     const BRANCHES: u8 = 8 << 3 | 2;
     let mut bytes = stored(seq, id, 2_000);
     bytes.extend([BRANCHES, 2, 0xff, 0xff]);
-    assert!(summarize_outcome(&bytes).is_ok() && decode_outcome(&bytes).is_err());
+    assert!(summarize_with_abort(&bytes).is_ok() && decode_outcome(&bytes).is_err());
     bytes
 }
 

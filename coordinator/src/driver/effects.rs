@@ -68,10 +68,25 @@ impl Driver {
         self.machine.reuse(effects);
     }
 
+    /// Performs the effects of the start, and works out which stored aborts may still be unconfirmed.
+    pub(super) fn recover_aborts_and_perform(&mut self, effects: Vec<Effect>) {
+        self.unconfirmed = std::mem::take(&mut self.archive.aborts_at_start);
+        for effect in &effects {
+            if let Effect::Archive(outcome) = effect
+                && outcome.aborted.is_some()
+            {
+                self.unconfirmed.track(outcome, None, None);
+            }
+        }
+        self.perform(effects);
+        let decided = |xid| Some(self.archive.by_xid(xid).ok()?.outcome?.decided);
+        self.unconfirmed.drop_delivered(&self.machine, decided);
+    }
+
     fn append(&mut self, lsn: Lsn, record: &Record, force: bool) {
         self.crash.before_append(&self.machine, lsn, record);
         if let Record::Abort(outcome) = record {
-            self.unconfirmed.track(outcome, None);
+            self.unconfirmed.track(outcome, None, Some(&self.machine));
         }
         push_record(&mut self.records, record, force, self.feed.appended(lsn, record));
         if record.by().is_some()

@@ -166,7 +166,7 @@ impl Driver {
         let mut durable = self.journal.durable();
         let mut checkpoints = self.journal.checkpoints();
         self.tally.step(false, &effects, &self.machine);
-        self.perform(effects);
+        self.recover_aborts_and_perform(effects);
         self.flush().await;
         let mut clock = tokio::time::interval(CLOCK_PERIOD);
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -78,7 +78,7 @@ impl Driver {
             && !self.machine.is_suspect()
             && let Some(asker) = self.sessions.get(&session)
         {
-            self.unconfirmed.track(outcome, Some(&asker.name));
+            self.unconfirmed.track(outcome, Some(&asker.name), None);
         }
         self.step(Event::Message {
             session,

@@ -107,7 +107,14 @@ pub(super) fn describe(
         let voted = Moment::Voted(name.clone());
         let vote = timeline.moments.iter().find(|(_, moment)| *moment == voted);
         let since = vote.map(|(at, _)| *at).or(view.decided);
+        let running_or_aborted = |xid| {
+            machine
+                .operation(xid, name)
+                .or(driver.unconfirmed.operation(xid, name))
+        };
+        let operation = view.xid.filter(|_| may_hold).and_then(running_or_aborted);
         v1::BranchWait {
+            operation: operation.iter().flat_map(|bytes| bytes.iter().copied()).collect(),
             participant: name.to_string(),
             joined,
             held_since: since.filter(|_| may_hold).map(timestamp),

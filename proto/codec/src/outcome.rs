@@ -68,7 +68,7 @@ impl<'a> Summary<'a> {
 
     /// For an outcome as [`encode_outcome`] writes it; `None` for all else. A start reads a million of them, and the
     /// generated message takes three times as long.
-    fn of_written(bytes: &'a [u8]) -> Option<Self> {
+    fn of_written(bytes: &'a [u8]) -> Option<(Self, bool)> {
         const FENCE: u64 = AbortCause::Fence as u64;
         let mut fields = Fields::of(bytes);
         let xid = ids::read_xid(fields.bytes(1)?)?;
@@ -77,9 +77,10 @@ impl<'a> Summary<'a> {
         fields.fixed64(3)?;
         fields.fixed64(4)?;
         let (created, after) = (fields.number(5)?, fields.signed(6)?);
-        let fence = Fields::of(fields.bytes(7)?).number(1)? == FENCE;
+        let cause = Fields::of(fields.bytes(7)?).number(1)?;
         fields.end(7)?;
-        Some(Self::new(xid, transaction_id.into(), created, after, fence))
+        let summary = Self::new(xid, transaction_id.into(), created, after, cause == FENCE);
+        Some((summary, cause != 0))
     }
 }
 
@@ -88,19 +89,29 @@ impl<'a> Summary<'a> {
 /// # Errors
 /// Bytes that are no such outcome.
 pub fn summarize_outcome(bytes: &[u8]) -> Result<Summary<'_>, Error> {
+    summarize_with_abort(bytes).map(|(summary, _)| summary)
+}
+
+/// The same, and whether the outcome is an ABORT.
+///
+/// # Errors
+/// Bytes that are no such outcome.
+pub fn summarize_with_abort(bytes: &[u8]) -> Result<(Summary<'_>, bool), Error> {
     if let Some(summary) = Summary::of_written(bytes) {
         return Ok(summary);
     }
     let head: stored::OutcomeRecord = read("OutcomeRecord", bytes)?;
     let xid = required("OutcomeRecord.xid", head.xid)?;
     let is_fence = |reason: stored::StoredReason| reason.cause() == AbortCause::Fence;
-    Ok(Summary::new(
+    let is_abort = head.reason.is_some();
+    let summary = Summary::new(
         xid,
         head.transaction_id.into(),
         head.created_unix_ms,
         head.decided_after_ms,
         head.reason.is_some_and(is_fence),
-    ))
+    );
+    Ok((summary, is_abort))
 }
 
 /// The payload of a COMMIT or ABORT record.

@@ -3,7 +3,7 @@
 /// Who may import whom, among the modules of the coordinator.
 pub(crate) const COORDINATOR: &[(&str, &[&str])] = &[
     ("answers", &["refusal", "unconfirmed"]),
-    ("archive", &["damage", "error"]),
+    ("archive", &["damage", "error", "unconfirmed"]),
     ("clock", &[]),
     ("config", &[]),
     ("crash", &["error"]),

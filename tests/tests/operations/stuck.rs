@@ -157,6 +157,20 @@ async fn what_a_peer_committed_is_not_aborted_and_a_list_selects_only_what_it_na
 
 async fn a_frozen_ledger_has_not_confirmed(plan: Plan, restart: bool) -> Result<()> {
     let mut cluster = plan.start().await?;
+    // A later commit shows that this abort arrived, so no start counts it.
+    cluster
+        .execute(&Transfer::new("EARLIER", OPENING + 1))
+        .await?
+        .is("ABORTED")?;
+    cluster.shows(0, "status", "unconfirmed_aborts=0").await?;
+    cluster.commits(&Transfer::new("DONE", 1).completed()).await?;
+    cluster
+        .shows(
+            0,
+            "tx show DONE",
+            "branches.0.attempts=null branches.0.holds=null",
+        )
+        .await?;
     cluster.ledger_a.process().pause()?;
     let line = format!("{TRANSFER} --amount 700 --id T --timeout 60s");
     let mut transfer = cluster.covenant(&line).spawn()?;
@@ -176,22 +190,28 @@ async fn a_frozen_ledger_has_not_confirmed(plan: Plan, restart: bool) -> Result<
         .json(0, "tx show T")
         .await?
         .text("branches.1.held_since")?;
+    for line in ["tx get T", "tx show T", "in-doubt"] {
+        contains(&cluster.exits(0, line).await?.to_string(), &["bob +700 THB"])?;
+    }
     let needs = "unconfirmed_aborts=1 needs.0.code=ABORT_UNCONFIRMED";
     cluster.shows(1, "status --in-doubt-after 1ms", needs).await?;
     let away = "unconfirmed_aborts=1 joined=false";
     cluster.shows(0, "participant show ledger-b", away).await?;
     if restart {
+        // Later records let a checkpoint move the abort into the archive.
+        let deposit = "transfer --from ledger-a/@clearing --to ledger-a/alice --amount 1";
+        cluster.script(&[(0, deposit); 2]).await?;
         cluster.coordinator.kill_and_restart().await?;
         cluster.shows(0, "tx get T", only_b).await?;
+        cluster.shows(1, "status --in-doubt-after 1ms", needs).await?;
+        cluster.exits(0, "in-doubt").await?.prints(&[NOT_CONFIRMED])?;
     }
     let mut watch = cluster.covenant("tx watch T -o jsonl").spawn()?;
     contains(&watch.first_line(PATIENCE).await?, &[NOT_CONFIRMED])?;
     cluster.ledger_b.process().go_on()?;
     cluster.shows(0, "tx get T", "unconfirmed_aborts=0").await?;
     cluster.shows(0, "in-doubt", "branches=[]").await?;
-    if !restart {
-        eventually(async || contains(&watch.stdout().concat(), &["\"unconfirmed_aborts\":0"])).await?;
-    }
+    eventually(async || contains(&watch.stdout().concat(), &["\"unconfirmed_aborts\":0"])).await?;
     has_open(&cluster.ledger_b, 0).await
 }
 
@@ -199,6 +219,7 @@ async fn a_frozen_ledger_has_not_confirmed(plan: Plan, restart: bool) -> Result<
 async fn an_abort_is_unconfirmed_until_the_frozen_ledger_runs_again() -> Result<()> {
     a_frozen_ledger_has_not_confirmed(Plan::new()?, false).await?;
     a_frozen_ledger_has_not_confirmed(Plan::new()?, true).await?;
+    a_frozen_ledger_has_not_confirmed(Plan::new()?.set("log.checkpoint_records", 1), true).await?;
     a_frozen_ledger_has_not_confirmed(with_python().await?, false).await
 }
 

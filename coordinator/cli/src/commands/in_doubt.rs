@@ -1,4 +1,4 @@
-//! `covenant in-doubt`.
+//! `covenant in-doubt`: lists the branches that may still hold something.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,13 +6,17 @@ use covenant_client::Error;
 use covenant_client::v1::{BranchState, LocalBranch};
 use covenant_codec::ids;
 use covenant_proto::ledger::v1::{Hold, ListHoldsResponse};
+use futures_util::future::try_join_all;
 
 use super::tx::{self, FilterArgs, State};
-use crate::args::{EndpointArgs, PageArgs, talking};
+use crate::args::{EndpointArgs, PageArgs, READ_PATIENCE, talking};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::view::in_doubt::{self as view, AT_COORDINATOR, AT_PARTICIPANT};
 use crate::{ledger_client, participant_client};
+
+/// How many transactions the coordinator is asked about side by side.
+const DESCRIBED_AT_ONCE: usize = 16;
 
 /// How many lines of what is held a page has.
 const HOLDS_PAGE_SIZE: u32 = 1_000;
@@ -24,8 +28,9 @@ const MAX_HOLDS_PAGES: usize = 100;
 #[derive(clap::Args)]
 #[command(after_help = "\
 With --participant-endpoint the participant itself is asked, which works while its coordinator is down; branches that were
-decided by hand and are not forgotten are shown, too. AGE is then how long it has been so since the participant's start, and HOLDS what
-a ledger holds for it, in minor units: what commits adds, what is below 0 takes.
+decided by hand and are not forgotten are shown, too. AGE is then how long it has been so since the participant's start.
+
+HOLDS is what a ledger holds for the branch, in minor units; a debit is negative. The coordinator forgets it when it restarts.
 
 AGE is the time since the decision or, without one, since the transaction was first asked for; ATTEMPTS how often COMMIT was
 sent since the coordinator's start. A page counts transactions.
@@ -59,8 +64,15 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let is_nothing_found = page.transactions.is_empty() && args.page.page_token.is_empty();
     args.filter.check(&client, is_nothing_found).await?;
     let participant = args.filter.participant.as_deref();
-    let branches = page.transactions.iter();
-    let rows = branches.flat_map(|one| view::at_coordinator(one, participant));
+    let (operators, mut rows) = (client.operators(), Vec::new());
+    for some in page.transactions.chunks(DESCRIBED_AT_ONCE) {
+        let asked = some
+            .iter()
+            .map(|one| operators.describe(&one.transaction_id, READ_PATIENCE));
+        for (one, described) in some.iter().zip(try_join_all(asked).await?) {
+            rows.extend(view::at_coordinator(one, &described.waits, participant));
+        }
+    }
     args.output
         .rows("branches", AT_COORDINATOR, rows, &page.next_page_token)
 }

@@ -2,11 +2,14 @@
 
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, cell, column, joined};
-use covenant_proto::ledger::v1::{Direction, Hold};
+use covenant_proto::ledger::v1::{Direction, Hold, Leg, Operation};
 use covenant_proto::v1;
-use serde_json::Value;
+use prost::Message;
+use serde_json::{Value, json};
 
 use super::{age, age_ms, branch_state, branch_state_text, time, xid};
+
+pub(super) const HOLDS: Column = column("HOLDS", "holds").format(holds_text);
 
 pub(crate) const AT_COORDINATOR: &[Column] = &[
     column("PARTICIPANT", "participant"),
@@ -14,6 +17,7 @@ pub(crate) const AT_COORDINATOR: &[Column] = &[
     column("STATE", "state_text"),
     column("AGE", "age_ms").right().format(age),
     column("ATTEMPTS", "attempts").right(),
+    HOLDS,
     column("SINCE", "since").wide(),
     column("XID", "xid").wide(),
 ];
@@ -23,14 +27,18 @@ pub(crate) const AT_PARTICIPANT: &[Column] = &[
     column("STATE", "state"),
     column("AGE", "age_ms").right().format(age),
     column("ATTEMPTS", "attempts").right(),
-    column("HOLDS", "holds").format(holds_text),
+    HOLDS,
     column("XID", "xid"),
     column("SINCE", "since").wide(),
     column("ETAG", "etag").wide(),
 ];
 
 /// The branches in doubt of a transaction; only that of `participant` if one is named.
-pub(crate) fn at_coordinator(transaction: &v1::Transaction, participant: Option<&str>) -> Vec<Object> {
+pub(crate) fn at_coordinator(
+    transaction: &v1::Transaction,
+    waits: &[v1::BranchWait],
+    participant: Option<&str>,
+) -> Vec<Object> {
     let since = transaction.decided.or(transaction.created);
     let is_wanted = |branch: &&v1::BranchStatus| {
         let in_doubt = [v1::BranchState::Prepared, v1::BranchState::Committing];
@@ -38,6 +46,7 @@ pub(crate) fn at_coordinator(transaction: &v1::Transaction, participant: Option<
             && participant.is_none_or(|name| name == branch.participant)
     };
     let view = |one: &v1::BranchStatus| {
+        let wait = waits.iter().find(|wait| wait.participant == one.participant);
         Object::default()
             .with("participant", &one.participant)
             .with("transaction_id", &transaction.transaction_id)
@@ -47,6 +56,7 @@ pub(crate) fn at_coordinator(transaction: &v1::Transaction, participant: Option<
             .with("since", time(since))
             .with("age_ms", age_ms(since))
             .with("attempts", one.deliveries)
+            .with("holds", wait.and_then(held))
             .with("xid", xid(transaction.xid))
     };
     transaction.branches.iter().filter(is_wanted).map(view).collect()
@@ -66,18 +76,35 @@ pub(crate) fn at_participant(one: &v1::LocalBranch, holds: Option<&[Hold]>) -> O
     let Some(holds) = holds else { return shown };
     // The ledger's own accounts only mirror the customers'.
     let holds = holds.iter().filter(|hold| !hold.account.starts_with('@'));
-    shown.with_list("holds", holds.map(hold))
+    shown.with_list(
+        "holds",
+        holds.map(|one| hold(&one.account, &one.currency, one.direction(), one.amount)),
+    )
 }
 
-fn hold(one: &Hold) -> Object {
-    let is_debit = one.direction() == Direction::Debit;
+/// What a branch holds, if the coordinator still has its operation and that is a ledger's.
+pub(crate) fn held(wait: &v1::BranchWait) -> Option<Value> {
+    let operation = Operation::decode(&*wait.operation).ok()?;
+    // Another participant's bytes may decode by chance.
+    let is_leg =
+        |leg: &Leg| leg.amount > 0 && leg.currency.len() == 3 && leg.direction() != Direction::Unspecified;
+    let legs = Some(operation.legs).filter(|legs| !legs.is_empty() && legs.iter().all(is_leg))?;
+    Some(
+        legs.iter()
+            .map(|leg| json!(hold(&leg.account, &leg.currency, leg.direction(), leg.amount)))
+            .collect(),
+    )
+}
+
+fn hold(account: &str, currency: &str, direction: Direction, amount: i64) -> Object {
+    let is_debit = direction == Direction::Debit;
     Object::default()
-        .with("account", &one.account)
-        .with("currency", &one.currency)
-        .with("amount", if is_debit { -one.amount } else { one.amount })
+        .with("account", account)
+        .with("currency", currency)
+        .with("amount", if is_debit { -amount } else { amount })
 }
 
-fn holds_text(holds: &Value) -> String {
+pub(crate) fn holds_text(holds: &Value) -> String {
     joined(holds, ", ", |hold| {
         let amount = hold["amount"].as_i64().unwrap_or_default();
         format!(

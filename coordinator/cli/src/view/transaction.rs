@@ -5,6 +5,7 @@ use covenant_kit::object::Object;
 use covenant_kit::table::{Column, Table, cell, column, joined};
 use serde_json::{Value, json};
 
+use super::in_doubt::{HOLDS, held};
 use super::{
     NOT_CONFIRMED, age, age_ms, branch_state, branch_state_text, heuristic, state, strip, text, time, xid,
 };
@@ -44,6 +45,7 @@ const WAIT: &[Column] = &[
     column("HELD-FOR", "held_for_ms").right().format(age),
     column("ATTEMPTS", "attempts").right(),
     column("NEXT-ATTEMPT", "next_attempt"),
+    HOLDS,
     column("LAST-ERROR", "last_error").format(error_text),
 ];
 
@@ -81,14 +83,17 @@ pub(crate) fn object(one: &View) -> Object {
         .with("retained_since", time(one.retained_since))
 }
 
-fn branch(one: &v1::BranchStatus) -> Object {
+/// The coordinator does not keep the count of a finished transaction.
+fn deliveries(one: &v1::BranchStatus) -> Option<u32> {
     use v1::BranchState::{Aborted, Committed, Forgotten, HeuristicAbort, HeuristicCommit, ReadOnly};
     let has_ended = matches!(
         one.state(),
         Committed | Aborted | ReadOnly | HeuristicCommit | HeuristicAbort | Forgotten
     );
-    // The coordinator does not keep the count of a finished transaction.
-    let deliveries = Some(one.deliveries).filter(|count| *count > 0 || !has_ended);
+    Some(one.deliveries).filter(|count| *count > 0 || !has_ended)
+}
+
+fn branch(one: &v1::BranchStatus) -> Object {
     let reason = one.reason.as_ref();
     Object::default()
         .with("participant", &one.participant)
@@ -99,7 +104,7 @@ fn branch(one: &v1::BranchStatus) -> Object {
         .with("reason_detail", reason.and_then(|why| text(&why.detail)))
         .with("heuristic", heuristic(one.heuristic))
         .with("damage", one.damage)
-        .with("deliveries", deliveries)
+        .with("deliveries", deliveries(one))
 }
 
 /// An outcome, completed with what the caller knows itself.
@@ -176,7 +181,8 @@ fn wait((one, wait): (&v1::BranchStatus, &v1::BranchWait)) -> Object {
         .with("joined", wait.joined)
         .with("held_since", time(wait.held_since))
         .with("held_for_ms", age_ms(wait.held_since))
-        .with("attempts", one.deliveries)
+        .with("holds", held(wait))
+        .with("attempts", deliveries(one))
         .with("next_attempt", time(wait.next_attempt))
         .with_object("last_error", wait.last_error.as_ref().map(error))
 }

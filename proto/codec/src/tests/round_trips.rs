@@ -100,7 +100,7 @@ proptest! {
             decided: stored.decided,
             fence: matches!(stored.aborted, Some(AbortReason::Fence)),
         };
-        prop_assert_eq!(outcome::summarize_outcome(&bytes).unwrap(), summary);
+        prop_assert_eq!(outcome::summarize_with_abort(&bytes).unwrap(), (summary, stored.aborted.is_some()));
     }
 
     #[test]

@@ -38,11 +38,16 @@ pub enum State {
     Aborted,
 }
 
+/// The longest operation that is kept after its vote: about the size of a [`Branch`], so the bounds on branches cover it.
+const MAX_SHOWN_BYTES: usize = 256;
+
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Branch {
     pub(super) participant: Name,
     /// Until no PREPARE can be sent any more: the vote is counted, or the decision made.
     pub(super) operation: Option<Arc<[u8]>>,
+    /// A short operation moves here afterwards, to tell operators what is held.
+    pub(super) shown: Noted<Option<Arc<[u8]>>>,
     /// The lineage that was asked first, and the only one whose vote counts.
     pub(super) lineage: Option<Lineage>,
     pub(super) vote: Option<Vote>,
@@ -100,6 +105,7 @@ impl Branch {
             *held -= operation.len();
             known.round_trip.smooth(&self.times);
         }
+        self.shown.0 = (operation.len() <= MAX_SHOWN_BYTES).then_some(operation);
     }
 }
 
@@ -145,6 +151,7 @@ impl Transaction {
         let branch = |record: &BranchRecord| Branch {
             participant: record.participant.clone(),
             operation: None,
+            shown: Noted(None),
             lineage: record.lineage,
             vote: record.vote.clone(),
             resolved: resolved(&record.participant),
@@ -195,6 +202,7 @@ impl Coordinator {
             let mut branch = Branch {
                 participant,
                 operation: Some(operation),
+                shown: Noted(None),
                 lineage: None,
                 vote: None,
                 resolved: false,

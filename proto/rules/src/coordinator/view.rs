@@ -119,6 +119,18 @@ pub struct Overview {
 }
 
 impl Coordinator {
+    /// The operation of a branch that voted or was aborted, while its transaction runs. `None` for one of more than 256
+    /// bytes, and after a restart: operations are not stored.
+    #[must_use]
+    pub fn operation(&self, xid: Xid, participant: &Name) -> Option<alloc::sync::Arc<[u8]>> {
+        let mut branches = self.transactions.get(&xid)?.branches.iter();
+        branches
+            .find(|one| one.participant == *participant)?
+            .shown
+            .0
+            .clone()
+    }
+
     /// Counts what is not finished, in one pass over it.
     #[must_use]
     pub fn overview(&self) -> Overview {
@@ -236,6 +248,7 @@ impl Coordinator {
             let branch = Branch {
                 participant: record.participant.clone(),
                 operation: None,
+                shown: crate::Noted(None),
                 lineage: record.lineage,
                 vote: record.vote.clone(),
                 resolved: true,

@@ -10,6 +10,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, Reader, Table, say};
 use crate::parse;
 use crate::servers::Stop;
+use crate::view::in_doubt::{held, holds_text};
 use crate::view::transaction::{self, COLUMNS, WIDTHS};
 
 #[derive(clap::Args)]
@@ -23,7 +24,7 @@ OUTCOME is what may be relied on; COMMITTED and ABORTED are final. STATE is how 
 COMMITTING (not every branch has acknowledged), COMMITTED, ABORTING, ABORTED. IN-DOUBT counts branches that voted YES and
 wait for the decision, or have not acknowledged COMMIT. HEURISTIC is NONE unless somebody decided a branch by hand, or its
 state was lost. With `-o wide` DELIVERIES is how often a branch was sent something since the coordinator's start, `-` once the
-transaction is finished , and DETAIL the reason in full.
+transaction is finished, and DETAIL the reason in full.
 
 Examples:
   covenant tx get T100
@@ -45,6 +46,20 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
     let client = args.endpoint.client()?;
     let found = client.get(&args.id, args.created, READ_PATIENCE).await?;
     outcome::show(args.output, &found, &args.id, args.created, &args.endpoint, None).await?;
+    // The outcome is told, so a failure to add to it does not change the exit code.
+    if !found.unconfirmed_aborts().is_empty()
+        && let Ok(described) = client.operators().describe(&args.id, READ_PATIENCE).await
+    {
+        for wait in &described.waits {
+            if let Some(holds) = held(wait) {
+                say(&format!(
+                    "{} may still hold {}",
+                    wait.participant,
+                    holds_text(&holds)
+                ));
+            }
+        }
+    }
     Ok(match found {
         Outcome::Committed(_) | Outcome::Aborted(_) | Outcome::InProgress(_) => Exit::Done,
         Outcome::NotFound(_) | Outcome::Expired(_) => Exit::NotFound,
@@ -57,7 +72,7 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
 Exit codes: 0 shown; 3 nothing is known of the id; 4 not reached.
 
 HELD-FOR is how long a branch has held what it needs to commit, ATTEMPTS how often it was sent COMMIT since the coordinator's
-start, LAST-ERROR how the participant's last session ended. Times are kept in memory: of what is not finished, and of the 1,024
+start (`-` once it is finished), LAST-ERROR how the participant's last session ended. Times are kept in memory: of what is not finished, and of the 1,024
 transactions that ended last; a start of the coordinator forgets them, and the timeline then says so.
 
 Examples:
