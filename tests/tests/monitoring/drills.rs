@@ -81,6 +81,25 @@ async fn a_coordinator_lost_without_a_backup_is_replaced() -> Result<()> {
     cluster.commits(&Transfer::new("NEW", 1)).await.map(drop)
 }
 
+#[tokio::test]
+async fn what_a_restored_peer_had_committed_is_not_aborted() -> Result<()> {
+    let mut cluster = Cluster::crashing(Who::LedgerA, "p.vote.sent:T").await?;
+    follow(&cluster, "Backup", 0).await?.exits(0)?;
+    cluster.commits(&Transfer::new("T", 5)).await?;
+    cluster.ledger_a.died_at("p.vote.sent").await?;
+    cluster.shows(0, "tx get T", "branches.1.state=COMMITTED").await?;
+    cluster.ledger_b.kill()?;
+    fs::remove_dir_all(cluster.ledger_b.data_dir())?;
+    follow(&cluster, "Restore a ledger", 0).await?.exits(0)?;
+    cluster.coordinator.kill()?;
+    cluster.ledger_a.restart().await?;
+    cluster.ledger_b.restart().await?;
+    follow(&cluster, AFTER, 0)
+        .await?
+        .exits(6)?
+        .prints(&["NO_TRACE", "PEERS_IN_DOUBT"])
+}
+
 /// No ledger has heard of LATE's COMMIT: only the damaged log knows it.
 #[tokio::test]
 async fn a_decision_in_a_damaged_log_is_carried_out_while_nothing_serves() -> Result<()> {

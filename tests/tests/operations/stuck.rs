@@ -83,8 +83,8 @@ async fn a_hundred_branches_end_as_at_the_peer(plan: Plan) -> Result<Cluster> {
         &shown,
         &[
             ("result=DONE decision=COMMIT peers.ledger-a=COMMITTED", 60),
-            ("result=DONE decision=ABORT peers.ledger-a=NO_TRACE", 30),
-            ("result=PEERS_IN_DOUBT done=false", 10),
+            ("result=PEERS_IN_DOUBT peers.ledger-a=NO_TRACE", 30),
+            ("result=PEERS_IN_DOUBT done=false", 40),
         ],
     )?;
     cluster.coordinator.restart().await?;
@@ -149,7 +149,7 @@ async fn what_a_peer_committed_is_not_aborted_and_a_list_selects_only_what_it_na
     listed("", 0).await?.has("branches=[]")?;
     contains(listed("C\x001\0", 2).await?.text("error.message")?, &["UTF-16"])?;
     for result in ["result=DONE", "result=ALREADY_DONE"] {
-        let shown = listed("\u{feff}C1\r\n\r\n A60 \r\nC1\r\ntypo", 6).await?;
+        let shown = listed("\u{feff}C1\r\n\r\n C2 \r\nC1\r\ntypo", 6).await?;
         counts(&shown, &[(result, 2), ("result=BRANCH_UNKNOWN", 1), ("", 3)])?;
     }
     counts(&b.json(0, "in-doubt").await?, &[("state=PREPARED", 98)])
@@ -259,16 +259,19 @@ async fn a_stop_past_its_bound_exits_with_8_and_lists_what_is_left() -> Result<(
 
 #[tokio::test]
 async fn a_transfer_within_one_ledger_is_not_aborted_because_no_peer_knows_it() -> Result<()> {
+    let cluster = is_left_by_as_peers("alice").await?;
+    let committed = resolve(&cluster.ledger_a, &cluster.ledger_b, "--all --commit");
+    committed.json(0).await?.has("branches.0.result=DONE")?;
+    is_left_by_as_peers("@clearing").await.map(drop)
+}
+
+async fn is_left_by_as_peers(from: &str) -> Result<Cluster> {
+    let line = format!("transfer --from ledger-a/{from} --to ledger-a/carol --amount 5 --id T");
     let plan = Plan::new()?.with(Who::LedgerA, |launch| {
         launch.open("carol=0:THB").crash_at("p.vote.sent:T")
     });
     let mut cluster = plan.start().await?;
-    cluster
-        .exits(
-            0,
-            "transfer --from ledger-a/alice --to ledger-a/carol --amount 5 --id T",
-        )
-        .await?;
+    cluster.exits(0, &line).await?;
     cluster.ledger_a.died_at("p.vote.sent").await?;
     cluster.coordinator.kill()?;
     cluster.ledger_a.restart().await?;
@@ -277,8 +280,5 @@ async fn a_transfer_within_one_ledger_is_not_aborted_because_no_peer_knows_it() 
         .json(6)
         .await?
         .has("branches.0.result=PEERS_IN_DOUBT")?;
-    resolve(a, b, "--all --commit")
-        .json(0)
-        .await?
-        .has("branches.0.result=DONE")
+    Ok(cluster)
 }

@@ -71,7 +71,7 @@ pub(crate) struct ResolveArgs {
     /// Abort them.
     #[arg(long)]
     abort: bool,
-    /// End each as it ended at the peers; leave those that are in doubt there too.
+    /// End each as it ended at the peers; leave those that are in doubt there too, or of which no peer has a trace.
     #[arg(long, requires = "peer", conflicts_with = "unchecked")]
     as_peers: bool,
     /// Another ledger of these transactions, as http://HOST:PORT; give it once for each.

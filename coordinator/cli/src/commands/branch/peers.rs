@@ -20,7 +20,7 @@ pub(super) enum AtPeer {
     /// By hand, or because another attempt of the same id committed.
     Aborted,
     Prepared,
-    /// It aborted there, or the peer had no part in it.
+    /// It aborted there, the peer had no part in it, or the peer is a copy from before it. Nothing tells these apart.
     NoTrace,
 }
 
@@ -91,6 +91,10 @@ pub(super) fn decide(
             let why = "no peer knows how it ended: choose --commit or --abort";
             return wanted.ok_or(("PEERS_IN_DOUBT", why));
         }
+        (false, false) if wanted.is_none() => {
+            let why = "no peer has a trace of it, which proves no abort: choose --abort unless its caller was told COMMITTED";
+            return Err(("PEERS_IN_DOUBT", why));
+        }
         (false, _) => (Action::Abort, "the peers aborted it or do not know it"),
     };
     match wanted {
@@ -112,7 +116,7 @@ mod tests {
             ([Committed, Prepared], [commit, commit, None]),
             ([Committed, Aborted], [None, None, None]),
             ([Aborted, Prepared], [abort, None, abort]),
-            ([NoTrace, NoTrace], [abort, None, abort]),
+            ([NoTrace, NoTrace], [None, None, abort]),
             ([Prepared, NoTrace], [None, commit, abort]),
         ] {
             let decided = [None, commit, abort].map(|wanted| decide(&peers, wanted).ok());
