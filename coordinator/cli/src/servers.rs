@@ -11,7 +11,7 @@ use std::time::Duration;
 use covenant_fault::CrashPlan;
 use serde::Serialize;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use crate::exit::journal_failure;
@@ -100,6 +100,8 @@ pub(crate) struct StopArgs {
 impl StopArgs {
     /// Listens for the signals, and for the end of stdin if that is asked for, from now on.
     pub(crate) fn start(self) -> Result<Stop, Failure> {
+        // Log rotation sends SIGHUP to every server. Tokio keeps its handler after the listener is dropped.
+        drop(listen(SignalKind::hangup())?);
         let ended = Arc::new(Notify::new());
         if self.stop_with_stdin {
             let reader = Arc::clone(&ended);
@@ -117,6 +119,10 @@ impl StopArgs {
     }
 }
 
+fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::internal("SIGNAL", format!("cannot listen for signals: {error}")))
+}
+
 /// SIGTERM or SIGINT, once it came; clones wait for the same.
 #[derive(Clone)]
 pub(crate) struct Stop(watch::Receiver<bool>);
@@ -129,10 +135,6 @@ impl Stop {
 
     /// The same, and `other` counts as a signal.
     fn on_signal_or(other: impl Future<Output = ()> + Send + 'static) -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|error| Failure::internal("SIGNAL", format!("cannot listen for signals: {error}")))
-        };
         let (mut terminate, mut interrupt) =
             (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
         let (stop, stopped) = watch::channel(false);

@@ -282,3 +282,13 @@ async fn is_left_by_as_peers(from: &str) -> Result<Cluster> {
         .has("branches.0.result=PEERS_IN_DOUBT")?;
     Ok(cluster)
 }
+
+#[tokio::test]
+async fn a_hangup_ends_no_server() -> Result<()> {
+    let mut cluster = with_python().await?.start().await?;
+    for who in Who::ALL {
+        covenant_tests::process::signal(cluster.server(who).process().id(), rustix::process::Signal::HUP)?;
+    }
+    cluster.commits(&Transfer::new("T", 5)).await?;
+    cluster.stop().await
+}

@@ -69,6 +69,7 @@ def arguments() -> argparse.Namespace:
 def stop_signal(with_stdin: bool) -> threading.Event:
     """Set by SIGTERM and SIGINT, and by the end of stdin if that is asked for."""
     stop = threading.Event()
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
 
