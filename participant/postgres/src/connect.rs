@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_postgres::config::Host;
+use tokio_postgres::config::{Host, LoadBalanceHosts};
 use tokio_postgres::{Config, NoTls, SimpleQueryMessage};
 
 use crate::{Connection, Error, password, rights};
@@ -110,7 +110,10 @@ impl Hosts {
     /// Connects to a host that accepts writes. Of several errors it returns one that waiting does not cure.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         let mut failure = Error::Silent;
-        let first = self.last_good.load(Ordering::Relaxed);
+        let first = match self.all[0].get_load_balance_hosts() {
+            LoadBalanceHosts::Random => getrandom::u32().unwrap_or(0) as usize % self.all.len(),
+            _ => self.last_good.load(Ordering::Relaxed),
+        };
         for index in (first..self.all.len()).chain(0..first) {
             match bounded(log_in(self.all[index].clone())).await {
                 Ok(connection) => {
@@ -177,6 +180,7 @@ fn one_host(all: &Config, index: usize) -> Config {
     all.get_dbname().map(|name| one.dbname(name));
     all.get_options().map(|options| one.options(options));
     one.ssl_mode(all.get_ssl_mode())
+        .load_balance_hosts(all.get_load_balance_hosts())
         .channel_binding(all.get_channel_binding())
         .target_session_attrs(all.get_target_session_attrs());
     one
@@ -233,6 +237,26 @@ pub(crate) async fn bounded<T>(asking: impl Future<Output = Result<T, Error>>) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn hosts_are_tried_in_order_unless_the_address_asks_for_chance() {
+        for (choice, expected) in [("disable", [true, false]), ("random", [true, true])] {
+            let mut tried_first = [false; 2];
+            for _ in 0..40 {
+                let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+                let servers = [bind().await, bind().await];
+                let [a, b] = servers.each_ref().map(|one| one.local_addr().unwrap());
+                let url = format!("postgresql://u:p@{a},{b}/d?load_balance_hosts={choice}");
+                let hosts = Hosts::parse(&url).unwrap();
+                tokio::select! {
+                    _ = hosts.connect() => panic!("no host was tried"),
+                    _ = servers[0].accept() => tried_first[0] = true,
+                    _ = servers[1].accept() => tried_first[1] = true,
+                }
+            }
+            assert_eq!(tried_first, expected, "{choice}");
+        }
+    }
 
     #[test]
     fn an_unescaped_at_sign_is_refused_in_a_password_and_nowhere_else() {
