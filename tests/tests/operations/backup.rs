@@ -159,3 +159,27 @@ async fn nothing_is_overwritten_and_a_failure_leaves_no_file() -> Result<()> {
     ensure!(fs::read_dir(&here)?.count() == files && fs::read(here.join("file"))? == whole);
     cluster.coordinator.restart().await
 }
+
+#[tokio::test]
+async fn the_copies_of_a_killed_command_go_with_the_next_one_and_those_in_use_stay() -> Result<()> {
+    let (mut cluster, folder) = (Cluster::start().await?, scratch()?);
+    cluster.ledger_b.process().pause()?;
+    let line = format!("backup --to never --ledger {}", cluster.ledger_b.url());
+    let mut stuck = covenant(line).dir(&folder).spawn()?;
+    let copy = eventually(async || {
+        let locks = std::fs::read_to_string("/proc/locks")?;
+        contains(&locks, &[&format!("WRITE {} ", stuck.id())])?;
+        Ok(folder.path().read_dir()?.next().context("no copy")??.path())
+    })
+    .await?;
+    stuck.pause()?;
+    std::fs::write(&copy, "the first piece")?;
+    cluster.covenant("backup --to one").dir(&folder).exits(0).await?;
+    ensure!(copy.exists());
+    stuck.kill()?;
+    // The same for the copy of a directory.
+    std::fs::create_dir_all(copy.with_extension("d").join("blobs"))?;
+    cluster.covenant("backup --to two").dir(&folder).exits(0).await?;
+    ensure!(program("ls -A").dir(&folder).output()?.stdout == "one\ntwo\n");
+    Ok(())
+}

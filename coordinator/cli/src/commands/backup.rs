@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use covenant_journal::BackupFile;
 use covenant_kit::table::column;
+use covenant_kit::temp_dir::{COPY_PREFIX, claim_copy};
 use covenant_proto::v1::BackupRequest;
 use covenant_proto::v1::backup_service_client::BackupServiceClient;
 use serde::Serialize;
@@ -28,7 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(15);
 #[derive(clap::Args)]
 #[command(after_help = "\
 The file holds everything that was durable at one moment, the audit included. It gets its name only when it is complete, checked
-and on the disk, and only its owner can read it. An existing file is never overwritten.
+and on the disk, and only its owner can read it. An existing file is never overwritten. The next backup or move into
+the same directory removes what a killed one left.
 
 Exit codes: 0 written; 2 the file cannot be made there; 4 the server was not reached; 5 not allowed; 6 the file exists, the disk is full,
 or the server cannot take a backup now; 7 cut short, and no file was made; 70 the log is damaged.
@@ -69,6 +71,7 @@ pub(super) struct NewFile<'a> {
     path: &'a Path,
     folder: &'a Path,
     temporary: NamedTempFile,
+    _claim: Option<File>,
 }
 
 impl<'a> NewFile<'a> {
@@ -81,11 +84,12 @@ impl<'a> NewFile<'a> {
         }
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let folder = folder.unwrap_or(Path::new("."));
-        let temporary = NamedTempFile::with_prefix_in(".covenant-backup-", folder);
+        let temporary = NamedTempFile::with_prefix_in(COPY_PREFIX, folder);
         let temporary = temporary.map_err(|error| unwritable(path, &error.kind().into()))?;
         Ok(Self {
             path,
             folder,
+            _claim: claim_copy(temporary.path()),
             temporary,
         })
     }
@@ -166,6 +170,17 @@ impl<'a> NewFile<'a> {
         let forced = self.temporary.as_file().sync_all();
         forced.map_err(|error| unwritable(self.path, &error))?;
         Ok(BackupFile::check(self.temporary.path(), mebibytes("checked"))?)
+    }
+
+    /// Gives it a temporary name that no other command removes: it is about to become the only copy that can start.
+    pub(super) fn protect(&mut self) -> Result<(), Failure> {
+        let rename = |new: &Path| std::fs::rename(&self.temporary, new).and_then(|()| File::open(new));
+        let renamed = tempfile::Builder::new()
+            .prefix(".covenant-backup-")
+            .make_in(self.folder, rename);
+        self.temporary = renamed.map_err(|error| unwritable(self.path, &error))?;
+        let forced = File::open(self.folder).and_then(|folder| folder.sync_all());
+        forced.map_err(|error| unwritable(self.path, &error))
     }
 
     /// From here on a failure leaves the file under this temporary name.

@@ -185,6 +185,7 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
         }
         let mut file = NewFile::create(path)?;
         let backup = file.copy_stopped(directory, true).await?;
+        file.protect()?;
         // In this order: a final file never has its name beside a directory that can still start.
         stopped.retire(&backup.header.role)?;
         let kept = file.keep();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Duration;
 
+use covenant_kit::temp_dir::{COPY_PREFIX, claim_copy};
 use tempfile::TempDir;
 
 use crate::exit::Failure;
@@ -17,6 +18,7 @@ const BETWEEN_REMOVALS: Duration = Duration::from_millis(10);
 pub(super) struct Scratch {
     directory: TempDir,
     opening: Opening,
+    _claim: Option<std::fs::File>,
 }
 
 /// Held while a log is opened there: sled makes a directory that is gone anew.
@@ -51,11 +53,13 @@ impl Scratch {
             return Err(refused(why));
         }
         let made = tempfile::Builder::new()
-            .prefix("covenant-log-")
+            .prefix(COPY_PREFIX)
             .permissions(PermissionsExt::from_mode(0o700))
             .tempdir_in(&within);
+        let directory = made.map_err(|error| refused(error.to_string()))?;
         Ok(Self {
-            directory: made.map_err(|error| refused(error.to_string()))?,
+            _claim: claim_copy(directory.path()),
+            directory,
             opening: Opening::default(),
         })
     }
