@@ -1,7 +1,9 @@
 //! Tests what is shipped: each way to install, the files of deploy/, first starts, and compatibility with the release.
 
+mod database_backups;
 mod deploy;
 mod first_start;
+mod go_back;
 mod install;
 mod released;
 mod released_program;
