@@ -19,7 +19,7 @@ fn all(violations: &[Violation]) -> String {
 
 #[test]
 fn seeds_that_found_something_stay_clean() {
-    let kept = include_str!("../seeds.txt").lines();
+    let kept = include_str!("../../seeds.txt").lines();
     let numbers = kept.filter_map(|line| line.split('#').next()?.trim().parse::<u64>().ok());
     let violations: Vec<Violation> = numbers.filter_map(|seed| run(seed).violation).collect();
     assert!(violations.is_empty(), "{}", all(&violations));

@@ -1,0 +1,5 @@
+//! Tests the simulated cluster: every crash point, scripted cases, and random seeds.
+
+mod matrix;
+mod scripts;
+mod seeds;
