@@ -2,85 +2,60 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use covenant_codec::{frame, ids};
 use covenant_proto::v1::participant_message::Content;
-use covenant_proto::v1::{JoinResponse, ParticipantMessage};
-use covenant_rules::{Floor, Heuristic, Incarnation, Lineage, ToCoordinator, TransactionId, Xid};
+use covenant_proto::v1::{JoinRequest, JoinResponse};
+use covenant_rules::{Floor, Hello, Heuristic, Incarnation, Lineage, Name, Seen, ToCoordinator, Xid};
 use serde::{Deserialize, Serialize};
 
-use super::{EXPIRY, Fault};
+use super::EXPIRY;
+use super::Fault::{self, *};
+use crate::power::events::now_ns;
 
-/// How often [`Fault::GivesUp`] asks before it aborts by itself.
-const PATIENCE: u32 = 2;
+/// The file with an operator's order; it is removed when that is carried out.
+pub(super) const BY_HAND: &str = "by-hand";
 
-/// The time between the two writes of [`Fault::CommitsInTwoWrites`].
-const BETWEEN_WRITES: Duration = Duration::from_millis(30);
-
-/// The file in which an operator says what to do.
-const BY_HAND: &str = "by-hand";
-
-/// What is written.
+/// What survives a kill. The maps are by the coordinator's lineage.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Written {
     lineage: u64,
     starts: u64,
-    pub(super) added: i64,
-    /// By coordinator lineage, in hexadecimal.
-    positions: BTreeMap<String, u64>,
-    floors: BTreeMap<String, (u64, u64)>,
+    pub(super) added: usize,
+    positions: BTreeMap<u128, u64>,
+    floors: BTreeMap<u128, (u64, u64)>,
     pub(super) branches: Vec<Branch>,
 }
 
-/// Where a branch stands; an aborted one is not kept.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// An aborted branch is not kept. The flags say whether an operator committed it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum State {
+    #[default]
     Prepared,
     Committed,
-    /// Decided by an operator: whether it was committed.
     ByHand(bool),
-    /// The same, and forgotten.
     Forgotten(bool),
 }
 
-/// One branch.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Branch {
-    /// As [`Xid::to_bytes`] writes it.
-    xid: Vec<u8>,
+    pub(super) xid: Vec<u8>,
     pub(super) transaction_id: String,
     pub(super) operation: String,
     pub(super) state: State,
-    /// It was read at the start.
+    /// When PREPARE came; `None` for a recovered branch.
     #[serde(skip)]
-    pub(super) is_old: bool,
-    /// When this process first knew it.
-    #[serde(skip, default = "Instant::now")]
-    since: Instant,
-    /// Questions without an answer in this session.
+    pub(super) since: Option<Instant>,
+    /// Inquiries in this session.
     #[serde(skip)]
-    asked: u32,
+    pub(super) asked: u32,
 }
 
 impl Branch {
-    pub(super) fn new(xid: Xid, transaction_id: &TransactionId, operation: String) -> Self {
-        Self {
-            xid: xid.to_bytes().to_vec(),
-            transaction_id: transaction_id.to_string(),
-            operation,
-            state: State::Prepared,
-            is_old: false,
-            since: Instant::now(),
-            asked: 0,
-        }
-    }
-
     pub(super) fn xid(&self) -> Xid {
-        let bytes = self.xid.as_slice().try_into();
-        Xid::from_bytes(bytes.expect("to_bytes gives 40 bytes"))
+        Xid::from_bytes(self.xid.first_chunk().expect("an xid has 40 bytes"))
     }
 
     pub(super) fn is_prepared(&self) -> bool {
@@ -88,321 +63,198 @@ impl Branch {
     }
 
     pub(super) fn has_effect(&self) -> bool {
-        matches!(
-            self.state,
-            State::Committed | State::ByHand(true) | State::Forgotten(true)
-        )
+        [State::Committed, State::ByHand(true), State::Forgotten(true)].contains(&self.state)
     }
 
     /// The report of a branch that was decided by hand (P18).
-    pub(super) fn report(&self, is_commit: bool) -> ToCoordinator {
-        let what = if is_commit {
-            Heuristic::Commit
-        } else {
-            Heuristic::Abort
-        };
-        ToCoordinator::Report(self.xid(), what)
+    pub(super) fn report(&self) -> ToCoordinator {
+        match self.has_effect() {
+            true => ToCoordinator::Report(self.xid(), Heuristic::Commit),
+            false => ToCoordinator::Report(self.xid(), Heuristic::Abort),
+        }
     }
 }
 
-/// Everything that it knows.
+#[derive(Default)]
 pub(super) struct Store {
-    directory: PathBuf,
-    pub(super) fault: Option<Fault>,
     pub(super) written: Written,
     bits: u64,
-    /// The coordinator of the present session.
-    present: Lineage,
+    connection: u64,
+    /// The lineage of this session's coordinator.
+    coordinator: u128,
     /// PREPAREs that wait for another attempt (P3).
-    pub(super) waiting: Vec<(Xid, TransactionId, String)>,
+    pub(super) waiting: Vec<Branch>,
     /// COMMITs of the present frame.
     pub(super) fresh: BTreeSet<Xid>,
     pub(super) out: Vec<ToCoordinator>,
-    /// For [`Fault::AbortsLate`]: what the next frame releases when it was taken.
+    /// For [`AbortsLate`]: what is released after the next frame.
     pub(super) late: Vec<Xid>,
 }
 
-fn key(lineage: Lineage) -> String {
-    format!("{:032x}", lineage.0)
+/// Replaces a file atomically.
+pub(super) fn replace(name: &str, text: String) -> Result<()> {
+    fs::write(format!("{name}.new"), text)?;
+    Ok(fs::rename(format!("{name}.new"), name)?)
 }
 
-fn unkey(text: &str) -> Lineage {
-    Lineage(u128::from_str_radix(text, 16).expect("key() gives hexadecimal digits"))
-}
-
-/// What outsiders see: how much was added.
-pub(super) fn seen(directory: &Path) -> Result<String> {
-    let file = directory.join("seen");
-    fs::read_to_string(&file).with_context(|| file.display().to_string())
-}
-
-/// Asks the running participant to decide an attempt by hand.
-pub(super) fn ask_by_hand(directory: &Path, xid: &str, decision: &str) -> Result<()> {
-    replace(directory, BY_HAND, format!("{xid} {decision}").as_bytes())
-}
-
-/// Whether the running participant has done what it was asked.
-pub(super) fn is_done_by_hand(directory: &Path) -> bool {
-    !directory.join(BY_HAND).exists()
-}
-
-/// The whole file or the one before it, also for a process that is killed.
-fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
-    let new = directory.join(format!("{name}.new"));
-    fs::write(&new, bytes)?;
-    fs::rename(&new, directory.join(name)).with_context(|| new.display().to_string())
-}
-
-/// Bits that no other start has: starts are further apart than a nanosecond.
-fn fresh_bits() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    now.map_or(1, |since| since.as_nanos() as u64)
+fn floor_key(lineage: u128) -> u128 {
+    if MixesFloors.is_on() { 0 } else { lineage }
 }
 
 impl Store {
-    /// Reads what was written, and counts this start.
-    pub(super) fn open(directory: &Path, fault: Option<Fault>) -> Result<Self> {
-        fs::create_dir_all(directory)?;
-        let mut written = match fs::read(directory.join("written")) {
-            Ok(bytes) => serde_json::from_slice(&bytes).context("its file")?,
-            Err(_) => Written {
-                lineage: fresh_bits(),
-                ..Written::default()
-            },
+    /// Reads the file, and counts this start.
+    pub(super) fn open() -> Result<Self> {
+        let mut store = Self {
+            bits: now_ns(),
+            ..Self::default()
         };
-        for branch in &mut written.branches {
-            branch.is_old = true;
+        match fs::read("written") {
+            Ok(bytes) => store.written = serde_json::from_slice(&bytes)?,
+            Err(_) => store.written.lineage = now_ns(),
         }
-        if fault == Some(Fault::KeepsTheLast) {
-            let last = written.branches.iter().rposition(Branch::is_prepared);
-            let mut at = 0..;
-            written.branches.retain(|branch| {
-                let is_last = at.next() == last;
-                is_last || !branch.is_prepared()
-            });
-        }
-        let is_counted = fault != Some(Fault::RepeatsItsIncarnation) || written.starts == 0;
-        written.starts += u64::from(is_counted);
-        let store = Self {
-            directory: directory.to_owned(),
-            fault,
-            written,
-            bits: fresh_bits(),
-            present: Lineage(0),
-            waiting: Vec::new(),
-            fresh: BTreeSet::new(),
-            out: Vec::new(),
-            late: Vec::new(),
-        };
-        store.write(true)?;
+        let last = store.written.branches.iter().rfind(|one| one.is_prepared());
+        let last = last.map(Branch::xid);
+        store.drop_prepared(KeepsTheLast, |branch| Some(branch.xid()) != last);
+        store.written.starts += u64::from(!RepeatsItsIncarnation.is_on() || store.written.starts == 0);
+        store.write()?;
         Ok(store)
     }
 
-    pub(super) fn has(&self, fault: Fault) -> bool {
-        self.fault == Some(fault)
+    /// With this fault, these prepared branches vanish.
+    pub(super) fn drop_prepared(&mut self, fault: Fault, which: impl Fn(&Branch) -> bool) {
+        let branches = &mut self.written.branches;
+        branches.retain(|branch| !(fault.is_on() && branch.is_prepared() && which(branch)));
     }
 
-    /// Its lineage, and the counter and the random bits of this start.
-    pub(super) fn identity(&self) -> (Lineage, u64, u64) {
-        (
-            Lineage(self.written.lineage.into()),
-            self.written.starts,
-            self.bits,
-        )
+    pub(super) fn floor(&self, lineage: u128) -> Floor {
+        let (counter, seq) = *self.written.floors.get(&floor_key(lineage)).unwrap_or(&(0, 0));
+        Floor { counter, seq }
     }
 
-    pub(super) fn positions(&self) -> impl Iterator<Item = (Lineage, u64)> {
-        let positions = self.written.positions.iter();
-        positions.map(|(lineage, position)| (unkey(lineage), *position))
-    }
-
-    /// Above each branch of this coordinator that is kept, and not below its floor.
-    pub(super) fn promised(&self, lineage: Lineage) -> Floor {
-        let floor = self.written.floors.get(&self.floor_name(lineage));
-        let (counter, seq) = floor.copied().unwrap_or_default();
-        let branches = self.written.branches.iter().map(Branch::xid);
-        let of_this = branches.filter(|xid| xid.lineage == lineage);
-        let above = of_this.map(Floor::above).max().unwrap_or_default();
-        above.max(Floor { counter, seq })
-    }
-
-    pub(super) fn welcomed(&mut self, lineage: Lineage, incarnation: Incarnation) {
-        self.present = lineage;
-        let (for_another, for_an_earlier) = (
-            self.has(Fault::DropsForAnother),
-            self.has(Fault::DropsForAnEarlier),
-        );
-        self.written.branches.retain_mut(|branch| {
-            branch.asked = 0;
-            let xid = branch.xid();
-            let is_others = xid.lineage != lineage;
-            let is_later = !is_others && xid.incarnation.counter > incarnation.counter;
-            !branch.is_prepared() || !(for_another && is_others || for_an_earlier && is_later)
-        });
-    }
-
-    pub(super) fn session_ended(&mut self) {
-        self.waiting.clear();
-        if self.has(Fault::ReleasesWithTheSession) {
-            self.written.branches.retain(|branch| !branch.is_prepared());
-        }
-    }
-
-    /// P13 and P18: questions about what is in doubt, and reports of what was decided by hand.
-    pub(super) fn speak(&mut self) -> Result<Vec<ParticipantMessage>> {
-        self.obey_operator()?;
-        let (gives_up, lets_go) = (self.has(Fault::GivesUp), self.has(Fault::LetsGoInTime));
-        let out = &mut self.out;
-        self.written.branches.retain_mut(|branch| {
-            match branch.state {
-                State::Prepared => out.push(ToCoordinator::Inquire(branch.xid())),
-                State::ByHand(is_commit) => out.push(branch.report(is_commit)),
-                State::Committed | State::Forgotten(_) => {}
+    pub(super) fn hello(&mut self) -> Result<Hello> {
+        self.connection += u64::from(!RepeatsItsConnection.is_on() || self.connection == 0);
+        let seen = |(&lineage, &position)| {
+            let kept = self.written.branches.iter().map(Branch::xid);
+            let above = kept.filter(|xid| xid.lineage.0 == lineage).map(Floor::above);
+            let promised = above.chain([self.floor(lineage)]).max();
+            Seen {
+                lineage: Lineage(lineage),
+                position,
+                promised: promised.filter(|_| !HidesItsPromises.is_on()).unwrap_or_default(),
             }
-            branch.asked += 1;
-            let is_dropped =
-                gives_up && branch.asked >= PATIENCE || lets_go && branch.since.elapsed() >= EXPIRY;
-            !branch.is_prepared() || !is_dropped
-        });
-        Ok(self.answers())
-    }
-
-    /// Takes one frame, writes what changed, and gives the answers.
-    pub(super) fn take(&mut self, frame: JoinResponse) -> Result<Vec<ParticipantMessage>> {
-        let mut messages = frame
-            .messages
-            .into_iter()
-            .map(frame::from_coordinator)
-            .collect::<Result<Vec<_>, _>>()
-            .context("a message")?;
-        if self.has(Fault::ReadsBackwards) {
-            messages.reverse();
-        }
-        self.fresh.clear();
-        let late = std::mem::take(&mut self.late);
-        let added = self.written.added;
-        for message in messages {
-            self.message(message);
-        }
-        if self.has(Fault::CommitsInTwoWrites) {
-            let all = std::mem::replace(&mut self.written.added, added);
-            self.write(true)?;
-            if all != added {
-                std::thread::sleep(BETWEEN_WRITES);
-            }
-            self.written.added = all;
-        }
-        self.written
-            .branches
-            .retain(|branch| !branch.is_prepared() || !late.contains(&branch.xid()));
-        if let Some(floor) = frame.floor {
-            self.floor_rises(ids::from_floor(floor));
-        }
-        let position = self.written.positions.entry(key(self.present)).or_default();
-        let is_last = self.fault == Some(Fault::SaysTheLastPosition);
-        *position = if is_last {
-            frame.position
-        } else {
-            frame.position.max(*position)
         };
-        self.write(!self.has(Fault::AcknowledgesTooEarly) || self.fresh.is_empty())?;
-        Ok(self.answers())
-    }
-
-    fn answers(&mut self) -> Vec<ParticipantMessage> {
-        let mut answers: Vec<_> = self
-            .out
-            .drain(..)
-            .map(|answer| frame::to_coordinator(&answer))
-            .collect();
-        if self.has(Fault::GivesNoCode) {
-            answers.iter_mut().for_each(drop_code);
-        }
-        answers
-    }
-
-    fn floor_rises(&mut self, floor: Floor) {
-        let name = self.floor_name(self.present);
-        let falls = self.has(Fault::LetsTheFloorFall);
-        let known = self.written.floors.entry(name).or_default();
-        if falls || (floor.counter, floor.seq) > *known {
-            *known = (floor.counter, floor.seq);
-        }
-        if self.has(Fault::DropsBelowTheFloor) {
-            self.written
-                .branches
-                .retain(|branch| !branch.is_prepared() || !branch.xid().is_below(floor));
-        }
-    }
-
-    fn floor_name(&self, lineage: Lineage) -> String {
-        if self.has(Fault::MixesFloors) {
-            return "all".to_owned();
-        }
-        key(lineage)
-    }
-
-    pub(super) fn is_below_floor(&self, xid: Xid) -> bool {
-        let floor = self.written.floors.get(&self.floor_name(xid.lineage));
-        floor.is_some_and(|(counter, seq)| {
-            xid.is_below(Floor {
-                counter: *counter,
-                seq: *seq,
-            })
+        let (counter, bits) = (self.written.starts, self.bits);
+        Ok(Hello {
+            name: Name::new("words")?,
+            lineage: Lineage(self.written.lineage.into()),
+            incarnation: Incarnation { counter, bits },
+            connection: self.connection,
+            positions: self.written.positions.iter().map(seen).collect(),
         })
     }
 
+    pub(super) fn welcomed(&mut self, by: frame::Welcome) {
+        self.coordinator = by.lineage.0;
+        self.written.branches.iter_mut().for_each(|one| one.asked = 0);
+        let is_later = |xid: Xid| xid.lineage == by.lineage && xid.incarnation > by.incarnation;
+        self.drop_prepared(DropsForAnother, |branch| branch.xid().lineage != by.lineage);
+        self.drop_prepared(DropsForAnEarlier, |branch| is_later(branch.xid()));
+    }
+
+    /// P13 and P18: asks about what is in doubt, and reports what was decided by hand.
+    pub(super) fn inquire(&mut self) -> Result<()> {
+        if let Ok(order) = fs::read_to_string(BY_HAND) {
+            self.obey_operator(&order)?;
+        }
+        for branch in &mut self.written.branches {
+            match branch.state {
+                State::Prepared => self.out.push(ToCoordinator::Inquire(branch.xid())),
+                State::ByHand(_) => self.out.push(branch.report()),
+                State::Committed | State::Forgotten(_) => {}
+            }
+            branch.asked += 1;
+        }
+        self.drop_prepared(GivesUp, |branch| branch.asked >= 2);
+        let has_expired = |branch: &Branch| branch.since.is_some_and(|at| at.elapsed() >= EXPIRY);
+        self.drop_prepared(LetsGoInTime, has_expired);
+        Ok(())
+    }
+
+    /// Processes one frame, and writes what changed.
+    pub(super) fn receive(&mut self, mut frame: JoinResponse) -> Result<()> {
+        if ReadsBackwards.is_on() {
+            frame.messages.reverse();
+        }
+        let (late, added) = (std::mem::take(&mut self.late), self.written.added);
+        for message in frame.messages {
+            self.message(frame::from_coordinator(message)?);
+        }
+        if CommitsInTwoWrites.is_on() && self.written.added != added {
+            let all = std::mem::replace(&mut self.written.added, added);
+            self.write()?;
+            std::thread::sleep(Duration::from_millis(30));
+            self.written.added = all;
+        }
+        self.drop_prepared(AbortsLate, |branch| late.contains(&branch.xid()));
+        if let Some(floor) = frame.floor.map(ids::from_floor)
+            && (floor > self.floor(self.coordinator) || LetsTheFloorFall.is_on())
+        {
+            let key = floor_key(self.coordinator);
+            self.written.floors.insert(key, (floor.counter, floor.seq));
+            self.drop_prepared(DropsBelowTheFloor, |branch| branch.xid().is_below(floor));
+        }
+        let position = self.written.positions.entry(self.coordinator).or_default();
+        if frame.position > *position || SaysTheLastPosition.is_on() {
+            *position = frame.position;
+        }
+        self.write()
+    }
+
+    /// Takes the messages that wait.
+    pub(super) fn replies(&mut self) -> JoinRequest {
+        let mut frame = JoinRequest::default();
+        for mut message in self.out.drain(..).map(|one| frame::to_coordinator(&one)) {
+            if let Some(Content::Vote(vote)) = &mut message.content
+                && let Some(reason) = &mut vote.reason
+                && reason.code == "REFUSED"
+                && GivesNoCode.is_on()
+            {
+                reason.code = "refused, sorry".to_owned();
+            }
+            frame.messages.push(message);
+        }
+        frame
+    }
+
     /// P14.
-    fn obey_operator(&mut self) -> Result<()> {
-        let file = self.directory.join(BY_HAND);
-        let Ok(asked) = fs::read_to_string(&file) else {
-            return Ok(());
-        };
-        let (xid, decision) = asked.split_once(' ').context("an attempt and a decision")?;
-        let is_idle = self.has(Fault::ReportsWithoutDoing);
+    fn obey_operator(&mut self, order: &str) -> Result<()> {
+        let (xid, decision) = order.split_once(' ').context("an attempt and a decision")?;
         let mut branches = self.written.branches.iter_mut();
         let found = branches.find(|branch| branch.is_prepared() && branch.xid().to_string() == xid);
         let branch = found.context("no such branch is prepared")?;
         branch.state = State::ByHand(decision == "commit");
-        if branch.has_effect() && !is_idle && branch.operation == "add" {
+        if branch.has_effect() && branch.operation == "add" && !ReportsWithoutDoing.is_on() {
             self.written.added += 1;
         }
-        self.write(true)?;
-        Ok(fs::remove_file(file)?)
+        self.write()?;
+        Ok(fs::remove_file(BY_HAND)?)
     }
 
-    /// What outsiders see at once, and what a start will find, if that `is_written`.
-    fn write(&self, is_written: bool) -> Result<()> {
-        let early = |branch: &&Branch| branch.operation == "add" && branch.is_prepared();
-        let ahead = match self.fault {
-            Some(Fault::AppliesTooEarly) => self.written.branches.iter().filter(early).count(),
-            _ => 0,
-        };
-        let seen = self.written.added + i64::try_from(ahead)?;
-        replace(&self.directory, "seen", seen.to_string().as_bytes())?;
-        if !is_written {
+    /// Writes what the probe sees, and what the next start finds.
+    fn write(&mut self) -> Result<()> {
+        let is_early = |one: &&Branch| AppliesTooEarly.is_on() && one.operation == "add" && one.is_prepared();
+        let early = self.written.branches.iter().filter(is_early).count();
+        replace("seen", (self.written.added + early).to_string())?;
+        if !std::mem::take(&mut self.fresh).is_empty() && AcknowledgesTooEarly.is_on() {
             return Ok(());
         }
         let mut written = self.written.clone();
-        if self.has(Fault::VotesTooEarly) {
-            written.branches.retain(|branch| !branch.is_prepared());
-        }
-        if self.has(Fault::ForgetsTooEarly) {
-            for branch in &mut written.branches {
-                if let State::Forgotten(is_commit) = branch.state {
-                    branch.state = State::ByHand(is_commit);
-                }
+        written.branches.retain_mut(|branch| {
+            if let (State::Forgotten(is_commit), true) = (branch.state, ForgetsTooEarly.is_on()) {
+                branch.state = State::ByHand(is_commit);
             }
-        }
-        replace(&self.directory, "written", &serde_json::to_vec(&written)?)
-    }
-}
-
-fn drop_code(answer: &mut ParticipantMessage) {
-    if let Some(Content::Vote(vote)) = &mut answer.content
-        && let Some(reason) = &mut vote.reason
-        && reason.code == "REFUSED"
-    {
-        reason.code = "refused, sorry".to_owned();
+            !(VotesTooEarly.is_on() && branch.is_prepared())
+        });
+        replace("written", serde_json::to_string(&written)?)
     }
 }

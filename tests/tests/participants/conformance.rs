@@ -86,13 +86,14 @@ async fn of_words(fault: Option<Fault>, [yes, no]: [&str; 2], arguments: &[&str]
     let (yes, no) = (file("yes", yes)?, file("no", no)?);
     let (read_only, exclusive) = (file("read-only", "look")?, file("exclusive", "take")?);
     let participant = env!("CARGO_BIN_EXE_wrong-participant");
-    let data = scratch.path().join("data");
-    let probe = format!("{participant} --data {}", data.display());
-    let mut command = format!("exec {probe} --coordinator {{coordinator}}");
+    let data = scratch.path();
+    let start = format!("{participant} --data {data:?}");
+    let probe = format!("cat {data:?}/seen");
+    let mut command = format!("exec {start} --coordinator {{coordinator}}");
     if let Some(value) = fault.and_then(|fault| fault.to_possible_value()) {
         command.push_str(&format!(" --fault {}", value.get_name()));
     }
-    let resolve = format!("--resolve={probe} --resolve {{xid}} --decision {{decision}}");
+    let resolve = format!("--resolve={start} --resolve '{{xid}} {{decision}}'");
     let samples = [&resolve, &yes, &no, &read_only, &exclusive, "--probe", &probe];
     let is_late = fault == Some(Fault::LetsGoInTime);
     let hold = if is_late { EXPIRY + HOLD } else { HOLD };
