@@ -31,6 +31,10 @@ pub struct Log {
     pub archive: Vec<Vec<u8>>,
     /// The LSN of the last record.
     pub last_lsn: u64,
+    /// The LSN up to which the checkpoint replaces the log.
+    pub checkpoint_lsn: u64,
+    /// The number of the first item of the archive.
+    pub archive_start: u64,
 }
 
 impl Log {
@@ -43,7 +47,7 @@ impl Log {
     pub fn read_with(data_dir: &Path, options: Options) -> Result<Self> {
         let opened = Journal::open(data_dir, options).context("it does not open")?;
         opened.refuse_lost_tail()?;
-        let mut records = Vec::new();
+        let (mut records, checkpoint_lsn) = (Vec::new(), opened.replay.checkpoint_lsn());
         for replayed in opened.replay {
             let envelope = (replayed?.record).map_err(|bad| anyhow!("a record is damaged: {}", bad.why))?;
             records.push(Record {
@@ -56,6 +60,8 @@ impl Log {
         let items = opened.archive.scan(opened.archive.start());
         let log = Self {
             records,
+            checkpoint_lsn,
+            archive_start: opened.archive.start(),
             archive: items.map(|item| Ok(item?.1)).collect::<Result<_>>()?,
             last_lsn: opened.journal.durable_lsn(),
         };

@@ -1,20 +1,21 @@
-//! One life of a journal, steered by lines on stdin, for the power-cut proof (tests/src/power), which runs it above a recorder.
+//! Runs a journal on commands from stdin, for the power cuts in tests/src/power.
 //!
-//! `life DIRECTORY` opens, says of every record that it got back `record LSN BYTES`, and then `opened CHECKPOINT`.
-//! `append BYTES` appends a record and answers `durable LSN`; `checkpoint` begins one of all that is durable, once the one before has
-//! ended, and answers `checkpoint LSN`. At the end of stdin it closes.
-//! What it stores follows from its place: record N is filled with the byte N, item N of the archive too.
+//! `life DIRECTORY` prints `LSN BYTES` for each recovered record, then its last LSN. A number appends a record of that size and
+//! `checkpoint` begins one; both print an LSN. Record N and archive item N are filled with the byte N.
+//!
+//! `life DIRECTORY unchunked` stores each entry as one value, to show why the journal does not.
 
 #![allow(clippy::print_stdout, reason = "printing is what it is for")]
 
 use std::error::Error;
-use std::io::BufRead;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use covenant_journal::{Checkpoint, Force, HeadRef, Journal, Opened, Options, Records};
+use covenant_journal::{
+    Checkpoint, Force, HeadRef, Image, Journal, Key, MemoryImage, Options, Records, Space,
+};
 
-/// Bytes of the one record into which a checkpoint folds the log, and of the one item that it leaves in the archive. So little stays
-/// alive that also the segment just before the last one dies, without which sled does not find the end of the log.
+/// The size of a checkpoint's record and archive item: so small that sled frees even the segment before the last one.
 const FOLD_BYTES: usize = 200;
 
 const HEAD: HeadRef<'_> = HeadRef {
@@ -26,29 +27,49 @@ const HEAD: HeadRef<'_> = HeadRef {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let directory = PathBuf::from(std::env::args_os().nth(1).ok_or("name a directory")?);
-    let Opened {
-        journal,
-        replay,
-        archive,
-        ..
-    } = Journal::open(&directory, Options::new("life"))?;
-    let checkpoint = replay.checkpoint_lsn();
-    for replayed in replay {
+    let opened = Journal::open(&directory, Options::new("life"))?;
+    if std::env::args().len() > 2 {
+        drop(opened);
+        return unchunked(&directory).await;
+    }
+    for replayed in opened.replay {
         let replayed = replayed?;
         let bytes = replayed.record.map_err(|damaged| damaged.why)?.payload.len();
         if let Some(lsns) = replayed.lsns {
-            println!("record {} {bytes}", lsns.start());
+            println!("{} {bytes}", lsns.start());
         }
     }
-    drop(archive);
-    println!("opened {checkpoint}");
-    for line in std::io::stdin().lock().lines() {
-        match line?.split_once(' ') {
-            Some(("append", bytes)) => println!("durable {}", append(&journal, bytes.parse()?).await),
-            _ => println!("checkpoint {}", begin_checkpoint(&journal).await?),
+    println!("{}", opened.journal.durable_lsn());
+    for line in std::io::stdin().lines() {
+        match line?.parse() {
+            Ok(bytes) => println!("{}", append(&opened.journal, bytes).await),
+            Err(_) => println!("{}", begin_checkpoint(&opened.journal).await?),
         }
     }
-    Ok(journal.close()?)
+    Ok(opened.journal.close()?)
+}
+
+/// Lets a journal in memory encode each entry, and forces its joined chunks into sled as the journal would.
+async fn unchunked(directory: &Path) -> Result<(), Box<dyn Error>> {
+    let db = sled::Config::new().path(directory).flush_every_ms(None).open()?;
+    let image = Arc::new(MemoryImage::new());
+    let journal = Journal::open_image(image.clone(), Options::new("life"))?.journal;
+    println!("0");
+    for line in std::io::stdin().lines() {
+        let lsn = append(&journal, line?.parse()?).await;
+        let chunks = image.scan(Space::Log, &Key::new(&lsn.to_be_bytes()).ok_or("no key")?);
+        let (keys, values): (Vec<_>, Vec<_>) = chunks.collect::<Result<_, _>>()?;
+        let mut batch = sled::Batch::default();
+        batch.insert(
+            [&[Space::Log as u8], keys[0].as_bytes()].concat(),
+            values.concat(),
+        );
+        db.apply_batch(batch)?;
+        db.flush()?;
+        std::fs::File::open(directory.join("db"))?.sync_data()?;
+        println!("{lsn}");
+    }
+    Ok(())
 }
 
 async fn append(journal: &Journal, bytes: usize) -> u64 {

@@ -1,11 +1,10 @@
-//! The moments at which the power goes, and the images of them, checked.
+//! Chooses the moments at which the power goes, builds the disk image of each, and has it judged.
 //!
-//! A point is a seed and a number: with the same recording it gives the same image. The racks' points cut all nodes alike, others
-//! choose for each node, and some tear one node alone while nothing of the others is lost.
+//! A point is a seed and a number: with the same recording it gives the same image. Some points treat all nodes alike, some choose
+//! for each node, and some damage one node while the others lose nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
@@ -129,7 +128,7 @@ pub struct Report {
     pub in_a_start: usize,
     /// How many lost or tore something: unsynced changes were there, and not all survived by choice.
     pub lossy: usize,
-    /// How many had how each node fared, by node.
+    /// How often each kind of survival was chosen for a node.
     pub survival: BTreeMap<Survival, usize>,
     /// The points that failed, and why, by number.
     pub failures: Vec<(usize, String)>,
@@ -147,91 +146,67 @@ impl Report {
     }
 }
 
-/// What is cut, and where.
-pub struct Cuts<'a> {
-    /// What was on the disk before the events.
-    pub base: &'a Disk,
-    /// What was recorded.
-    pub events: &'a [Event],
-    /// The points, in any order.
-    pub points: Vec<Point>,
-    /// Threads.
-    pub jobs: usize,
-}
-
-impl Cuts<'_> {
-    /// Builds the image of every point and has it judged: `judge` gets its directory, which it may change, and the point.
-    ///
-    /// # Errors
-    /// If an image cannot be built. What is wrong with an image stands in the report.
-    pub fn run(
-        &self,
-        judge: &(impl Fn(&Path, &Point) -> Result<()> + Sync),
-        progress: &(impl Fn(usize) + Sync),
-    ) -> Result<Report> {
-        let mut points: Vec<&Point> = self.points.iter().collect();
-        points.sort_by_key(|point| point.event);
-        let (mut report, done) = (Report::default(), AtomicUsize::new(0));
-        let count = &|| progress(done.fetch_add(1, Ordering::Relaxed) + 1);
-        std::thread::scope(|scope| {
-            let spawn = |worker| {
-                let points = points.iter().copied().skip(worker).step_by(self.jobs);
-                scope.spawn(move || self.work(points, judge, count))
-            };
-            for worker in Vec::from_iter((0..self.jobs).map(spawn)) {
-                report.add(worker.join().expect("no worker panics")?);
-            }
-            anyhow::Ok(())
-        })?;
+/// Builds the image of every point on `jobs` threads, and gives its directory to `judge`. `base` is the disk before the events.
+pub fn cut_all(
+    base: &Disk,
+    events: &[Event],
+    points: impl Iterator<Item = Point>,
+    jobs: usize,
+    judge: &Judge<'_>,
+) -> Result<Report> {
+    let (mut report, mut points) = (Report::default(), Vec::from_iter(points));
+    points.sort_by_key(|point| point.event);
+    std::thread::scope(|scope| {
+        let spawn = |worker| {
+            let points = points.iter().skip(worker).step_by(jobs).collect();
+            scope.spawn(move || work(base.clone(), events, points, judge))
+        };
+        for worker in Vec::from_iter((0..jobs).map(spawn)) {
+            report.add(worker.join().expect("no worker panics")?);
+        }
         report.failures.sort();
         Ok(report)
-    }
+    })
+}
 
-    fn work<'p>(
-        &self,
-        points: impl Iterator<Item = &'p Point>,
-        judge: &impl Fn(&Path, &Point) -> Result<()>,
-        progress: &impl Fn(),
-    ) -> Result<Report> {
-        let mut disk = self.base.clone();
-        let mut report = Report::default();
-        let mut at = 0;
-        let mut seen: HashMap<u32, usize> = HashMap::new();
-        for point in points {
-            for event in &self.events[at..=point.event] {
-                disk.advance(event).with_context(|| {
-                    format!("an event of process {} at {} ns", event.process, event.time_ns)
-                })?;
-                *seen.entry(event.process).or_default() += 1;
-            }
-            at = point.event + 1;
-            let process = self.events[point.event].process;
-            report.in_a_start += usize::from(seen.get(&process).is_some_and(|count| *count < START_EVENTS));
-            let unsynced = disk.nodes().any(|node| match node {
-                Node::File(file) => !file.pending.is_empty(),
-                Node::Directory(directory) => !directory.pending.is_empty(),
-            });
-            let all = point.survival.values().all(|survival| *survival == Survival::All);
-            report.lossy += usize::from(unsynced && !all);
-            for survival in point.survival.values() {
-                *report.survival.entry(*survival).or_default() += 1;
-            }
-            let place = scratch()?;
-            let image = place.path().join("image");
-            tear::write(&disk, &point.survival, &mut point.dice.clone(), &image)?;
-            if let Err(error) = judge(&image, point) {
-                report.failures.push((point.number, format!("{error:#}")));
-            }
-            report.images += 1;
-            progress();
+type Judge<'a> = dyn Fn(&Path, &Point) -> Result<()> + Sync + 'a;
+
+fn work(mut disk: Disk, events: &[Event], points: Vec<&Point>, judge: &Judge<'_>) -> Result<Report> {
+    let mut report = Report::default();
+    let mut at = 0;
+    let mut seen: HashMap<u32, usize> = HashMap::new();
+    for point in points {
+        for event in &events[at..=point.event] {
+            disk.advance(event)
+                .with_context(|| format!("an event of process {} at {} ns", event.process, event.time_ns))?;
+            *seen.entry(event.process).or_default() += 1;
         }
-        Ok(report)
+        at = point.event + 1;
+        let process = events[point.event].process;
+        report.in_a_start += usize::from(seen.get(&process).is_some_and(|count| *count < START_EVENTS));
+        let unsynced = disk.nodes().any(|node| match node {
+            Node::File(file) => !file.pending.is_empty(),
+            Node::Directory(directory) => !directory.pending.is_empty(),
+        });
+        let all = point.survival.values().all(|survival| *survival == Survival::All);
+        report.lossy += usize::from(unsynced && !all);
+        for survival in point.survival.values() {
+            *report.survival.entry(*survival).or_default() += 1;
+        }
+        let place = scratch()?;
+        let image = place.path().join("image");
+        tear::write(&disk, &point.survival, &mut point.dice.clone(), &image)?;
+        if let Err(error) = judge(&image, point) {
+            report.failures.push((point.number, format!("{error:#}")));
+        }
+        report.images += 1;
     }
+    Ok(report)
 }
 
 /// The disk after this event.
-pub fn disk_at(base: &Disk, events: &[Event], event: usize) -> Result<Disk> {
-    let mut disk = base.clone();
+pub fn disk_at(events: &[Event], event: usize) -> Result<Disk> {
+    let mut disk = Disk::default();
     for event in &events[..=event] {
         disk.advance(event)?;
     }
@@ -240,8 +215,8 @@ pub fn disk_at(base: &Disk, events: &[Event], event: usize) -> Result<Disk> {
 
 impl Point {
     /// Builds its image in a directory that is there or can be made.
-    pub fn image(&self, base: &Disk, events: &[Event], into: &Path) -> Result<()> {
-        let disk = disk_at(base, events, self.event)?;
+    pub fn image(&self, events: &[Event], into: &Path) -> Result<()> {
+        let disk = disk_at(events, self.event)?;
         tear::write(&disk, &self.survival, &mut self.dice.clone(), into)
     }
 }

@@ -145,7 +145,7 @@ impl Disk {
                     ..File::default()
                 })
             });
-            let above = self.directory_mut(into)?;
+            let above = self.directory(into)?;
             above.durable.insert(name.clone(), id);
             above.now.insert(name, id);
             if directory {
@@ -165,22 +165,15 @@ impl Disk {
         self.nodes.iter()
     }
 
-    fn directory_mut(&mut self, id: Id) -> Result<&mut Directory> {
+    fn directory(&mut self, id: Id) -> Result<&mut Directory> {
         match &mut self.nodes[id] {
             Node::Directory(directory) => Ok(directory),
             Node::File(_) => bail!("a file is used as a directory"),
         }
     }
 
-    fn directory(&self, id: Id) -> Result<&Directory> {
-        match &self.nodes[id] {
-            Node::Directory(directory) => Ok(directory),
-            Node::File(_) => bail!("a file is used as a directory"),
-        }
-    }
-
     /// The directory above a path, and the last name of it.
-    fn above(&self, path: &Path) -> Result<(Id, String)> {
+    fn above(&mut self, path: &Path) -> Result<(Id, String)> {
         let name = path.file_name().context("the root has no name")?;
         let mut id = ROOT;
         for part in path.parent().into_iter().flatten() {
@@ -264,7 +257,7 @@ impl Disk {
     }
 
     fn name(&mut self, above: Id, naming: Naming) -> Result<()> {
-        let directory = self.directory_mut(above)?;
+        let directory = self.directory(above)?;
         rename(&mut directory.now, [&naming]);
         directory.pending.push(naming);
         Ok(())

@@ -1,278 +1,151 @@
-//! Runs the journal's example `life` once under the recorder, and checks images against what it reported durable.
+//! Runs the journal's example `life` under the recorder, and checks images against what it reported durable.
 
-use std::collections::HashMap;
-use std::io::{BufRead, BufReader, Lines, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use covenant_journal::{Journal, Options};
-use tempfile::TempDir;
+use anyhow::{Result, ensure};
+use covenant_journal::Options;
 
 use super::events::now_ns;
 use super::shim::{Fdatasync, Shim};
-use crate::binary::scratch;
 use crate::chaos::dice::Dice;
+use crate::offline::Log;
 
 /// The journal's directory below the root.
 pub(super) const NODE: &str = "journal";
 
-/// Bytes of a record's payload: the least, and how many more at most.
-const RECORD_BYTES: (usize, usize) = (200, 2_000);
-
-/// After how many records of a life a checkpoint is made.
-const CHECKPOINT_RECORDS: usize = 3;
-
-/// How long an image may take to open. Damage can make sled spin for ever.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// A record: its LSN, its payload's bytes, and when it was asked for or told to be durable.
-#[derive(Clone, Copy, Debug)]
-struct Record {
-    lsn: u64,
-    bytes: usize,
-    time_ns: u64,
-}
-
-/// What was asked for, and what was told.
-#[derive(Clone, Default)]
-pub(super) struct History {
-    asked: Vec<Record>,
-    told: Vec<Record>,
-    /// LSNs of the checkpoints.
-    checkpoints: Vec<u64>,
-}
-
-/// Where lives are recorded.
-pub(super) struct Place {
-    program: PathBuf,
-    pub(super) shim: Shim,
-    _directory: TempDir,
-    pub(super) root: PathBuf,
-}
-
-impl Place {
-    /// For the example `life`, built before.
-    pub(super) fn new(program: &Path) -> Result<Self> {
-        let directory = scratch()?;
-        Ok(Self {
-            program: program.to_path_buf(),
-            shim: Shim::compile()?,
-            root: directory.path().canonicalize()?,
-            _directory: directory,
-        })
-    }
-}
-
-/// How a life goes.
+/// What one process does.
+#[derive(Default)]
 pub(super) struct Life {
     pub(super) records: usize,
+    /// Records of 20 to 48 kB and no checkpoint, instead of small ones with a checkpoint after every third.
+    pub(super) large: bool,
+    pub(super) unchunked: bool,
+    /// It is killed after so many changes to its files.
     pub(super) killed_after: Option<usize>,
 }
 
-/// A life that was: its process, and when its start gave back the records and when it told its first one, or it was killed.
+/// A process, when it had opened its log, and when it had forced its first record; `u64::MAX` for never.
 pub(super) struct Lived {
     pub(super) process: u32,
     pub(super) opened_ns: u64,
     pub(super) started_ns: u64,
 }
 
-/// One running life.
-struct Running {
-    child: Child,
-    answers: Lines<BufReader<ChildStdout>>,
+/// The records that were requested and those reported durable, each as time, LSN and size; the LSNs of the checkpoints.
+#[derive(Clone, Default)]
+pub(super) struct History {
+    asked: Vec<(u64, u64, usize)>,
+    pub(super) told: Vec<(u64, u64, usize)>,
+    checkpoints: Vec<u64>,
 }
 
-impl Running {
-    fn spawn(place: &Place, killed_after: Option<usize>) -> Result<Self> {
-        let directory = place.root.join(NODE);
-        let mut command = Command::new(&place.program);
-        command
-            .arg(&directory)
-            .envs(place.shim.variables(&place.root, &directory, Fdatasync::Works)?)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        if let Some(changes) = killed_after {
-            command.env("POWER_KILL_AFTER", changes.to_string());
-        }
-        let mut child = command.spawn().context("the example `life` did not start")?;
-        let answers = BufReader::new(child.stdout.take().context("it has a stdout")?).lines();
-        Ok(Self { child, answers })
-    }
+/// A directory whose changes are recorded, and the program that changes it.
+pub(super) struct Place {
+    program: PathBuf,
+    pub(super) shim: Shim,
+    pub(super) root: PathBuf,
+}
 
-    /// The next answer; `None` if it died.
-    fn answer(&mut self) -> Result<Option<(String, Vec<u64>)>> {
-        let Some(line) = self.answers.next().transpose()? else {
-            return Ok(None);
-        };
-        let (what, numbers) = line.split_once(' ').context("an answer has a number")?;
-        let numbers: Result<Vec<u64>, _> = numbers.split(' ').map(str::parse).collect();
-        Ok(Some((what.to_owned(), numbers?)))
-    }
-
-    /// Asks for something; `None` if it died.
-    fn ask(&mut self, what: &str) -> Result<Option<u64>> {
-        let stdin = self.child.stdin.as_mut().context("it has a stdin")?;
-        // One that was killed does not read.
-        if writeln!(stdin, "{what}").is_err() {
-            return Ok(None);
-        }
-        Ok(self.answer()?.map(|(_, numbers)| numbers[0]))
+impl Place {
+    pub(super) fn new(program: &Path) -> Result<Self> {
+        let (program, shim) = (program.into(), Shim::compile()?);
+        let root = shim.directory().canonicalize()?.join("root");
+        std::fs::create_dir(&root)?;
+        Ok(Self { program, shim, root })
     }
 }
 
 impl History {
-    /// Runs one life.
+    /// Runs one process to its end.
     pub(super) fn live(&mut self, place: &Place, life: &Life, dice: &mut Dice) -> Result<Lived> {
-        let mut running = Running::spawn(place, life.killed_after)?;
-        let process = running.child.id();
-        let (mut opened, mut started) = (None, None);
-        let ended = self.steer(&mut running, life, dice, [&mut opened, &mut started])?;
-        drop(running.child.stdin.take());
-        let status = running.child.wait()?;
-        let killed = status.signal() == Some(rustix::process::Signal::KILL.as_raw());
-        ensure!(
-            if ended {
-                status.success() || killed
-            } else {
-                killed && life.killed_after.is_some()
-            },
-            "the example `life` ended with {status}"
-        );
-        Ok(Lived {
-            process,
-            opened_ns: opened.unwrap_or_else(now_ns),
-            started_ns: started.unwrap_or_else(now_ns),
-        })
+        let directory = place.root.join(NODE);
+        let mut child = Command::new(&place.program)
+            .arg(&directory)
+            .args(life.unchunked.then_some("unchunked"))
+            .envs(place.shim.variables(&place.root, &directory, Fdatasync::Works)?)
+            .envs(life.killed_after.map(|n| ("POWER_KILL_AFTER", n.to_string())))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut lived = Lived {
+            process: child.id(),
+            opened_ns: u64::MAX,
+            started_ns: u64::MAX,
+        };
+        let finished = self.drive(&mut child, life, dice, &mut lived).is_some();
+        let status = child.wait()?;
+        let killed = life.killed_after.is_some() && status.signal() == Some(9);
+        ensure!(killed || finished && status.success(), "`life`: {status}");
+        Ok(lived)
     }
 
-    /// Whether it came to its end.
-    fn steer(
-        &mut self,
-        running: &mut Running,
-        life: &Life,
-        dice: &mut Dice,
-        [opened, started]: [&mut Option<u64>; 2],
-    ) -> Result<bool> {
-        let mut next = loop {
-            match running.answer()? {
-                None => return Ok(false),
-                Some((what, numbers)) if what == "record" => self.told.push(Record {
-                    lsn: numbers[0],
-                    bytes: usize::try_from(numbers[1])?,
-                    time_ns: now_ns(),
-                }),
-                Some((_, numbers)) => {
-                    let last = self.told.last().map_or(0, |record| record.lsn);
-                    break last.max(numbers[0]) + 1;
-                }
+    /// `None` if the process died on the way.
+    fn drive(&mut self, child: &mut Child, life: &Life, dice: &mut Dice, lived: &mut Lived) -> Option<()> {
+        let (mut stdin, mut lines) = (child.stdin.take()?, BufReader::new(child.stdout.take()?).lines());
+        let last: u64 = loop {
+            let line = lines.next()?.ok()?;
+            match line.split_once(' ') {
+                Some((lsn, bytes)) => self.told.push((now_ns(), lsn.parse().ok()?, bytes.parse().ok()?)),
+                None => break line.parse().ok()?,
             }
         };
-        *opened = Some(now_ns());
-        for number in 1..=life.records {
-            let bytes = RECORD_BYTES.0 + dice.below(RECORD_BYTES.1);
-            let asked = Record {
-                lsn: next,
-                bytes,
-                time_ns: now_ns(),
-            };
-            self.asked.push(asked);
-            match running.ask(&format!("append {bytes}"))? {
-                None => return Ok(false),
-                Some(lsn) => ensure!(lsn == next, "record {next} got the LSN {lsn}"),
-            }
-            self.told.push(Record {
-                time_ns: now_ns(),
-                ..asked
-            });
-            started.get_or_insert_with(now_ns);
-            next += 1;
-            if number % CHECKPOINT_RECORDS == 0 {
-                let Some(lsn) = running.ask("checkpoint")? else {
-                    return Ok(false);
-                };
+        lived.opened_ns = now_ns();
+        assert!(self.told.iter().all(|(_, lsn, _)| *lsn <= last));
+        let mut ask = |line: &str| {
+            writeln!(stdin, "{line}").ok()?;
+            lines.next()?.ok()?.parse::<u64>().ok()
+        };
+        let (least, more) = if life.large {
+            (20_000, 28_000)
+        } else {
+            (200, 2_000)
+        };
+        for lsn in (last + 1..).take(life.records) {
+            let bytes = least + dice.below(more);
+            self.asked.push((now_ns(), lsn, bytes));
+            assert_eq!(ask(&bytes.to_string())?, lsn);
+            self.told.push((now_ns(), lsn, bytes));
+            lived.started_ns = lived.started_ns.min(now_ns());
+            if !life.large && (lsn - last).is_multiple_of(3) {
                 self.checkpoints.push(lsn);
+                ask("checkpoint")?;
             }
         }
-        Ok(true)
+        Some(())
     }
 
-    /// What was told before a time.
+    /// The history before a time.
     pub(super) fn until(&self, time_ns: u64) -> Self {
-        let before = |records: &[Record]| -> Vec<Record> {
-            records
-                .iter()
-                .copied()
-                .filter(|record| record.time_ns < time_ns)
-                .collect()
-        };
-        Self {
-            asked: before(&self.asked),
-            told: before(&self.told),
-            checkpoints: self.checkpoints.clone(),
-        }
+        let mut earlier = self.clone();
+        earlier.asked.retain(|(at, ..)| *at < time_ns);
+        earlier.told.retain(|(at, ..)| *at < time_ns);
+        earlier
     }
 
-    /// The log opens, holds every record that was told by then or a checkpoint that folds it, and nothing that was not asked for.
-    pub(super) fn check(&self, image: &Path, time_ns: u64) -> Result<()> {
-        let options = Options {
-            open_timeout: OPEN_TIMEOUT,
-            ..Options::new("life")
-        };
-        let opened = Journal::open(&image.join(NODE), options).context("it does not open")?;
-        opened
-            .refuse_lost_tail()
-            .context("no cut alone loses what was forced")?;
-        let checkpoint = opened.replay.checkpoint_lsn();
-        ensure!(
-            checkpoint == 0 || self.checkpoints.contains(&checkpoint),
-            "nobody asked for a checkpoint at {checkpoint}"
-        );
-        let mut found = HashMap::new();
-        for replayed in opened.replay {
-            let replayed = replayed?;
-            let payload = replayed
-                .record
-                .map_err(|damaged| anyhow!("a record is damaged: {}", damaged.why))?
-                .payload;
-            let lsn = replayed.lsns.map_or(checkpoint, |lsns| *lsns.start());
-            ensure!(
-                payload.iter().all(|byte| *byte == lsn as u8),
-                "record {lsn} is another one"
-            );
-            if lsn > checkpoint {
-                found.insert(lsn, payload.len());
-            }
+    /// The log opens, has every record that was reported durable or a checkpoint over it, and has nothing else but requested records.
+    pub(super) fn check(&self, image: &Path) -> Result<()> {
+        let mut options = Options::new("life");
+        // Damage can make sled spin for ever.
+        options.open_timeout = Duration::from_secs(20);
+        let log = Log::read_with(&image.join(NODE), options)?;
+        let checkpoint = log.checkpoint_lsn;
+        ensure!(checkpoint == 0 || self.checkpoints.contains(&checkpoint));
+        // The one record of a checkpoint is filled with its LSN.
+        let records = (checkpoint.max(1)..).zip(log.records.iter().map(|one| &one.payload));
+        for (number, bytes) in records.clone().chain((log.archive_start..).zip(&log.archive)) {
+            ensure!(*bytes == vec![number as u8; bytes.len()], "{number} has changed");
         }
-        for item in opened.archive.scan(opened.archive.start()) {
-            let (number, item) = item?;
-            ensure!(
-                item.iter().all(|byte| *byte == number as u8),
-                "item {number} is another one"
-            );
+        let found = Vec::from_iter(records.map(|(lsn, bytes)| (lsn, bytes.len())));
+        for &(_, lsn, bytes) in self.told.iter().filter(|(_, lsn, _)| *lsn > checkpoint) {
+            ensure!(found.contains(&(lsn, bytes)), "durable record {lsn} is lost");
         }
-        drop(opened.archive);
-        opened.journal.close()?;
-        let told: HashMap<u64, usize> = (self.told.iter())
-            .filter(|record| record.time_ns < time_ns)
-            .map(|record| (record.lsn, record.bytes))
-            .collect();
-        for (lsn, bytes) in told.iter().filter(|(lsn, _)| **lsn > checkpoint) {
-            ensure!(
-                found.get(lsn) == Some(bytes),
-                "record {lsn} of {bytes} bytes was told to be durable, and there is {:?}",
-                found.get(lsn)
-            );
-        }
-        for (lsn, bytes) in &found {
-            let asked =
-                |record: &Record| (record.lsn, record.bytes) == (*lsn, *bytes) && record.time_ns < time_ns;
-            ensure!(
-                self.asked.iter().any(asked),
-                "nobody asked for record {lsn} of {bytes} bytes"
-            );
+        for record in found.into_iter().filter(|(lsn, _)| *lsn > checkpoint) {
+            let was_asked = self.asked.iter().any(|&(_, lsn, bytes)| (lsn, bytes) == record);
+            ensure!(was_asked, "nobody asked for {record:?}");
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //! could leave them, and each must open and hold what anybody had been told.
 //!
 //! [`shim`] records [`events`] while [`recording`] runs a load. [`disk_model`] follows what is durable, [`cut`] chooses moments,
-//! [`tear`] builds their images, [`logs`] judges them, and [`proof`] runs all of that. [`starts`] and [`large_entries`] do the
+//! [`tear`] builds their images, [`logs`] judges them, and [`proof`] runs all of that. [`starts`] does the
 //! same for a journal alone.
 //!
 //! It shows what holds for every order in which a disk may keep unsynced writes, under the load that was recorded. It cannot show that a
@@ -11,7 +11,6 @@
 pub mod cut;
 pub mod disk_model;
 pub mod events;
-pub mod large_entries;
 mod life;
 pub mod logs;
 pub mod proof;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -11,8 +12,9 @@ use clap::builder::RangedU64ValueParser;
 use covenant_participant::config::DIAL_CAP_MS;
 use covenant_rules::Limits;
 use serde::Serialize;
+use tokio::task::block_in_place;
 
-use super::cut::{Cuts, Moments, Point, Report, point};
+use super::cut::{Moments, Point, Report, cut_all, point};
 use super::disk_model::Disk;
 use super::events::{Change, Event};
 use super::logs;
@@ -113,18 +115,16 @@ async fn judge(options: &Options, recording: &Recording) -> Result<Verdict> {
     let moments = moments(recording);
     let (seed, events) = (options.seed, recording.events.len());
     let points = (0..options.points).map(|number| point(seed, number, &NODES, &moments, events));
-    let cuts = Cuts {
-        base: &Disk::default(),
-        events: &recording.events,
-        points: points.collect(),
-        jobs: options.jobs,
+    let (empty, done) = (Disk::default(), AtomicUsize::new(1));
+    let check = |image: &Path, point: &Point| {
+        counted(
+            "images with their logs opened",
+            done.fetch_add(1, Relaxed),
+            options.points,
+        );
+        logs::check(image, recording.told_by(point.event))
     };
-    let logs = tokio::task::block_in_place(|| {
-        cuts.run(
-            &|image, point| logs::check(image, recording.told_by(point.event)),
-            &|done| counted("images with their logs opened", done, options.points),
-        )
-    })?;
+    let logs = block_in_place(|| cut_all(&empty, &recording.events, points, options.jobs, &check))?;
     let (mut servers, mut again) = (Report::default(), Report::default());
     for start in 0..starts {
         let number = options.points + start;
@@ -168,7 +168,7 @@ pub async fn replay(recording: &Path, number: usize, options: &Options) -> Resul
     let point = point(seed, number, &NODES, &moments(&recording), recording.events.len());
     let place = crate::binary::scratch()?;
     let image = place.path().join("image");
-    point.image(&Disk::default(), &recording.events, &image)?;
+    point.image(&recording.events, &image)?;
     logs::check(&image, recording.told_by(point.event)).with_context(|| format!("{point:?}"))?;
     let again = started(&recording, &point, options).await?;
     match again.failures.into_iter().next() {
@@ -184,15 +184,9 @@ async fn started(recording: &Recording, point: &Point, options: &Options) -> Res
     let nested = Moments::of(&again, []);
     let points = (0..options.points_of_a_start)
         .map(|number| super::cut::point(seed ^ point.number as u64, number, &NODES, &nested, again.len()));
-    let cuts = Cuts {
-        base: &base,
-        events: &again,
-        points: points.collect(),
-        jobs: options.jobs,
-    };
-    let mut report =
-        tokio::task::block_in_place(|| cuts.run(&|image, _| logs::check(image, callers), &|_| {}))
-            .with_context(|| format!("the start on {point:?}"))?;
+    let check = |image: &Path, _: &Point| logs::check(image, callers);
+    let mut report = block_in_place(|| cut_all(&base, &again, points, options.jobs, &check))
+        .with_context(|| format!("the start on {point:?}"))?;
     // A failure is replayed by the point whose start was cut.
     for (number, why) in &mut report.failures {
         *why = format!("cut {number} of its start: {why}");
@@ -210,7 +204,7 @@ fn end_timeout() -> Duration {
 async fn start(recording: &Recording, point: &Point) -> Result<(Disk, Vec<Event>)> {
     let shim = Shim::compile()?;
     let (plan, root) = shim.cluster(Fdatasync::Works)?;
-    point.image(&Disk::default(), &recording.events, &root)?;
+    point.image(&recording.events, &root)?;
     let base = Disk::of(&root)?;
     let callers = recording.told_by(point.event);
     let mut cluster = plan.start().await?;

@@ -13,7 +13,6 @@ use covenant_client::Wait;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::disk_model::Disk;
 use super::events::{Event, now_ns};
 use super::proof::Options;
 use super::shim::Shim;
@@ -89,7 +88,7 @@ fn nothing_escaped(events: &[Event], root: &Path) -> Result<()> {
     let last = events.len().checked_sub(1).context("nothing was recorded")?;
     let place = crate::binary::scratch()?;
     let played = place.path().join("played");
-    let disk = super::cut::disk_at(&Disk::default(), events, last)?;
+    let disk = super::cut::disk_at(events, last)?;
     tear::write(&disk, &HashMap::new(), &mut Dice::seeded(0), &played)?;
     let compared = program("diff --recursive --brief").arg(played).arg(root);
     compared

@@ -1,15 +1,14 @@
-//! A journal alone that starts again and again, recorded, and cut within its starts: what a start makes durable before it goes on.
+//! Cuts the power of a journal alone: within its starts, and while it writes large entries.
 //!
-//! The program is the journal's example `life`. Its checkpoints let segments of the log die and be used again, so that a start has some to
-//! clear; short loads of real servers never come to that. A life ends by a clean close or by SIGKILL between two changes of the files, in
-//! a start or later. Some starts are recorded apart, on an image as a cut or a kill left it, and are cut again.
+//! The program is the journal's example `life`. Its checkpoints free and reuse segments of the log, which short loads of real servers never
+//! do. Each process ends by a clean close or by SIGKILL. Some starts are recorded on what a cut or a kill left, and are cut again.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::cut::{Cuts, Point, Report, disk_at, point_of};
+use super::cut::{Moments, Point, Report, cut_all, disk_at, point, point_of};
 use super::disk_model::Disk;
 use super::events::{Change, Event};
 use super::life::{History, Life, Lived, NODE, Place};
@@ -44,17 +43,11 @@ pub enum LeftOut {
     LogAtStart,
 }
 
-/// What was there before a recording.
-enum Before {
-    /// All of it durable, or nothing.
-    Disk(Disk),
-    /// What a kill left after this event of the long recording.
-    Killed(usize),
-}
-
 /// What was recorded on a disk.
 struct Recorded {
-    before: Before,
+    /// The disk before it, unless it follows a kill after the event `killed_at` of the long recording.
+    before: Disk,
+    killed_at: Option<usize>,
     events: Vec<Event>,
     /// Numbers of the events of each start: to the first record that was told.
     starts: Vec<Vec<usize>>,
@@ -71,21 +64,15 @@ pub struct Lives {
 }
 
 impl Recorded {
-    fn of(place: &Place, before: Before, history: History, lives: &[Lived]) -> Result<Self> {
+    fn of(place: &Place, before: Disk, history: History, lives: &[Lived]) -> Result<Self> {
         let events = place.shim.events(&place.root)?;
         let starts = lives.iter().map(|life| {
-            let of_start = |(_, event): &(usize, &Event)| {
-                event.process == life.process && event.time_ns <= life.started_ns
-            };
-            events
-                .iter()
-                .enumerate()
-                .filter(of_start)
-                .map(|(number, _)| number)
-                .collect()
+            let of_start = |event: &Event| event.process == life.process && event.time_ns <= life.started_ns;
+            (0..events.len()).filter(|at| of_start(&events[*at])).collect()
         });
         Ok(Self {
             before,
+            killed_at: None,
             starts: starts.collect(),
             opened_ns: lives.iter().map(|life| (life.process, life.opened_ns)).collect(),
             events,
@@ -97,30 +84,9 @@ impl Recorded {
         self.events.get(event + 1).map_or(u64::MAX, |next| next.time_ns)
     }
 
-    /// Builds images at points within the starts and checks them.
-    fn cut(
-        &self,
-        base: &Disk,
-        left_out: LeftOut,
-        first: usize,
-        seed: u64,
-        points: usize,
-        jobs: usize,
-    ) -> Result<Report> {
-        let among: Vec<usize> = self.starts[first..].concat();
-        let spared = self.starts[..first].first().and_then(|start| start.first());
-        let spared = spared.map(|event| self.events[*event].process);
-        let events = left_out.of(self, spared);
-        let cuts = Cuts {
-            base,
-            events: &events,
-            points: (0..points)
-                .map(|number| point_of(seed, number, NODE, &among))
-                .collect(),
-            jobs,
-        };
-        let judge = |image: &Path, point: &Point| self.history.check(image, self.time_after(point.event));
-        cuts.run(&judge, &|_| {})
+    fn cut(&self, base: &Disk, events: &[Event], points: impl Iterator<Item = Point>) -> Result<Report> {
+        let judge = |image: &Path, cut: &Point| self.history.until(self.time_after(cut.event)).check(image);
+        cut_all(base, events, points, 2, &judge)
     }
 }
 
@@ -172,15 +138,11 @@ impl Lives {
             let life = Life {
                 records: RECORDS_OF_A_LIFE,
                 killed_after,
+                ..Life::default()
             };
-            ran.push(
-                history
-                    .live(&place, &life, &mut dice)
-                    .with_context(|| format!("life {number}"))?,
-            );
+            ran.push(history.live(&place, &life, &mut dice).context(number)?);
         }
-        let base = Before::Disk(Disk::default());
-        let lives = Recorded::of(&place, base, history, &ran)?;
+        let lives = Recorded::of(&place, Disk::default(), history, &ran)?;
         let again = (0..again).map(|number| {
             start_again(&program, &lives, seed, number)
                 .with_context(|| format!("start {number} on what was left"))
@@ -192,30 +154,19 @@ impl Lives {
         })
     }
 
-    /// Cuts at so many points within the lives' starts, and so many within each start on what was left of one.
-    ///
-    /// # Errors
-    /// If images cannot be built. What is wrong with an image stands in the report.
-    pub fn cut(&self, left_out: LeftOut, points: usize, points_again: usize, jobs: usize) -> Result<Report> {
-        let mut report = self
-            .lives
-            .cut(&Disk::default(), left_out, 1, self.seed, points, jobs)?;
-        let process = self.lives.events[self.lives.starts[0][0]].process;
-        let events = left_out.of(&self.lives, Some(process));
-        for (number, again) in self.again.iter().enumerate() {
-            let killed;
-            let base = match &again.before {
-                Before::Disk(disk) => disk,
-                Before::Killed(event) => {
-                    killed = disk_at(&Disk::default(), &events, *event)?;
-                    &killed
-                }
+    /// Cuts at so many points within the starts of the long recording, and so many within each later start.
+    pub fn cut(&self, left_out: LeftOut, points: usize, points_again: usize) -> Result<Report> {
+        let (lives, among) = (&self.lives, self.lives.starts[1..].concat());
+        let events = left_out.of(lives, Some(lives.events[0].process));
+        let points = (0..points).map(|number| point_of(self.seed, number, NODE, &among));
+        let mut report = lives.cut(&lives.before, &events, points)?;
+        for (start, again) in (0..).zip(&self.again) {
+            let base = match again.killed_at {
+                Some(event) => &disk_at(&events, event)?,
+                None => &again.before,
             };
-            let mut more = again.cut(base, left_out, 0, self.seed ^ number as u64, points_again, jobs)?;
-            for (_, why) in &mut more.failures {
-                *why = format!("start {number} on what was left: {why}");
-            }
-            report.add(more);
+            let points = (0..points_again).map(|n| point_of(self.seed ^ start, n, NODE, &again.starts[0]));
+            report.add(again.cut(base, &left_out.of(again, None), points)?);
         }
         Ok(report)
     }
@@ -239,36 +190,23 @@ fn named_before_clearing(lives: &Recorded) -> Vec<usize> {
 fn start_again(program: &Path, lives: &Recorded, seed: u64, number: usize) -> Result<Recorded> {
     let place = Place::new(program)?;
     let later = lives.starts[1].first().copied().unwrap_or(0);
-    let after = |wanted: fn(&Change) -> bool| -> Vec<usize> {
-        let numbered = lives.events.iter().enumerate().skip(later);
-        numbered
-            .filter(|(_, event)| wanted(&event.change))
-            .map(|(number, _)| number)
-            .collect()
-    };
+    let is_write = |at: &usize| matches!(lives.events[*at].change, Change::Written { .. });
     let among = match number % 3 {
         0 => named_before_clearing(lives),
-        1 => after(|change| matches!(change, Change::Written { .. })),
+        1 => (later..lives.events.len()).filter(is_write).collect(),
         _ => lives.starts[1..].concat(),
     };
     let mut point = point_of(!seed, number, NODE, &among);
     let killed = number % 3 < 2;
     if killed {
-        point
-            .survival
-            .values_mut()
-            .for_each(|survival| *survival = Survival::All);
+        point.survival.insert(NODE.into(), Survival::All);
     }
-    point.image(&Disk::default(), &lives.events, &place.root)?;
-    let before = if killed {
-        Before::Killed(point.event)
-    } else {
-        Before::Disk(Disk::of(&place.root)?)
-    };
+    point.image(&lives.events, &place.root)?;
+    let before = Disk::of(&place.root)?;
     let mut history = lives.history.until(lives.time_after(point.event));
     let life = Life {
         records: RECORDS_AGAIN,
-        killed_after: None,
+        ..Life::default()
     };
     let ran = history.live(&place, &life, &mut Dice::seeded(seed))?;
     // What a start did not sync may go as long as nobody syncs it: all of this short life counts as its start.
@@ -276,5 +214,23 @@ fn start_again(program: &Path, lives: &Recorded, seed: u64, number: usize) -> Re
         started_ns: u64::MAX,
         ..ran
     };
-    Recorded::of(&place, before, history, &[all])
+    let mut recorded = Recorded::of(&place, before, history, &[all])?;
+    recorded.killed_at = killed.then_some(point.event);
+    Ok(recorded)
+}
+
+/// Cuts a journal while it writes large entries. sled moves a page above 128 KiB to a file of its own, which chunks prevent.
+pub fn cut_large_entries(seed: u64, records: usize, points: usize, unchunked: bool) -> Result<Report> {
+    let (place, mut history) = (Place::new(&example("life")?)?, History::default());
+    let life = Life {
+        records,
+        large: true,
+        unchunked,
+        killed_after: None,
+    };
+    history.live(&place, &life, &mut Dice::seeded(seed))?;
+    let all = Recorded::of(&place, Disk::default(), history, &[])?;
+    let moments = Moments::of(&all.events, all.history.told.iter().map(|(at, ..)| *at));
+    let points = (0..points).map(|number| point(seed, number, &[NODE], &moments, all.events.len()));
+    all.cut(&all.before, &all.events, points)
 }

@@ -96,14 +96,6 @@ fn units(range: &Range<usize>, unit: usize) -> Range<usize> {
     }
 }
 
-/// How a unit fares: how often it was touched, how many of these survive, how many were seen so far.
-#[derive(Clone, Copy, Default)]
-struct Unit {
-    touched: usize,
-    survive: usize,
-    seen: usize,
-}
-
 /// The content of a file after the cut.
 pub fn tear(file: &File, survival: Survival, dice: &mut Dice) -> Vec<u8> {
     let mut content = file.durable.clone();
@@ -127,17 +119,15 @@ pub fn tear(file: &File, survival: Survival, dice: &mut Dice) -> Vec<u8> {
         Survival::Sectors => SECTOR_BYTES,
         _ => [SECTOR_BYTES, PAGE_BYTES][dice.below(2)],
     };
-    let mut fates = fates(changes, longest, unit);
-    let kept_length = choose(&mut fates, changes, longest, unit, survival, dice);
+    let mut by_unit: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for (at, change) in changes.iter().enumerate() {
+        units(&touched(change, longest), unit).for_each(|n| by_unit.entry(n).or_default().push(at));
+    }
+    let kept_length = choose(&mut by_unit, changes.len(), survival, dice);
     resize(&mut content, longest);
-    for change in changes {
-        let range = touched(change, longest);
-        for number in units(&range, unit) {
-            let fate = fates.entry(number).or_default();
-            fate.seen += 1;
-            if fate.seen > fate.survive {
-                continue;
-            }
+    for (number, kept) in by_unit {
+        for change in kept.into_iter().map(|at| &changes[at]) {
+            let range = touched(change, longest);
             let start = range.start.max(number * unit);
             let end = range.end.min((number + 1) * unit);
             match change {
@@ -152,70 +142,36 @@ pub fn tear(file: &File, survival: Survival, dice: &mut Dice) -> Vec<u8> {
     content
 }
 
-fn fates(changes: &[Change], longest: usize, unit: usize) -> BTreeMap<usize, Unit> {
-    let mut fates: BTreeMap<usize, Unit> = BTreeMap::new();
-    for change in changes {
-        for number in units(&touched(change, longest), unit) {
-            fates.entry(number).or_default().touched += 1;
-        }
-    }
-    fates
-}
-
-/// Decides for each unit, and how many changes of the length survive.
-fn choose(
-    fates: &mut BTreeMap<usize, Unit>,
-    changes: &[Change],
-    longest: usize,
-    unit: usize,
-    survival: Survival,
-    dice: &mut Dice,
-) -> usize {
-    let all = changes.len();
+/// Leaves in each unit's list the changes that survive, and returns how many of `all` changes count for the length.
+fn choose(units: &mut BTreeMap<usize, Vec<usize>>, all: usize, survival: Survival, dice: &mut Dice) -> usize {
     let mut kept_length = prefix(survival, all, dice);
     match survival {
-        Survival::None => {}
-        Survival::All => fates.values_mut().for_each(|fate| fate.survive = fate.touched),
+        Survival::None => units.clear(),
+        Survival::All => {}
         Survival::Prefix => {
             kept_length = dice.below(all + 1);
-            for change in &changes[..kept_length] {
-                for number in units(&touched(change, longest), unit) {
-                    fates.entry(number).or_default().survive += 1;
-                }
+            for changes in units.values_mut() {
+                changes.retain(|at| *at < kept_length);
             }
         }
-        Survival::Suffix | Survival::LastOnly => {
-            let from = if survival == Survival::LastOnly {
-                all - 1
-            } else {
-                dice.below(all)
-            };
-            for change in &changes[from..] {
-                for number in units(&touched(change, longest), unit) {
-                    let fate = fates.entry(number).or_default();
-                    fate.survive = fate.touched;
-                }
-            }
+        Survival::LastOnly => units.retain(|_, changes| changes.contains(&(all - 1))),
+        Survival::Suffix => {
+            let from = dice.below(all);
+            units.retain(|_, changes| changes.last() >= Some(&from));
         }
         Survival::OneLost => {
-            let lost = dice.below(fates.len());
-            for (number, fate) in fates.values_mut().enumerate() {
-                fate.survive = if number == lost {
-                    dice.below(fate.touched)
-                } else {
-                    fate.touched
-                };
+            let lost = dice.below(units.len());
+            if let Some(changes) = units.values_mut().nth(lost) {
+                changes.truncate(dice.below(changes.len()));
             }
             kept_length = all;
         }
         Survival::Sectors | Survival::Pages => {
             let chance = [10, 50, 90][dice.below(3)];
-            for fate in fates.values_mut() {
-                fate.survive = if dice.chance(chance) {
-                    fate.touched
-                } else {
-                    dice.below(fate.touched)
-                };
+            for changes in units.values_mut() {
+                if !dice.chance(chance) {
+                    changes.truncate(dice.below(changes.len()));
+                }
             }
         }
     }

@@ -6,10 +6,9 @@
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use covenant_tests::power::large_entries::{self, Stored};
 use covenant_tests::power::proof::{Options, prove};
 use covenant_tests::power::shim::Fdatasync;
-use covenant_tests::power::starts::{LeftOut, Lives};
+use covenant_tests::power::starts::{LeftOut, Lives, cut_large_entries};
 
 fn short(flags: &str) -> Options {
     let line = format!("power-cut --transfers 250 --callers 8 --outages 4 {flags}");
@@ -57,9 +56,9 @@ async fn without_fdatasync_the_same_proof_fails() -> Result<()> {
 #[test]
 fn entries_stored_unchunked_do_not_survive_and_chunks_do() -> Result<()> {
     let (entries, points) = (150, 60);
-    let chunked = large_entries::cut(13, entries, points, 2, Stored::Chunked)?;
+    let chunked = cut_large_entries(13, entries, points, false)?;
     ensure!(chunked.failures.is_empty(), "{:?}", chunked.failures);
-    let whole = large_entries::cut(13, entries, points, 2, Stored::Whole)?;
+    let whole = cut_large_entries(13, entries, points, true)?;
     let failed = whole.failures.len();
     ensure!(failed * 2 > whole.images, "only {failed} images failed");
     // Not only the refusal of a file in `blobs/`: where that file is lost, records are.
@@ -71,7 +70,7 @@ fn entries_stored_unchunked_do_not_survive_and_chunks_do() -> Result<()> {
 #[test]
 fn a_start_makes_durable_what_it_goes_on_from_and_without_a_sync_of_it_the_same_proof_fails() -> Result<()> {
     let lives = Lives::record(21, 40, 12)?;
-    let cut = |left_out| lives.cut(left_out, 200, 15, 2);
+    let cut = |left_out| lives.cut(left_out, 200, 15);
     let whole = cut(LeftOut::Nothing)?;
     ensure!(whole.failures.is_empty(), "{:?}", whole.failures);
     ensure!(
