@@ -1,16 +1,12 @@
-//! A log that ends with a segment of sled's: the snapshot of a start is then at the beginning of the next, which is not there
-//! before something is written.
+//! A log that ends exactly at the end of one of sled's segments.
 //!
-//! The segment before the last one is dead and cleared, so without that snapshot the log is not whole.
-
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-
-mod common;
+//! A start's snapshot then points at the next segment, which does not exist yet. The segment before the last one has been freed, so the
+//! log cannot be read without that snapshot.
 
 use std::fs;
 use std::path::Path;
 
-use common::*;
+use crate::common::*;
 use covenant_journal::{Force, Journal, Opened};
 
 /// sled begins no message in the last bytes of a segment.
@@ -23,8 +19,8 @@ const SMALL: usize = 200;
 /// About what one chunk takes more; the last records are measured.
 const OVERHEAD: usize = 131;
 
-/// What large records leave of a segment; and what is left to middle ones, which are written just after sled rewrote a page, because it
-/// does so once in nine changes, and how much it writes then cannot be told beforehand.
+/// The room at which filling changes to small records, and then to middle ones. sled rewrites a page once in nine changes, with an
+/// unpredictable size, so the last records are written just after it did.
 const AFTER_LARGE: usize = 100_000;
 const AFTER_SMALL: usize = 6 * MIDDLE;
 
@@ -57,9 +53,9 @@ fn append(journal: &Journal, bytes: usize) {
 }
 
 /// A journal whose last segment has room, and the one before is gone.
-fn with_a_dead_segment(store: &OnDisk) -> Opened {
+fn with_a_dead_segment(store: &Store) -> Opened {
     for _ in 0..STARTS {
-        let opened = store.open(options());
+        let opened = store.open();
         let (numbers, end) = log_end(&store.path);
         let last = *numbers.last().unwrap();
         if last > 0 && !numbers.contains(&(last - 1)) && end + AFTER_LARGE < SEGMENT_BYTES {
@@ -105,8 +101,8 @@ fn fill(journal: &Journal, path: &Path, left: usize) -> bool {
 
 /// A directory with such a log, as a process leaves it that dies there, and the same after a clean stop.
 struct Corner {
-    killed: OnDisk,
-    stopped: OnDisk,
+    killed: Store,
+    stopped: Store,
     /// The numbers of its records.
     records: Vec<u64>,
     /// The name of the snapshot that sled makes of it.
@@ -116,13 +112,13 @@ struct Corner {
 impl Corner {
     fn new(left: usize) -> Self {
         for _ in 0..ATTEMPTS {
-            let (killed, stopped) = (OnDisk::new(), OnDisk::new());
+            let stopped = Store::on_disk();
             let opened = with_a_dead_segment(&stopped);
             if !fill(&opened.journal, &stopped.path, left) {
                 continue;
             }
             let records = (opened.replay.checkpoint_lsn()..=opened.journal.durable_lsn()).collect();
-            copy(&stopped.path, &killed.path);
+            let killed = stopped.copy();
             drop(opened);
             let (numbers, end) = log_end(&killed.path);
             assert_eq!(end, SEGMENT_BYTES - left);
@@ -145,11 +141,10 @@ impl Corner {
     }
 
     /// What a start left that was killed before anything was written.
-    fn started(&self) -> OnDisk {
-        let (starting, started) = (OnDisk::new(), OnDisk::new());
-        copy(&self.killed.path, &starting.path);
-        let opened = starting.open(options());
-        copy(&starting.path, &started.path);
+    fn started(&self) -> Store {
+        let starting = self.killed.copy();
+        let opened = starting.open();
+        let started = starting.copy();
         self.is_all_in(opened);
         assert_eq!(snapshots(&started.path), [self.snapshot.as_str()]);
         assert_eq!(log_end(&started.path), log_end(&self.killed.path));
@@ -164,14 +159,14 @@ fn a_log_that_ends_with_a_segment_opens_however_often_nothing_is_written() {
         let started = corner.started();
         for store in [&corner.stopped, &started] {
             for _ in 0..3 {
-                corner.is_all_in(store.open(options()));
+                corner.is_all_in(store.open());
                 assert_eq!(snapshots(&store.path), [corner.snapshot.as_str()]);
             }
-            let opened = store.open(options());
+            let opened = store.open();
             append(&opened.journal, SMALL);
             drop(opened);
             for _ in 0..2 {
-                let found = numbers(store.open(options()).replay);
+                let found = numbers(store.open().replay);
                 assert_eq!(found.len(), corner.records.len() + 1);
             }
         }
@@ -184,8 +179,7 @@ fn a_start_that_was_cut_short_after_its_snapshot_begins_again_from_it() {
     let corner = Corner::new(LEFT_MAX / 2);
     let started = corner.started();
     for (cleared, older_is_back) in [(false, false), (false, true), (true, false), (true, true)] {
-        let store = OnDisk::new();
-        copy(&started.path, &store.path);
+        let store = started.copy();
         let mut again = Vec::new();
         if !cleared {
             again.push("db".to_owned());
@@ -196,7 +190,7 @@ fn a_start_that_was_cut_short_after_its_snapshot_begins_again_from_it() {
         for name in again {
             fs::copy(corner.killed.path.join(&name), store.path.join(&name)).unwrap();
         }
-        let opened = store.open(options());
+        let opened = store.open();
         assert_eq!(opened.report.snapshots_removed, u32::from(older_is_back));
         corner.is_all_in(opened);
         assert_eq!(snapshots(&store.path), [corner.snapshot.as_str()]);

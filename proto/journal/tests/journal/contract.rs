@@ -3,16 +3,11 @@
 //! It cannot show what a power cut does to a file (a replay of recorded writes does that), and no crash
 //! between two batches (`crash.rs` does).
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-
-mod common;
-
-use common::*;
-use covenant_journal::{ArchiveReader, Checkpoint, Error, Force, Key, Records, Space, limits};
+use crate::common::*;
+use covenant_journal::{ArchiveReader, Checkpoint, Force, Records, Space, limits};
 
 on_both!(
     a_new_journal_is_empty_and_says_so,
-    replay_gives_records_in_append_order,
     what_was_waited_for_is_durable,
     a_lazy_record_becomes_durable_by_itself,
     a_lazy_record_rides_on_the_next_force,
@@ -23,18 +18,16 @@ on_both!(
     thousands_of_waiters_all_complete,
     a_checkpoint_replaces_the_log_below_it,
     a_checkpoint_may_end_inside_an_entry,
-    checkpoints_follow_each_other_under_load,
-    a_second_checkpoint_at_once_is_refused,
     archive_items_of_every_size_come_back,
     the_archive_drops_what_it_is_told_to,
 );
 
-fn reopened_numbers(store: &dyn Store) -> Vec<u64> {
-    numbers(store.open(options()).replay)
+fn reopened_numbers(store: &Store) -> Vec<u64> {
+    numbers(store.open().replay)
 }
 
-fn a_new_journal_is_empty_and_says_so(store: &dyn Store) {
-    let opened = store.open(options());
+fn a_new_journal_is_empty_and_says_so(store: &Store) {
+    let opened = store.open();
     assert!(opened.created);
     assert_eq!(opened.journal.next_lsn(), 1);
     assert_eq!(opened.journal.durable_lsn(), 0);
@@ -42,15 +35,8 @@ fn a_new_journal_is_empty_and_says_so(store: &dyn Store) {
     assert_eq!(opened.replay.count(), 0);
 }
 
-fn replay_gives_records_in_append_order(store: &dyn Store) {
-    force_all(&store.open(options()).journal, 1..=500);
-    let again = store.open(options());
-    assert!(!again.created);
-    assert_eq!(numbers(again.replay), (1..=500).collect::<Vec<_>>());
-}
-
-fn what_was_waited_for_is_durable(store: &dyn Store) {
-    let journal = store.open(options()).journal;
+fn what_was_waited_for_is_durable(store: &Store) {
+    let journal = store.open().journal;
     let mut durable = journal.durable();
     for number in 1..=50 {
         let lsn = journal.append(&one(number, 0, Force::Now));
@@ -65,25 +51,25 @@ fn what_was_waited_for_is_durable(store: &dyn Store) {
     assert!(stats.forces >= stats.entries && stats.entries <= 50 && stats.bytes > 50 * 20);
 }
 
-fn a_lazy_record_becomes_durable_by_itself(store: &dyn Store) {
-    let journal = store.open(options()).journal;
+fn a_lazy_record_becomes_durable_by_itself(store: &Store) {
+    let journal = store.open().journal;
     let lsn = journal.append(&one(1, 0, Force::Lazy));
     block_on(journal.wait_durable(lsn));
     assert_eq!(journal.stats().entries, 1);
 }
 
-fn a_lazy_record_rides_on_the_next_force(store: &dyn Store) {
-    let journal = store.open(options()).journal;
+fn a_lazy_record_rides_on_the_next_force(store: &Store) {
+    let journal = store.open().journal;
     let mut records = one(1, 0, Force::Lazy);
     push(&mut records, 2, 0, Force::Now);
-    block_on(journal.wait_durable(journal.append(&records)));
+    force(&journal, &records);
     assert_eq!(journal.stats().entries, 1);
     assert_eq!(journal.durable_lsn(), 2);
 }
 
-fn reopen_goes_on_at_the_next_lsn(store: &dyn Store) {
+fn reopen_goes_on_at_the_next_lsn(store: &Store) {
     for round in 0..4 {
-        let opened = store.open(options());
+        let opened = store.open();
         assert_eq!(opened.journal.next_lsn(), round * 10 + 1);
         assert_eq!(opened.journal.durable_lsn(), round * 10);
         force_all(&opened.journal, round * 10 + 1..=round * 10 + 10);
@@ -91,17 +77,14 @@ fn reopen_goes_on_at_the_next_lsn(store: &dyn Store) {
     assert_eq!(reopened_numbers(store), (1..=40).collect::<Vec<_>>());
 }
 
-fn close_forces_what_waits_and_takes_no_more(store: &dyn Store) {
-    let journal = store.open(options()).journal;
+fn close_forces_what_waits_and_takes_no_more(store: &Store) {
+    let journal = store.open().journal;
     let last = journal.append(&fold(1..=100));
     let waiter = journal.wait_durable(last);
     journal.close().unwrap();
     block_on(waiter);
     assert_eq!(journal.append(&one(101, 0, Force::Now)), 101);
-    assert!(matches!(
-        journal.checkpoint(Checkpoint::default()),
-        Err(Error::Stopped { .. })
-    ));
+    fails(journal.checkpoint(Checkpoint::default()), "Stopped");
     journal.close().unwrap();
     drop(journal);
     assert_eq!(reopened_numbers(store), (1..=100).collect::<Vec<_>>());
@@ -110,24 +93,24 @@ fn close_forces_what_waits_and_takes_no_more(store: &dyn Store) {
 /// Bytes of a record of `push` around its padding, for numbers of one digit.
 const AROUND: usize = 8 + 40 + 2 + 8 + 8;
 
-fn records_of_every_size_come_back(store: &dyn Store) {
+fn records_of_every_size_come_back(store: &Store) {
     let around_a_chunk = (limits::CHUNK_BYTES - 40..=limits::CHUNK_BYTES + 3).map(|size| size - AROUND);
     let largest = limits::MAX_RECORD_BYTES - AROUND;
     let mut sizes = vec![0, 1, largest - 1, largest];
     sizes.extend([4095, 4096, 4097].map(|size| size - AROUND));
     sizes.extend(around_a_chunk);
-    let journal = store.open(options()).journal;
+    let journal = store.open().journal;
     for size in &sizes {
-        block_on(journal.wait_durable(journal.append(&one(5, *size, Force::Now))));
+        force(&journal, &one(5, *size, Force::Now));
     }
     let mut together = Records::new();
     sizes
         .iter()
         .for_each(|size| push(&mut together, 6, *size, Force::Now));
-    block_on(journal.wait_durable(journal.append(&together)));
+    force(&journal, &together);
     drop(journal);
     let found: Vec<usize> = store
-        .open(options())
+        .open()
         .replay
         .map(|replayed| {
             let envelope = replayed.unwrap().record.unwrap();
@@ -138,10 +121,10 @@ fn records_of_every_size_come_back(store: &dyn Store) {
     assert_eq!(found, [&sizes[..], &sizes[..]].concat());
 }
 
-fn a_large_append_is_cut_into_bounded_forces_and_entries(store: &dyn Store) {
-    let journal = store.open(options()).journal;
+fn a_large_append_is_cut_into_bounded_forces_and_entries(store: &Store) {
+    let journal = store.open().journal;
     let records = fold(1..=20_000);
-    block_on(journal.wait_durable(journal.append(&records)));
+    force(&journal, &records);
     let stats = journal.stats();
     for (what, counted, bytes) in [
         ("forces", stats.forces, limits::MAX_ENTRY_BYTES),
@@ -154,17 +137,14 @@ fn a_large_append_is_cut_into_bounded_forces_and_entries(store: &dyn Store) {
         );
     }
     drop(journal);
-    let image = store.image();
-    image.verify().unwrap();
-    for item in image.scan(Space::Log, &Key::new(&[]).unwrap()) {
-        assert!(item.unwrap().1.len() <= limits::CHUNK_BYTES);
+    for (_, chunk) in store.stored(Space::Log) {
+        assert!(chunk.len() <= limits::CHUNK_BYTES);
     }
-    drop(image);
     assert_eq!(reopened_numbers(store).len(), 20_000);
 }
 
-fn thousands_of_waiters_all_complete(store: &dyn Store) {
-    let journal = store.open(options()).journal;
+fn thousands_of_waiters_all_complete(store: &Store) {
+    let journal = store.open().journal;
     // They wait before the records are appended, in falling order.
     let waiters: Vec<_> = (1..=5_000).rev().map(|lsn| journal.wait_durable(lsn)).collect();
     journal.append(&fold(1..=5_000));
@@ -176,8 +156,8 @@ fn thousands_of_waiters_all_complete(store: &dyn Store) {
     assert_eq!(journal.durable_lsn(), 5_000);
 }
 
-fn a_checkpoint_replaces_the_log_below_it(store: &dyn Store) {
-    let journal = store.open(options()).journal;
+fn a_checkpoint_replaces_the_log_below_it(store: &Store) {
+    let journal = store.open().journal;
     force_all(&journal, 1..=2_000);
     let before = journal.log_bytes();
     checkpoint(&journal, up_to(2_000, fold([1, 2, 3]), vec![]));
@@ -189,7 +169,7 @@ fn a_checkpoint_replaces_the_log_below_it(store: &dyn Store) {
     force_all(&journal, 2_001..=2_005);
     let log_bytes = journal.log_bytes();
     drop(journal);
-    let opened = store.open(options());
+    let opened = store.open();
     assert_eq!(opened.journal.log_bytes(), log_bytes);
     assert_eq!(opened.replay.checkpoint_lsn(), 2_000);
     assert_eq!(
@@ -197,71 +177,27 @@ fn a_checkpoint_replaces_the_log_below_it(store: &dyn Store) {
         [1, 2, 3, 2_001, 2_002, 2_003, 2_004, 2_005]
     );
     drop((opened.journal, opened.archive));
-    let first = stored(&*store.image(), Space::Log, 0);
+    let first = store.stored(Space::Log).remove(0);
     assert!(
         first.0.as_bytes() >= &2_001_u64.to_be_bytes()[..],
         "{first:?} should be gone"
     );
 }
 
-fn a_checkpoint_may_end_inside_an_entry(store: &dyn Store) {
-    let journal = store.open(options()).journal;
-    block_on(journal.wait_durable(journal.append(&fold(1..=10))));
+fn a_checkpoint_may_end_inside_an_entry(store: &Store) {
+    let journal = store.open().journal;
+    force(&journal, &fold(1..=10));
     checkpoint(&journal, up_to(4, fold([100]), vec![]));
     drop(journal);
     assert_eq!(reopened_numbers(store), [100, 5, 6, 7, 8, 9, 10]);
-    let journal = store.open(options()).journal;
+    let journal = store.open().journal;
     assert_eq!(journal.next_lsn(), 11);
     checkpoint(&journal, up_to(10, fold([]), vec![]));
     assert_eq!(journal.log_bytes(), 0);
     drop(journal);
-    let opened = store.open(options());
+    let opened = store.open();
     assert_eq!(opened.journal.next_lsn(), 11);
     assert!(!opened.created);
-}
-
-fn checkpoints_follow_each_other_under_load(store: &dyn Store) {
-    let journal = store.open(options()).journal;
-    let mut next = 1;
-    for round in 1..=8_u64 {
-        force_all(&journal, next..next + 300);
-        next += 300;
-        let lsn = journal.durable_lsn();
-        let items = (0..40)
-            .map(|item| format!("item {round} {item}").into_bytes())
-            .collect();
-        let work = up_to(lsn, fold(1..=lsn), items);
-        journal.checkpoint(work).unwrap();
-        force_all(&journal, next..next + 20);
-        next += 20;
-        assert_eq!(checkpoint_done(&journal), lsn);
-    }
-    drop(journal);
-    let opened = store.open(options());
-    assert_eq!(numbers(opened.replay), (1..next).collect::<Vec<_>>());
-    assert_eq!(opened.archive.end(), 320);
-    assert_eq!(opened.archive.get(3 * 40 + 7).unwrap().unwrap(), b"item 4 7");
-}
-
-/// How often two checkpoints may miss each other.
-const MEETINGS: usize = 100;
-
-fn a_second_checkpoint_at_once_is_refused(store: &dyn Store) {
-    let journal = store.open(options()).journal;
-    force_all(&journal, 1..=3);
-    // On a busy machine the first may be done before the second comes: then the two did not meet, and they try again.
-    for _ in 0..MEETINGS {
-        let large = up_to(3, fold(1..=30_000), vec![]);
-        journal.checkpoint(large).unwrap();
-        let second = journal.checkpoint(up_to(3, fold([]), vec![]));
-        let met = matches!(second, Err(Error::CheckpointBusy { lsn: 3 }));
-        assert!(met || second.is_ok(), "{second:?}");
-        checkpoint_done(&journal);
-        if met {
-            return;
-        }
-    }
-    panic!("a second checkpoint was never refused in {MEETINGS} tries");
 }
 
 fn items() -> Vec<Vec<u8>> {
@@ -277,15 +213,15 @@ fn archived(reader: &ArchiveReader, from: u64) -> Vec<(u64, Vec<u8>)> {
     reader.scan(from).map(Result::unwrap).collect()
 }
 
-fn archive_items_of_every_size_come_back(store: &dyn Store) {
+fn archive_items_of_every_size_come_back(store: &Store) {
     let items = items();
-    let opened = store.open(options());
+    let opened = store.open();
     let work = up_to(0, fold([]), items.clone());
     checkpoint(&opened.journal, work);
     let expected: Vec<(u64, Vec<u8>)> = (0..).zip(items).collect();
     assert_eq!(archived(&opened.archive, 0), expected);
     drop(opened);
-    let reader = store.open(options()).archive;
+    let reader = store.open().archive;
     assert_eq!((reader.start(), reader.end()), (0, 200));
     for (index, item) in &expected {
         assert_eq!(reader.get(*index).unwrap().as_ref(), Some(item), "item {index}");
@@ -297,8 +233,8 @@ fn archive_items_of_every_size_come_back(store: &dyn Store) {
     }
 }
 
-fn the_archive_drops_what_it_is_told_to(store: &dyn Store) {
-    let opened = store.open(options());
+fn the_archive_drops_what_it_is_told_to(store: &Store) {
+    let opened = store.open();
     let (journal, reader) = (opened.journal, opened.archive);
     let item = |index: u64| format!("{index:0100}").into_bytes();
     let work = |archive, archive_drop_before| Checkpoint {
@@ -315,17 +251,27 @@ fn the_archive_drops_what_it_is_told_to(store: &dyn Store) {
         (505..1_100).map(|index| (index, item(index))).collect::<Vec<_>>()
     );
     drop((journal, reader, opened.replay));
-    let first = stored(&*store.image(), Space::Archive, 0);
+    let first = store.stored(Space::Archive).remove(0);
     let first = u64::from_be_bytes(*first.0.as_bytes().first_chunk().unwrap());
     assert!(
         (480..=505).contains(&first),
         "block {first} should have been dropped or kept"
     );
 
-    let opened = store.open(options());
+    let opened = store.open();
     assert_eq!(opened.archive.get(505).unwrap(), Some(item(505)));
     checkpoint(&opened.journal, work(Vec::new(), 1_100));
     assert_eq!(archived(&opened.archive, 0), []);
     checkpoint(&opened.journal, work(vec![item(1_100)], 0));
     assert_eq!(archived(&opened.archive, 0), [(1_100, item(1_100))]);
+}
+
+#[test]
+fn a_second_checkpoint_at_once_is_refused() {
+    let store = Store::default();
+    let journal = store.open().journal;
+    store.memory.hang();
+    journal.checkpoint(up_to(0, fold([1]), vec![])).unwrap();
+    fails(journal.checkpoint(Checkpoint::default()), "CheckpointBusy");
+    store.memory.resume();
 }

@@ -1,16 +1,13 @@
 //! What the journal's tests share: the two stores, short ways to append and to read back.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-#![allow(dead_code, reason = "each test binary uses its part")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_journal::{
-    Checkpoint, Envelope, FatalCause, Force, HeadRef, Image, Journal, Key, MemoryImage, Opened, Options,
-    Records, Replay, SledImage, Space, prepare,
+    Batch, Checkpoint, Envelope, Error, Force, HeadRef, Image, Journal, Key, MemoryImage, Opened, Options,
+    Records, Replay, SledImage, Space, Stage, prepare,
 };
 
 /// Longest that a test waits for what must happen.
@@ -21,85 +18,101 @@ pub(crate) const ROLE: &str = "tester";
 /// Bytes of a segment of sled's log, as the journal leaves it.
 pub(crate) const SEGMENT_BYTES: usize = 512 * 1024;
 
-/// A place that journals can be opened on again and again.
-pub(crate) trait Store {
-    fn open(&self, options: Options) -> Opened;
-
-    fn try_open(&self) -> Result<Opened, covenant_journal::Error>;
-
-    /// The image with no journal on it, to damage it. Drop it before the next open.
-    fn image(&self) -> Arc<dyn Image>;
-}
-
-pub(crate) struct OnDisk {
-    _temporary: tempfile::TempDir,
+/// A place on which journals are opened: a directory, or else an image in memory.
+#[derive(Default)]
+pub(crate) struct Store {
+    pub(crate) memory: MemoryImage,
     pub(crate) path: PathBuf,
+    directory: Option<tempfile::TempDir>,
 }
 
-impl OnDisk {
-    pub(crate) fn new() -> Self {
-        // Not the system's: that may be a tmpfs, on which nothing is durable.
-        let temporary = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let path = temporary.path().join("data");
+impl Store {
+    pub(crate) fn on_disk() -> Self {
+        // The system's directory may be a tmpfs, which a journal refuses.
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         Self {
-            _temporary: temporary,
-            path,
+            path: directory.path().join("data"),
+            directory: Some(directory),
+            ..Self::default()
         }
     }
-}
 
-impl Store for OnDisk {
-    fn open(&self, options: Options) -> Opened {
-        Journal::open(&self.path, options).unwrap()
+    pub(crate) fn of(image: &MemoryImage) -> Self {
+        Self {
+            memory: image.clone(),
+            ..Self::default()
+        }
     }
 
-    fn try_open(&self) -> Result<Opened, covenant_journal::Error> {
-        Journal::open(&self.path, Options::new(ROLE))
+    /// What a process that dies at this moment leaves.
+    pub(crate) fn copy(&self) -> Self {
+        let copy = Self::on_disk();
+        copy_directory(&self.path, &copy.path);
+        copy
     }
 
+    pub(crate) fn open_with(&self, options: Options) -> Result<Opened, Error> {
+        match self.directory {
+            Some(_) => Journal::open(&self.path, options),
+            None => Journal::open_image(self.image(), options),
+        }
+    }
+
+    pub(crate) fn open(&self) -> Opened {
+        self.open_with(options()).unwrap()
+    }
+
+    /// Opening fails with an error whose `Debug` form contains this.
+    #[track_caller]
+    pub(crate) fn is_refused(&self, why: &str) {
+        fails(self.open_with(options()), why);
+    }
+
+    /// The image without a journal on it. Drop it before the next open.
     fn image(&self) -> Arc<dyn Image> {
-        Arc::new(SledImage::open(prepare(&self.path, ROLE).unwrap()).unwrap())
+        match self.directory {
+            Some(_) => Arc::new(SledImage::open(prepare(&self.path, ROLE).unwrap()).unwrap()),
+            None => Arc::new(self.memory.clone()),
+        }
+    }
+
+    /// The keys and values of a space.
+    pub(crate) fn stored(&self, space: Space) -> Vec<(Key, Vec<u8>)> {
+        let image = self.image();
+        image.verify().unwrap();
+        Vec::from_iter(image.scan(space, &Key::new(&[]).unwrap()).map(Result::unwrap))
+    }
+
+    /// Flips a bit in the value at this position (a negative `byte` counts from its end), or with `None` deletes it.
+    pub(crate) fn alter(&self, space: Space, position: usize, byte: Option<isize>) {
+        let (key, mut value) = self.stored(space).remove(position);
+        let (image, mut batch) = (self.image(), Batch::new());
+        if let Some(at) = byte.map(|byte| byte.rem_euclid(value.len() as isize)) {
+            value[at as usize] ^= 0x10;
+            batch.put(space, key, &value);
+        } else {
+            batch.delete(space, key);
+        }
+        image.apply(&batch).unwrap();
+        image.flush().unwrap();
+        image.sync().unwrap();
     }
 }
 
-pub(crate) struct InMemory(pub(crate) MemoryImage);
-
-impl InMemory {
-    pub(crate) fn new() -> Self {
-        Self(MemoryImage::new())
-    }
+/// The result is an error whose `Debug` form or message contains this.
+#[track_caller]
+pub(crate) fn fails<T>(result: Result<T, Error>, why: &str) {
+    let error = result.err().expect("it must fail");
+    assert!(format!("{error:?} {error}").contains(why), "{error:?}");
 }
 
-impl Store for InMemory {
-    fn open(&self, options: Options) -> Opened {
-        Journal::open_image(Arc::new(self.0.clone()), options).unwrap()
-    }
-
-    fn try_open(&self) -> Result<Opened, covenant_journal::Error> {
-        Journal::open_image(Arc::new(self.0.clone()), Options::new(ROLE))
-    }
-
-    fn image(&self) -> Arc<dyn Image> {
-        Arc::new(self.0.clone())
-    }
+/// Appends and waits until that is durable.
+pub(crate) fn force(journal: &Journal, records: &Records) {
+    block_on(journal.wait_durable(journal.append(records)));
 }
 
 pub(crate) fn options() -> Options {
     Options::new(ROLE)
-}
-
-/// Options that collect fatal causes instead of ending the process.
-pub(crate) fn surviving() -> (Options, Arc<Mutex<Vec<FatalCause>>>) {
-    let causes = Arc::new(Mutex::new(Vec::new()));
-    let collected = Arc::clone(&causes);
-    let on_fatal = Arc::new(move |cause| collected.lock().unwrap().push(cause));
-    (
-        Options {
-            on_fatal,
-            ..options()
-        },
-        causes,
-    )
 }
 
 pub(crate) fn xid_of(number: u64) -> [u8; 40] {
@@ -209,19 +222,14 @@ pub(crate) fn up_to(lsn: u64, records: Records, archive: Vec<Vec<u8>>) -> Checkp
     }
 }
 
-/// The key and value at this position of a space.
-pub(crate) fn stored(image: &dyn Image, space: Space, position: usize) -> (Key, Vec<u8>) {
-    let mut all = image.scan(space, &Key::new(&[]).unwrap());
-    all.nth(position).unwrap().unwrap()
+pub(crate) fn probed(probe: impl Fn(Stage, u64, u64) + Send + Sync + 'static) -> Options {
+    Options {
+        probe: Some(Arc::new(probe)),
+        ..options()
+    }
 }
 
-/// Options with a probe.
-pub(crate) fn probed(probe: covenant_journal::Probe) -> Options {
-    let probe = Some(probe);
-    Options { probe, ..options() }
-}
-
-/// A fold that is the list of the numbers.
+/// One lazy record for each number.
 pub(crate) fn fold(numbers: impl IntoIterator<Item = u64>) -> Records {
     let mut records = Records::new();
     for number in numbers {
@@ -230,14 +238,13 @@ pub(crate) fn fold(numbers: impl IntoIterator<Item = u64>) -> Records {
     records
 }
 
-/// Copies a directory: what a process that dies at this moment leaves.
-pub(crate) fn copy(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
+            copy_directory(&entry.path(), &target);
         } else {
             fs::copy(entry.path(), target).unwrap();
         }
@@ -260,14 +267,14 @@ pub(crate) fn segments(db: &[u8]) -> Vec<(i64, usize)> {
 }
 
 /// Runs a property over both stores.
-#[macro_export]
 macro_rules! on_both {
     ($($name:ident),* $(,)?) => {
         mod memory {
-            $(#[test] fn $name() { super::$name(&$crate::common::InMemory::new()); })*
+            $(#[test] fn $name() { super::$name(&$crate::common::Store::default()); })*
         }
         mod disk {
-            $(#[test] fn $name() { super::$name(&$crate::common::OnDisk::new()); })*
+            $(#[test] fn $name() { super::$name(&$crate::common::Store::on_disk()); })*
         }
     };
 }
+pub(crate) use on_both;

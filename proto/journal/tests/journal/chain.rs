@@ -1,10 +1,6 @@
-//! The chain: durable with its records, kept over checkpoints, and each link stands on all before it.
+//! The audit chain: links are durable with their records, survive checkpoints, and each hash covers all earlier links.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-
-mod common;
-
-use common::*;
+use crate::common::*;
 use covenant_journal::{ChainHash, Force, Journal, Link, Records, chain_hash};
 
 /// Appends a record with an item of the chain, between others without.
@@ -36,10 +32,10 @@ fn links(journal: &Journal) -> Vec<Vec<u8>> {
     items
 }
 
-fn links_last_over_checkpoints_and_starts(store: &impl Store) {
+fn links_last_over_checkpoints_and_starts(store: &Store) {
     let mut expected = Vec::new();
     for start in 0..3_u8 {
-        let opened = store.open(options());
+        let opened = store.open();
         for number in 0..3_u8 {
             // Some are longer than one stored value.
             let item = vec![start * 3 + number; 1 + usize::from(number) * 2_500];
@@ -53,7 +49,7 @@ fn links_last_over_checkpoints_and_starts(store: &impl Store) {
         assert_eq!(links(&opened.journal), expected);
         opened.journal.close().unwrap();
     }
-    assert_eq!(links(&store.open(options()).journal), expected);
+    assert_eq!(links(&store.open().journal), expected);
 }
 
 on_both!(links_last_over_checkpoints_and_starts);
@@ -61,16 +57,16 @@ on_both!(links_last_over_checkpoints_and_starts);
 /// A crash keeps a link exactly if it keeps the record that it came with, and the next one stands on what was kept.
 #[test]
 fn a_link_is_lost_with_its_record_and_only_with_it() {
-    let store = InMemory::new();
-    let opened = store.open(options());
+    let store = Store::default();
+    let opened = store.open();
     for number in 0..4 {
         let last = keep(&opened.journal, number, &[number as u8], Force::Now);
         block_on(opened.journal.wait_durable(last));
     }
     drop(opened);
-    for kept in 0..=store.0.unforced_batches() {
-        let crashed = InMemory(store.0.crash(kept));
-        let opened = crashed.open(options());
+    for kept in 0..=store.memory.unforced_batches() {
+        let crashed = Store::of(&store.memory.crash(kept));
+        let opened = crashed.open();
         assert_eq!(opened.journal.durable_lsn(), 3 * opened.journal.chain().len());
         let last = keep(&opened.journal, 9, b"next", Force::Now);
         block_on(opened.journal.wait_durable(last));
@@ -80,10 +76,10 @@ fn a_link_is_lost_with_its_record_and_only_with_it() {
 
 #[test]
 fn a_link_without_its_record_is_not_shown() {
-    let store = InMemory::new();
-    let opened = store.open(options());
-    store.0.hang();
+    let store = Store::default();
+    let opened = store.open();
+    store.memory.hang();
     keep(&opened.journal, 1, b"not yet", Force::Now);
     assert_eq!(opened.journal.chain().read(0, 10).unwrap(), Vec::<Link>::new());
-    store.0.resume();
+    store.memory.resume();
 }

@@ -1,9 +1,5 @@
 //! Properties of the values: records, damage, the index, keys.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends")]
-
-mod common;
-
 use std::collections::BTreeSet;
 
 use covenant_journal::{Force, HeadRef, IdIndex, Key, Records, decode, limits};
@@ -132,6 +128,6 @@ fn the_index_keeps_a_million_entries_in_twenty_megabytes() {
 
 #[test]
 #[should_panic(expected = "exceeds 49152")]
-fn a_record_above_its_bound_is_a_mistake_that_shows() {
+fn a_record_above_its_bound_panics() {
     encoded(1, None, None, &[0; limits::MAX_RECORD_BYTES]);
 }
