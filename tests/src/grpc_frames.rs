@@ -16,7 +16,7 @@ const PADDED: u8 = 8;
 /// One message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Framed {
-    /// It, without its header.
+    /// The message, without its header.
     pub bytes: Vec<u8>,
     /// The place of its last byte in what was written, from 0.
     pub last: usize,

@@ -63,7 +63,7 @@ pub struct Sent {
 /// All calls, in the order in which they began.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
-    /// They.
+    /// The calls.
     pub calls: Vec<Call>,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! It is a function of plain values, so that tests can feed it falsified ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use serde::Serialize;
 
@@ -40,8 +41,22 @@ pub enum Verdict {
     Violated,
 }
 
+const CLAIMS: &str = "
+    answers: a final answer never changes, and is given again after the faults and after a restart of everything (S11)
+    outcomes: every id that was sent has one outcome in the end
+    own content: a repeat is never refused as other content
+    overdrafts: an overdraft never commits
+    other content: other content under a decided id never gets its outcome
+    effects: each committed attempt has its entries exactly once, and there are no other entries (S1, S9, S15)
+    balances: every account has its opening balance plus what committed ids moved
+    money: all ledgers together add up (S14)
+    quiet: nothing is in progress, in doubt or held (L1, L2, L3, S8)
+    processes: no process panics or ends by itself; each starts again and stops with 0
+    leaks: no process is left behind
+    logs: a data directory is bounded by what it must keep, and a replay by checkpoints (L4)";
+
 /// One claim.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Check {
     /// Its name.
     pub name: &'static str,
@@ -56,14 +71,25 @@ pub struct Check {
 }
 
 impl Check {
-    pub(super) fn new(name: &'static str, claim: &'static str) -> Self {
+    /// The check of this name in [`CLAIMS`], before it has looked at anything.
+    pub(super) fn new(name: &'static str) -> Self {
+        let claim = CLAIMS
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(": "));
         Self {
             name,
-            claim,
-            looked_at: 0,
-            violated: 0,
-            told: Vec::new(),
+            claim: claim.expect("every check has a claim"),
+            ..Self::default()
         }
+    }
+
+    /// Looks at each item.
+    fn all<T: Debug>(name: &'static str, items: impl IntoIterator<Item = T>, holds: fn(&T) -> bool) -> Self {
+        let mut check = Self::new(name);
+        for item in items {
+            check.look(holds(&item), || format!("{item:?}"));
+        }
+        check
     }
 
     fn look(&mut self, holds: bool, say: impl FnOnce() -> String) {
@@ -97,89 +123,57 @@ impl std::fmt::Display for Check {
 
 /// Everything that must hold.
 pub fn check(asked: &[Asked], ledgers: usize, ends: &Ends) -> Vec<Check> {
+    let decided = asked.iter().filter(|one| one.told().is_some());
+    let overdrafts = asked.iter().filter(|one| one.manner == Manner::Overdraft);
+    let other_content = asked.iter().filter(|one| !one.to_other_content.is_empty());
+    let opened = (ledgers * ACCOUNTS) as i128 * i128::from(OPENING);
+    let money = checks::s14_conservation(&ends.world, opened);
+    let quiet =
+        (!ends.world.ledgers.is_empty()).then(|| (&ends.world.transactions, checks::quiet(&ends.world)));
+    let lives = (0..ends.lives.max(ends.processes.len())).map(|at| ends.processes.get(at));
     vec![
-        answers(asked),
-        outcomes(asked),
-        own_content(asked),
-        overdrafts(asked),
-        other_content(asked),
+        Check::all("answers", decided, |one| stays_final(one)),
+        Check::all(
+            "outcomes",
+            asked,
+            |one| matches!(one.answers.last(), Some(last) if last.when == When::Restarted && last.said.is_final()),
+        ),
+        Check::all("own content", asked, |one| {
+            let refused = Said::Refused("OTHER_CONTENT".to_owned());
+            one.answers.iter().all(|answer| answer.said != refused)
+        }),
+        Check::all("overdrafts", overdrafts, |one| {
+            !matches!(one.told(), Some(Said::Committed(_)))
+        }),
+        Check::all("other content", other_content, |one| {
+            // A fence has no content of its own and matches every one.
+            let fence = Said::Aborted("FENCED_BEFORE_EXECUTE".to_owned());
+            let mut answers = one.to_other_content.iter();
+            answers.all(|answer| !answer.said.is_final() || answer.said == fence)
+        }),
         effects(asked, ends),
         balances(asked, ledgers, ends),
-        money(ledgers, ends),
-        quiet(ends),
-        processes(ends),
-        leaks(ends),
-        logs(ends),
+        Check::all("money", [money], Result::is_ok),
+        Check::all("quiet", quiet, |(open, held)| open.is_empty() && held.is_ok()),
+        Check::all("processes", lives, Option::is_none),
+        Check::all("leaks", [&ends.leaked], |left| left.is_empty()),
+        Check::all("logs", &ends.logs, |log| {
+            log.bytes <= LOG_BASE_BYTES + LOG_BYTES_PER_KEPT * log.kept
+                && log.replayed <= MAX_REPLAYED + log.starts
+        }),
     ]
 }
 
-fn answers(asked: &[Asked]) -> Check {
-    let mut check = Check::new(
-        "answers",
-        "a final answer is final: no later answer for the id differs, and it is told again once all is mended, and once \
-         all was started again (S11)",
-    );
-    for one in asked {
-        let Some(first) = one.told() else { continue };
-        let mut after = one.answers.iter().skip_while(|answer| !answer.said.is_final());
-        let differs = after.any(|answer| match &answer.said {
-            // NOT_FOUND and EXPIRED deny what was told; nobody waits for seven days here.
-            Said::Open(word) => ["NOT_FOUND", "EXPIRED"].contains(word),
-            Said::Refused(reason) => reason == "OTHER_CONTENT",
-            said => said != first,
-        });
-        // Meanwhile a server may not have known it; in the end it does.
-        let kept = [When::Mended, When::Restarted].into_iter().all(|when| {
-            let last = one.answers.iter().rfind(|answer| answer.when == when);
-            last.is_some_and(|answer| answer.said == *first)
-        });
-        check.look(!differs && kept, || format!("{one:?}"));
-    }
-    check
-}
-
-fn outcomes(asked: &[Asked]) -> Check {
-    let mut check = Check::new("outcomes", "every id that was sent has one outcome in the end");
-    for one in asked {
-        let end = one.answers.last();
-        let has_one = end.is_some_and(|answer| answer.when == When::Restarted && answer.said.is_final());
-        check.look(has_one, || format!("{}: {:?}", one.id, one.answers));
-    }
-    check
-}
-
-fn own_content(asked: &[Asked]) -> Check {
-    let mut check = Check::new("own content", "the own content is never refused as another");
-    for one in asked {
-        let refused = Said::Refused("OTHER_CONTENT".to_owned());
-        let own = one.answers.iter().all(|answer| answer.said != refused);
-        check.look(own, || format!("{one:?}"));
-    }
-    check
-}
-
-fn overdrafts(asked: &[Asked]) -> Check {
-    let mut check = Check::new("overdrafts", "an overdraft never commits");
-    for one in asked.iter().filter(|one| one.manner == Manner::Overdraft) {
-        let committed = matches!(one.told(), Some(Said::Committed(_)));
-        check.look(!committed, || format!("{}: an overdraft committed", one.id));
-    }
-    check
-}
-
-fn other_content(asked: &[Asked]) -> Check {
-    let mut check = Check::new(
-        "other content",
-        "other content under a decided id never gets its outcome",
-    );
-    for one in asked {
-        for answer in &one.to_other_content {
-            // A fence has no content of its own and matches every one.
-            let fence = matches!(&answer.said, Said::Aborted(reason) if reason == "FENCED_BEFORE_EXECUTE");
-            check.look(!answer.said.is_final() || fence, || format!("{one:?}"));
-        }
-    }
-    check
+fn stays_final(one: &Asked) -> bool {
+    let mut after = one.answers.iter().skip_while(|answer| !answer.said.is_final());
+    let differs = after.any(|answer| match &answer.said {
+        // These deny the answer: no run lasts as long as the retention.
+        Said::Open(word) => ["NOT_FOUND", "EXPIRED"].contains(word),
+        Said::Refused(reason) => reason == "OTHER_CONTENT",
+        said => Some(said) != one.told(),
+    });
+    let last = |when| Some(&one.answers.iter().rfind(|answer| answer.when == when)?.said);
+    !differs && [When::Mended, When::Restarted].map(last) == [one.told(); 2]
 }
 
 /// The entries of one id: (ledger, account, amount, attempt), sorted.
@@ -203,11 +197,7 @@ fn expected(one: &Asked, xid: &str) -> Entries {
 }
 
 fn effects(asked: &[Asked], ends: &Ends) -> Check {
-    let mut check = Check::new(
-        "effects",
-        "each committed id has its entries once on each of its ledgers, as the attempt that was told; an aborted one \
-         has none, and no entry belongs to nobody (S1, S9, S15)",
-    );
+    let mut check = Check::new("effects");
     let mut found: BTreeMap<&str, Entries> = BTreeMap::new();
     for ledger in &ends.world.ledgers {
         for entry in &ledger.entries {
@@ -236,10 +226,7 @@ fn effects(asked: &[Asked], ends: &Ends) -> Check {
 }
 
 fn balances(asked: &[Asked], ledgers: usize, ends: &Ends) -> Check {
-    let mut check = Check::new(
-        "balances",
-        "every account has its opening and what committed ids moved, to the unit",
-    );
+    let mut check = Check::new("balances");
     let mut due: BTreeMap<(usize, usize), i64> = (0..ledgers)
         .flat_map(|ledger| (0..ACCOUNTS).map(move |account| ((ledger, account), OPENING)))
         .collect();
@@ -258,67 +245,6 @@ fn balances(asked: &[Asked], ledgers: usize, ends: &Ends) -> Check {
             .map(|one| one.posted);
         check.look(has == Some(due), || {
             format!("{ledger}/{account} has {has:?}, not {due}")
-        });
-    }
-    check
-}
-
-fn money(ledgers: usize, ends: &Ends) -> Check {
-    let mut check = Check::new(
-        "money",
-        "nothing was made or lost: over all ledgers it adds up (S14)",
-    );
-    let customers = (ledgers * ACCOUNTS) as i128 * i128::from(OPENING);
-    let sum = checks::s14_conservation(&ends.world, customers);
-    check.look(sum.is_ok(), || format!("{sum:?}"));
-    check
-}
-
-fn quiet(ends: &Ends) -> Check {
-    let mut check = Check::new(
-        "quiet",
-        "nothing is in progress, in doubt or held (L1, L2, L3, S8)",
-    );
-    for view in &ends.world.transactions {
-        check.look(false, || format!("{view:?}"));
-    }
-    if !ends.world.ledgers.is_empty() {
-        let quiet = checks::quiet(&ends.world);
-        check.look(quiet.is_ok(), || format!("{quiet:?}"));
-    }
-    check
-}
-
-fn processes(ends: &Ends) -> Check {
-    let mut check = Check::new(
-        "processes",
-        "no process panics, or ends but by what was injected; each starts again and stops with 0",
-    );
-    check.looked_at = ends.lives.saturating_sub(ends.processes.len());
-    for wrong in &ends.processes {
-        check.look(false, || wrong.clone());
-    }
-    check
-}
-
-fn leaks(ends: &Ends) -> Check {
-    let mut check = Check::new("leaks", "no process is left behind");
-    check.look(ends.leaked.is_empty(), || format!("left: {:?}", ends.leaked));
-    check
-}
-
-fn logs(ends: &Ends) -> Check {
-    let mut check = Check::new(
-        "logs",
-        "a data directory is bounded by what it must keep, and a replay by checkpoints (L4)",
-    );
-    let mut seen = BTreeSet::new();
-    for log in &ends.logs {
-        let bytes = LOG_BASE_BYTES + LOG_BYTES_PER_KEPT * log.kept;
-        let replayed = MAX_REPLAYED + log.starts;
-        let bounded = log.bytes <= bytes && log.replayed <= replayed;
-        check.look(bounded && seen.insert(&log.process), || {
-            format!("{log:?}; the bounds are {bytes} bytes and {replayed} replayed")
         });
     }
     check

@@ -172,7 +172,7 @@ impl Hosts {
         self.set(line, cut, false)
     }
 
-    fn set(&self, line: Line, cut: Cut, is_cut: bool) -> Result<()> {
+    pub(super) fn set(&self, line: Line, cut: Cut, is_cut: bool) -> Result<()> {
         let (host, number) = self.far(line);
         let (sender, to) = match cut {
             Cut::Unplug => {

@@ -20,10 +20,10 @@ pub(super) async fn inject(nodes: &Nodes, counts: &Counts, fault: Fault) -> Resu
     match fault.what {
         Injected::Kill { who } => {
             let node = nodes.node(who);
-            let mut life = node.life().await;
+            let mut life = node.life.lock().await;
             let ran = !life.server.process().has_ended()?;
             life.server.kill()?;
-            node.bury(&mut life, ran)?;
+            node.record_end(&mut life, ran)?;
             tokio::time::sleep(lasts).await;
             node.begin(&mut life).await?;
             Ok(ran && counts.under_way_since(over) > 0)
@@ -36,7 +36,7 @@ pub(super) async fn inject(nodes: &Nodes, counts: &Counts, fault: Fault) -> Resu
             Ok(counts.under_way_since(over) > 0)
         }
         Injected::Pause { who } => {
-            let mut life = nodes.node(who).life().await;
+            let mut life = nodes.node(who).life.lock().await;
             let ran = !life.server.process().has_ended()?;
             if ran {
                 life.server.process().pause()?;
@@ -47,9 +47,9 @@ pub(super) async fn inject(nodes: &Nodes, counts: &Counts, fault: Fault) -> Resu
         }
         Injected::Cut { line, cut } => {
             let before = nodes.lines.met(line, cut)?;
-            nodes.lines.cut(line, cut)?;
+            nodes.lines.set(line, cut, true)?;
             tokio::time::sleep(lasts).await;
-            nodes.lines.mend(line, cut)?;
+            nodes.lines.set(line, cut, false)?;
             Ok(nodes.lines.met(line, cut)? > before)
         }
         Injected::DiskFull { who } => starve(nodes.node(who), lasts).await,
@@ -70,14 +70,14 @@ async fn starve(node: &Node, lasts: Duration) -> Result<bool> {
     let Some(disk) = &node.disk else {
         bail!("{} has no disk of its own", node.name)
     };
-    let mut life = node.life().await;
+    let mut life = node.life.lock().await;
     let before = life.starved_ends;
     let until = Instant::now() + lasts;
     life.starved = true;
     disk.fill()?;
     while Instant::now() < until {
         if life.server.process().has_ended()? {
-            node.bury(&mut life, false)?;
+            node.record_end(&mut life, false)?;
             life.starved = true;
             life.server.respawn()?;
         }
@@ -91,7 +91,7 @@ async fn starve(node: &Node, lasts: Duration) -> Result<bool> {
         life.starved = false;
         return Ok(noticed || life.starved_ends > before);
     }
-    node.bury(&mut life, false)?;
+    node.record_end(&mut life, false)?;
     node.begin(&mut life).await?;
     Ok(noticed || life.starved_ends > before)
 }

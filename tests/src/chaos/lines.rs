@@ -1,8 +1,10 @@
 //! The connections to the coordinator that chaos can cut: through proxies, or between network namespaces.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::Path;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::Result;
 
 use super::hosts::Hosts;
 use super::plan::{Cut, Line, Who};
@@ -12,141 +14,72 @@ use crate::Launch;
 /// The lines that callers share.
 pub const CALLER_LINES: usize = 2;
 
-/// All lines.
-pub enum Lines {
-    /// All processes on one host, a proxy in each line.
-    Proxied {
-        /// Those of the participants.
-        participants: Vec<Proxy>,
-        /// Those of the callers.
-        callers: Vec<Proxy>,
-    },
-    /// Each process on a host of its own.
-    Hosts(Hosts),
-}
-
-/// What went through, for the report.
-#[derive(Clone, Copy, Default, Debug, serde::Serialize)]
-pub struct Passed {
-    /// The connections that were made through proxies.
-    pub connections: u64,
-    /// The bytes that went through them.
-    pub bytes: u64,
-    /// The packets that cuts between hosts lost.
-    pub packets_lost: u64,
+/// Either each process has a host of its own, or all share one and each line has a proxy.
+#[derive(Default)]
+pub struct Lines {
+    hosts: Option<Hosts>,
+    proxies: BTreeMap<Line, Proxy>,
 }
 
 impl Lines {
-    /// Makes the hosts, or a proxy in each line; the coordinator as it must be started for that.
+    /// Makes the hosts, or else proxies to the coordinator's address.
     pub async fn start(
         directory: &Path,
         participants: usize,
         as_hosts: bool,
-        coordinator: Launch,
-    ) -> Result<(Self, Launch)> {
+        to: SocketAddr,
+    ) -> Result<Self> {
+        let mut lines = Self::default();
         if as_hosts {
-            let lines = Self::Hosts(Hosts::join(directory, participants)?);
-            let coordinator = lines.place(Who::Coordinator, coordinator);
-            return Ok((lines, coordinator));
+            lines.hosts = Some(Hosts::join(directory, participants)?);
+            return Ok(lines);
         }
-        let proxies = async |count| -> Result<Vec<Proxy>> {
-            let mut proxies = Vec::new();
-            for _ in 0..count {
-                proxies.push(Proxy::start(coordinator.address()).await?);
-            }
-            Ok(proxies)
-        };
-        let lines = Self::Proxied {
-            callers: proxies(CALLER_LINES).await?,
-            participants: proxies(participants).await?,
-        };
-        Ok((lines, coordinator))
+        let callers = (0..CALLER_LINES).map(Line::Callers);
+        for line in callers.chain((0..participants).map(Line::Participant)) {
+            lines.proxies.insert(line, Proxy::start(to).await?);
+        }
+        Ok(lines)
     }
 
-    /// A server where it shall run.
+    /// Moves a server to its host, if it has one.
     pub fn place(&self, who: Who, launch: Launch) -> Launch {
-        match self {
-            Self::Proxied { .. } => launch,
-            Self::Hosts(hosts) => launch.elsewhere(hosts.address(who), hosts.inside(who)),
+        match &self.hosts {
+            Some(hosts) => launch.elsewhere(hosts.address(who), hosts.inside(who)),
+            None => launch,
         }
     }
 
-    /// Where a participant finds the coordinator.
-    pub fn of_participant(&self, number: usize) -> String {
-        match self {
-            Self::Proxied { participants, .. } => participants[number].url(),
-            Self::Hosts(hosts) => format!("http://{}", hosts.address(Who::Coordinator)),
+    /// The coordinator's address through this line.
+    pub fn url(&self, line: Line) -> String {
+        match &self.hosts {
+            Some(hosts) => format!("http://{}", hosts.address(Who::Coordinator)),
+            None => self.proxies[&line].url(),
         }
     }
 
-    /// Where the callers find the coordinator: each of them at one of these.
-    pub fn of_callers(&self) -> Vec<String> {
-        match self {
-            Self::Proxied { callers, .. } => callers.iter().map(Proxy::url).collect(),
-            Self::Hosts(hosts) => vec![format!("http://{}", hosts.address(Who::Coordinator)); CALLER_LINES],
-        }
-    }
-
-    /// How many of the callers' lines can be cut one by one.
-    pub fn caller_lines(&self) -> usize {
-        match self {
-            Self::Proxied { callers, .. } => callers.len(),
-            Self::Hosts(_) => 1,
-        }
-    }
-
-    /// Begins a cut.
-    pub fn cut(&self, line: Line, cut: Cut) -> Result<()> {
-        match self {
-            Self::Proxied { .. } => {
-                ensure!(!Cut::OF_HOSTS.contains(&cut), "{cut:?} is a cut between hosts");
-                self.proxy(line)?.cut(cut);
-            }
-            Self::Hosts(hosts) => hosts.cut(line, cut)?,
+    /// Begins or ends a cut.
+    pub fn set(&self, line: Line, cut: Cut, is_cut: bool) -> Result<()> {
+        match &self.hosts {
+            Some(hosts) => hosts.set(line, cut, is_cut)?,
+            None if is_cut => self.proxies[&line].cut(cut),
+            None => self.proxies[&line].mend(cut),
         }
         Ok(())
     }
 
-    /// Ends a cut.
-    pub fn mend(&self, line: Line, cut: Cut) -> Result<()> {
-        match self {
-            Self::Proxied { .. } => self.proxy(line)?.mend(cut),
-            Self::Hosts(hosts) => hosts.mend(line, cut)?,
-        }
-        Ok(())
-    }
-
-    /// How often such a cut of this line met something so far.
+    /// How often such cuts of this line have hit any traffic.
     pub fn met(&self, line: Line, cut: Cut) -> Result<u64> {
-        match self {
-            Self::Proxied { .. } => Ok(self.proxy(line)?.met()),
-            Self::Hosts(hosts) => hosts.met(line, cut),
+        match &self.hosts {
+            Some(hosts) => hosts.met(line, cut),
+            None => Ok(self.proxies[&line].met()),
         }
     }
 
-    /// What went through them so far.
-    pub fn passed(&self) -> Result<Passed> {
-        let mut passed = Passed::default();
-        match self {
-            Self::Proxied {
-                participants,
-                callers,
-            } => {
-                for (connections, bytes) in participants.iter().chain(callers).map(Proxy::passed) {
-                    passed.connections += connections;
-                    passed.bytes += bytes;
-                }
-            }
-            Self::Hosts(hosts) => passed.packets_lost = hosts.lost()?,
-        }
-        Ok(passed)
-    }
-
-    fn proxy(&self, line: Line) -> Result<&Proxy> {
-        match (self, line) {
-            (Self::Proxied { participants, .. }, Line::Participant(number)) => Ok(&participants[number]),
-            (Self::Proxied { callers, .. }, Line::Callers(number)) => Ok(&callers[number]),
-            (_, line) => bail!("there is no proxy in {line:?}"),
-        }
+    /// What went through the proxies and what was lost between hosts, for the report.
+    pub fn passed(&self) -> Result<serde_json::Value> {
+        let passed = self.proxies.values().map(Proxy::passed);
+        let (connections, bytes) = passed.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        let lost = self.hosts.as_ref().map_or(Ok(0), Hosts::lost)?;
+        Ok(serde_json::json!({"connections": connections, "bytes": bytes, "packets_lost": lost}))
     }
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use covenant_client::Client;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Mutex;
 
 use super::clock::{self, Clock};
 use super::disk::Disk;
 use super::history::{ACCOUNTS, OPENING, account_name, ledger_name};
 use super::lines::Lines;
-use super::plan::Who;
+use super::plan::{Line, Who};
 use crate::postgres::{Postgres, SETTINGS};
 use crate::python;
 use crate::transfer::CURRENCY;
@@ -60,9 +60,11 @@ pub struct Node {
     pub kept: Kept,
     /// Its database, if it is kept in one.
     pub database: Option<Database>,
-    launch: Launch,
+    /// How it is started.
+    pub launch: Launch,
     log: PathBuf,
-    life: Mutex<Life>,
+    /// The process, for one fault at a time.
+    pub life: Mutex<Life>,
 }
 
 /// The process as it is, and what was wrong with it so far.
@@ -102,28 +104,8 @@ impl Node {
         })
     }
 
-    /// How it is started.
-    pub fn launch(&self) -> &Launch {
-        &self.launch
-    }
-
-    /// Where its data is.
-    pub fn data_dir(&self) -> &Path {
-        self.launch.data_dir()
-    }
-
-    /// Its address, without a proxy.
-    pub fn url(&self) -> String {
-        self.launch.url()
-    }
-
-    /// The process, for one fault at a time.
-    pub async fn life(&self) -> MutexGuard<'_, Life> {
-        self.life.lock().await
-    }
-
     /// Notes how the life that ended was, before the next begins.
-    pub fn bury(&self, life: &mut Life, was_ended_by_us: bool) -> Result<()> {
+    pub fn record_end(&self, life: &mut Life, was_ended_by_us: bool) -> Result<()> {
         let stderr = life.server.process().stderr();
         let mut log = File::options().create(true).append(true).open(&self.log)?;
         for line in &stderr {
@@ -149,7 +131,7 @@ impl Node {
     /// Starts it again if it has ended.
     pub async fn revive(&self, life: &mut Life) -> Result<()> {
         if life.server.process().has_ended()? {
-            self.bury(life, false)?;
+            self.record_end(life, false)?;
             self.begin(life).await?;
         }
         Ok(())
@@ -206,10 +188,11 @@ impl Nodes {
         };
         let (clock, disk, data) = place("coordinator")?;
         let launch = Launch::coordinator(&data)?.checkpoint_after(CHECKPOINT_RECORDS);
-        let (lines, launch) = Lines::start(directory, kept.len(), as_hosts, launch).await?;
+        let lines = Lines::start(directory, kept.len(), as_hosts, launch.address()).await?;
+        let launch = lines.place(Who::Coordinator, launch);
         let coordinator = Node::new("coordinator", clock, disk, launch, directory)?;
         let mut nodes = Self {
-            client: Client::new(&coordinator.url())?,
+            client: Client::new(&coordinator.launch.url())?,
             coordinator,
             participants: Vec::new(),
             lines,
@@ -217,7 +200,7 @@ impl Nodes {
         for (ledger, kept) in kept.iter().copied().enumerate() {
             let name = ledger_name(ledger);
             let (clock, disk, data) = place(&name)?;
-            let launch = Launch::ledger(&name, &data, &nodes.lines.of_participant(ledger))?;
+            let launch = Launch::ledger(&name, &data, &nodes.lines.url(Line::Participant(ledger)))?;
             let mut launch = nodes.lines.place(Who::Participant(ledger), launch);
             let mut database = None;
             match kept {
@@ -240,7 +223,7 @@ impl Nodes {
             });
         }
         for node in nodes.all() {
-            node.life().await.server.wait_ready().await?;
+            node.life.lock().await.server.wait_ready().await?;
         }
         nodes.wait_joined().await?;
         Ok(nodes)
@@ -273,16 +256,16 @@ impl Nodes {
     /// Kills all of them, then starts all of them.
     pub async fn kill_and_start_all(&self) -> Result<()> {
         for node in self.all() {
-            let mut life = node.life().await;
+            let mut life = node.life.lock().await;
             life.server.kill()?;
             if let Some(database) = &node.database {
                 kill_database(database, Duration::ZERO).await?;
             }
-            node.bury(&mut life, true)?;
+            node.record_end(&mut life, true)?;
             life.server.respawn()?;
         }
         for node in self.all() {
-            let mut life = node.life().await;
+            let mut life = node.life.lock().await;
             if let Err(error) = life.server.wait_ready().await {
                 life.wrong.push(format!("{} did not start: {error:#}", node.name));
             }
@@ -293,11 +276,11 @@ impl Nodes {
     /// Stops all of them by SIGTERM, participants first; one that does not end with 0 is noted.
     pub async fn stop_all(&self) -> Result<()> {
         for node in self.participants.iter().chain(std::iter::once(&self.coordinator)) {
-            let mut life = node.life().await;
+            let mut life = node.life.lock().await;
             if let Err(error) = life.server.stop_cleanly().await {
                 life.wrong.push(format!("{} did not stop: {error:#}", node.name));
             }
-            node.bury(&mut life, true).context("at the stop")?;
+            node.record_end(&mut life, true).context("at the stop")?;
         }
         Ok(())
     }

@@ -20,8 +20,9 @@ use super::callers::{self, Counts};
 use super::checker::{self, Verdict};
 use super::history::{Asked, Ends, LogSize, Said, When};
 use super::inject::inject;
+use super::lines::CALLER_LINES;
 use super::nodes::{ASK_TIMEOUT, Kept, Nodes};
-use super::plan::{self, Fault, Kind, Scope};
+use super::plan::{self, Fault, Kind, Line, Scope};
 use super::summary::{self, Summary};
 use crate::binary::scratch;
 use crate::cluster::PATIENCE;
@@ -184,7 +185,7 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
         duration_ms: u64::try_from(options.duration.as_millis())?,
         participants,
         databases: (0..participants).filter(|n| kept[*n] == Kept::Postgres).collect(),
-        caller_lines: nodes.lines.caller_lines(),
+        caller_lines: if options.namespaces { 1 } else { CALLER_LINES },
         as_hosts: options.namespaces,
         kinds,
     };
@@ -233,7 +234,7 @@ async fn load_and_inject(
     faults: &[Fault],
 ) -> Result<(Vec<bool>, Vec<Asked>)> {
     let (began, counts) = (Instant::now(), Arc::<Counts>::default());
-    let clients = nodes.lines.of_callers().into_iter().map(|url| Client::new(&url));
+    let clients = (0..CALLER_LINES).map(|line| Client::new(&nodes.lines.url(Line::Callers(line))));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     let (mut callers, until) = (JoinSet::new(), began + options.duration);
     for (caller, client) in (0..options.callers).zip(clients.into_iter().cycle()) {
@@ -264,7 +265,7 @@ async fn load_and_inject(
 async fn mend(nodes: &Nodes) -> Result<u64> {
     let began = Instant::now();
     for node in nodes.all() {
-        let mut life = node.life().await;
+        let mut life = node.life.lock().await;
         node.revive(&mut life).await?;
     }
     nodes.wait_joined().await?;
@@ -291,7 +292,7 @@ async fn quiet(nodes: &Nodes) -> Result<()> {
         let open = open(&nodes.client).await?;
         ensure!(open.is_empty(), "{} are open: {:?}", open.len(), open[0]);
         for node in &nodes.participants {
-            let holds = LedgerReader::new(&node.name, &node.url())?.holds().await?;
+            let holds = LedgerReader::new(&node.name, &node.launch.url())?.holds().await?;
             ensure!(holds.is_empty(), "{} holds {holds:?}", node.name);
         }
         let page = nodes.client.participants(0, "", ASK_TIMEOUT).await?;
@@ -326,15 +327,15 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
     for node in &nodes.participants {
         world
             .ledgers
-            .push(LedgerReader::new(&node.name, &node.url())?.view().await?);
+            .push(LedgerReader::new(&node.name, &node.launch.url())?.view().await?);
     }
     nodes.stop_all().await?;
     let (mut processes, mut lives, mut logs) = (Vec::new(), 0, Vec::new());
     for node in nodes.all() {
-        let life = node.life().await;
+        let life = node.life.lock().await;
         processes.extend(life.wrong.iter().cloned());
         lives += life.lives;
-        if let Some(url) = node.launch().database() {
+        if let Some(url) = node.launch.database() {
             processes.extend(left_in(&node.name, url).await?);
             continue;
         }
@@ -342,14 +343,13 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
         let role = entries.map_or("coordinator", |_| "ledger");
         logs.push(LogSize {
             process: node.name.clone(),
-            bytes: disk_bytes(node.data_dir())?,
+            bytes: disk_bytes(node.launch.data_dir())?,
             kept: entries.map_or(ids, |ledger| ledger.entries.len()) as u64,
             replayed: match node.kept {
                 // Pages of SQLite's own log, which a clean stop removes.
-                Kept::Python => {
-                    (node.data_dir().join("ledger.db-wal").metadata()).map_or(0, |log| log.len() / 4096)
-                }
-                _ => Log::read(node.data_dir(), role)?.records.len() as u64,
+                Kept::Python => (node.launch.data_dir().join("ledger.db-wal").metadata())
+                    .map_or(0, |log| log.len() / 4096),
+                _ => Log::read(node.launch.data_dir(), role)?.records.len() as u64,
             },
             starts: life.lives as u64,
         });

@@ -19,7 +19,7 @@ fn key(variant: impl Serialize) -> String {
 
 /// The faults by kind, and how many of them hit anything. A long cut outlasts the keep-alive of a session.
 pub(super) async fn injected(faults: &[Fault], met: &[bool], nodes: &Nodes) -> Result<Value> {
-    let mut all = json!(nodes.lines.passed()?);
+    let mut all = nodes.lines.passed()?;
     for (fault, met) in faults.iter().zip(met) {
         let mut tally = |group: &str, key: String| {
             count(&mut all[group][&key]["injected"], true);
@@ -36,7 +36,7 @@ pub(super) async fn injected(faults: &[Fault], met: &[bool], nodes: &Nodes) -> R
     let (mut stepped, mut starved) = (0, 0);
     for node in nodes.all() {
         stepped += node.clock.told()?;
-        starved += node.life().await.starved_ends;
+        starved += node.life.lock().await.starved_ends;
     }
     all["stepped_times_told"] = stepped.into();
     all["ends_by_a_full_disk"] = starved.into();
@@ -134,7 +134,7 @@ mod tests {
             (3, 0, 1, vec![Kind::Pause], "NOT MET: pause"),
             (3, 1, 0, vec![], "VIOLATED: money; kept in here; again: chaos"),
         ] {
-            let mut check = Check::new("money", "it adds up");
+            let mut check = Check::new("money");
             (check.looked_at, check.violated) = (looked_at, violated);
             let summary = Summary {
                 checks: vec![check],
