@@ -11,12 +11,11 @@ use crate::transcript::{ACK, INQUIRY, NO, Received, Who};
 /// The most unfinished branches that a message names.
 const MAX_NAMED: usize = 10;
 
-/// How often a participant is started to see that nothing is in doubt. ABORTED is lazy, so a kill may bring back what was
-/// aborted before it; what is forced in between takes it along.
+/// The most restarts of the clean-up. ABORTED is not forced, so a kill may bring a branch back until a later force covers it.
 const MAX_LOOKS: usize = 5;
 
 impl Runner {
-    /// A new rule begins: the participant runs, is in a session, and owes nothing.
+    /// Before a rule: makes sure that the participant runs, has a session and has answered everything.
     pub(crate) async fn begin(&mut self) -> Checked {
         self.transcript.take();
         self.unseen.clear();
@@ -30,7 +29,7 @@ impl Runner {
         if !self.is_at_home() {
             self.join().await?;
         }
-        // ABORTED is lazy, so a kill may have brought back what was aborted before it: that is asked, and answered, first.
+        // A kill may have brought aborted branches back. Their inquiries are answered here.
         self.fence().await
     }
 
@@ -77,7 +76,7 @@ impl Runner {
             if left.is_empty() {
                 return Ok(());
             }
-            // Only the coordinator that began an attempt may say how it ended: one after the other is played again.
+            // Only the coordinator that began an attempt may say how it ended: act as each of them.
             let away = left.iter().filter(|xid| xid.lineage != self.home.lineage);
             for (lineage, incarnation) in BTreeSet::from_iter(away.map(|xid| (xid.lineage, xid.incarnation)))
             {
@@ -86,7 +85,7 @@ impl Runner {
                 self.fence().await?;
             }
             self.join().await?;
-            // One that commits nothing any more is looked at again all the same.
+            // A commit forces the aborts before it. If it fails, the next round still checks.
             let _ = self.try_commit().await;
         }
         let named = Vec::from_iter(left.iter().take(MAX_NAMED).map(Xid::to_string)).join(", ");

@@ -12,7 +12,7 @@ use crate::samples::{self, Sample};
 use crate::transcript::{ACK, FORGET_ACK, INQUIRY, NO, Received, Reply, Who, YES};
 
 impl Runner {
-    /// The next thing that is said of this attempt must be this. Inquiries may cross it, and reports a FORGET.
+    /// The next reply about this attempt must be `expected`.
     pub(crate) async fn expect(&mut self, branch: &Branch, expected: Reply) -> Checked {
         let reply = self.next_of(branch, expected).await?;
         if reply.is(expected) {
@@ -21,7 +21,7 @@ impl Runner {
         broken(format!("{reply} came; expected {expected}"))
     }
 
-    /// The next thing that is said of this attempt, whatever it is; what may cross it is not meant.
+    /// The next reply about this attempt. Skips unrequested inquiries, and reports that crossed a FORGET.
     pub(crate) async fn next_of(&mut self, branch: &Branch, expected: Reply) -> Checked<Received> {
         let wanted = |reply: &Received| {
             let crosses =
@@ -84,12 +84,12 @@ impl Runner {
         Ok(())
     }
 
-    /// Nothing may have been said of this attempt but inquiries.
+    /// Only inquiries may have come about this attempt.
     pub(crate) async fn expect_nothing_of(&mut self, branch: &Branch) -> Checked {
         self.expect_only(branch, &[]).await
     }
 
-    /// Nothing may have been said of this attempt but these, and inquiries.
+    /// Only inquiries and these replies may have come about this attempt.
     pub(crate) async fn expect_only(&mut self, branch: &Branch, allowed: &[Reply]) -> Checked {
         self.fence().await?;
         let is_allowed = |reply: &Received| reply.is(INQUIRY) || allowed.contains(&reply.kind);
@@ -102,7 +102,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Not even an inquiry may come of this attempt any more, in the whole rule.
+    /// No message about this attempt may come for the rest of the rule.
     pub(crate) async fn expect_over(&mut self, branch: &Branch) -> Checked {
         self.fence().await?;
         self.aside.retain(|reply| reply.xid != branch.xid);
@@ -120,7 +120,7 @@ impl Runner {
         Ok(())
     }
 
-    /// An inquiry that was sent after everything so far was taken.
+    /// Waits for an inquiry sent after the participant processed everything so far.
     pub(crate) async fn expect_new_inquiry(&mut self, branch: &Branch) -> Checked {
         self.expect_nothing_of(branch).await?;
         self.expect(branch, INQUIRY).await
@@ -140,7 +140,7 @@ impl Runner {
         })
     }
 
-    /// Another prepared branch beside one of `--yes`, if the operations allow that: best of `--yes`, too.
+    /// Prepares a second branch beside one of `--yes`: another `--yes`, or else `--exclusive`.
     pub(crate) async fn prepared_beside(&mut self) -> Checked<Option<(Sample, Branch)>> {
         for sample in [Sample::Yes, Sample::Exclusive] {
             if self.samples.operation(sample).is_none() {
@@ -197,7 +197,7 @@ impl Runner {
         self.expect_rival_vote(NO, fault).await
     }
 
-    /// Another transaction gets it again.
+    /// Another transaction can reserve what was held.
     pub(crate) async fn expect_free(&mut self) -> Checked {
         let fault = "what was held is not free for another transaction";
         self.expect_rival_vote(YES, fault).await

@@ -25,7 +25,7 @@ pub(crate) async fn p14(runner: &mut Runner) -> Checked {
     runner.forget(&branch).await
 }
 
-/// Whatever comes, also the contrary decision, is answered by the report. So is joining.
+/// Every message, even the opposite decision, is answered with the report. Joining repeats it too.
 pub(crate) async fn p18(runner: &mut Runner) -> Checked {
     let branch = aborted_by_hand(runner).await?;
     let xid = branch.xid;
@@ -49,7 +49,7 @@ pub(crate) async fn p19(runner: &mut Runner) -> Checked {
     runner.expect_nothing_of(&branch).await
 }
 
-/// A coordinator whose disk lost HEURISTIC and FORGET sends COMMIT until somebody answers: with what was done.
+/// After FORGET, COMMIT is answered with what was done: a coordinator that lost its records would repeat it for ever.
 pub(crate) async fn p20(runner: &mut Runner) -> Checked {
     let branch = aborted_by_hand(runner).await?;
     let xid = branch.xid;

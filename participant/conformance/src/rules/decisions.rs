@@ -9,7 +9,7 @@ use crate::runner::{Branch, Checked, Runner};
 use crate::samples::Sample;
 use crate::transcript::{ACK, FORGET_ACK, LOST_STATE, NO, YES};
 
-/// Of an unknown branch ABORT asks nothing, and FORGET is acknowledged, as often as it comes.
+/// For an unknown branch, ABORT gets no reply and every FORGET is acknowledged.
 pub(crate) async fn p7(runner: &mut Runner) -> Checked {
     let unknown = runner.branch(Sample::Yes)?;
     runner.send(&[Abort(unknown.xid), Abort(unknown.xid)]).await?;
@@ -20,8 +20,7 @@ pub(crate) async fn p7(runner: &mut Runner) -> Checked {
     Ok(())
 }
 
-/// COMMIT of an unknown branch: its state was lost, and that is said, also after FORGET. Below the floor it was
-/// acknowledged once, so it is acknowledged again.
+/// COMMIT of an unknown branch gets LOST_STATE, even after FORGET. Below the floor it gets ACK, as it did before.
 pub(crate) async fn p8(runner: &mut Runner) -> Checked {
     let unknown = runner.branch(Sample::Yes)?;
     runner.commit_expecting(&unknown, LOST_STATE).await?;
@@ -67,7 +66,7 @@ pub(crate) async fn p15(runner: &mut Runner) -> Checked {
     runner.one_effect_since(&before).await
 }
 
-/// Twice in one frame, the second may find the first still being forced. Either way there is one branch and one effect.
+/// A message sent twice in one frame gives one branch and one effect, even while the first is being forced.
 pub(crate) async fn p16(runner: &mut Runner) -> Checked {
     let before = runner.effects().await?;
     let branch = runner.branch(Sample::Yes)?;
@@ -89,8 +88,7 @@ pub(crate) async fn p17(runner: &mut Runner) -> Checked {
     runner.one_effect_since(&before).await
 }
 
-/// Answers that nobody asked for; the same attempt with another operation; ABORT, and FORGET, of a committed one: an alarm or
-/// a refusal, and no change.
+/// Unexpected messages change nothing: unrequested answers, a PREPARE with another operation, ABORT or FORGET after COMMIT.
 pub(crate) async fn p21(runner: &mut Runner) -> Checked {
     let before = runner.effects().await?;
     let unknown = runner.branch(Sample::Yes)?;

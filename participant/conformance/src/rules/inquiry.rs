@@ -1,6 +1,4 @@
-//! Section 5: what became of my branch? P13, and the answers by the row that gives them.
-//!
-//! Q3 answers as Q7 does, so nothing of its own can be seen of it.
+//! Checks inquiries and their answers: P13 and section 5. To a participant, Q3 looks the same as Q7.
 
 use covenant_rules::ToParticipant::{Pending, Unknown};
 use covenant_rules::{Incarnation, Lineage, ToParticipant, Xid};
@@ -9,8 +7,7 @@ use crate::runner::{Checked, Coordinator, Runner};
 use crate::samples::Sample;
 use crate::transcript::{ACK, INQUIRY};
 
-/// No decision and no answer: it holds on, for as long as `--hold` asks, and asks more than once. What cannot be seen to be
-/// held can still be committed.
+/// Without a decision it keeps the branch for all of `--hold`, and inquires repeatedly. Without `--exclusive`, a COMMIT shows that.
 pub(crate) async fn p13(runner: &mut Runner) -> Checked {
     let branch = runner.holding().await?;
     runner.expect(&branch, INQUIRY).await?;
@@ -70,12 +67,12 @@ async fn kept_while_away(runner: &mut Runner, other: Coordinator) -> Checked {
     runner.abort(&branch).await
 }
 
-/// UNKNOWN: nobody may say now.
+/// The answer UNKNOWN releases nothing.
 pub(crate) async fn q5(runner: &mut Runner) -> Checked {
     kept_after(runner, Unknown).await
 }
 
-/// PENDING: not decided.
+/// The answer PENDING releases nothing.
 pub(crate) async fn q6(runner: &mut Runner) -> Checked {
     kept_after(runner, Pending).await
 }

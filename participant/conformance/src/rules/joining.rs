@@ -7,7 +7,7 @@ use crate::runner::{Checked, Coordinator, Runner, broken};
 use crate::samples::Sample;
 use crate::transcript::{ACK, INQUIRY, YES};
 
-/// A coordinator that recovers sends it away; it comes again, and says that this is another dial of the same start.
+/// After UNAVAILABLE it dials again, with the same incarnation and a higher connection number.
 pub(crate) async fn hello(runner: &mut Runner) -> Checked {
     let mut before = runner.last_hello()?;
     for is_welcome in [false, true] {
@@ -30,8 +30,7 @@ pub(crate) async fn hello(runner: &mut Runner) -> Checked {
     Ok(())
 }
 
-/// The position of the coordinator that was seen last may be lower than an earlier one, if its log was put back: the
-/// highest is what tells. PREPARED stores it.
+/// Hello reports the highest position seen, not the last: that reveals a restored coordinator. PREPARED stores it.
 pub(crate) async fn positions(runner: &mut Runner) -> Checked {
     let lineage = runner.home.lineage;
     runner.position += 1_000;
@@ -56,8 +55,7 @@ pub(crate) async fn positions(runner: &mut Runner) -> Checked {
     runner.abort(&branch).await
 }
 
-/// Who joins without what it acknowledged was restored from a backup, and the coordinator refuses it. The floor that lets
-/// the branch be forgotten takes its place.
+/// Hello covers every acknowledged branch, by the branch itself or by the floor. Otherwise the participant looks restored.
 pub(crate) async fn promised(runner: &mut Runner) -> Checked {
     let branch = runner.prepared(Sample::Yes).await?;
     runner.commit_expecting(&branch, ACK).await?;
@@ -100,7 +98,7 @@ pub(crate) async fn replaced(runner: &mut Runner) -> Checked {
     runner.abort(&next).await
 }
 
-/// No coordinator sends ABORT before PREPARE. Taken in order, the first asks nothing, and the second gets its vote.
+/// ABORT then PREPARE in one frame leaves the branch prepared; in the other order it would not.
 pub(crate) async fn order(runner: &mut Runner) -> Checked {
     let branch = runner.branch(Sample::Yes)?;
     runner.send(&[Abort(branch.xid), branch.prepare()]).await?;
@@ -117,7 +115,7 @@ pub(crate) async fn floor(runner: &mut Runner) -> Checked {
     runner.abort(&branch).await
 }
 
-/// Another coordinator is far ahead with its attempts. That says nothing of the usual one's.
+/// One coordinator's high floor does not apply to another coordinator.
 pub(crate) async fn floor_of_another(runner: &mut Runner) -> Checked {
     let another = Coordinator {
         lineage: covenant_rules::Lineage(!runner.home.lineage.0),

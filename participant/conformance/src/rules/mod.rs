@@ -1,6 +1,6 @@
-//! The rules as scripts: what is sent, and what must come. They read best beside PROTOCOL.md.
+//! Lists the rules, each with the script that checks it.
 //!
-//! A rule bears the name of its row; one that is a sentence of a section bears the section's number and a word.
+//! A rule is named after its row in PROTOCOL.md, or after its section and a keyword.
 
 mod by_hand;
 mod decisions;

@@ -50,7 +50,7 @@ pub(crate) async fn p3(runner: &mut Runner) -> Checked {
     runner.expect_nothing_of(&second).await
 }
 
-/// It cannot be done: NO with a reason. Nothing is kept of it, so the same PREPARE again gets NO again.
+/// An impossible operation gets NO with a reason, and leaves no state: a repeat gets NO again.
 pub(crate) async fn p4(runner: &mut Runner) -> Checked {
     let before = runner.effects().await?;
     let branch = runner.branch(Sample::No)?;
@@ -70,7 +70,7 @@ pub(crate) async fn p5(runner: &mut Runner) -> Checked {
     runner.no_effect_since(&before).await
 }
 
-/// YES holds.
+/// YES reserves what the operation needs.
 pub(crate) async fn p6(runner: &mut Runner) -> Checked {
     let branch = runner.prepared(Sample::Exclusive).await?;
     runner.expect_held().await?;

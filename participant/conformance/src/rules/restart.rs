@@ -1,4 +1,4 @@
-//! Section 2: what a start puts back.
+//! Checks what a participant recovers after a kill (section 2).
 
 use tokio::time::Instant;
 
