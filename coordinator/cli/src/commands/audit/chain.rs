@@ -131,6 +131,13 @@ impl Chain {
             return Err(format!("entry {number} was changed"));
         }
         match &self.kept {
+            // An export that begins behind the kept entry is tied to it only by its first `previous`.
+            Some(kept) if self.last.is_none() && kept.number < number && kept.hash != entry.previous => {
+                Err(format!(
+                    "it begins with entry {number}, which does not follow the kept HEAD: export with --from {}",
+                    kept.number
+                ))
+            }
             Some(kept) if kept.number == number && kept.hash != entry.hash => Err(format!(
                 "entry {number} is not the one whose HEAD was kept: the audit was written anew"
             )),
@@ -270,6 +277,8 @@ mod tests {
         );
         assert!(!verified(&lines[..4], Some(&kept)).intact);
         assert!(!verified(&[], Some(&kept)).intact);
+        assert!(verified(&export(9)[5..], Some(&kept)).intact);
+        assert!(!verified(&export(9)[6..], Some(&kept)).intact);
         let anew = format!("4:{}", "ab".repeat(32));
         assert!(!verified(&lines, Some(&anew)).intact);
     }
