@@ -332,7 +332,9 @@ fn every_case_is_listed_once_and_every_test_that_is_named_exists() -> Result<()>
             ensure!(line.contains("waits for") || line.contains('`'), "{line}");
         }
         for test in line.split('`').skip(1).step_by(2) {
-            let exists = all.contains(&format!("fn {test}(")) || all.contains(&format!("    {test},\n"));
+            let exists = ["(", ",\n", ": "]
+                .iter()
+                .any(|end| all.contains(&format!(" {test}{end}")));
             ensure!(exists, "tests/CASES.md names {test}, which is no test");
         }
     }

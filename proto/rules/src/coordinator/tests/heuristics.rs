@@ -11,27 +11,77 @@ fn reported(what: &str) -> Bench {
     bench
 }
 
-#[test]
-fn c13_a_report_is_forced_once_and_acknowledged_after_it() {
-    committing().play(
+scripts! {
+    c13_a_report_is_forced_once_and_acknowledged_after_it: committing(),
         "a: REPORT 1/1 COMMIT => append! HEURISTIC 1/1 a Commit agrees
          a: REPORT 1/1 COMMIT => nothing  # on its way
          force => a < REPORT_RECORDED 1/1 | append! FORGET 1/1 a
-         a: REPORT 1/1 COMMIT => a < REPORT_RECORDED 1/1  # once per content",
-    );
-}
+         a: REPORT 1/1 COMMIT => a < REPORT_RECORDED 1/1  # once per content"
 
-#[test]
-fn c13_without_damage_forget_goes_by_itself_and_only_its_ack_resolves() {
-    reported("COMMIT").play(
+    c13_without_damage_forget_goes_by_itself_and_only_its_ack_resolves: reported("COMMIT"),
         "a: ACK 1/1 => nothing  # an ACK of COMMIT does not
          a: FORGET_ACK 1/1 => nothing  # nor the ACK of a FORGET that was not sent
          force => a < FORGET 1/1
          a: FORGET_ACK 1/1 => append FORGET_DONE 1/1 a | append END 1/1
          a: FORGET_ACK 1/1 => nothing
          force => archive 1/1 T1 heuristic Commit
-         get T1 => r2 = Committed Committed heuristic Commit",
-    );
+         get T1 => r2 = Committed Committed heuristic Commit"
+
+    c13_forget_that_is_acknowledged_is_not_sent_again_while_forget_done_is_not_durable: reported("COMMIT"),
+        "force; a: FORGET_ACK 1/1
+         wait 30000 => nothing  # not by its timer
+         join a => a replaced | a2 welcome  # not on joining
+         force => archive 1/1 T1 heuristic Commit
+         join a => a2 replaced | a3 welcome"
+
+    c13_forget_goes_again_after_a_crash_that_took_forget_done: reported("COMMIT"),
+        "force; a: FORGET_ACK 1/1; crash; force; join a => a welcome | a < FORGET 1/1"
+
+    c13_a_report_about_a_finished_transaction_holds_it_open_again: committed(),
+        "a: REPORT 1/1 ABORT => append! HEURISTIC 1/1 a Abort damage with outcome
+         force
+         get T1 => r2 = Committed Committed heuristic Abort
+         crash; force; join a
+         get T1 => r3 = Committed Committed heuristic Abort
+         forget 1/1 a; force; a: FORGET_ACK 1/1
+         force => archive 1/1 T1 heuristic Abort"
+
+    c13_a_heuristic_outlives_a_crash_before_the_decision: preparing(),
+        "a: REPORT 1/1 COMMIT; force; crash
+         force => serving | append! HEURISTIC 1/1 a Commit damage
+         force => alarm HEURISTIC_DAMAGE a 1/1"
+
+    a_forced_forget_resolves_a_heuristic_whose_lineage_is_gone: reported("ABORT"),
+        "leave a; join a as 99; forget 1/1 a
+         force => r2 = Forgotten | append FORGET_DONE 1/1 a | append END 1/1"
+
+    a_lineage_that_goes_with_forget_on_its_way_is_resolved_by_the_forced_forget: reported("ABORT"),
+        "forget 1/1 a; force; leave a
+         join a as 99 => append PARTICIPANT a 99 | append FORGET_DONE 1/1 a | append END 1/1 | a2 welcome"
+
+    an_old_lineage_that_is_back_still_hears_forget: reported("ABORT"),
+        "leave a; join a as 99
+         join a => a3 welcome  # for its heuristic
+         forget 1/1 a
+         force => r2 = Forgotten | a3 < FORGET 1/1 | append FORGET_DONE 1/1 a | append END 1/1"
+
+    an_operator_forgets_a_hazard_and_that_resolves_the_branch: committing(),
+        "b: ACK 1/1; a: LOST_STATE 1/1; force; forget 1/1 a
+         force => r2 = Forgotten | append FORGET_DONE 1/1 a | append END 1/1
+         force => archive 1/1 T1 heuristic Hazard
+         forget 1/1 a => r3 ! Denied(NO_HEURISTIC)"
+
+    s8_forget_never_goes_to_the_branch_of_a_hazard: committing(),
+        "b: ACK 1/1; leave a; join a as 99; force; forget 1/1 a; force; leave a2
+         # FORGET_DONE is not durable yet; the branch is prepared and asks.
+         join a => a3 welcome
+         a3: INQUIRE 1/1 => a3 < COMMIT 1/1"
+
+    two_branches_by_hand_both_ways_are_mixed: committing(),
+        "a: REPORT 1/1 COMMIT; b: REPORT 1/1 ABORT; force
+         get T1 => r2 = Committed Committing heuristic Mixed
+         force; a: FORGET_ACK 1/1; force
+         get T1 => r3 = Committed Committing heuristic Mixed  # the forgotten one counts"
 }
 
 #[test]
@@ -79,35 +129,6 @@ fn c13_forget_again_until_it_is_acknowledged() {
         "join a => a replaced | a2 welcome | a2 < FORGET 1/1
          a2: FORGET_ACK 1/1; force
          wait 30000 => nothing",
-    );
-}
-
-#[test]
-fn c13_forget_that_is_acknowledged_is_not_sent_again_while_forget_done_is_not_durable() {
-    reported("COMMIT").play(
-        "force; a: FORGET_ACK 1/1
-         wait 30000 => nothing  # not by its timer
-         join a => a replaced | a2 welcome  # not on joining
-         force => archive 1/1 T1 heuristic Commit
-         join a => a2 replaced | a3 welcome",
-    );
-}
-
-#[test]
-fn c13_forget_goes_again_after_a_crash_that_took_forget_done() {
-    reported("COMMIT").play("force; a: FORGET_ACK 1/1; crash; force; join a => a welcome | a < FORGET 1/1");
-}
-
-#[test]
-fn c13_a_report_about_a_finished_transaction_holds_it_open_again() {
-    committed().play(
-        "a: REPORT 1/1 ABORT => append! HEURISTIC 1/1 a Abort damage with outcome
-         force
-         get T1 => r2 = Committed Committed heuristic Abort
-         crash; force; join a
-         get T1 => r3 = Committed Committed heuristic Abort
-         forget 1/1 a; force; a: FORGET_ACK 1/1
-         force => archive 1/1 T1 heuristic Abort",
     );
 }
 
@@ -180,15 +201,6 @@ fn c13_a_heuristic_of_the_time_before_the_decision_is_judged_by_it() {
 }
 
 #[test]
-fn c13_a_heuristic_outlives_a_crash_before_the_decision() {
-    preparing().play(
-        "a: REPORT 1/1 COMMIT; force; crash
-         force => serving | append! HEURISTIC 1/1 a Commit damage
-         force => alarm HEURISTIC_DAMAGE a 1/1",
-    );
-}
-
-#[test]
 fn at_start_forgets_go_on_and_damage_alarms_again() {
     reported("ABORT").play(
         "crash
@@ -200,50 +212,6 @@ fn at_start_forgets_go_on_and_damage_alarms_again() {
     );
     let mut bench = reported("COMMIT");
     bench.play("crash; force => serving | append! FORGET 1/1 a  # no damage and no FORGET yet");
-}
-
-#[test]
-fn a_forced_forget_resolves_a_heuristic_whose_lineage_is_gone() {
-    let mut bench = reported("ABORT").after("leave a; join a as 99; forget 1/1 a");
-    bench.play("force => r2 = Forgotten | append FORGET_DONE 1/1 a | append END 1/1");
-}
-
-#[test]
-fn a_lineage_that_goes_with_forget_on_its_way_is_resolved_by_the_forced_forget() {
-    reported("ABORT").play(
-        "forget 1/1 a; force; leave a
-         join a as 99 => append PARTICIPANT a 99 | append FORGET_DONE 1/1 a | append END 1/1 | a2 welcome",
-    );
-}
-
-#[test]
-fn an_old_lineage_that_is_back_still_hears_forget() {
-    reported("ABORT").play(
-        "leave a; join a as 99
-         join a => a3 welcome  # for its heuristic
-         forget 1/1 a
-         force => r2 = Forgotten | a3 < FORGET 1/1 | append FORGET_DONE 1/1 a | append END 1/1",
-    );
-}
-
-#[test]
-fn an_operator_forgets_a_hazard_and_that_resolves_the_branch() {
-    committing().play(
-        "b: ACK 1/1; a: LOST_STATE 1/1; force; forget 1/1 a
-         force => r2 = Forgotten | append FORGET_DONE 1/1 a | append END 1/1
-         force => archive 1/1 T1 heuristic Hazard
-         forget 1/1 a => r3 ! Denied(NO_HEURISTIC)",
-    );
-}
-
-#[test]
-fn s8_forget_never_goes_to_the_branch_of_a_hazard() {
-    committing().play(
-        "b: ACK 1/1; leave a; join a as 99; force; forget 1/1 a; force; leave a2
-         # FORGET_DONE is not durable yet; the branch is prepared and asks.
-         join a => a3 welcome
-         a3: INQUIRE 1/1 => a3 < COMMIT 1/1",
-    );
 }
 
 #[test]
@@ -274,16 +242,6 @@ fn a_forget_ack_of_another_lineage_is_nothing() {
     let mut bench = reported("ABORT");
     bench.play("forget 1/1 a; force; b: FORGET_ACK 1/1 => nothing");
     assert!(bench.machine.is_running(parse_xid("1/1")));
-}
-
-#[test]
-fn two_branches_by_hand_both_ways_are_mixed() {
-    committing().play(
-        "a: REPORT 1/1 COMMIT; b: REPORT 1/1 ABORT; force
-         get T1 => r2 = Committed Committing heuristic Mixed
-         force; a: FORGET_ACK 1/1; force
-         get T1 => r3 = Committed Committing heuristic Mixed  # the forgotten one counts",
-    );
 }
 
 #[test]

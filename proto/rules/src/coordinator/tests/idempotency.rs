@@ -64,42 +64,55 @@ fn r1_an_abort_that_is_refused_aborts_nothing() {
     );
 }
 
-#[test]
-fn c10_who_waits_for_completed_from_the_start_hears_nothing_at_the_decision() {
-    Bench::new("a b").play(
+scripts! {
+    c10_who_waits_for_completed_from_the_start_hears_nothing_at_the_decision: Bench::new("a b"),
         "execute T1 a b until completed; a: YES 1/1; b: YES 1/1
          force => a < COMMIT 1/1 | b < COMMIT 1/1
          a: ACK 1/1
-         b: ACK 1/1 => append END 1/1 | r1 = Committed Committed",
-    );
-}
+         b: ACK 1/1 => append END 1/1 | r1 = Committed Committed"
 
-#[test]
-fn r2_while_committing_decided_is_answered_and_completed_attaches() {
-    committing().play(
+    r2_while_committing_decided_is_answered_and_completed_attaches: committing(),
         "execute T1 a b => r2 = Committed Committing
          abort T1 => r3 = Committed Committing
          execute T1 a b until completed => nothing
          a: ACK 1/1
          b: ACK 1/1 => append END 1/1 | r4 = Committed Committed
-         get T1 => r5 = Committed Committed  # END is not durable yet",
-    );
-}
+         get T1 => r5 = Committed Committed  # END is not durable yet"
 
-#[test]
-fn r2_outcomes_survive_a_restart() {
-    committed().play("crash; force; get T1 => r2 = Committed Committed");
-}
+    r2_outcomes_survive_a_restart: committed(),
+        "crash; force; get T1 => r2 = Committed Committed"
 
-#[test]
-fn r3_a_quarantined_record_that_shows_the_id_is_unknown() {
-    let mut bench = second_start(vec![damaged(None, Some("T1"))]);
-    bench.play(
+    r3_a_quarantined_record_that_shows_the_id_is_unknown: second_start(vec![damaged(None, Some("T1"))]),
         "get T1 => r1 = Unknown
          execute T1 a b => r2 = Unknown  # nothing is run
          abort T1 => r3 = Unknown
-         get T2 => r4 = NotFound",
-    );
+         get T2 => r4 = NotFound"
+
+    r6_a_participant_that_never_joined_is_refused: Bench::new("a"),
+        "execute T1 a b => r1 ! ParticipantUnknown(b)
+         get T1 => r2 = NotFound
+         leave a
+         execute T1 a => nothing  # one that is away has joined once"
+
+    r7_an_id_that_never_ran_is_not_found: Bench::new("a b"),
+        "get T1 => r1 = NotFound
+         get T1 undated => r2 = NotFound
+         abort T1 undated => r3 = NotFound
+         execute T1 a b => a < PREPARE 1/1 T1 | b < PREPARE 1/1 T1"
+
+    r7_a_fence_keeps_out_an_execute_still_under_way: Bench::new("a b"),
+        "abort T1 => append! ABORT 1/1 T1 FENCED_BEFORE_EXECUTE
+         execute T1 a b => nothing  # attached: a fence matches everything
+         force => r1 = Aborted Aborted FENCED_BEFORE_EXECUTE | r2 = Aborted Aborted FENCED_BEFORE_EXECUTE
+             | archive 1/1 T1
+         execute T1 b => r3 = Aborted Aborted FENCED_BEFORE_EXECUTE
+         crash; force
+         execute T1 a => r4 = Aborted Aborted FENCED_BEFORE_EXECUTE"
+
+    r7_a_crash_before_the_decision_leaves_no_record_and_a_new_attempt_runs: preparing(),
+        "a: YES 1/1; crash; force; join a; join b
+         get T1 => r2 = NotFound
+         execute T1 a b => a < PREPARE 2/1 T1 | b < PREPARE 2/1 T1"
 }
 
 #[test]
@@ -218,48 +231,6 @@ fn r5_created_too_far_ahead_is_refused() {
         bench.runs(execute("T1", "a b", ahead, Wait::Decided)),
         ["a < PREPARE 1/1 T1", "b < PREPARE 1/1 T1"],
         "by the clock as last told"
-    );
-}
-
-#[test]
-fn r6_a_participant_that_never_joined_is_refused() {
-    Bench::new("a").play(
-        "execute T1 a b => r1 ! ParticipantUnknown(b)
-         get T1 => r2 = NotFound
-         leave a
-         execute T1 a => nothing  # one that is away has joined once",
-    );
-}
-
-#[test]
-fn r7_an_id_that_never_ran_is_not_found() {
-    Bench::new("a b").play(
-        "get T1 => r1 = NotFound
-         get T1 undated => r2 = NotFound
-         abort T1 undated => r3 = NotFound
-         execute T1 a b => a < PREPARE 1/1 T1 | b < PREPARE 1/1 T1",
-    );
-}
-
-#[test]
-fn r7_a_fence_keeps_out_an_execute_still_under_way() {
-    Bench::new("a b").play(
-        "abort T1 => append! ABORT 1/1 T1 FENCED_BEFORE_EXECUTE
-         execute T1 a b => nothing  # attached: a fence matches everything
-         force => r1 = Aborted Aborted FENCED_BEFORE_EXECUTE | r2 = Aborted Aborted FENCED_BEFORE_EXECUTE
-             | archive 1/1 T1
-         execute T1 b => r3 = Aborted Aborted FENCED_BEFORE_EXECUTE
-         crash; force
-         execute T1 a => r4 = Aborted Aborted FENCED_BEFORE_EXECUTE",
-    );
-}
-
-#[test]
-fn r7_a_crash_before_the_decision_leaves_no_record_and_a_new_attempt_runs() {
-    preparing().play(
-        "a: YES 1/1; crash; force; join a; join b
-         get T1 => r2 = NotFound
-         execute T1 a b => a < PREPARE 2/1 T1 | b < PREPARE 2/1 T1",
     );
 }
 

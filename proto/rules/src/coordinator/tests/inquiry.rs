@@ -2,14 +2,27 @@
 
 use super::*;
 
-#[test]
-fn q1_commit_survives_a_restart_and_names_lineages_not_names() {
-    committing().play(
+scripts! {
+    q1_commit_survives_a_restart_and_names_lineages_not_names: committing(),
         "crash; force; join a as 99
          a: INQUIRE 1/1 => a < ABORT 1/1  # Q7: the COMMIT does not name it
          join b
-         b: INQUIRE 1/1 => b < COMMIT 1/1",
-    );
+         b: INQUIRE 1/1 => b < COMMIT 1/1"
+
+    q2_a_foreign_lineage_is_never_answered_abort: Bench::new("a"),
+        "a: INQUIRE f0:1/1 => alarm FOREIGN_LINEAGE a f0:1/1 | a < UNKNOWN f0:1/1"
+
+    q4_suspect_still_answers_commit: committing(),
+        "join b knowing 1000; a: INQUIRE 1/1 => a < COMMIT 1/1"
+
+    q5_a_quarantined_record_of_this_attempt_is_unknown: second_start(vec![damaged(Some(xid(1, 1)), Some("T1"))]),
+        "a: INQUIRE 1/1 => a < UNKNOWN 1/1
+         a: INQUIRE 1/2 => a < ABORT 1/2  # the others are served"
+
+    q7_otherwise_abort_by_presumption: Bench::new("a b c"),
+        "execute T1 a b; a: YES 1/1; b: READ_ONLY 1/1; force
+         c: INQUIRE 1/1 => c < ABORT 1/1  # a COMMIT does not name it
+         b: INQUIRE 1/1 => b < ABORT 1/1  # a READ_ONLY voter neither"
 }
 
 #[test]
@@ -42,11 +55,6 @@ fn q1_commit_by_an_operators_decision() {
          join b knowing 1000
          b2: INQUIRE 1/1 => b2 < ABORT 1/1  # an operator's decision is no presumption",
     );
-}
-
-#[test]
-fn q2_a_foreign_lineage_is_never_answered_abort() {
-    Bench::new("a").play("a: INQUIRE f0:1/1 => alarm FOREIGN_LINEAGE a f0:1/1 | a < UNKNOWN f0:1/1");
 }
 
 #[test]
@@ -88,11 +96,6 @@ fn q4_a_cleared_suspect_presumes_nothing_of_earlier_starts() {
         let inquiry = format!("INQUIRE {start}/1");
         assert_eq!(bench.says("a", &inquiry), [format!("a < ABORT {start}/1")]);
     }
-}
-
-#[test]
-fn q4_suspect_still_answers_commit() {
-    committing().play("join b knowing 1000; a: INQUIRE 1/1 => a < COMMIT 1/1");
 }
 
 #[test]
@@ -156,13 +159,6 @@ fn q4_a_start_that_was_lost_is_unknown() {
 }
 
 #[test]
-fn q5_a_quarantined_record_of_this_attempt_is_unknown() {
-    let mut bench = second_start(vec![damaged(Some(xid(1, 1)), Some("T1"))]);
-    bench.play("a: INQUIRE 1/1 => a < UNKNOWN 1/1");
-    bench.play("a: INQUIRE 1/2 => a < ABORT 1/2  # the others are served");
-}
-
-#[test]
 fn q5_a_record_without_an_attempt_hides_all_unknown_ones_of_earlier_starts() {
     let commit = committing().log.last().cloned().unwrap();
     let mut bench = second_start(vec![commit, damaged(None, None)]);
@@ -177,14 +173,5 @@ fn q5_a_record_without_an_attempt_hides_all_unknown_ones_of_earlier_starts() {
     assert_eq!(
         bench.says("a", &format!("INQUIRE {this}")),
         [format!("a < ABORT {this}")]
-    );
-}
-
-#[test]
-fn q7_otherwise_abort_by_presumption() {
-    Bench::new("a b c").play(
-        "execute T1 a b; a: YES 1/1; b: READ_ONLY 1/1; force
-         c: INQUIRE 1/1 => c < ABORT 1/1  # a COMMIT does not name it
-         b: INQUIRE 1/1 => b < ABORT 1/1  # a READ_ONLY voter neither",
     );
 }

@@ -3,6 +3,13 @@
 //! They cannot show that a driver performs the effects in order, or that a log keeps what it forced. Both machines
 //! together are checked by covenant-sim and covenant-model.
 
+/// Makes a test of each row: its name, the bench that it starts from, and its script.
+macro_rules! scripts {
+    ($($(#[$doc:meta])* $name:ident: $bench:expr, $script:literal)*) => {
+        $($(#[$doc])* #[test] fn $name() { $bench.play($script); })*
+    };
+}
+
 mod bench;
 mod bounds;
 mod floods;

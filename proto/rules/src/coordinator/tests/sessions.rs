@@ -12,11 +12,34 @@ fn hello(counter: u64, bits: u64, connection: u64) -> Hello {
     }
 }
 
-#[test]
-fn a_new_name_is_recorded_and_welcomed() {
-    let mut bench = Bench::new("");
-    bench.play("join a => append PARTICIPANT a a | a welcome");
-    bench.play("join a => a replaced | a2 welcome  # the record is for a new name or lineage");
+scripts! {
+    a_new_name_is_recorded_and_welcomed: Bench::new(""),
+        "join a => append PARTICIPANT a a | a welcome
+         join a => a replaced | a2 welcome  # the record is for a new name or lineage"
+
+    another_lineage_is_refused_while_the_first_lives: preparing(),
+        "join a as 99 => a2 refused OtherLineageJoined
+         get T1 => r2 = InProgress Preparing  # and takes nothing over"
+
+    an_old_lineage_with_unresolved_branches_joins_for_decisions_only: committing(),
+        "leave a; join a as 99
+         join a => a3 welcome | a3 < COMMIT 1/1
+         execute T2 a b => a2 < PREPARE 1/2 T2 | b < PREPARE 1/2 T2
+         a3: YES 1/2 => alarm FITS_NO_ROW a 1/2  # it has no vote
+         a3: INQUIRE 1/2 => a3 < PENDING 1/2
+         a3: YES 1/1 => a3 < COMMIT 1/1  # C14: late, of its own branch
+         a3: ACK 1/1 => append FORGET_DONE 1/1 a  # no hazard any more
+         force; leave a3
+         join a => a4 refused OtherLineageJoined  # resolved: no reason to join"
+
+    on_joining_commits_and_forgets_come_before_prepares: Bench::new("a b"),
+        "execute T1 a b; execute T2 a; a: YES 1/1; b: YES 1/1; force; execute T3 a
+         a: YES 1/3; force; a: REPORT 1/1 COMMIT; force; leave a; force
+         join a => a2 welcome | a2 < COMMIT 1/3 | a2 < FORGET 1/1 | a2 < PREPARE 1/2 T2"
+
+    names_are_bounded: Bench::with_limits("a", limits(|limits| limits.max_participants = 1)),
+        "join b => b refused TooManyParticipants
+         join a => a replaced | a2 welcome"
 }
 
 #[test]
@@ -228,13 +251,6 @@ fn frames_of_a_replaced_session_are_dropped() {
 }
 
 #[test]
-fn another_lineage_is_refused_while_the_first_lives() {
-    let mut bench = preparing();
-    bench.play("join a as 99 => a2 refused OtherLineageJoined");
-    bench.play("get T1 => r2 = InProgress Preparing  # and takes nothing over");
-}
-
-#[test]
 fn one_that_is_here_for_decisions_takes_the_name_if_its_holder_stays_away() {
     let mut bench = committing();
     bench.play(
@@ -274,30 +290,6 @@ fn each_time_that_a_holder_is_away_is_waited_for_by_itself() {
 }
 
 #[test]
-fn an_old_lineage_with_unresolved_branches_joins_for_decisions_only() {
-    committing().play(
-        "leave a; join a as 99
-         join a => a3 welcome | a3 < COMMIT 1/1
-         execute T2 a b => a2 < PREPARE 1/2 T2 | b < PREPARE 1/2 T2
-         a3: YES 1/2 => alarm FITS_NO_ROW a 1/2  # it has no vote
-         a3: INQUIRE 1/2 => a3 < PENDING 1/2
-         a3: YES 1/1 => a3 < COMMIT 1/1  # C14: late, of its own branch
-         a3: ACK 1/1 => append FORGET_DONE 1/1 a  # no hazard any more
-         force; leave a3
-         join a => a4 refused OtherLineageJoined  # resolved: no reason to join",
-    );
-}
-
-#[test]
-fn on_joining_commits_and_forgets_come_before_prepares() {
-    Bench::new("a b").play(
-        "execute T1 a b; execute T2 a; a: YES 1/1; b: YES 1/1; force; execute T3 a
-         a: YES 1/3; force; a: REPORT 1/1 COMMIT; force; leave a; force
-         join a => a2 welcome | a2 < COMMIT 1/3 | a2 < FORGET 1/1 | a2 < PREPARE 1/2 T2",
-    );
-}
-
-#[test]
 fn a_message_about_a_foreign_lineage_is_dropped_with_an_alarm() {
     let mut bench = preparing();
     let before = bench.machine.clone();
@@ -306,13 +298,6 @@ fn a_message_about_a_foreign_lineage_is_dropped_with_an_alarm() {
     }
     bench.play("a: REPORT f0:1/1 ABORT => alarm FOREIGN_LINEAGE a f0:1/1");
     assert!(bench.machine == before);
-}
-
-#[test]
-fn names_are_bounded() {
-    let mut bench = Bench::with_limits("a", limits(|limits| limits.max_participants = 1));
-    bench.play("join b => b refused TooManyParticipants");
-    bench.play("join a => a replaced | a2 welcome");
 }
 
 #[test]
