@@ -54,6 +54,12 @@ async fn cargo_installs_from_a_git_url() -> Result<()> {
         .words(format!(
             "install --locked --git {url:?} covenant --root usr/local {reuse}"
         ))
+        // Our own crates are built again, and need neither speed nor debug information here.
+        .args(
+            ["rules", "ledger"]
+                .map(|name| format!("--config=profile.dev.package.covenant-{name}.opt-level=0")),
+        )
+        .words("--config=profile.dev.package.covenant.strip=true")
         .env("CARGO_BUILD_BUILD_DIR", built)
         .env("CARGO_INCREMENTAL", "0")
         .dir(machine.path(""))
