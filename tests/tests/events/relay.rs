@@ -166,6 +166,21 @@ async fn with_a_full_store_the_relay_waits_serves_retries_and_loses_nothing() ->
 }
 
 #[tokio::test]
+async fn without_a_coordinator_a_refused_event_stays_in_the_outbox_and_holds_its_subject() -> Result<()> {
+    let (mut cluster, hook) = start("", "T/1=422").await?;
+    cluster.stop().await?;
+    let mut db = rusqlite::Connection::open(hook.directory.path().join("shop.db"))?;
+    covenant_outbox::sqlite::create_tables(&db)?;
+    let sale = db.transaction()?;
+    covenant_outbox::sqlite::emit(&sale, "T", &["a", "a", "b"].map(|subject| event(subject, 0)))?;
+    sale.commit()?;
+    let relay = relay(&cluster, &hook, "--from sqlite:shop.db --no-coordinator")?;
+    relay.says(&["event T/1 stays in the outbox", "HTTP 422"]).await?;
+    hook.answer("")?;
+    hook.accepts("T/3 T/1 T/2").await
+}
+
+#[tokio::test]
 async fn a_crash_at_any_point_repeats_only_what_was_not_acknowledged() -> Result<()> {
     for (point, id, accepted) in [
         ("e.event.read", "T/1", "T/1"),
