@@ -3,11 +3,12 @@
 //! Whoever answers a call holds a [`Ticket`] and never waits. Unread answers are kept up to [`MAX_UNREAD_BYTES`]; beyond
 //! that the stream is cut, and its transactions go on without their callers.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::task::Poll;
 
 use covenant_codec::MAX_FRAME_BYTES;
 use covenant_proto::frames::{FrameQueue, FrameStream, Source, fitting};
+use foldhash::HashSet;
 use tonic::Status;
 
 use crate::refusal;

@@ -20,7 +20,7 @@ mod sessions;
 mod stopping;
 mod traced;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use covenant_fault::CrashPoint;
@@ -28,6 +28,7 @@ use covenant_journal::{Checkpoint, CheckpointStatus, Journal, Records, Room};
 use covenant_rules::coordinator::{AlarmCode, Effect, Event, RequestId, SessionId};
 use covenant_rules::{Coordinator, Millis, Name, RepeatedLines, UnixMillis};
 use covenant_trace::Spans;
+use foldhash::{HashMap, HashMapExt};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
@@ -91,6 +92,8 @@ pub(crate) struct Driver {
     crashing: Option<(SessionId, CrashPoint)>,
     inputs: Inputs,
     started: Instant,
+    /// The time that the machine is told.
+    step_time: Millis,
     /// Appends of this round.
     records: Records,
     /// The audit entry of the order that is being given; it is written with the order's record.
@@ -132,6 +135,7 @@ impl Driver {
             inputs,
             // The machine counts from the wall clock that it was recovered with.
             started: recovered.started,
+            step_time: 0,
             records: Records::new(),
             audit_entry: None,
             sessions: HashMap::new(),
@@ -259,12 +263,16 @@ impl Driver {
     }
 
     fn step(&mut self, event: Event) {
+        // The messages of a frame share one reading of the clock.
+        if !matches!(event, Event::Message { .. }) {
+            self.step_time = self.now();
+        }
         let is_tick = matches!(event, Event::Tick);
         self.tally.executes += u64::from(matches!(event, Event::Execute { .. }));
         if let Some(traced) = &mut self.traced {
             traced.event(&event, &self.sessions);
         }
-        let effects = self.machine.step(self.now(), event);
+        let effects = self.machine.step(self.step_time, event);
         self.tally.step(is_tick, &effects, &self.machine);
         if let Some(traced) = &mut self.traced {
             traced.effects(&effects, &self.sessions, &self.machine);

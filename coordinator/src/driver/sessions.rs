@@ -44,6 +44,7 @@ impl Driver {
                 self.step(Event::Joined { session, hello });
             }
             FromSession::Frame(messages, released) => {
+                self.step_time = self.now();
                 self.tally.received += messages.len() as u64;
                 for (message, events) in messages {
                     if !events.is_empty() {

@@ -93,7 +93,7 @@ pub(crate) struct Traced {
     deciding: VecDeque<Deciding>,
 }
 
-type Sessions = HashMap<SessionId, Session>;
+type Sessions = foldhash::HashMap<SessionId, Session>;
 
 impl Traced {
     pub(crate) fn new(spans: Spans) -> Self {
