@@ -16,6 +16,8 @@ pub const MAX_EVENT_ID_BYTES: usize = 160;
 /// CloudEvents gives these names a meaning of its own.
 const RESERVED: &str = "id source specversion type subject time data datacontenttype";
 
+const ENVELOPE: &str = "application/cloudevents";
+
 /// Checks the events of one request or one vote.
 ///
 /// # Errors
@@ -40,6 +42,13 @@ fn check_one(event: &Event) -> Result<(), String> {
     text("the content type", &event.content_type, 0, 128)?;
     if !event.content_type.is_ascii() {
         return Err(format!("the content type {:?} is not ASCII", event.content_type));
+    }
+    // Receivers would take id and type from the data, and not from the headers.
+    let start = event.content_type.trim_start().get(..ENVELOPE.len());
+    if start.is_some_and(|start| start.eq_ignore_ascii_case(ENVELOPE)) {
+        return Err(format!(
+            "the content type begins with {ENVELOPE}; give the data without that envelope"
+        ));
     }
     if event.attributes.len() > MAX_ATTRIBUTES {
         let count = event.attributes.len();
@@ -91,6 +100,10 @@ mod tests {
         refused(&|e| e.subject.clear(), "subject has 0 bytes; give 1 to 256");
         refused(&|e| e.subject.push('\n'), "control character '\\n'");
         refused(&|e| e.content_type.push('é'), "not ASCII");
+        refused(
+            &|e| e.content_type = "Application/CloudEvents+json".into(),
+            "envelope",
+        );
         refused(&|e| e.data = vec![0; 16_384].into(), "at most 16384");
         for name in ["id", "Region", "a-b"] {
             refused(&|e| e.attributes = [(name.into(), "x".into())].into(), "is named");

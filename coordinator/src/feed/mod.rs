@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use crate::clock::timestamp;
 use crate::config;
 pub(crate) use consumers::{Consumer, Consumers, Subscribers, id_of};
-pub(crate) use store::Store;
+pub(crate) use store::{MAX_GRACE, Store};
 pub(crate) use undecided::{Undecided, encode};
 
 pub(crate) const CONSUMER_KIND: u8 = Kind::Consumer as u8;

@@ -5,6 +5,7 @@
 //! Items since the last checkpoint are in memory, and their COMMITs in the log.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use covenant_journal::{ArchiveReader, Error, FeedUpdate};
@@ -14,8 +15,11 @@ use covenant_rules::{Outcome, UnixMillis};
 use prost::{Message, encoding};
 use tonic::{Code, Status};
 
-use crate::clock::timestamp;
+use crate::clock::{timestamp, unix_millis};
 use crate::{config, refusal};
+
+/// How much longer than configured an event is kept during a grace.
+pub(crate) const MAX_GRACE: Duration = Duration::from_secs(600);
 
 const MARK_BYTES: usize = 16;
 const MAX_PAGE_EVENTS: usize = 1_024;
@@ -44,6 +48,9 @@ pub(crate) struct Store {
     written: u64,
     recent: VecDeque<Vec<u8>>,
     next: Mark,
+    /// Both clocks at the start.
+    opened: (Instant, UnixMillis),
+    grace_until: Instant,
 }
 
 impl Store {
@@ -62,6 +69,8 @@ impl Store {
             written,
             recent: VecDeque::new(),
             next,
+            opened: (Instant::now(), unix_millis()),
+            grace_until: Instant::now(),
         }
     }
 
@@ -158,10 +167,21 @@ impl Store {
         by_time.max(self.bytes_from(mark) as f64 / self.retention.max_bytes as f64)
     }
 
+    /// Keeps more for a while. Otherwise a reader that was put at the oldest event would lose it before it could read it.
+    pub(crate) fn give_grace(&mut self, time: Duration) {
+        self.grace_until = self.grace_until.max(Instant::now() + time);
+    }
+
     /// Expired items leave the disk with the next checkpoint.
-    pub(crate) fn expire(&mut self, now: UnixMillis) {
+    pub(crate) fn expire(&mut self, wall: UnixMillis) {
         self.drop_written();
-        self.start = self.search(|mark| self.retention_used(mark, now) > 1.0);
+        // A wall clock that jumps ahead must not destroy events.
+        let now = wall.min(self.opened.1 + self.opened.0.elapsed().as_millis() as u64);
+        let (mut age, mut bytes) = (self.retention.retention_ms, self.retention.max_bytes);
+        if Instant::now() < self.grace_until {
+            (age, bytes) = (age + MAX_GRACE.as_millis() as u64, bytes + bytes / 2);
+        }
+        self.start = self.search(|mark| now.saturating_sub(mark.time) > age || self.bytes_from(mark) > bytes);
     }
 
     /// The next events after a position. It reads no disk: the subscriber does, off the loop.
@@ -258,4 +278,28 @@ fn gap(code: Code, reason: &str, first: u64, last: u64, why: &str) -> Status {
         "the events {first} to {last} {why}; to go on without them: covenant event consumer reset NAME --to {last}"
     );
     refusal::with_values(code, reason, message, &[("first", &first), ("last", &last)])
+}
+
+#[cfg(test)]
+mod tests {
+    use covenant_journal::{Journal, MemoryImage, Options};
+
+    use super::*;
+
+    #[test]
+    fn a_jump_of_the_clock_expires_nothing_and_a_grace_is_bounded() {
+        let opened = Journal::open_image(std::sync::Arc::new(MemoryImage::new()), Options::new("test"));
+        let mut store = Store::open(opened.unwrap().journal.feed());
+        store.next.time = unix_millis();
+        store.lose_up_to(100);
+        store.expire(u64::MAX);
+        assert_eq!(store.start(), 0);
+        store.retention.max_bytes = 10 * MARK_BYTES as u64;
+        store.give_grace(MAX_GRACE);
+        store.expire(unix_millis());
+        assert_eq!(store.start(), 85);
+        store.grace_until = Instant::now();
+        store.expire(unix_millis());
+        assert_eq!(store.start(), 90);
+    }
 }

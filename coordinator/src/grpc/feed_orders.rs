@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::{convert, orders, subscription};
 use crate::clock::unix_millis;
 use crate::driver::Driver;
-use crate::feed::{Consumer, Store};
+use crate::feed::{Consumer, MAX_GRACE, Store};
 use crate::refusal::{self, invalid};
 
 const MAX_IDS: usize = 1_000;
@@ -68,6 +68,9 @@ pub(super) fn operate(
                 before: &before,
                 after: &after,
             };
+            if matches!(change, Change::Position(_)) {
+                driver.feed.store.give_grace(MAX_GRACE);
+            }
             driver.change_consumer(name, change, Some(entry.encode()));
             if let Some((code, reason)) = ends {
                 let why = format!("by an operator's order the consumer {name} is {after}");

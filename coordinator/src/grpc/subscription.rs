@@ -13,6 +13,9 @@ use crate::driver::{Driver, Handle};
 use crate::feed::Store;
 use crate::refusal::{self, invalid};
 
+/// How long expiry waits for a reader that begins at the oldest event.
+const HEAD_START: std::time::Duration = std::time::Duration::from_secs(10);
+
 const MAX_FILTER_TYPES: usize = 64;
 const MAX_FILTER_TEXT_BYTES: usize = 256;
 
@@ -72,6 +75,9 @@ pub(super) fn open(
             driver.change_consumer(name, Change::Position(position), None);
         }
         driver.feed.subscribers.take_over(name, number, end);
+    }
+    if position > 0 && position == driver.feed.store.start() {
+        driver.feed.store.give_grace(HEAD_START);
     }
     let subscription = Subscription {
         handle,

@@ -79,6 +79,13 @@ async fn e6_a_consumer_is_warned_before_the_edge_and_told_what_it_missed() -> Re
         .exits(0, &format!("event consumer reset c --to 390 {ORDER}"))
         .await?;
     assert_eq!(Reader::open(&cluster).await?.up_to(400).await?[0].id, "T391/1");
+    // After a reset the feed keeps half as much again, so that the consumer has time to start.
+    for n in 401..=406 {
+        publish(&cluster, &format!("T{n}"), &[event("s", 10_000)]).await?;
+    }
+    cluster
+        .shows(0, "event consumer list", "consumers.0.missed=1")
+        .await?;
 
     cluster.coordinator.kill()?;
     let brief = cluster.coordinator.launch().clone();
@@ -86,7 +93,7 @@ async fn e6_a_consumer_is_warned_before_the_edge_and_told_what_it_missed() -> Re
         .coordinator
         .respawn_as(&brief.variable("COVENANT_EVENTS__RETENTION_MS", 1_000))?;
     cluster
-        .shows(0, "event consumer list", "consumers.0.missed=10")
+        .shows(0, "event consumer list", "consumers.0.missed=16")
         .await?;
     Ok(())
 }

@@ -26,6 +26,8 @@ def check(events: Sequence[Event]) -> None:
         _text(f"{at} the content type", event.content_type, 0, 128)
         if not event.content_type.isascii():
             raise ValueError(f"{at} the content type {event.content_type!r} is not ASCII")
+        if event.content_type.lstrip().lower().startswith("application/cloudevents"):
+            raise ValueError(f"{at} the content type is that of a whole CloudEvent; give the data without that envelope")
         if len(event.attributes) > MAX_ATTRIBUTES:
             raise ValueError(f"{at} it has {len(event.attributes)} attributes; give at most {MAX_ATTRIBUTES}")
         for name, value in event.attributes.items():
