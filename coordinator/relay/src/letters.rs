@@ -20,6 +20,7 @@ pub(crate) const POLL: Duration = Duration::from_millis(500);
 pub(crate) const MALFORMED: &str = "not a valid event: ";
 /// So many of the largest letters fit into one request.
 const LETTERS_PER_CALL: usize = 24;
+const STORE_BOUNDS: [&str; 3] = ["MAX_LETTERS", "MAX_LETTER_BYTES", "MAX_ALL_LETTER_BYTES"];
 
 pub(crate) struct Letters<'a> {
     feed: &'a Feed,
@@ -63,21 +64,42 @@ impl<'a> Letters<'a> {
         }
         self.list().await?;
         let mut items: Vec<_> = self.known.iter().map(item).collect();
-        delivery.send(&mut items, HashSet::new(), halt).await?;
+        let halt = halt.child_token();
+        tokio::select! {
+            sent = delivery.send(&mut items, HashSet::new(), &halt) => sent?,
+            never = self.halt_after_an_order(&halt) => match never {},
+        }
         let delivered = items.iter().filter(|item| item.state == State::Delivered);
         self.update(Vec::new(), delivered.map(|item| item.event.id.clone()).collect())
             .await?;
-        for item in items.iter().filter(|item| matches!(item.state, State::Dead(_))) {
-            let mut letter = letter(item);
-            // A full store has no room for a longer reason, but the state must change.
-            while !self.update(vec![letter.clone()], Vec::new()).await? && !letter.reason.is_empty() {
-                letter.reason.clear();
-            }
+        items.retain(|item| matches!(item.state, State::Dead(_)));
+        if !items.is_empty() {
+            // One that was dropped during its attempt must not come back.
+            self.list().await?;
+            let kept: HashSet<_> = self
+                .known
+                .iter()
+                .flat_map(|one| &one.event)
+                .map(|event| &event.id)
+                .collect();
+            items.retain(|item| kept.contains(&item.event.id));
+            self.store(&mut items).await?;
         }
-        if self.listed.is_none() {
+        if self.listed.is_none() || halt.is_cancelled() {
             self.list().await?;
         }
         Ok(())
+    }
+
+    /// An outage of the sink can last long, and an operator may drop a letter meanwhile.
+    async fn halt_after_an_order(&self, halt: &CancellationToken) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(POLL).await;
+            let listed = self.feed.dead_letters(&self.options.consumer, PATIENCE).await;
+            if listed.is_ok_and(|letters| letters != self.known) {
+                halt.cancel();
+            }
+        }
     }
 
     /// Marks the items that are letters already, and returns the subjects of all other letters.
@@ -131,8 +153,7 @@ impl<'a> Letters<'a> {
             delivered,
         };
         match self.feed.update_dead_letters(&request, PATIENCE).await {
-            Err(covenant_client::Error::Refused(refusal))
-                if matches!(refusal.kind, RefusalKind::ResourceExhausted { .. }) =>
+            Err(covenant_client::Error::Refused(refusal)) if matches!(&refusal.kind, RefusalKind::ResourceExhausted { bound, .. } if STORE_BOUNDS.contains(&&**bound)) =>
             {
                 return Ok(false);
             }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::{Arc, OnceLock};
 
 use covenant_proto::v1::CommittedEvent;
@@ -32,6 +32,15 @@ impl StdoutSink {
             return Err(
                 "stdout is closed or /dev/null, so the events would be lost; give a file or a pipe".into(),
             );
+        }
+        // A kill or a full disk may have left half a line, which would swallow the next event. Stdout itself is write-only.
+        let mut last = [b'\n'];
+        if kind.is_file() && kind.len() > 0 {
+            let read =
+                File::open("/proc/self/fd/1").and_then(|file| file.read_exact_at(&mut last, kind.len() - 1));
+            if read.is_err() || last != *b"\n" {
+                (&out).write_all(b"\n").map_err(unusable)?;
+            }
         }
         Ok(Self {
             out: Arc::new(out),

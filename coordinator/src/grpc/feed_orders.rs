@@ -128,7 +128,7 @@ fn letter_step(consumer: &Consumer, id: &str, order: &Order) -> Result<Step, Sta
         return Ok((
             Change::Removed(id.to_owned()),
             before,
-            "dropped, never delivered".to_owned(),
+            "dropped, with no further attempt".to_owned(),
         ));
     }
     if letter.state() == DeadLetterState::Waiting {

@@ -148,6 +148,19 @@ async fn a_dead_letter_holds_only_its_subject_until_it_is_delivered_or_dropped()
 }
 
 #[tokio::test]
+async fn a_letter_that_is_dropped_during_an_outage_is_tried_no_more() -> Result<()> {
+    let (cluster, hook) = start("aa", "T/1=422").await?;
+    let _relay = relay(&cluster, &hook, "")?;
+    is_at(&cluster, 2).await?;
+    hook.answer("T/1=503")?;
+    order(&cluster, "retry", "T/1").await?;
+    hook.requests(1, "status=503").await?;
+    order(&cluster, "drop", "T/1").await?;
+    hook.accepts("T/2").await?;
+    has_letters(&cluster, "relay", "").await
+}
+
+#[tokio::test]
 async fn with_a_full_store_the_relay_waits_serves_retries_and_loses_nothing() -> Result<()> {
     let (cluster, hook) = start("a", "T/1=422").await?;
     let mut ids = String::from("T/1");
@@ -255,10 +268,12 @@ async fn stdout_acknowledges_only_what_it_wrote_and_a_gap_ends_the_relay() -> Re
         .exits(6)
         .await?
         .says(&["Broken pipe"])?;
+    let file = cluster.directory().join("events.jsonl");
+    std::fs::write(&file, "{torn")?;
     let relay = run("").spawn()?;
     is_at(&cluster, 1).await?;
     drop(relay);
-    let written: Value = std::fs::read_to_string(cluster.directory().join("events.jsonl"))?.parse()?;
+    let written: Value = std::fs::read_to_string(file)?.replace("{torn\n", "").parse()?;
     written.has("id=T/1 source=/covenant type=TransferCompleted data.amount=7")?;
 
     for n in 0..10 {
