@@ -62,7 +62,14 @@ tests:
       - { series: 'covenant_consumer_oldest_timestamp_seconds{consumer="c"}', values: "0x20" }
       - { series: 'covenant_consumer_retention_used_ratio{consumer="c"}', values: "0 0.4 0.5" }
       - { series: 'covenant_consumer_dead_letters{consumer="c"}', values: "0 0 2" }
+      - { series: 'covenant_relay_oldest_unsent_age_seconds{instance="r"}', values: "0 900 901" }
     alert_rule_test:
+      - { alertname: CovenantRelayBehind, eval_time: 1m }
+      - alertname: CovenantRelayBehind
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: r }
+            exp_annotations: { summary: "r is sending events that are more than 15 minutes old" }
       - { alertname: CovenantConsumerBehind, eval_time: 15m }
       - alertname: CovenantConsumerBehind
         eval_time: 16m

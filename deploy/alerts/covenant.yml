@@ -100,6 +100,12 @@ groups:
         annotations:
           summary: "An event has waited for the consumer {{ $labels.consumer }} for more than 15 minutes"
 
+      - alert: CovenantRelayBehind
+        expr: covenant_relay_oldest_unsent_age_seconds > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is sending events that are more than 15 minutes old"
+
       - alert: CovenantEventsExpiring
         expr: covenant_consumer_retention_used_ratio >= 0.5
         labels: { severity: page }

@@ -3,7 +3,7 @@
 //! It gives the commands one by one, because the library's `send` does not tell whether an error came before the text
 //! (nothing was sent) or after it (unknown).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lettre::Address;
 use lettre::address::Envelope;
@@ -21,6 +21,9 @@ use crate::message::Message;
 
 const FORMS: &str = "give smtp://HOST:PORT (STARTTLS), smtps://HOST:PORT (TLS) or smtp+plain://HOST:PORT, without user or password";
 
+/// An older connection is not used again: a firewall may have dropped it in silence.
+const MAX_IDLE: Duration = Duration::from_secs(30);
+
 /// A mail server, and the open connections to it.
 pub struct Smtp {
     server: (String, u16),
@@ -29,7 +32,7 @@ pub struct Smtp {
     login: Option<Credentials>,
     from: Mailbox,
     timeout: Duration,
-    idle: Mutex<Vec<AsyncSmtpConnection>>,
+    idle: Mutex<Vec<(Instant, AsyncSmtpConnection)>>,
 }
 
 impl Smtp {
@@ -90,7 +93,7 @@ impl Smtp {
             .await?;
         self.step(Cause::Deferred, connection.command(Data)).await?;
         self.step(Cause::Unknown, connection.message(&text)).await?;
-        self.idle.lock().await.push(connection);
+        self.idle.lock().await.push((Instant::now(), connection));
         Ok(())
     }
 
@@ -100,13 +103,10 @@ impl Smtp {
         silence: Cause,
         answer: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Unsent> {
-        let late = |_| {
-            silence.with(format!(
-                "the mail server did not answer within {:?}",
-                self.timeout
-            ))
-        };
-        let answer = tokio::time::timeout(self.timeout, answer).await.map_err(late)?;
+        // Giving up after the text causes duplicates, so RFC 5321 (4.5.3.2.6) waits longest there.
+        let timeout = self.timeout * if matches!(silence, Cause::Unknown) { 5 } else { 1 };
+        let late = |_| silence.with(format!("the mail server did not answer within {timeout:?}"));
+        let answer = tokio::time::timeout(timeout, answer).await.map_err(late)?;
         answer.map_err(|error| match error.status().map(u16::from) {
             // "Closing the connection" and "log in first".
             Some(421 | 530) => Cause::Outage.with(error),
@@ -130,13 +130,15 @@ impl Smtp {
         };
         let idle = self.idle.lock().await.pop();
         // The server may have closed it meanwhile.
-        if let Some(mut connection) = idle
+        if let Some((since, mut connection)) = idle
+            && since.elapsed() < MAX_IDLE
             && connection.command(mail(&connection)).await.is_ok()
         {
             return Ok(connection);
         }
         let (hello, at_once) = (
-            ClientId::default(),
+            // Strict servers refuse the library's default, 127.0.0.1.
+            ClientId::Domain(self.from.email.domain().to_owned()),
             self.tls.clone().filter(|_| !self.is_starttls),
         );
         let mut connection = AsyncSmtpConnection::connect_tokio1(

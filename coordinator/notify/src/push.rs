@@ -19,8 +19,8 @@ pub(crate) async fn send(gateway: &Webhook, message: &Message<'_>) -> Result<(),
         Err(Undelivered::Refused(why) | Undelivered::Closed(why)) => (Cause::Refused, why, None),
     };
     let cause = match status {
-        // A proxy answers so after it has passed the request on.
-        Some(502 | 504) => Cause::Unknown,
+        // A proxy answers so after it has passed the request on, and a web application after it has acted.
+        Some(302 | 303 | 502 | 504) => Cause::Unknown,
         // Push services say these of one device's token, which must not stop the others. 404 may also be a wrong URL.
         Some(404) => Cause::Deferred,
         Some(410) => Cause::Refused,

@@ -131,7 +131,8 @@ impl<'a> Comparison<'a> {
         let kept = feed.get(READ_PATIENCE).await?;
         Ok(match (kept.expired, kept.oldest) {
             (0, _) => 0,
-            (_, None) => UnixMillis::MAX,
+            // Only age empties a feed.
+            (_, None) => unix_now().saturating_sub(kept.retention_ms),
             (_, oldest) => millis(oldest) + 1,
         })
     }
@@ -177,6 +178,10 @@ impl<'a> Comparison<'a> {
                         id,
                         format!("it committed without a {EVENT_TYPE} event"),
                     );
+                }
+                if time < kept_since && self.seen.len() < MAX_TRANSFERS {
+                    // Its event has expired, perhaps unread: its notifications are still due.
+                    self.seen.entry(id.clone()).or_insert((time, [false; 2]));
                 }
             }
             self.progress

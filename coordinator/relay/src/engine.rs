@@ -78,6 +78,9 @@ impl<S: Sink> Relay<'_, S> {
             return Ok(());
         };
         let subscription = batch.subscription;
+        if let Some(letters) = &mut self.letters {
+            letters.begin(subscription, batch.standing_by);
+        }
         let mut items = self.items(batch);
         let finished_before: Vec<_> = items.iter().map(Item::is_finished).collect();
         self.options.counters.lock().oldest_unsent = oldest_unfinished(&items);
@@ -88,7 +91,7 @@ impl<S: Sink> Relay<'_, S> {
             sleep(STOP_GRACE).await;
         };
         let settled = tokio::select! {
-            settled = self.settle(&mut items, subscription, &halt) => settled,
+            settled = self.settle(&mut items, &halt) => settled,
             never = cancel_after(source.lost(), &halt) => match never {},
             never = cancel_after(grace, &halt) => match never {},
         };
@@ -154,16 +157,10 @@ impl<S: Sink> Relay<'_, S> {
         items
     }
 
-    async fn settle(
-        &mut self,
-        items: &mut [Item],
-        subscription: u64,
-        halt: &CancellationToken,
-    ) -> Result<(), Error> {
+    async fn settle(&mut self, items: &mut [Item], halt: &CancellationToken) -> Result<(), Error> {
         let Some(letters) = &mut self.letters else {
             return self.delivery.send(items, HashSet::new(), halt).await;
         };
-        letters.begin(subscription);
         letters.serve(&self.delivery, halt).await?;
         let held = letters.mark(items);
         self.delivery.send(items, held, halt).await?;

@@ -1,6 +1,6 @@
 //! Stores a consumer's dead letters at the coordinator, and delivers those that an operator has released.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use covenant_client::{Feed, RefusalKind};
@@ -26,6 +26,7 @@ pub(crate) struct Letters<'a> {
     feed: &'a Feed,
     options: &'a Options,
     subscription: u64,
+    standing_by: bool,
     known: Vec<DeadLetter>,
     /// When `known` was read; `None` if it may have changed since.
     listed: Option<Instant>,
@@ -38,13 +39,15 @@ impl<'a> Letters<'a> {
             feed,
             options,
             subscription: 0,
+            standing_by: false,
             known: Vec::new(),
             listed: None,
         })
     }
 
     /// Notes the subscription of a batch. Without one, or before it, another process may have stored letters.
-    pub(crate) fn begin(&mut self, subscription: u64) {
+    pub(crate) fn begin(&mut self, subscription: u64, standing_by: bool) {
+        self.standing_by = standing_by;
         if subscription == 0 || subscription != self.subscription {
             (self.subscription, self.listed) = (subscription, None);
         }
@@ -56,9 +59,10 @@ impl<'a> Letters<'a> {
         delivery: &Delivery<'_, impl Sink>,
         halt: &CancellationToken,
     ) -> Result<(), Error> {
-        if self
-            .listed
-            .is_some_and(|at| self.known.is_empty() || at.elapsed() < POLL)
+        if self.standing_by
+            || self
+                .listed
+                .is_some_and(|at| self.known.is_empty() || at.elapsed() < POLL)
         {
             return Ok(());
         }
@@ -105,10 +109,16 @@ impl<'a> Letters<'a> {
     /// Marks the items that are letters already, and returns the subjects of all other letters.
     pub(crate) fn mark(&self, items: &mut [Item]) -> HashSet<String> {
         let known = self.known.iter().flat_map(|letter| &letter.event);
-        let ids: HashSet<_> = known.clone().map(|event| &event.id).collect();
+        let ids: HashMap<_, _> = known.clone().map(|one| (&one.id, &one.event)).collect();
         let mut marked = HashSet::new();
-        for item in items.iter_mut().filter(|item| ids.contains(&item.event.id)) {
-            item.state = State::Stored;
+        for item in items.iter_mut().filter(|item| ids.contains_key(&item.event.id)) {
+            if *ids[&item.event.id] == item.event.event {
+                item.state = State::Stored;
+            } else if !matches!(item.state, State::Dead(_)) {
+                // A service may emit a corrected event under the id of the one that was refused.
+                item.state =
+                    State::Dead("it came again with other content, which replaced the earlier one".into());
+            }
             marked.insert(&item.event.id);
         }
         let others = known.filter(|event| !marked.contains(&event.id));

@@ -44,6 +44,8 @@ impl From<covenant_client::Error> for Error {
 /// Events that were read together.
 #[derive(Clone, Default, Debug)]
 pub struct Batch {
+    /// Another relay reads this source, and serves its dead letters too.
+    pub standing_by: bool,
     /// In order within each subject. The source bounds their number.
     pub events: Vec<CommittedEvent>,
     /// Indexes of `events` that only stand in for something that is no valid event, each with the reason. They become

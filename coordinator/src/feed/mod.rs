@@ -181,6 +181,7 @@ impl Feed {
         let oldest = store.mark(expired);
         v1::GetFeedResponse {
             expired,
+            retention_ms: store.retention.retention_ms,
             newest,
             bytes: oldest.map_or(0, |mark| store.bytes_from(mark)),
             oldest: oldest.map(|mark| timestamp(mark.time)),

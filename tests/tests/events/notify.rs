@@ -278,6 +278,17 @@ async fn reconcile_finds_missing_double_and_uncommitted_ones_but_does_not_judge_
 }
 
 #[tokio::test]
+async fn reconcile_misses_the_notifications_of_an_event_that_expired_unread() -> Result<()> {
+    let bank = Bank::start(Plan::new()?.set("events.retention_ms", 1_000), None).await?;
+    drop(bank.notify("").await?);
+    bank.pay("T", "alice").await?;
+    bank.cluster.shows(0, "event tail", "events=[]").await?;
+    bank.finds(NOW, "NOTIFICATION_MISSING:T NOTIFICATION_MISSING:T")
+        .await
+        .map(drop)
+}
+
+#[tokio::test]
 async fn the_commands_of_the_manual_work() -> Result<()> {
     let bank = Bank::start(Plan::new()?, None).await?;
     let manual = std::fs::read_to_string(repository().join("coordinator/notify/README.md"))?

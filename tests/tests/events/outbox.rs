@@ -95,7 +95,7 @@ impl Shop {
 
     fn command(&self, flags: &str) -> Cmd {
         self.cluster.covenant(&format!(
-            "relay --metrics-listen 127.0.0.1:0 {} {flags}",
+            "relay --consumer relay --metrics-listen 127.0.0.1:0 {} {flags}",
             self.from
         ))
     }

@@ -194,6 +194,43 @@ async fn without_a_coordinator_a_refused_event_stays_in_the_outbox_and_holds_its
 }
 
 #[tokio::test]
+async fn a_corrected_event_replaces_its_letter_and_a_standby_delivers_none() -> Result<()> {
+    let (cluster, hook) = start("", "T/1=422").await?;
+    let mut db = rusqlite::Connection::open(hook.directory.path().join("shop.db"))?;
+    covenant_outbox::sqlite::create_tables(&db)?;
+    let nameless = relay(&cluster, &hook, "--from sqlite:shop.db")?
+        .finished(PATIENCE)
+        .await?;
+    nameless.exits(2)?.says(&["needs --consumer"])?;
+    let flags = "--from sqlite:shop.db --consumer relay";
+    let active = relay(&cluster, &hook, flags)?;
+    for data in ["x", "xx"] {
+        let sale = db.transaction()?;
+        covenant_outbox::sqlite::emit(&sale, "T", &[event("a", data.len())])?;
+        sale.commit()?;
+        cluster
+            .shows(0, "event dead list", &format!("letters.0.data={data}"))
+            .await?;
+        let rows = || {
+            db.query_row("SELECT count(*) FROM covenant_outbox", [], |row| {
+                row.get::<_, i64>(0)
+            })
+        };
+        eventually(async || (rows()? == 0).then_some(()).context("the row is there")).await?;
+    }
+    active.pause()?;
+    hook.answer("")?;
+    order(&cluster, "retry", "T/1").await?;
+    let mut standby = relay(&cluster, &hook, flags)?;
+    standby.says(&["standing by"]).await?;
+    standby.terminate()?;
+    standby.finished(PATIENCE).await?.exits(0)?;
+    has_letters(&cluster, "relay", "T/1=Retry").await?;
+    active.go_on()?;
+    hook.accepts("T/1").await
+}
+
+#[tokio::test]
 async fn a_crash_at_any_point_repeats_only_what_was_not_acknowledged() -> Result<()> {
     for (point, id, accepted) in [
         ("e.event.read", "T/1", "T/1"),

@@ -20,8 +20,8 @@ Each event is delivered at least once, in order within its subject. One that the
 `covenant event dead --help`. The relay waits for a source or receiver that is down. When it runs it prints one line on stdout
 (with --to - on stderr): {\"ready\":true,...}. SIGTERM and SIGINT stop it.
 
-Exit codes: 0 stopped; 2 a wrong argument; 6 a newer relay took the consumer's name, the next events have expired, or stdout was
-closed; 70 the next events are damaged.
+Exit codes: 0 stopped; 2 a wrong argument; 6 a newer relay took the consumer's name, the next events have expired or are damaged,
+or stdout was closed.
 
 Examples:
   covenant relay --consumer warehouse --to kafka://localhost:9092/transfers
@@ -89,6 +89,15 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         _ if filter != EventFilter::default() => Err(misconfigured(
             "--type and --subject-prefix only work on the feed; an outbox is published whole",
         )),
+        // Two relays with one name would deliver each other's dead letters.
+        from if (is_postgres || from.starts_with("sqlite:"))
+            && args.shared.consumer.is_none()
+            && !args.no_coordinator =>
+        {
+            Err(misconfigured(
+                "an outbox needs --consumer NAME for its dead letters; give a name that no other outbox or reader of the feed has",
+            ))
+        }
         url if is_postgres => match &args.slot {
             Some(slot) => publish(SlotSource::new(url, slot).map_err(bad)?, consumer, &args).await,
             None => publish(QueueSource::postgres(url).map_err(bad)?, consumer, &args).await,

@@ -81,22 +81,22 @@ impl QueueSource {
     }
 
     /// The oldest rows that were not passed over, each with whether it is unlocked. None while standing by.
-    async fn read(&mut self) -> Result<Vec<(i64, Entry, bool)>, Error> {
+    async fn read(&mut self) -> Result<Option<Vec<(i64, Entry, bool)>>, Error> {
         let passed: Vec<i64> = self.passed.iter().map(|(seq, _)| *seq).collect();
         let (rows, bytes) = (BATCH_EVENTS as i64, MAX_EVENTS_BYTES as i64 + 1);
         match &mut self.table {
             Table::Postgres(session) => {
                 if !session.lock("'covenant_outbox'::regclass::oid::int4").await? {
-                    return Ok(Vec::new());
+                    return Ok(None);
                 }
                 let rows = session.query(READ_POSTGRES, &[&passed, &rows, &bytes]).await?;
                 let read = rows.iter().map(|row| {
                     let seq = row.get(0);
                     (seq, entry(seq, row.get(1), row.get(2), row.get(3)), row.get(4))
                 });
-                Ok(read.collect())
+                Ok(Some(read.collect()))
             }
-            Table::Sqlite(database) if !database.lock()? => Ok(Vec::new()),
+            Table::Sqlite(database) if !database.lock()? => Ok(None),
             Table::Sqlite(database) => {
                 let read = |row: &rusqlite::Row| {
                     let (seq, id, time_ms, raw): (_, Vec<u8>, _, Vec<u8>) = row.try_into()?;
@@ -110,6 +110,7 @@ impl QueueSource {
                 database
                     .with(move |db| db.prepare_cached(READ_SQLITE)?.query_map(values, read)?.collect())
                     .await
+                    .map(Some)
             }
         }
     }
@@ -163,11 +164,15 @@ impl Source for QueueSource {
             }
         }
         let rows = self.read().await?;
+        let mut batch = Batch {
+            standing_by: rows.is_none(),
+            ..Batch::default()
+        };
+        let rows = rows.unwrap_or_default();
         self.measure().await?;
         self.at_end = rows.len() < BATCH_EVENTS || self.passed.len() >= MAX_PASSED_ROWS;
         self.batch.clear();
         let mut waiting: HashSet<_> = self.passed.iter().map(|(_, subject)| subject.clone()).collect();
-        let mut batch = Batch::default();
         for (seq, entry, is_unlocked) in rows {
             let subject = entry
                 .event

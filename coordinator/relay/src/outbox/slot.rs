@@ -16,6 +16,8 @@ use crate::{Batch, Error, Metrics, Source};
 
 /// With `covenant_` before it, the name must fit an identifier.
 const MAX_SLOT_BYTES: usize = 54;
+/// Many, because behind a branch in doubt every read decodes all retained WAL again.
+const PEEK_ROWS: usize = 8_192;
 /// PostgreSQL counts time from the year 2000.
 const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
 
@@ -145,7 +147,7 @@ impl SlotSource {
         let began = Instant::now();
         let rows = self
             .session
-            .query(PEEK, &[&self.slot, &end, &(BATCH_EVENTS as i32)])
+            .query(PEEK, &[&self.slot, &end, &(PEEK_ROWS as i32)])
             .await?;
         let prefix = format!("covenant/{}\0", self.slot);
         let mut committed = UNIX_EPOCH;
@@ -155,7 +157,7 @@ impl SlotSource {
         self.pending = entries.collect();
         self.read_to = rows.last().map(|row| row.get(0));
         self.pause = Duration::ZERO;
-        if rows.len() < BATCH_EVENTS {
+        if rows.len() < PEEK_ROWS {
             // All was read, so the slot also moves over the WAL of other tables and databases.
             self.read_to = self.read_to.max(Some(end));
             // Reads get slow behind a branch in doubt, and should not occupy a core of the server.
@@ -209,6 +211,7 @@ impl Source for SlotSource {
         }
         let mut batch = Batch::default();
         if !self.session.lock(&format!("hashtext('{}')", self.slot)).await? {
+            batch.standing_by = true;
             return Ok(batch);
         }
         if !self.is_set_up {

@@ -99,7 +99,10 @@ def once(tx: Connection, consumer: str, event_id: str, time: datetime, effect: C
 
 
 def prune(db: Connection, consumer: str, before: datetime) -> int:
-    """Forgets a consumer's events from before a time, and returns how many. `once` refuses such events from now on."""
+    """Forgets a consumer's events from before a time, and returns how many. `once` refuses such events from now on.
+
+    On PostgreSQL, use a connection in autocommit mode: inside a transaction it holds up every `once` until the commit.
+    """
     values = _printable("the consumer", consumer), _millis(before)
     if before > datetime.now(timezone.utc):
         raise ValueError(f"the horizon {before} is in the future; give a time in the past")
