@@ -21,6 +21,7 @@ use super::logs;
 use super::recording::{NODES, Recording};
 use super::shim::{Fdatasync, Shim};
 use crate::Transfer;
+use crate::expect::Fields;
 use crate::report::{Format, counted, progress};
 
 /// What is recorded and how much of it is checked.
@@ -209,7 +210,19 @@ async fn start(recording: &Recording, point: &Point) -> Result<(Disk, Vec<Event>
     let callers = recording.told_by(point.event);
     let mut cluster = plan.start().await?;
     cluster.quiet(end_timeout()).await.context("after the start")?;
-    cluster.check(callers).await?;
+    let all = cluster.check(callers).await?.transactions;
+    let committed = all
+        .iter()
+        .filter(|one| one.outcome() == covenant_proto::v1::Outcome::Committed);
+    let mut expected = Vec::from_iter(committed.map(|one| format!("{}/1", one.transaction_id)));
+    let feed = cluster.json(0, "event tail --from oldest").await?;
+    let mut events = feed.column("events", "id")?;
+    expected.sort();
+    events.sort();
+    ensure!(
+        events == expected,
+        "E4: the feed has {events:?}, not {expected:?}"
+    );
     cluster.commits(&Transfer::new("after the cut", 1)).await?;
     cluster.check(callers).await?;
     cluster.stop().await?;

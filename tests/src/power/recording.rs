@@ -107,7 +107,10 @@ async fn drive(cluster: &mut Cluster, shim: &Shim, load: &Options) -> Result<Vec
                 return anyhow::Ok(answers);
             }
             let transfer = transfer(number, &mut dice);
-            let outcome = client.execute(&transfer.transaction(), PATIENCE).await?;
+            let events = [crate::relay::event("s", 20)];
+            let outcome = client
+                .execute_with_events(&transfer.transaction(), &events, PATIENCE)
+                .await?;
             answers.push((now_ns(), transfer.caller(Told::from(&outcome))));
         }
     }));

@@ -19,9 +19,9 @@ const LEDGERS: [(&str, u32, u32, u32); 3] = [
     ("postgres", 2, 1, 1022),
 ];
 
-fn unpack() -> Result<TempDir> {
+fn unpack(name: &str) -> Result<TempDir> {
     let directory = scratch()?;
-    let fixture = repository().join("tests/fixtures/78e7338.tar.gz");
+    let fixture = repository().join(format!("tests/fixtures/{name}.tar.gz"));
     program("tar xf").arg(fixture).dir(&directory).output()?;
     Ok(directory)
 }
@@ -36,13 +36,20 @@ async fn the_stores_of_the_release_continue_long_after_retention() -> Result<()>
     continue_after(20 * 365 * 24).await
 }
 
-async fn continue_after(hours: i64) -> Result<()> {
-    let fixture = unpack()?;
+/// The fixture's coordinator, with its clock so many hours after the fixture was written; and that time.
+fn coordinator_after(fixture: &TempDir, hours: i64) -> Result<(Launch, i64)> {
     let path = |name: &str| fixture.path().join(name);
     let then = read_to_string(path("written_ms"))?.trim().parse::<i64>()? + hours * 3_600_000;
     let clock = Clock::new(&clock::build(fixture.path())?, &path("clock"))?;
     clock.step(then - jiff::Timestamp::now().as_millisecond())?;
     let coordinator = clock.governs(Launch::coordinator(&path("coordinator"))?);
+    Ok((coordinator, then))
+}
+
+async fn continue_after(hours: i64) -> Result<()> {
+    let fixture = unpack("78e7338")?;
+    let path = |name: &str| fixture.path().join(name);
+    let (coordinator, then) = coordinator_after(&fixture, hours)?;
     // A server of its own, because the names of prepared transactions are unique on a server.
     let postgres = Postgres::new(&["max_prepared_transactions=64"])?;
     let database = postgres.server.url("postgres");
@@ -101,7 +108,7 @@ async fn continue_after(hours: i64) -> Result<()> {
 
 #[test]
 fn every_call_field_and_enum_value_of_the_release_is_unchanged() -> Result<()> {
-    let released = wire_items(&read(unpack()?.path().join("descriptors.bin"))?)?;
+    let released = wire_items(&read(unpack("78e7338")?.path().join("descriptors.bin"))?)?;
     let today = wire_items(covenant_proto::FILE_DESCRIPTOR_SET)?;
     ensure!(released.len() > 500, "{released:?}");
     let lost: Vec<_> = released.difference(&today).collect();
@@ -141,4 +148,28 @@ fn type_items(scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptor
         items.extend(values.map(|value| format!("{scope}.{} {value:?}", one.name())));
     }
     items
+}
+
+/// Eight transfers T1 to T8 with `--event`, of which the last are only in the log; `shop` read six and has a dead letter.
+#[tokio::test]
+async fn a_coordinator_of_format_2_has_its_events_positions_and_dead_letters() -> Result<()> {
+    let fixture = unpack("format-2")?;
+    let coordinator = coordinator_after(&fixture, 1)?.0.start().await?;
+    let events = coordinator.json(0, "event tail").await?;
+    assert_eq!(
+        events.column("events", "id")?.join(" "),
+        "T1/1 T2/1 T3/1 T4/1 T5/1 T6/1 T7/1 T8/1"
+    );
+    let consumers = coordinator.json(0, "event consumer list").await?;
+    consumers.has("consumers.0.name=shop consumers.0.position=6")?;
+    let letters = coordinator.json(0, "event dead list").await?;
+    letters.has("letters.0.id=T2/1 letters.0.state=DEAD letters.0.subject=a/x")?;
+    let repeat = "transfer --from a/x --to a/y --amount 1 --id T1";
+    coordinator.exits(0, &format!("{repeat} --event")).await?;
+    coordinator.exits(1, repeat).await?.says(&["OTHER_CONTENT"])?;
+
+    let sent = covenant("notification list").dir(&fixture).json(0).await?;
+    assert_eq!(sent.list("notifications")?.len(), 12);
+    let relay = covenant("relay --from sqlite:shop.db --to - --no-coordinator").dir(&fixture);
+    contains(&relay.spawn()?.first_line(PATIENCE).await?, &["sale-7/1"])
 }

@@ -62,7 +62,7 @@ pub(crate) struct Args {
     /// That user's password. Default: the variable COVENANT_SMTP_PASSWORD.
     #[arg(long, value_name = "FILE", requires = "smtp_user")]
     smtp_password_file: Option<PathBuf>,
-    /// The longest wait for an answer of the mail server.
+    /// The longest wait for an answer of the mail server; five times that after the text of a mail.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse::duration)]
     smtp_timeout: Duration,
     /// The http or https URL of the push gateway.

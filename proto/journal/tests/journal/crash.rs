@@ -88,7 +88,12 @@ fn run((told, inner): (u64, MemoryImage), rounds: u64, appends: u64, items: u64)
         let (lsn, end) = (journal.durable_lsn(), opened.archive.end());
         let mut work = up_to(lsn, fold(1..=lsn), (end..end + items).map(item).collect());
         work.archive_drop_before = round * items / 2;
-        journal.checkpoint(work).unwrap();
+        // The feed gets one item for each record that leaves the log.
+        let feed = covenant_journal::FeedUpdate {
+            items: (journal.feed().end()..lsn).map(item).collect(),
+            drop_before: lsn / 2,
+        };
+        journal.checkpoint_with_feed(work, feed).unwrap();
         append(3);
         assert_eq!(checkpoint_done(&journal), lsn);
     }
@@ -101,6 +106,9 @@ fn is_whole((told, image): (u64, MemoryImage)) {
     let opened = store.open();
     assert_eq!(opened.lost_tail, None, "a crash loses nothing that was forced");
     let last = opened.journal.durable_lsn().max(told);
+    let folded = opened.replay.checkpoint_lsn();
+    let feed = opened.journal.feed().scan(0).map(Result::unwrap);
+    assert!(feed.eq((folded / 2..folded).map(|index| (index, item(index)))));
     assert_eq!(numbers(opened.replay), Vec::from_iter(1..=last));
     let (start, end) = (opened.archive.start(), opened.archive.end());
     let kept = opened.archive.scan(0).map(Result::unwrap);
@@ -111,6 +119,7 @@ fn is_whole((told, image): (u64, MemoryImage)) {
     let slices = store.stored(Space::Checkpoint);
     assert_eq!(slices.first().map(number), slices.last().map(number));
     assert!(store.stored(Space::Archive).last().map(number) < Some(end));
+    assert!(store.stored(Space::Feed).last().map(number) < Some(folded));
 }
 
 #[test]
