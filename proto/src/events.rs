@@ -13,8 +13,8 @@ pub const MAX_ATTRIBUTES: usize = 16;
 /// The longest id of a committed event, in bytes.
 pub const MAX_EVENT_ID_BYTES: usize = 160;
 
-/// CloudEvents gives these names a meaning of its own.
-const RESERVED: &str = "id source specversion type subject time data datacontenttype";
+/// A relay sets these attributes of CloudEvents itself.
+const RESERVED: &str = "id source specversion type subject time data datacontenttype covenantparticipant";
 
 const ENVELOPE: &str = "application/cloudevents";
 

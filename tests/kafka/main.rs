@@ -24,7 +24,7 @@ fn relay(cluster: &Cluster, broker: &Broker, flags: &str) -> Result<Process> {
         "batch.size=8000\nreconnect.backoff.max.ms=500",
     )?;
     let line = format!(
-        "relay --to kafka://{}/events --kafka-properties client --retry-budget 1ms {flags}",
+        "relay --consumer relay --to kafka://{}/events --kafka-properties client --retry-budget 1ms {flags}",
         broker.address
     );
     cluster.covenant(&line).dir(cluster.directory()).spawn()

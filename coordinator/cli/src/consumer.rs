@@ -27,8 +27,8 @@ const STOP_WAIT: Duration = Duration::from_secs(25);
 /// Options of every process that consumes events.
 #[derive(clap::Args)]
 pub(crate) struct ConsumerArgs {
-    /// The name under which its position and dead letters are kept; each destination needs its own. Default: the name of
-    /// the command.
+    /// The name under which its position and dead letters are kept; each destination needs its own. A relay requires it;
+    /// for `covenant notify` it is notify by default.
     #[arg(long, value_name = "NAME", value_parser = consumer_name)]
     pub(crate) consumer: Option<String>,
     #[command(flatten)]

@@ -49,6 +49,16 @@ pub(crate) async fn at(endpoint: &str) -> ServerKind {
     ServerKind::Other
 }
 
+async fn lacks_feed(endpoint: &str) -> bool {
+    let asked = async {
+        Client::new(endpoint)?
+            .feed()
+            .get(Duration::from_millis(PATIENCE_MS))
+            .await
+    };
+    matches!(asked.await, Err(Error::WrongServer { .. }))
+}
+
 /// A refusal is Covenant's own, and so an answer of that kind of server.
 fn is_answer<T>(answer: &Result<T, Error>) -> bool {
     matches!(answer, Ok(_) | Err(Error::Refused(_)))
@@ -70,6 +80,9 @@ pub(crate) async fn named(mut failure: Failure) -> Failure {
         ServerKind::Ledger => "give the coordinator's with --endpoint http://HOST:PORT",
         ServerKind::Coordinator if is_given("--participant-endpoint") => {
             "give the participant's with --participant-endpoint http://HOST:PORT"
+        }
+        ServerKind::Coordinator if lacks_feed(&endpoint).await => {
+            "it is too old for events, so upgrade it; or if a ledger is meant, give --ledger http://HOST:PORT"
         }
         ServerKind::Coordinator => "give the ledger's with --ledger http://HOST:PORT",
         ServerKind::Other => "correct --endpoint (a coordinator's) or --ledger (a ledger's)",

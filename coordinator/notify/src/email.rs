@@ -92,7 +92,11 @@ impl Smtp {
         self.step(Cause::Deferred, connection.command(Rcpt::new(to, Vec::new())))
             .await?;
         self.step(Cause::Deferred, connection.command(Data)).await?;
-        self.step(Cause::Unknown, connection.message(&text)).await?;
+        let code = self.step(Cause::Unknown, connection.message(&text)).await?.code();
+        // The library takes 3xx for success, too.
+        if u16::from(code) / 100 != 2 {
+            return Err(Cause::Unknown.with(format!("the mail server answered {code} to the text")));
+        }
         self.idle.lock().await.push((Instant::now(), connection));
         Ok(())
     }

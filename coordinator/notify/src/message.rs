@@ -36,6 +36,9 @@ impl Received {
                 "give an amount above 0 and a currency of three capitals, not {amount} {currency:?}"
             ));
         }
+        if transfer.from != event.subject {
+            return Err("the subject differs from `from`; give the account that pays as both".into());
+        }
         Ok(Self {
             id: committed.id.clone(),
             time: committed

@@ -155,7 +155,12 @@ impl<'a, S: Sink> Delivery<'a, S> {
             }
             let before = self.options.counters.lock().failing.replace(why.clone());
             if before.as_ref() != Some(&why) {
-                tracing::warn!(event = item.event.id, why, "not delivered; trying again");
+                tracing::warn!(
+                    event = item.event.id,
+                    why,
+                    retry_after = after.map(|pause| pause.as_secs()),
+                    "not delivered; trying again"
+                );
             }
             let pause = backoff.pause() + after.unwrap_or_default().min(MAX_RETRY_AFTER);
             halt.run_until_cancelled(sleep(pause)).await;

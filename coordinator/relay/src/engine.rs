@@ -42,6 +42,7 @@ pub async fn run(
         while !stopped.is_cancelled() {
             match relay.round(&mut source).await {
                 Ok(()) => backoff = Backoff::default(),
+                Err(Error::Again(why)) if why.starts_with("CONSUMER_RESET") => tracing::info!("{why}"),
                 Err(Error::Again(why)) => {
                     relay.report_stall(Some(why));
                     stopped.run_until_cancelled(sleep(backoff.pause())).await;

@@ -145,6 +145,10 @@ impl<'a> Letters<'a> {
 
     async fn list(&mut self) -> Result<(), Error> {
         self.known = self.feed.dead_letters(&self.options.consumer, PATIENCE).await?;
+        // If an outbox and a reader of the feed were given one name, neither may send the other's letters to its own sink.
+        let is_of_feed = |letter: &DeadLetter| letter.event.as_ref().is_some_and(|event| event.position > 0);
+        self.known
+            .retain(|letter| is_of_feed(letter) == (self.subscription > 0));
         self.listed = Some(Instant::now());
         self.options.counters.lock().dead_letters = self.known.len();
         Ok(())

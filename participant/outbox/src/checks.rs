@@ -11,12 +11,12 @@ use crate::{Error, Event, Taken};
 pub const MAX_NAME_BYTES: usize = 128;
 
 fn printable(what: &str, text: &str, most: usize) -> Result<(), Error> {
-    if (1..=most).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if (1..=most).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return Ok(());
     }
     let shown: String = text.chars().take(most).collect();
     Err(Error::Invalid(format!(
-        "{what} is {shown:?} ({} bytes); give 1 to {most} printable ASCII characters without space",
+        "{what} is {shown:?} ({} bytes); give 1 to {most} printable ASCII characters",
         text.len()
     )))
 }

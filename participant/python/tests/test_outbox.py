@@ -55,7 +55,7 @@ def test_events_keep_their_ids_and_share_the_callers_transaction(db: Any, tmp_pa
 
 def test_arguments_out_of_bounds_are_named(db: Any) -> None:
     for business_id, events, said in [
-        ("a b", [SOLD], "business id"),
+        ("a\nb", [SOLD], "business id"),
         ("A", [SOLD] * 65, "65 events"),
         ("A", [Event(data=bytes(16_384))], "at most 16384"),
         ("A", [SOLD, Event(type="é" * 65)], "event 2: the type has 130 bytes"),

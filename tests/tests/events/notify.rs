@@ -289,6 +289,18 @@ async fn reconcile_misses_the_notifications_of_an_event_that_expired_unread() ->
 }
 
 #[tokio::test]
+async fn any_transaction_id_is_notified_and_nobody_hears_of_another_payer() -> Result<()> {
+    let bank = Bank::start(Plan::new()?, None).await?;
+    let _notify = bank.notify("").await?;
+    bank.pay(&String::from_iter(' '..='~'), "alice").await?;
+    let mut other = completed("alice", "b", 1);
+    other.data = completed("carol", "b", 1).data;
+    bank.publish("T", &[other]).await?;
+    covenant_tests::relay::has_letters(&bank.cluster, "notify", "T/1=Dead").await?;
+    eventually(async || (bank.received()? == [1, 1]).then_some(()).context("not one each")).await
+}
+
+#[tokio::test]
 async fn the_commands_of_the_manual_work() -> Result<()> {
     let bank = Bank::start(Plan::new()?, None).await?;
     let manual = std::fs::read_to_string(repository().join("coordinator/notify/README.md"))?

@@ -15,7 +15,7 @@ async fn start(subjects: &str, answers: &str) -> Result<(Cluster, Webhook)> {
 
 fn relay(cluster: &Cluster, hook: &Webhook, flags: &str) -> Result<Process> {
     let relay = cluster.covenant(&format!(
-        "relay --to {} --metrics-listen 127.0.0.1:0 {flags}",
+        "relay --consumer relay --to {} --metrics-listen 127.0.0.1:0 {flags}",
         hook.url
     ));
     relay
@@ -198,12 +198,10 @@ async fn a_corrected_event_replaces_its_letter_and_a_standby_delivers_none() -> 
     let (cluster, hook) = start("", "T/1=422").await?;
     let mut db = rusqlite::Connection::open(hook.directory.path().join("shop.db"))?;
     covenant_outbox::sqlite::create_tables(&db)?;
-    let nameless = relay(&cluster, &hook, "--from sqlite:shop.db")?
-        .finished(PATIENCE)
-        .await?;
+    let nameless = cluster.covenant("relay --to -").await?;
     nameless.exits(2)?.says(&["needs --consumer"])?;
-    let flags = "--from sqlite:shop.db --consumer relay";
-    let active = relay(&cluster, &hook, flags)?;
+    let flags = "--from sqlite:shop.db";
+    let mut active = relay(&cluster, &hook, flags)?;
     for data in ["x", "xx"] {
         let sale = db.transaction()?;
         covenant_outbox::sqlite::emit(&sale, "T", &[event("a", data.len())])?;
@@ -226,8 +224,18 @@ async fn a_corrected_event_replaces_its_letter_and_a_standby_delivers_none() -> 
     standby.terminate()?;
     standby.finished(PATIENCE).await?.exits(0)?;
     has_letters(&cluster, "relay", "T/1=Retry").await?;
+    // Nor does a reader of the feed that was given the same name.
+    let _feed = relay(&cluster, &hook, "")?;
+    publish(&cluster, "U", &[event("a", 0)]).await?;
+    hook.accepts("U/1").await?;
     active.go_on()?;
-    hook.accepts("T/1").await
+    hook.accepts("U/1 T/1").await?;
+
+    shell("cp shop.db new; mv new shop.db")
+        .dir(&hook.directory)
+        .exits(0)
+        .await?;
+    active.finished(PATIENCE).await?.exits(6)?.says(&["was replaced"])
 }
 
 #[tokio::test]
@@ -349,7 +357,8 @@ async fn a_wrong_argument_is_explained_without_showing_a_secret() -> Result<()> 
         ("- --crash-at e.mail.accepted", "", "e.event.read"),
     ] {
         std::fs::write(directory.path().join("f"), file)?;
-        let line = format!("relay --endpoint http://HOST --to {to}").replace("HOST", &unused.to_string());
+        let line = format!("relay --consumer relay --endpoint http://HOST --to {to}")
+            .replace("HOST", &unused.to_string());
         let ran = covenant(line).dir(&directory).exits(2).await?;
         ensure!(
             ran.stderr.contains(said) && !ran.stderr.contains("hunter2"),

@@ -73,7 +73,10 @@ fn copies(receiver: &Receiver) -> Result<BTreeMap<i64, Vec<String>>> {
 }
 
 fn relay(bank: &Bank, webhook: &Receiver, flags: &str) -> Result<Process> {
-    let line = format!("relay --to http://{} --on-dead continue {flags}", webhook.address);
+    let line = format!(
+        "relay --consumer relay --to http://{} --on-dead continue {flags}",
+        webhook.address
+    );
     bank.cluster
         .covenant(&line)
         .env("COVENANT_WEBHOOK_SECRET", "A".repeat(32))

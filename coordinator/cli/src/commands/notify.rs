@@ -139,9 +139,9 @@ fn senders(args: &Args) -> Result<Vec<Sender>, Failure> {
             &args.smtp_password_file,
             "COVENANT_SMTP_PASSWORD",
         )?;
-        if args.smtp_user.is_some() && password.is_none() {
+        if args.smtp_user.is_some() && password.as_ref().is_none_or(String::is_empty) {
             return Err(misconfigured(
-                "--smtp-user needs --smtp-password-file or COVENANT_SMTP_PASSWORD",
+                "--smtp-user needs a password in --smtp-password-file or COVENANT_SMTP_PASSWORD",
             ));
         }
         let login = args.smtp_user.clone().zip(password);

@@ -10,7 +10,7 @@ use crate::participant_client;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-It may run at any time, also under load, and changes nothing; schedule it. Each difference comes with the commands that settle
+It may run at any time, also under load, and changes nothing; schedule it. Each difference in the books comes with the commands that settle
 it, and is gone once they have run: a correction is a transfer whose id follows from the difference, so it is made only once.
 Correct under no other id: nobody could see that it is done, and it would be done again. Whatever commits under that id settles it;
 only --since checks its amount.

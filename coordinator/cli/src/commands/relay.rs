@@ -68,6 +68,12 @@ fn uri(text: &str) -> Result<String, &'static str> {
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    // With a default name, a second destination would skip what the first has read, and take its dead letters.
+    if args.shared.consumer.is_none() && !args.no_coordinator {
+        return Err(misconfigured(
+            "a relay needs --consumer NAME; give each source and destination a name of its own",
+        ));
+    }
     let mut consumer = args.shared.start("relay", ConsumerPoint::RELAY)?;
     if args.no_coordinator {
         consumer.options.dead_letters = None;
@@ -89,15 +95,6 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         _ if filter != EventFilter::default() => Err(misconfigured(
             "--type and --subject-prefix only work on the feed; an outbox is published whole",
         )),
-        // Two relays with one name would deliver each other's dead letters.
-        from if (is_postgres || from.starts_with("sqlite:"))
-            && args.shared.consumer.is_none()
-            && !args.no_coordinator =>
-        {
-            Err(misconfigured(
-                "an outbox needs --consumer NAME for its dead letters; give a name that no other outbox or reader of the feed has",
-            ))
-        }
         url if is_postgres => match &args.slot {
             Some(slot) => publish(SlotSource::new(url, slot).map_err(bad)?, consumer, &args).await,
             None => publish(QueueSource::postgres(url).map_err(bad)?, consumer, &args).await,

@@ -29,7 +29,8 @@ const READ_POSTGRES: &str = "
     FROM (SELECT * FROM covenant_outbox WHERE seq <> ALL($1) ORDER BY seq LIMIT $2) AS head ORDER BY seq";
 /// A column of SQLite can hold any type.
 const READ_SQLITE: &str = "
-    SELECT seq, CAST(id AS BLOB), CAST(time_ms AS INTEGER), coalesce(substr(CAST(event AS BLOB), 1, ?3), x'')
+    SELECT seq, CAST(id AS BLOB), iif(typeof(time_ms) = 'integer', time_ms, -1),
+        coalesce(substr(CAST(event AS BLOB), 1, ?3), x'')
     FROM covenant_outbox WHERE seq NOT IN (SELECT value FROM json_each(?1)) ORDER BY seq LIMIT ?2";
 const COUNT: &str = "SELECT count(*) FROM (SELECT 1 FROM covenant_outbox LIMIT 100000) AS waiting";
 

@@ -112,6 +112,7 @@ impl SlotSource {
             tracing::warn!("{waits}");
             let create = "SELECT FROM pg_create_logical_replication_slot($1, 'pgoutput')";
             session.query(create, &[slot]).await?;
+            tracing::info!("the slot {slot} is created: services can emit to it");
         }
         let mark = format!("COMMENT ON PUBLICATION covenant_{slot} IS 'covenant relay has created its slot'");
         session.query(&mark, &[]).await.map(drop)

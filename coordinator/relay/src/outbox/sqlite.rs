@@ -1,7 +1,8 @@
 //! Keeps a connection to a service's SQLite file, and the lock file of its outbox.
 
 use std::fs::{File, TryLockError};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
@@ -12,6 +13,8 @@ use crate::Error;
 pub(super) struct Database {
     connection: Arc<Mutex<Connection>>,
     lock: File,
+    path: PathBuf,
+    inode: u64,
     standing_by: Once,
 }
 
@@ -29,6 +32,8 @@ impl Database {
                 connection: Arc::new(Mutex::new(connection)),
                 lock: File::create(real.with_added_extension("relay-lock"))?,
                 standing_by: Once::new(),
+                path: path.into(),
+                inode: real.metadata()?.ino(),
             })
         };
         let way = "name the service's SQLite file; the relay must be allowed to write it and its directory";
@@ -37,6 +42,13 @@ impl Database {
 
     /// Tells whether this relay has the lock.
     pub(super) fn lock(&self) -> Result<bool, Error> {
+        // The connection would go on reading the old file, in which nothing arrives any more.
+        let path = &self.path;
+        if !path.metadata().is_ok_and(|now| now.ino() == self.inode) {
+            return Err(unusable(format!(
+                "{path:?} was replaced or removed; start the relay again"
+            )));
+        }
         match self.lock.try_lock() {
             Ok(()) => Ok(true),
             Err(TryLockError::WouldBlock) => {

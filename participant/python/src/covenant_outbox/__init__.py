@@ -40,7 +40,7 @@ class Taken(NamedTuple):
 
 
 def create_tables(db: Connection) -> None:
-    """Creates the tables if they are missing. Call it at every start."""
+    """Creates the tables if they are missing. Call it at every start; with psycopg, commit afterwards."""
     # One by one, because executescript() would commit.
     for sql in SQL["sqlite_tables"].split(";") if isinstance(db, sqlite3.Connection) else [SQL["postgres_tables"]]:
         run(db, sql)
@@ -137,8 +137,8 @@ def _numbered(tx: Connection, business_id: str, events: Sequence[Event]) -> dict
 
 
 def _printable(what: str, text: str, most: int = MAX_NAME_BYTES) -> str:
-    if len(text) > most or not re.fullmatch("[!-~]+", text):
-        raise ValueError(f"{what} is {text[: most + 1]!r}; give 1 to {most} printable ASCII characters without space")
+    if len(text) > most or not re.fullmatch("[ -~]+", text):
+        raise ValueError(f"{what} is {text[: most + 1]!r}; give 1 to {most} printable ASCII characters")
     return text
 
 

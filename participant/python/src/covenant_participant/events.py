@@ -10,7 +10,7 @@ from covenant.v1.types_pb2 import Event
 MAX_EVENTS = 64
 MAX_EVENTS_BYTES = 16 * 1024
 MAX_ATTRIBUTES = 16
-RESERVED = "id source specversion type subject time data datacontenttype"
+RESERVED = "id source specversion type subject time data datacontenttype covenantparticipant"
 
 
 def check(events: Sequence[Event]) -> None:

@@ -211,8 +211,11 @@ impl Story<'_> {
         );
 
         let webhook = Receiver::start(Protocol::Http).await?;
-        self.deliver_twice("relay", &format!("--to http://{}", webhook.address))
-            .await?;
+        self.deliver_twice(
+            "relay",
+            &format!("--consumer relay --to http://{}", webhook.address),
+        )
+        .await?;
         let count = webhook.count("ce-id: T400/1");
         self.check(
             &format!("the webhook got it {count} times, under the same id T400/1"),
