@@ -216,7 +216,8 @@ pub(crate) fn push_record(
 ) {
     let (kind, mut payload) = record::encode(record);
     if let Some(events) = events {
-        payload.extend(events.encode_to_vec());
+        payload.reserve(events.encoded_len());
+        events.encode_raw(&mut payload);
     }
     let xid = record.xid().map(|xid| xid.to_bytes());
     let head = HeadRef {

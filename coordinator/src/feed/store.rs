@@ -5,9 +5,10 @@
 //! Items since the last checkpoint are in memory, and their COMMITs in the log.
 
 use std::collections::VecDeque;
+use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use covenant_journal::{ArchiveReader, Error, FeedUpdate};
 use covenant_proto::log::v1::CommitEvents;
 use covenant_proto::v1::CommittedEvent;
@@ -46,7 +47,9 @@ pub(crate) struct Store {
     start: u64,
     /// The number of the first item of `recent`.
     written: u64,
-    recent: VecDeque<Vec<u8>>,
+    recent: VecDeque<Bytes>,
+    /// New items are cut from this, so that neither they nor their copies are allocated one by one.
+    arena: BytesMut,
     next: Mark,
     /// Both clocks at the start.
     opened: (Instant, UnixMillis),
@@ -68,6 +71,7 @@ impl Store {
             start,
             written,
             recent: VecDeque::new(),
+            arena: BytesMut::new(),
             next,
             opened: (Instant::now(), unix_millis()),
             grace_until: Instant::now(),
@@ -87,15 +91,20 @@ impl Store {
     pub(super) fn add(&mut self, outcome: &Outcome, commit: &CommitEvents) {
         self.next.time = self.next.time.max(outcome.decided);
         self.lose_up_to(commit.first_position.saturating_sub(1));
+        let mut id = String::with_capacity(covenant_proto::events::MAX_EVENT_ID_BYTES);
         let added = commit.added.iter();
         let events = added.flat_map(|added| added.events.iter().map(|event| (&added.participant, event)));
         for ((participant, event), number) in events.zip(1_u32..) {
-            let id = format!("{}/{number}", outcome.transaction_id.as_str());
+            outcome.transaction_id.as_str().clone_into(&mut id);
+            // Writing to a string cannot fail.
+            let _ = write!(id, "/{number}");
             // The fields of CommittedEvent, written one by one because the event is encoded already.
             self.push(id.len() + participant.len() + event.len() + 12, |item| {
                 encoding::string::encode(1, &id, item);
                 encoding::string::encode(4, participant, item);
-                encoding::bytes::encode(5, event, item);
+                encoding::encode_key(5, encoding::WireType::LengthDelimited, item);
+                encoding::encode_varint(event.len() as u64, item);
+                item.extend_from_slice(event);
             });
         }
     }
@@ -107,13 +116,16 @@ impl Store {
         }
     }
 
-    fn push(&mut self, capacity: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        let mut item = Vec::with_capacity(MARK_BYTES + capacity);
-        item.extend(self.next.time.to_le_bytes());
-        item.extend(self.next.offset.to_le_bytes());
-        write(&mut item);
+    fn push(&mut self, capacity: usize, write: impl FnOnce(&mut BytesMut)) {
+        let item = &mut self.arena;
+        if item.capacity() < MARK_BYTES + capacity {
+            *item = BytesMut::with_capacity(MAX_PAGE_BYTES);
+        }
+        item.extend_from_slice(&self.next.time.to_le_bytes());
+        item.extend_from_slice(&self.next.offset.to_le_bytes());
+        write(item);
         self.next.offset += item.len() as u64;
-        self.recent.push_back(item);
+        self.recent.push_back(item.split().freeze());
     }
 
     fn drop_written(&mut self) {
@@ -197,9 +209,9 @@ impl Store {
     }
 }
 
-fn one_page(items: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+fn one_page(items: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
     let mut bytes = 0;
-    let fits = |item: &Vec<u8>| {
+    let fits = |item: &Bytes| {
         bytes += item.len();
         bytes <= MAX_PAGE_BYTES
     };
@@ -208,7 +220,7 @@ fn one_page(items: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
 
 /// Where the events after a position are.
 pub(crate) enum Page {
-    Memory(Vec<Vec<u8>>),
+    Memory(Vec<Bytes>),
     Disk(ArchiveReader),
 }
 
@@ -232,7 +244,7 @@ impl Page {
     }
 }
 
-fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Vec<u8>>, Status> {
+fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Bytes>, Status> {
     let mut scan = disk.scan(position).peekable();
     match scan.peek() {
         // A checkpoint may drop items at any time, and a scan then steps over them.
@@ -242,15 +254,15 @@ fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Vec<u8>>, Status> {
         _ => {
             let numbered = scan.map_while(Result::ok).zip(position..);
             Ok(one_page(numbered.map_while(|((number, item), due)| {
-                (number == due).then_some(item)
+                (number == due).then(|| item.into())
             })))
         }
     }
 }
 
-fn decode((item, position): (Vec<u8>, u64)) -> Option<CommittedEvent> {
+fn decode((item, position): (Bytes, u64)) -> Option<CommittedEvent> {
     let time = Some(timestamp(Mark::of(&item)?.time));
-    let stored = CommittedEvent::decode(Bytes::from(item).slice(MARK_BYTES..)).ok()?;
+    let stored = CommittedEvent::decode(item.slice(MARK_BYTES..)).ok()?;
     stored.event.is_some().then_some(CommittedEvent {
         position,
         time,

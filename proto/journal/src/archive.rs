@@ -19,6 +19,7 @@ use crate::limits::{
     CHUNK_BYTES, KEPT_BLOCKS, MAX_BLOCK_ITEMS, MAX_ITEM_BYTES, READ_AHEAD_BATCHES, READ_BATCH_BLOCKS,
     SEEN_AHEAD_BATCHES,
 };
+use crate::packing::{block_bytes, unpack};
 
 const CRC_BYTES: usize = 4;
 /// Checksum and count.
@@ -55,29 +56,31 @@ impl ChunkKey for BlockKey {
 ///
 /// # Panics
 /// If an item exceeds [`MAX_ITEM_BYTES`], or there is none.
-pub(crate) fn encode_block(buffer: &mut Vec<u8>, items: &[Vec<u8>]) -> usize {
+pub(crate) fn encode_block(buffer: &mut Vec<u8>, space: Space, items: &[impl AsRef<[u8]>]) -> usize {
+    let first = |count| items.iter().take(count).map(AsRef::as_ref);
     let mut total = FIXED_BYTES;
     let mut count = 0;
-    for item in items.iter().take(MAX_BLOCK_ITEMS) {
+    for item in first(MAX_BLOCK_ITEMS) {
         assert!(
             item.len() <= MAX_ITEM_BYTES,
             "an item of {} bytes exceeds {MAX_ITEM_BYTES}",
             item.len()
         );
         total += LEN_BYTES + item.len();
-        if count > 0 && total > CHUNK_BYTES {
+        if count > 0 && total > block_bytes(space) {
             break;
         }
         count += 1;
     }
     assert!(count > 0, "a block holds at least one item");
     buffer.clear();
+    buffer.reserve(total);
     buffer.extend_from_slice(&[0; CRC_BYTES]);
     buffer.extend_from_slice(&(count as u16).to_le_bytes());
-    for item in &items[..count] {
+    for item in first(count) {
         buffer.extend_from_slice(&(item.len() as u16).to_le_bytes());
     }
-    for item in &items[..count] {
+    for item in first(count) {
         buffer.extend_from_slice(item);
     }
     let crc = crc32c::crc32c(&buffer[CRC_BYTES..]);
@@ -241,6 +244,7 @@ impl ArchiveReader {
                 _ => return Err(damaged("a part of its block is missing")),
             }
         };
+        let bytes = unpack(self.space, bytes);
         let items = decode_block(&bytes).map_err(damaged)?.collect();
         let found = CachedBlock {
             first: block.first,
@@ -301,6 +305,7 @@ impl ArchiveReader {
             Some(Err(_)) | None => next,
         };
         ArchiveScan {
+            space: self.space,
             blocks: Assembler::new(self.image.scan(self.space, &BlockKey { first }.key(0))),
             bounds: Arc::clone(&self.bounds),
             end: self.end(),
@@ -351,6 +356,7 @@ fn see_all<T>(blocks: Vec<Result<Block, Error>>, see: impl Fn(&[u8]) -> T) -> Ve
 pub struct ArchiveScan {
     // While the scan lives, so does the store below: its lock must not go before it.
     _image: Arc<dyn Image>,
+    space: Space,
     blocks: Assembler<BlockKey>,
     bounds: Arc<Bounds>,
     end: u64,
@@ -407,17 +413,14 @@ impl ArchiveScan {
         }
         let skipped = usize::try_from(self.next - first).unwrap_or(usize::MAX);
         let wanted = usize::try_from(self.end - self.next).unwrap_or(usize::MAX);
-        let items = match decode_block(&found.bytes) {
+        let bytes = unpack(self.space, found.bytes);
+        let items = match decode_block(&bytes) {
             Ok(items) if found.whole => items.skip(skipped).take(wanted).collect(),
             Ok(_) | Err(_) => VecDeque::new(),
         };
         let next = self.next;
         self.next += items.len() as u64;
-        Ok(Some(Block {
-            next,
-            bytes: found.bytes,
-            items,
-        }))
+        Ok(Some(Block { next, bytes, items }))
     }
 
     fn finish(&mut self) -> Result<Option<Block>, Error> {

@@ -7,12 +7,15 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use crate::archive::{self, BlockKey};
 use crate::entry::{self, SliceKey};
 use crate::envelope::{Records, read_u32};
 use crate::error::Error;
 use crate::image::{Batch, Image, ImageError, Key, Space};
 use crate::limits::MAX_ENTRY_BYTES;
+use crate::packing::{block_bytes, pack};
 use crate::sweep::Sweep;
 
 /// A checkpoint to write.
@@ -32,7 +35,7 @@ pub struct Checkpoint {
 #[derive(Debug, Default)]
 pub struct FeedUpdate {
     /// Items to append, each at most `MAX_ITEM_BYTES`.
-    pub items: Vec<Vec<u8>>,
+    pub items: Vec<Bytes>,
     /// Items below this number go.
     pub drop_before: u64,
 }
@@ -163,7 +166,7 @@ enum Phase {
 /// One running checkpoint, advanced slice by slice by the committer.
 pub(crate) struct Job {
     work: Checkpoint,
-    feed: Vec<Vec<u8>>,
+    feed: Vec<Bytes>,
     new: Manifest,
     archive_end: u64,
     phase: Phase,
@@ -292,13 +295,20 @@ impl Job {
 }
 
 /// Writes blocks of the first items, about an entry's worth; how many items.
-fn put_items(image: &dyn Image, space: Space, items: &[Vec<u8>], first: u64) -> Result<usize, ImageError> {
+fn put_items(
+    image: &dyn Image,
+    space: Space,
+    items: &[impl AsRef<[u8]>],
+    first: u64,
+) -> Result<usize, ImageError> {
     let mut blocks = Vec::new();
     let mut taken = 0;
     let mut bytes = 0;
-    while taken < items.len() {
+    // The second bound keeps a slice short however well it compresses.
+    while taken < items.len() && blocks.len() * block_bytes(space) < 4 * MAX_ENTRY_BYTES {
         let mut block = Vec::new();
-        let count = archive::encode_block(&mut block, &items[taken..]);
+        let count = archive::encode_block(&mut block, space, &items[taken..]);
+        let block = pack(space, block);
         if bytes + block.len() > MAX_ENTRY_BYTES && taken > 0 {
             break;
         }

@@ -36,6 +36,7 @@ mod memory_image;
 mod offline;
 mod open;
 mod options;
+mod packing;
 mod page_cache;
 mod queue;
 mod replay;

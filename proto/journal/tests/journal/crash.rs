@@ -90,7 +90,7 @@ fn run((told, inner): (u64, MemoryImage), rounds: u64, appends: u64, items: u64)
         work.archive_drop_before = round * items / 2;
         // The feed gets one item for each record that leaves the log.
         let feed = covenant_journal::FeedUpdate {
-            items: (journal.feed().end()..lsn).map(item).collect(),
+            items: (journal.feed().end()..lsn).map(|n| item(n).into()).collect(),
             drop_before: lsn / 2,
         };
         journal.checkpoint_with_feed(work, feed).unwrap();
