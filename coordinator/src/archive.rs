@@ -123,7 +123,7 @@ impl OutcomeArchive {
             Ok(seen) => {
                 archived.add(seen.retained_by, seen.decided, seen.fence);
                 if let Some(abort) = &seen.abort {
-                    self.aborts_at_start.track(abort, None, None);
+                    self.aborts_at_start.track_archived(abort);
                 }
                 ids.insert(seen.id, index);
                 self.attempts.insert(seen.xid, index);

@@ -129,7 +129,8 @@ impl Needs {
             let detail = format!("{count} branches are in doubt; the participant is {presence}");
             add("IN_DOUBT_TOO_LONG", &detail);
         }
-        if driver.unconfirmed.oldest(name).is_some_and(is_old) {
+        // A start forgets the last confirmations, so participants get time to repeat them.
+        if driver.now() > long_ms && driver.unconfirmed.oldest(name).is_some_and(is_old) {
             let detail = format!(
                 "abort decided, not confirmed: {} branches may still hold what they reserved; the participant is {presence}",
                 driver.unconfirmed.count(name)

@@ -15,6 +15,10 @@ use tokio::time::Instant;
 /// The most aborts tracked for one participant: as many branches as it can keep.
 const MAX_UNCONFIRMED: usize = Limits::DEFAULT.max_participant_branches;
 
+/// The most that a start takes from the archive, where nearly all were confirmed long ago. An older one that is still
+/// held is tracked again when its participant asks about it.
+const MAX_FROM_ARCHIVE: usize = 20_000;
+
 /// A transaction as it is reported to callers and operators.
 #[derive(Debug)]
 pub(crate) struct Reported {
@@ -72,6 +76,18 @@ impl UnconfirmedAborts {
                 if aborts.len() > MAX_UNCONFIRMED {
                     aborts.pop_first();
                 }
+            }
+        }
+    }
+
+    /// Tracks an abort of the archive, which gives the oldest first.
+    pub(crate) fn track_archived(&mut self, outcome: &Outcome) {
+        self.track(outcome, None, None);
+        for branch in &outcome.branches {
+            if let Some(aborts) = self.0.get_mut(&branch.participant)
+                && aborts.len() > MAX_FROM_ARCHIVE
+            {
+                aborts.pop_first();
             }
         }
     }

@@ -34,7 +34,7 @@ pub async fn run(
         options: &options,
         stopped: &stopped,
         delivery: Delivery::new(sink, &options),
-        letters: Letters::new(&options),
+        letters: Letters::new(&options, source.is_feed()),
         remembered: HashMap::new(),
     };
     let rounds = async {

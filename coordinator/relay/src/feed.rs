@@ -71,6 +71,10 @@ impl FeedSource {
 }
 
 impl Source for FeedSource {
+    fn is_feed(&self) -> bool {
+        true
+    }
+
     fn uri(&self) -> String {
         FEED_SOURCE.to_owned()
     }

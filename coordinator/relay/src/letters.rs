@@ -27,19 +27,21 @@ pub(crate) struct Letters<'a> {
     options: &'a Options,
     subscription: u64,
     standing_by: bool,
+    reads_feed: bool,
     known: Vec<DeadLetter>,
     /// When `known` was read; `None` if it may have changed since.
     listed: Option<Instant>,
 }
 
 impl<'a> Letters<'a> {
-    pub(crate) fn new(options: &'a Options) -> Option<Self> {
+    pub(crate) fn new(options: &'a Options, reads_feed: bool) -> Option<Self> {
         let feed = options.dead_letters.as_ref()?;
         Some(Self {
             feed,
             options,
             subscription: 0,
             standing_by: false,
+            reads_feed,
             known: Vec::new(),
             listed: None,
         })
@@ -99,8 +101,7 @@ impl<'a> Letters<'a> {
     async fn halt_after_an_order(&self, halt: &CancellationToken) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(POLL).await;
-            let listed = self.feed.dead_letters(&self.options.consumer, PATIENCE).await;
-            if listed.is_ok_and(|letters| letters != self.known) {
+            if self.own().await.is_ok_and(|letters| letters != self.known) {
                 halt.cancel();
             }
         }
@@ -143,12 +144,17 @@ impl<'a> Letters<'a> {
         Ok(())
     }
 
+    /// If an outbox and a reader of the feed were given one name, neither may send the other's letters to its own sink.
+    async fn own(&self) -> Result<Vec<DeadLetter>, Error> {
+        let mut letters = self.feed.dead_letters(&self.options.consumer, PATIENCE).await?;
+        letters.retain(|letter| {
+            letter.event.as_ref().is_some_and(|event| event.position > 0) == self.reads_feed
+        });
+        Ok(letters)
+    }
+
     async fn list(&mut self) -> Result<(), Error> {
-        self.known = self.feed.dead_letters(&self.options.consumer, PATIENCE).await?;
-        // If an outbox and a reader of the feed were given one name, neither may send the other's letters to its own sink.
-        let is_of_feed = |letter: &DeadLetter| letter.event.as_ref().is_some_and(|event| event.position > 0);
-        self.known
-            .retain(|letter| is_of_feed(letter) == (self.subscription > 0));
+        self.known = self.own().await?;
         self.listed = Some(Instant::now());
         self.options.counters.lock().dead_letters = self.known.len();
         Ok(())

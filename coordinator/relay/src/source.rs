@@ -57,6 +57,11 @@ pub struct Batch {
 
 /// A durable queue of events. Each `next` that succeeds is followed by one `done`.
 pub trait Source: Send {
+    /// Whether this is the coordinator's feed, whose events alone have positions.
+    fn is_feed(&self) -> bool {
+        false
+    }
+
     /// The `source` attribute of its CloudEvents: a URI reference that is the same after a restart.
     fn uri(&self) -> String;
 

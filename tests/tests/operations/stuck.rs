@@ -168,7 +168,7 @@ async fn a_frozen_ledger_has_not_confirmed(plan: Plan, restart: bool) -> Result<
         .shows(
             0,
             "tx show DONE",
-            "branches.0.attempts=null branches.0.holds=null",
+            "branches.0.attempts=0 branches.0.deliveries=null branches.0.holds=null",
         )
         .await?;
     cluster.ledger_a.process().pause()?;

@@ -65,12 +65,19 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     args.filter.check(&client, is_nothing_found).await?;
     let participant = args.filter.participant.as_deref();
     let (operators, mut rows) = (client.operators(), Vec::new());
+    let mut is_answering = true;
     for some in page.transactions.chunks(DESCRIBED_AT_ONCE) {
         let asked = some
             .iter()
             .map(|one| operators.describe(&one.transaction_id, READ_PATIENCE));
-        for (one, described) in some.iter().zip(try_join_all(asked).await?) {
-            rows.extend(view::at_coordinator(one, &described.waits, participant));
+        // The list matters most when the coordinator is in trouble, so it is shown without amounts then.
+        let described = try_join_all(asked.filter(|_| is_answering))
+            .await
+            .unwrap_or_default();
+        is_answering = !described.is_empty();
+        for (at, one) in some.iter().enumerate() {
+            let waits = described.get(at).map_or(&[][..], |described| &described.waits);
+            rows.extend(view::at_coordinator(one, waits, participant));
         }
     }
     args.output

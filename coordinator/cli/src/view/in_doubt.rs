@@ -17,9 +17,9 @@ pub(crate) const AT_COORDINATOR: &[Column] = &[
     column("STATE", "state_text"),
     column("AGE", "age_ms").right().format(age),
     column("ATTEMPTS", "attempts").right(),
-    HOLDS,
     column("SINCE", "since").wide(),
     column("XID", "xid").wide(),
+    HOLDS,
 ];
 
 pub(crate) const AT_PARTICIPANT: &[Column] = &[

@@ -43,10 +43,10 @@ const WAIT: &[Column] = &[
     column("HEURISTIC", "heuristic"),
     column("JOINED", "joined"),
     column("HELD-FOR", "held_for_ms").right().format(age),
-    column("ATTEMPTS", "attempts").right(),
+    column("ATTEMPTS", "deliveries").right(),
     column("NEXT-ATTEMPT", "next_attempt"),
-    HOLDS,
     column("LAST-ERROR", "last_error").format(error_text),
+    HOLDS,
 ];
 
 const PAUSED: &[Column] = &[column("RETRIES-PAUSED-BY", "by"), column("WHY", "why")];
@@ -182,7 +182,8 @@ fn wait((one, wait): (&v1::BranchStatus, &v1::BranchWait)) -> Object {
         .with("held_since", time(wait.held_since))
         .with("held_for_ms", age_ms(wait.held_since))
         .with("holds", held(wait))
-        .with("attempts", deliveries(one))
+        .with("attempts", one.deliveries)
+        .with("deliveries", deliveries(one))
         .with("next_attempt", time(wait.next_attempt))
         .with_object("last_error", wait.last_error.as_ref().map(error))
 }
