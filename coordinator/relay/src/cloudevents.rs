@@ -9,7 +9,7 @@ use covenant_proto::v1::{CommittedEvent, Event};
 use serde_json::{Value, json};
 
 /// The `source` attribute of the feed's events, unless the operator sets another.
-pub const FEED_SOURCE: &str = "/covenant";
+pub(crate) const FEED_SOURCE: &str = "/covenant";
 /// The extension attribute that names the participant that added an event.
 pub(crate) const PARTICIPANT: &str = "covenantparticipant";
 
@@ -60,7 +60,7 @@ pub(crate) fn headers(
 ///
 /// Data that is JSON, and has such a content type, is in `data`. Any other is in `data_base64`.
 #[must_use]
-pub fn structured(event: &CommittedEvent, source: &str) -> String {
+pub(crate) fn structured(event: &CommittedEvent, source: &str) -> String {
     let Event {
         content_type, data, ..
     } = content(event);

@@ -7,7 +7,8 @@ use covenant_proto::v1::{AcknowledgeRequest, EventFilter, SubscribeRequest};
 use futures_util::FutureExt;
 use tokio::time::{sleep, timeout};
 
-use crate::{Batch, Error, FEED_SOURCE, Source};
+use crate::cloudevents::FEED_SOURCE;
+use crate::{Batch, Error, Source};
 
 /// How long a call to the coordinator is repeated.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);

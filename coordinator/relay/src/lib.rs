@@ -17,7 +17,6 @@ mod source;
 mod stdout;
 mod webhook;
 
-pub use cloudevents::{FEED_SOURCE, structured};
 pub use counters::Counters;
 pub use covenant_fault::{ConsumerPlan, ConsumerPoint};
 pub use engine::run;

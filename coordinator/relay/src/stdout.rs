@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use covenant_proto::v1::CommittedEvent;
 
-use crate::{Sink, Undelivered, structured};
+use crate::cloudevents::structured;
+use crate::{Sink, Undelivered};
 
 /// Confirms an event when a pipe has taken its line, or when a file has it on disk.
 pub struct StdoutSink {

@@ -168,7 +168,6 @@ pub(crate) struct Job {
     work: Checkpoint,
     feed: Vec<Bytes>,
     new: Manifest,
-    archive_end: u64,
     phase: Phase,
 }
 
@@ -206,7 +205,6 @@ impl Job {
             work,
             feed: feed.items,
             new,
-            archive_end: current.archive_end,
             phase: Phase::Items { next: 0 },
         }
     }
@@ -234,11 +232,12 @@ impl Job {
         }
         match &mut self.phase {
             Phase::Items { next } => {
+                let left = &self.work.archive[*next..];
                 *next += put_items(
                     image,
                     Space::Archive,
-                    &self.work.archive[*next..],
-                    self.archive_end + *next as u64,
+                    left,
+                    self.new.archive_end - left.len() as u64,
                 )?;
             }
             Phase::Feed { next } => {
