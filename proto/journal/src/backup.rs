@@ -16,7 +16,6 @@ use sha2::{Digest, Sha256};
 
 use crate::checkpoint::Manifest;
 use crate::committer::Shared;
-use crate::directory::{FORMAT, FORMAT_WITH_FEED};
 use crate::error::Error;
 use crate::image::{Image, ImageError, Key, Space};
 use crate::sweep::{first_kept_block, first_kept_entry};
@@ -101,11 +100,7 @@ impl Backup {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             return Ok(Self {
                 header: Some(BackupHeader {
-                    format: if image.has_feed() {
-                        FORMAT_WITH_FEED
-                    } else {
-                        FORMAT
-                    },
+                    format: image.format(),
                     role: shared.options.role.clone(),
                     position,
                     taken_unix_ms: now.as_millis() as u64,

@@ -31,7 +31,7 @@ pub struct Checkpoint {
     pub archive_drop_before: u64,
 }
 
-/// What a checkpoint does to the feed.
+/// What a checkpoint does to the feed, or to the ended sagas.
 #[derive(Debug, Default)]
 pub struct FeedUpdate {
     /// Items to append, each at most `MAX_ITEM_BYTES`.
@@ -63,26 +63,30 @@ pub(crate) struct Manifest {
     pub(crate) archive_end: u64,
     pub(crate) feed_start: u64,
     pub(crate) feed_end: u64,
+    pub(crate) sagas_start: u64,
+    pub(crate) sagas_end: u64,
 }
 
-/// Each version with its number of fields. Without a feed the first is written, which format 1 has.
-const MANIFEST_VERSIONS: [(u8, usize); 2] = [(1, 5), (2, 7)];
+/// Each version with its number of fields. The oldest that has enough is written, so that its format reads it.
+const MANIFEST_VERSIONS: [(u8, usize); 3] = [(1, 5), (2, 7), (3, 9)];
 
 impl Manifest {
     fn key() -> Key {
         Key::from_parts(&[b"checkpoint"])
     }
 
-    /// The numbers of the items that the archive and the feed keep.
-    pub(crate) fn archives(&self) -> [(Space, Range<u64>); 2] {
+    /// The numbers of the items that each archive keeps.
+    pub(crate) fn archives(&self) -> [(Space, Range<u64>); 3] {
         [
             (Space::Archive, self.archive_start..self.archive_end),
             (Space::Feed, self.feed_start..self.feed_end),
+            (Space::Sagas, self.sagas_start..self.sagas_end),
         ]
     }
 
     fn encode(&self) -> Vec<u8> {
-        let (version, count) = MANIFEST_VERSIONS[usize::from(self.feed_end > 0)];
+        let last_used = self.archives().iter().rposition(|(_, items)| items.end > 0);
+        let (version, count) = MANIFEST_VERSIONS[last_used.unwrap_or(0)];
         let fields = [
             self.generation,
             self.lsn,
@@ -91,6 +95,8 @@ impl Manifest {
             self.archive_end,
             self.feed_start,
             self.feed_end,
+            self.sagas_start,
+            self.sagas_end,
         ];
         let mut bytes = vec![version];
         bytes.extend(fields[..count].iter().flat_map(|field| field.to_le_bytes()));
@@ -118,6 +124,8 @@ impl Manifest {
             archive_end: field(4),
             feed_start: field(5),
             feed_end: field(6),
+            sagas_start: field(7),
+            sagas_end: field(8),
         })
     }
 
@@ -154,8 +162,7 @@ pub(crate) enum Progress {
 }
 
 enum Phase {
-    Items { next: usize },
-    Feed { next: usize },
+    Items { archive: usize, next: usize },
     Records { next: usize, offset: usize },
     Switch,
     Switched,
@@ -166,7 +173,8 @@ enum Phase {
 /// One running checkpoint, advanced slice by slice by the committer.
 pub(crate) struct Job {
     work: Checkpoint,
-    feed: Vec<Bytes>,
+    /// The new items of the archives after the first.
+    more: [Vec<Bytes>; 2],
     new: Manifest,
     phase: Phase,
 }
@@ -174,7 +182,8 @@ pub(crate) struct Job {
 impl Job {
     /// # Panics
     /// If the checkpoint lies below the current one, or drops items that it does not have.
-    pub(crate) fn new(current: &Manifest, work: Checkpoint, feed: FeedUpdate) -> Self {
+    pub(crate) fn new(current: &Manifest, work: Checkpoint, [feed, sagas]: [FeedUpdate; 2]) -> Self {
+        let sagas_end = current.sagas_end + sagas.items.len() as u64;
         let feed_end = current.feed_end + feed.items.len() as u64;
         let archive_end = current.archive_end + work.archive.len() as u64;
         assert!(
@@ -200,12 +209,14 @@ impl Job {
             archive_end,
             feed_start: feed.drop_before.clamp(current.feed_start, feed_end),
             feed_end,
+            sagas_start: sagas.drop_before.clamp(current.sagas_start, sagas_end),
+            sagas_end,
         };
         Self {
             work,
-            feed: feed.items,
+            more: [feed.items, sagas.items],
             new,
-            phase: Phase::Items { next: 0 },
+            phase: Phase::Items { archive: 0, next: 0 },
         }
     }
 
@@ -215,15 +226,14 @@ impl Job {
 
     /// Applies the next slice; bytes that left the log.
     pub(crate) fn step(&mut self, image: &dyn Image) -> Result<u64, ImageError> {
-        if let Phase::Items { next } = self.phase
-            && next == self.work.archive.len()
+        let counts = [self.work.archive.len(), self.more[0].len(), self.more[1].len()];
+        while let Phase::Items { archive, next } = self.phase
+            && next == counts[archive]
         {
-            self.phase = Phase::Feed { next: 0 };
-        }
-        if let Phase::Feed { next } = self.phase
-            && next == self.feed.len()
-        {
-            self.phase = Phase::Records { next: 0, offset: 0 };
+            self.phase = match archive + 1 {
+                archive if archive < counts.len() => Phase::Items { archive, next: 0 },
+                _ => Phase::Records { next: 0, offset: 0 },
+            };
         }
         if let Phase::Records { next, .. } = self.phase
             && next == self.work.records.len()
@@ -231,18 +241,13 @@ impl Job {
             self.phase = Phase::Switch;
         }
         match &mut self.phase {
-            Phase::Items { next } => {
-                let left = &self.work.archive[*next..];
-                *next += put_items(
-                    image,
-                    Space::Archive,
-                    left,
-                    self.new.archive_end - left.len() as u64,
-                )?;
-            }
-            Phase::Feed { next } => {
-                let left = &self.feed[*next..];
-                *next += put_items(image, Space::Feed, left, self.new.feed_end - left.len() as u64)?;
+            Phase::Items { archive, next } => {
+                let (space, items) = &self.new.archives()[*archive];
+                let first = items.end - (counts[*archive] - *next) as u64;
+                *next += match archive.checked_sub(1) {
+                    None => put_items(image, *space, &self.work.archive[*next..], first)?,
+                    Some(more) => put_items(image, *space, &self.more[more][*next..], first)?,
+                };
             }
             Phase::Records { next, offset } => {
                 let (bytes, lens) = self.work.records.slice(*next, *offset);
@@ -279,16 +284,14 @@ impl Job {
         match self.phase {
             Phase::Switched => {
                 // The fold is on disk: its memory can go before the sweep.
-                (self.work, self.feed) = Default::default();
+                (self.work, self.more) = Default::default();
                 self.phase = Phase::Sweep(Sweep::new(image, &self.new, backup_runs)?);
                 Ok(Progress::Switched(self.new))
             }
             Phase::Done => Ok(Progress::Done),
-            Phase::Items { .. }
-            | Phase::Feed { .. }
-            | Phase::Records { .. }
-            | Phase::Switch
-            | Phase::Sweep(_) => Ok(Progress::Running),
+            Phase::Items { .. } | Phase::Records { .. } | Phase::Switch | Phase::Sweep(_) => {
+                Ok(Progress::Running)
+            }
         }
     }
 }

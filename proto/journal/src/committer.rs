@@ -6,7 +6,7 @@
 //! bounded slice to each round, and makes rounds of its own while nothing else waits.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -47,9 +47,10 @@ pub(crate) struct Shared {
     pub(crate) checkpoints: watch::Sender<CheckpointStatus>,
     pub(crate) backlog_bytes: AtomicUsize,
     pub(crate) counters: Counters,
-    pub(crate) bounds: Arc<Bounds>,
-    pub(crate) feed_bounds: Arc<Bounds>,
-    pub(crate) uses_feed: AtomicBool,
+    /// Of each of [`Manifest::archives`].
+    pub(crate) bounds: [Arc<Bounds>; 3],
+    /// The format that the next records need.
+    pub(crate) format: AtomicU32,
     /// How many links of the chain are durable.
     pub(crate) links: Arc<AtomicU64>,
     pub(crate) options: Options,
@@ -60,6 +61,12 @@ pub(crate) struct Shared {
     round_began_ms: AtomicU64,
 }
 
+fn publish(bounds: &[Arc<Bounds>; 3], manifest: &Manifest) {
+    for (bounds, (_, items)) in bounds.iter().zip(manifest.archives()) {
+        bounds.publish(items.start, items.end);
+    }
+}
+
 impl Shared {
     pub(crate) fn new(survey: &Survey, links: u64, options: Options) -> Self {
         let Survey {
@@ -67,10 +74,8 @@ impl Shared {
             last_lsn,
             log_bytes,
         } = *survey;
-        let bounds = Arc::new(Bounds::default());
-        bounds.publish(manifest.archive_start, manifest.archive_end);
-        let feed_bounds = Arc::new(Bounds::default());
-        feed_bounds.publish(manifest.feed_start, manifest.feed_end);
+        let bounds = Default::default();
+        publish(&bounds, &manifest);
         let counters = Counters {
             log_bytes: AtomicU64::new(log_bytes),
             ..Counters::default()
@@ -84,8 +89,7 @@ impl Shared {
             backlog_bytes: AtomicUsize::new(0),
             counters,
             bounds,
-            feed_bounds,
-            uses_feed: AtomicBool::new(false),
+            format: AtomicU32::new(crate::FORMAT),
             links: Arc::new(AtomicU64::new(links)),
             options,
             backup_runs: AtomicBool::new(false),
@@ -211,8 +215,8 @@ impl Committer {
             if queue.stopped.is_some() {
                 return None;
             }
-            if let Some((work, feed)) = queue.checkpoint.take() {
-                self.job = Some(Job::new(&self.manifest, work, feed));
+            if let Some((work, updates)) = queue.checkpoint.take() {
+                self.job = Some(Job::new(&self.manifest, work, updates));
             }
             // A checkpoint that a close cuts short leaves the old one or the new one whole.
             let ride = self.job.is_some() && !queue.closing;
@@ -242,9 +246,8 @@ impl Committer {
 
     fn round(&mut self, group: Option<Group>) -> Result<(), FatalCause> {
         let shared = Arc::clone(&self.shared);
-        if shared.uses_feed.load(Ordering::Acquire) {
-            self.image.mark_feed().map_err(FatalCause::Write)?;
-        }
+        let format = shared.format.load(Ordering::Acquire);
+        self.image.raise_format(format).map_err(FatalCause::Write)?;
         let span = group.as_ref().map(|group| (group.first, group.last()));
         if let Some(group) = &group {
             shared.counters.batch_records.add(group.lens.len() as u64);
@@ -367,12 +370,7 @@ impl Committer {
             Progress::Switched(manifest) => {
                 self.image.force_end().map_err(FatalCause::Force)?;
                 self.manifest = manifest;
-                self.shared
-                    .feed_bounds
-                    .publish(manifest.feed_start, manifest.feed_end);
-                self.shared
-                    .bounds
-                    .publish(manifest.archive_start, manifest.archive_end);
+                publish(&self.shared.bounds, &manifest);
                 self.shared.checkpoints.send_replace(manifest.status(Some(lsn)));
             }
             Progress::Done => {

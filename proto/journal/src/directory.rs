@@ -18,8 +18,10 @@ use crate::tail::Tail;
 
 /// The format of a new directory.
 pub const FORMAT: u32 = 1;
-/// The format of a directory once it has a feed, and the newest that this version reads.
+/// The format of a directory once it has a feed.
 pub const FORMAT_WITH_FEED: u32 = 2;
+/// The format of a directory once it has a saga or a reservation, and the newest that this version reads.
+pub const FORMAT_WITH_SAGAS: u32 = 3;
 
 pub(crate) const LOCK: &str = "lock";
 const FORMAT_FILE: &str = "format";
@@ -294,11 +296,11 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
         format: u32,
     }
     let Number { format: found } = serde_json::from_slice(&text).map_err(damaged)?;
-    if found > FORMAT_WITH_FEED {
+    if found > FORMAT_WITH_SAGAS {
         return Err(Error::NewerFormat {
             path: path.to_path_buf(),
             found,
-            supported: FORMAT_WITH_FEED,
+            supported: FORMAT_WITH_SAGAS,
         });
     }
     serde_json::from_slice(&text).map(Some).map_err(damaged)
@@ -306,7 +308,7 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
 
 /// Gives a finished directory to another role, durably.
 pub(crate) fn set_role(path: &Path, role: &str) -> Result<(), Error> {
-    let format = any_format(path)?.map_or(FORMAT, |found| found.format);
+    let format = format_number(path)?;
     write_format(
         path,
         &Format {
@@ -316,15 +318,15 @@ pub(crate) fn set_role(path: &Path, role: &str) -> Result<(), Error> {
     )
 }
 
-pub(crate) fn has_feed(path: &Path) -> Result<bool, Error> {
-    Ok(any_format(path)?.is_some_and(|found| found.format == FORMAT_WITH_FEED))
+pub(crate) fn format_number(path: &Path) -> Result<u32, Error> {
+    Ok(any_format(path)?.map_or(FORMAT, |found| found.format))
 }
 
-/// The whole migration from format 1 to 2: everything else that is stored stays as it is.
-pub(crate) fn mark_feed(path: &Path) -> Result<(), Error> {
+/// The whole migration to a newer format: everything else that is stored stays as it is.
+pub(crate) fn raise_format(path: &Path, format: u32) -> Result<(), Error> {
     let missing = || Error::io("read", &path.join(FORMAT_FILE))(io::ErrorKind::NotFound.into());
     let mut found = any_format(path)?.ok_or_else(missing)?;
-    found.format = FORMAT_WITH_FEED;
+    found.format = format;
     write_format(path, &found)
 }
 

@@ -26,16 +26,19 @@ pub enum Space {
     Chain = 5,
     /// The feed's blocks.
     Feed = 6,
+    /// The blocks of ended sagas.
+    Sagas = 7,
 }
 
 impl Space {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Log,
         Self::Checkpoint,
         Self::Archive,
         Self::Meta,
         Self::Chain,
         Self::Feed,
+        Self::Sagas,
     ];
 }
 
@@ -254,6 +257,24 @@ pub trait Image: Send + Sync + 'static {
     /// Marks it so, durably, to keep out versions that would drop the feed. Cheap when it is marked already.
     fn mark_feed(&self) -> Result<(), ImageError> {
         Ok(())
+    }
+
+    /// The store's format.
+    fn format(&self) -> u32 {
+        if self.has_feed() {
+            crate::FORMAT_WITH_FEED
+        } else {
+            crate::FORMAT
+        }
+    }
+
+    /// Raises it, durably, to keep out versions that would drop what it adds. Cheap when it is that high already.
+    fn raise_format(&self, format: u32) -> Result<(), ImageError> {
+        if format > crate::FORMAT {
+            self.mark_feed()
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks what the image believes of itself: on disk, that `blobs/` is empty.

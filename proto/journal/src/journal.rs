@@ -77,7 +77,7 @@ impl Journal {
         end: ChainEnd,
     ) -> Result<Self, Error> {
         let shared = Arc::new(shared);
-        let archive = ArchiveReader::new(Arc::clone(&image), Space::Archive, Arc::clone(&shared.bounds));
+        let archive = ArchiveReader::new(Arc::clone(&image), Space::Archive, Arc::clone(&shared.bounds[0]));
         let chain = ChainReader::new(Arc::clone(&image), Arc::clone(&shared.links));
         let (alive, watched) = mpsc::channel::<()>();
         let (running, ended) = mpsc::channel::<()>();
@@ -176,6 +176,19 @@ impl Journal {
 
     /// As [`Journal::checkpoint`]. The same switch lets the log go and makes the feed's new items count.
     pub fn checkpoint_with_feed(&self, checkpoint: Checkpoint, feed: FeedUpdate) -> Result<(), Error> {
+        self.checkpoint_with_sagas(checkpoint, feed, FeedUpdate::default())
+    }
+
+    /// The same, with the sagas that have ended.
+    pub fn checkpoint_with_sagas(
+        &self,
+        checkpoint: Checkpoint,
+        feed: FeedUpdate,
+        sagas: FeedUpdate,
+    ) -> Result<(), Error> {
+        if !sagas.items.is_empty() {
+            self.use_format(crate::FORMAT_WITH_SAGAS);
+        }
         if !feed.items.is_empty() {
             self.use_feed();
         }
@@ -213,7 +226,7 @@ impl Journal {
             shared.checkpoints.send_modify(|status| status.running = None);
             return Err(Error::Stopped { why });
         }
-        queue.checkpoint = Some((checkpoint, feed));
+        queue.checkpoint = Some((checkpoint, [feed, sagas]));
         drop(queue);
         shared.wake.notify_one();
         Ok(())
@@ -239,16 +252,27 @@ impl Journal {
 
     /// A reader of the feed.
     pub fn feed(&self) -> ArchiveReader {
-        let bounds = Arc::clone(&self.inner.shared.feed_bounds);
+        let bounds = Arc::clone(&self.inner.shared.bounds[1]);
         ArchiveReader::new(Arc::clone(&self.inner.image), Space::Feed, bounds)
+    }
+
+    /// A reader of the ended sagas.
+    pub fn sagas(&self) -> ArchiveReader {
+        let bounds = Arc::clone(&self.inner.shared.bounds[2]);
+        ArchiveReader::new(Arc::clone(&self.inner.image), Space::Sagas, bounds)
+    }
+
+    /// Raises the directory to this format before the next record is written.
+    pub fn use_format(&self, format: u32) {
+        self.inner.shared.format.fetch_max(format, Ordering::Release);
     }
 
     /// Raises the directory to [`FORMAT_WITH_FEED`](crate::FORMAT_WITH_FEED) before the next record is written.
     pub fn use_feed(&self) {
-        self.inner.shared.uses_feed.store(true, Ordering::Release);
+        self.use_format(crate::FORMAT_WITH_FEED);
     }
 
-    /// Whether that ever happened to this directory.
+    /// Whether the directory has that format, or a newer one.
     pub fn has_feed(&self) -> bool {
         self.inner.image.has_feed()
     }

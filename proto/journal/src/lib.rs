@@ -14,7 +14,7 @@
 //! [`Journal::open`] works on a directory ([`SledImage`]), [`Journal::open_image`] on any [`Image`], such as
 //! [`MemoryImage`], which can crash. Everything between is the same code.
 //!
-//! The *feed* is a second archive, with numbers and a retention of its own.
+//! The *feed* and the ended *sagas* are two more archives, each with numbers and a retention of its own.
 //!
 //! [`Journal::backup`] copies a running journal to one file, and [`BackupFile::restore`] makes a directory of it.
 
@@ -54,7 +54,7 @@ pub use archive::{ArchiveReader, ArchiveScan};
 pub use backup::{Backup, BackupHeader};
 pub use chain::{ChainHash, ChainReader, Link, chain_hash};
 pub use checkpoint::{Checkpoint, CheckpointStatus, FeedUpdate};
-pub use directory::{Directory, FORMAT, FORMAT_WITH_FEED, StartReport, prepare};
+pub use directory::{Directory, FORMAT, FORMAT_WITH_FEED, FORMAT_WITH_SAGAS, StartReport, prepare};
 pub use end_mark::LostTail;
 pub use envelope::{Damaged, Envelope, Force, Head, HeadRef, Records, XID_BYTES, XidBytes, decode};
 pub use error::Error;

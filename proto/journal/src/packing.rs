@@ -1,11 +1,11 @@
-//! Compresses the blocks of the feed. Events repeat their type and their keys, and sled writes each byte several times.
+//! Compresses the blocks of events and sagas. They repeat their names and keys, and sled writes each byte several times.
 
 use crate::image::Space;
 use crate::limits::{CHUNK_BYTES, MAX_ENTRY_BYTES};
 
 /// The size up to which a block takes more items, before it is compressed.
 pub(crate) fn block_bytes(space: Space) -> usize {
-    if space == Space::Feed {
+    if space != Space::Archive {
         8 * CHUNK_BYTES
     } else {
         CHUNK_BYTES
@@ -13,7 +13,7 @@ pub(crate) fn block_bytes(space: Space) -> usize {
 }
 
 pub(crate) fn pack(space: Space, block: Vec<u8>) -> Vec<u8> {
-    if space == Space::Feed {
+    if space != Space::Archive {
         lz4_flex::compress(&block)
     } else {
         block
@@ -22,7 +22,7 @@ pub(crate) fn pack(space: Space, block: Vec<u8>) -> Vec<u8> {
 
 /// Damaged bytes give a block that does not decode; its checksum is inside.
 pub(crate) fn unpack(space: Space, stored: Vec<u8>) -> Vec<u8> {
-    if space != Space::Feed {
+    if space == Space::Archive {
         return stored;
     }
     lz4_flex::decompress(&stored, MAX_ENTRY_BYTES).unwrap_or_default()

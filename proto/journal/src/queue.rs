@@ -59,7 +59,7 @@ pub(crate) struct Queue {
     /// Why nothing will be written any more.
     pub(crate) stopped: Option<String>,
     /// A checkpoint to begin.
-    pub(crate) checkpoint: Option<(Checkpoint, FeedUpdate)>,
+    pub(crate) checkpoint: Option<(Checkpoint, [FeedUpdate; 2])>,
 }
 
 impl Queue {

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::backup::{BackupHeader, MAGIC};
 use crate::chain::ChainEnd;
-use crate::directory::{self, FORMAT_WITH_FEED, RESTORING};
+use crate::directory::{self, FORMAT_WITH_SAGAS, RESTORING};
 use crate::entry::put_chunks;
 use crate::error::Error;
 use crate::image::{Batch, Change, Image, Key, Space};
@@ -62,9 +62,9 @@ impl BackupFile {
             other => other,
         })?;
         let image = SledImage::open(directory)?;
-        if self.header.format == FORMAT_WITH_FEED {
-            image.mark_feed().map_err(|error| unwritten(into, error))?;
-        }
+        image
+            .raise_format(self.header.format)
+            .map_err(|error| unwritten(into, error))?;
         let read = Self::read(&self.path, |change, bytes| {
             progress(bytes);
             image
@@ -184,7 +184,7 @@ impl Reader<'_> {
         }
         let header: BackupHeader = serde_json::from_slice(&self.line()?)
             .map_err(|_| bad(self.path, "it is damaged: its header does not decode"))?;
-        if header.format > FORMAT_WITH_FEED {
+        if header.format > FORMAT_WITH_SAGAS {
             return Err(bad(self.path, "a newer version of Covenant wrote it"));
         }
         Ok(header)

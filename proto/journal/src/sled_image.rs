@@ -9,7 +9,7 @@ use std::any::Any;
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub struct SledImage {
     path: PathBuf,
     /// Whether the directory says that a record was forced.
     begun: AtomicBool,
-    has_feed: AtomicBool,
+    format: AtomicU32,
     _lock: File,
 }
 
@@ -77,7 +77,7 @@ impl SledImage {
             log_file,
             end,
             begun,
-            has_feed: directory::has_feed(&path)?.into(),
+            format: directory::format_number(&path)?.into(),
             path,
             _lock: lock,
         })
@@ -295,14 +295,22 @@ impl Image for SledImage {
     }
 
     fn has_feed(&self) -> bool {
-        self.has_feed.load(Ordering::Acquire)
+        self.format() >= directory::FORMAT_WITH_FEED
     }
 
     fn mark_feed(&self) -> Result<(), ImageError> {
-        if !self.has_feed() {
-            directory::mark_feed(&self.path)
+        self.raise_format(directory::FORMAT_WITH_FEED)
+    }
+
+    fn format(&self) -> u32 {
+        self.format.load(Ordering::Acquire)
+    }
+
+    fn raise_format(&self, format: u32) -> Result<(), ImageError> {
+        if self.format() < format {
+            directory::raise_format(&self.path, format)
                 .map_err(|error| ImageError::caused("raising the format", error))?;
-            self.has_feed.store(true, Ordering::Release);
+            self.format.store(format, Ordering::Release);
         }
         Ok(())
     }

@@ -76,8 +76,8 @@ fn a_directory_of_somebody_else_is_refused_and_left_alone() {
 #[test]
 fn a_newer_format_another_role_and_a_damaged_format_are_refused() {
     fails(used().open_with(Options::new("other")), "OtherRole");
-    let newer = br#"{"format": 3, "something": "new"}"#;
-    is_refused_with("format", Some(newer), "found: 3, supported: 2");
+    let newer = br#"{"format": 4, "something": "new"}"#;
+    is_refused_with("format", Some(newer), "found: 4, supported: 3");
     is_refused_with("format", Some(b"{"), "FormatDamaged");
     is_refused_with("format", None, "NotCovenant");
 }
