@@ -27,6 +27,8 @@ fn main() -> Result<()> {
     tonic_prost_build::configure()
         .bytes(".covenant.v1")
         .bytes(".covenant.log.v1.AddedEvents")
+        .bytes(".covenant.log.v1.SagaRecord")
+        .btree_map(".covenant.v1.Action")
         // Sorted, so that equal events have equal bytes and one fingerprint.
         .btree_map(".covenant.v1.Event")
         .codec_path("crate::codec::WholeMessages")

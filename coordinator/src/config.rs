@@ -29,6 +29,8 @@ pub struct Config {
     pub retention: Retention,
     /// How long events stay.
     pub events: Events,
+    /// Bounds of sagas.
+    pub sagas: Sagas,
     /// The forced log.
     pub log: Log,
     /// Connections and sessions.
@@ -79,6 +81,45 @@ pub struct Events {
     pub max_bytes: u64,
 }
 
+/// Bounds of sagas (section 13).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Sagas {
+    /// The most that have not ended.
+    pub max_open: usize,
+    /// None starts while the definitions and histories of those are larger.
+    pub max_open_bytes: usize,
+    /// The most retries a second for a participant or service that keeps failing.
+    pub retries_per_second: u64,
+    /// How long one is kept after its end.
+    pub retention_ms: u64,
+    /// The oldest ended ones go when there are more.
+    pub max_retained: u64,
+}
+
+impl Sagas {
+    pub(crate) fn limits(&self) -> covenant_saga::Limits {
+        covenant_saga::Limits {
+            max_open: self.max_open,
+            max_open_bytes: self.max_open_bytes,
+            retries_per_second: self.retries_per_second,
+        }
+    }
+}
+
+impl Default for Sagas {
+    fn default() -> Self {
+        let limits = covenant_saga::Limits::default();
+        Self {
+            max_open: limits.max_open,
+            max_open_bytes: limits.max_open_bytes,
+            retries_per_second: limits.retries_per_second,
+            retention_ms: Limits::DEFAULT.retention_ms,
+            max_retained: 1_000_000,
+        }
+    }
+}
+
 /// The forced log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -116,6 +157,7 @@ impl Default for Config {
             transactions: Transactions::default(),
             retention: Retention::default(),
             events: Events::default(),
+            sagas: Sagas::default(),
             log: Log::default(),
             sessions: Sessions::default(),
         }
@@ -227,6 +269,11 @@ impl Config {
         within!(retention.max_fences, 1, 100_000_000);
         within!(events.retention_ms, 1_000, 10 * 365 * 86_400_000);
         within!(events.max_bytes, 64 << 10, 64 << 30);
+        within!(sagas.max_open, 1, 10_000_000);
+        within!(sagas.max_open_bytes, 64 << 10, 16 << 30);
+        within!(sagas.retries_per_second, 1, 1_000);
+        within!(sagas.retention_ms, 1_000, 10 * 365 * 86_400_000);
+        within!(sagas.max_retained, 1, 100_000_000);
         within!(log.open_timeout_ms, 100, 3_600_000);
         within!(log.force_timeout_ms, 100, 3_600_000);
         within!(log.checkpoint_records, 1, 10_000_000);

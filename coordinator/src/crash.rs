@@ -6,17 +6,21 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use covenant_fault::{CrashPlan, CrashPoint, Side, crash};
+use covenant_fault::{CrashPlan, CrashPoint, SAGA_POINTS, Side, abort_at, crash};
 use covenant_journal::{Probe, Stage};
 use covenant_rules::{Coordinator, Lsn, Record, ToParticipant, TransactionId};
+use covenant_saga::{SagaRecord, SagaState};
 
 use crate::Error;
+
+/// A record, the stage at which the process ends, and the name of that point.
+type Armed = (Lsn, Stage, &'static str);
 
 /// The plan, and the records whose points are armed.
 #[derive(Clone, Default)]
 pub(crate) struct Crash {
     plan: CrashPlan,
-    records: Arc<Mutex<Vec<(Lsn, Stage, CrashPoint)>>>,
+    records: Arc<Mutex<Vec<Armed>>>,
 }
 
 impl Crash {
@@ -54,6 +58,25 @@ impl Crash {
         let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
         for (stage, point) in [(Stage::Written, appended), (Stage::Forced, forced)] {
             if let Some(point) = point.filter(|point| self.plan.hit(*point, transaction_id)) {
+                records.push((lsn, stage, point.name()));
+            }
+        }
+    }
+
+    /// Arms the points after a saga's record.
+    pub(crate) fn before_saga(&self, lsn: Lsn, record: &SagaRecord) {
+        let [start, step, back, stuck, end] = SAGA_POINTS;
+        let points = match record.state() {
+            _ if self.plan.is_empty() => return,
+            SagaState::Compensating => back,
+            SagaState::Stuck => stuck,
+            SagaState::Completed | SagaState::Compensated => end,
+            _ if record.start.is_empty() => step,
+            _ => start,
+        };
+        let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        for (stage, point) in [Stage::Written, Stage::Forced].into_iter().zip(points) {
+            if self.plan.hit_saga(point, &record.saga_id) {
                 records.push((lsn, stage, point));
             }
         }
@@ -88,7 +111,7 @@ impl Crash {
                     .iter()
                     .find(|(lsn, at, _)| *at == stage && (first..=last).contains(lsn));
                 if let Some((_, _, point)) = reached {
-                    crash(*point);
+                    abort_at(point);
                 }
             }
         }))

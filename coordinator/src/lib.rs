@@ -17,6 +17,9 @@
 //! | `archive` | keeps finished outcomes, found by the caller's id or, through `attempts`, by xid |
 //! | `feed` | keeps events from the request to the end of their retention, and consumers' positions and dead letters |
 //! | `grpc::events`, `grpc::subscription`, `grpc::feed_orders` | serve EventService; stream the feed to one subscriber; check operators' orders about consumers |
+//! | `sagas`, `actions` | keep the sagas' machine on the journal; deliver actions to services |
+//! | `driver::sagas`, `driver::steps` | step that machine; run a saga's step as a transaction or an action |
+//! | `grpc::sagas`, `grpc::saga_listing`, `grpc::actions` | serve SagaService; its lists; ActionService |
 //! | `damage` | tracks archived outcomes that do not decode; unrelated to heuristic damage |
 //! | `unconfirmed` | tracks the aborts that participants have not confirmed; defines `Reported`, a transaction as callers and operators see it |
 //! | `needs` | finds what needs an operator |
@@ -30,6 +33,7 @@
 //! *Architecture invariant:* nothing that must finish lives in a handler. A handler puts an input into the
 //! loop and waits for the answer; a caller that goes away changes nothing.
 
+mod actions;
 mod answers;
 mod archive;
 mod clock;
@@ -47,6 +51,7 @@ mod outbox;
 mod recovery;
 mod refusal;
 mod restore;
+mod sagas;
 mod server;
 mod tally;
 mod unconfirmed;

@@ -63,6 +63,7 @@ fn measure(mut report: Report, phase: Phase, driver: &mut Driver) -> Report {
     transactions(&mut report, driver, &needs);
     participants(&mut report, driver, &views);
     feed(&mut report, driver);
+    sagas(&mut report, &driver.sagas.machine);
     tally(&mut report, &driver.tally);
     if let Some(traced) = &driver.traced {
         let help = covenant_trace::Figures::HELP;
@@ -179,6 +180,64 @@ fn feed(report: &mut Report, driver: &Driver) {
     gauges("covenant_consumer_dead_letters", help, |one| {
         Some(one.dead_letters as f64)
     });
+}
+
+fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
+    use covenant_saga::SagaState::{Compensating, ForwardOnly, Running, Stuck};
+    let mut open = [Running, ForwardOnly, Compensating, Stuck].map(|state| (state, 0, u64::MAX));
+    for one in machine.durable_from("") {
+        for (_, count, oldest) in open.iter_mut().filter(|(state, ..)| *state == one.state()) {
+            (*count, *oldest) = (*count + 1, one.time_unix_ms.min(*oldest));
+        }
+    }
+    let open = open.map(|(state, count, oldest)| {
+        (
+            covenant_saga::word(state),
+            f64::from(count),
+            oldest as f64 / 1_000.0,
+        )
+    });
+    let help = "Sagas that have not ended, by state.";
+    report.gauges(
+        "covenant_sagas_open",
+        help,
+        "state",
+        open.map(|(state, count, _)| (state, count)),
+    );
+    let help = "When the oldest of them started, in Unix time; absent without any.";
+    let oldest = open
+        .into_iter()
+        .filter_map(|(state, count, oldest)| (count > 0.0).then_some((state, oldest)));
+    report.gauges(
+        "covenant_saga_oldest_start_timestamp_seconds",
+        help,
+        "state",
+        oldest,
+    );
+    let counts = machine.counts();
+    report.counter(
+        "covenant_sagas_started",
+        "Sagas that began, each once.",
+        counts.started,
+    );
+    let ends = [
+        ("COMPLETED", counts.completed),
+        ("COMPENSATED", counts.compensated),
+        ("BY_HAND", counts.by_hand),
+    ];
+    let help = "Sagas that ended; those that an operator settled count apart.";
+    report.counters("covenant_sagas_ended", help, "outcome", ends);
+    report.counter(
+        "covenant_saga_retries",
+        "Steps that were tried again.",
+        counts.retries,
+    );
+    let help = "Undos that got stuck.";
+    report.counter(
+        "covenant_saga_failed_compensations",
+        help,
+        counts.failed_compensations,
+    );
 }
 
 fn tally(report: &mut Report, tally: &Tally) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use covenant_rules::coordinator::ParticipantView;
 use covenant_rules::{Coordinator, Heuristic, Millis, Name, TransactionId, UnixMillis};
+use covenant_saga::{Saga, SagaState};
 
 use crate::clock::unix_millis;
 use crate::driver::Driver;
@@ -13,7 +14,7 @@ use crate::refusal::disk_full_text;
 const MAX_NEEDS: usize = 100;
 
 /// The stable codes; each has an entry in the runbook.
-const CODES: [&str; 18] = [
+const CODES: [&str; 19] = [
     "SUSPECT",
     "SUSPECT_CLEARED",
     "DISK_FULL",
@@ -32,6 +33,7 @@ const CODES: [&str; 18] = [
     "CONSUMER_BEHIND",
     "EVENTS_EXPIRED",
     "DEAD_LETTERS",
+    "SAGA_STUCK",
 ];
 
 pub(crate) struct Need {
@@ -63,6 +65,7 @@ impl Needs {
             needs.of_participant(driver, participant, now, too_long_ms);
         }
         needs.of_consumers(driver, now);
+        needs.of_sagas(driver);
         needs
     }
 
@@ -95,6 +98,19 @@ impl Needs {
             let detail = format!("{count} stored records do not decode; what they may be about is UNKNOWN");
             add("QUARANTINED", &detail);
         }
+    }
+
+    fn of_sagas(&mut self, driver: &Driver) {
+        let mut stuck = driver
+            .sagas
+            .machine
+            .durable_from("")
+            .filter(|one| one.state() == SagaState::Stuck);
+        for one in stuck.by_ref().take(MAX_NEEDS) {
+            let detail = format!("saga {}: {}", one.saga_id, Saga::of(one).problem().1);
+            self.add("SAGA_STUCK", &detail, None, None);
+        }
+        *self.by_code.entry("SAGA_STUCK").or_default() += stuck.count();
     }
 
     fn of_consumers(&mut self, driver: &Driver, now: UnixMillis) {

@@ -22,6 +22,7 @@ use crate::clock::unix_millis;
 use crate::crash::Crash;
 use crate::damage::MAX_QUARANTINED;
 use crate::feed::{CONSUMER_KIND, CommitEvents, Feed};
+use crate::sagas::{SAGA_KIND, Sagas};
 use crate::{Config, Error};
 
 /// Quarantined bytes are carried on in pieces of this size.
@@ -37,6 +38,7 @@ pub(crate) struct Recovered {
     pub(crate) started: Instant,
     pub(crate) archive: OutcomeArchive,
     pub(crate) feed: Feed,
+    pub(crate) sagas: Sagas,
     /// Records replayed, and what the start did on disk.
     pub(crate) replayed: u64,
     pub(crate) checkpoint: u64,
@@ -66,7 +68,8 @@ pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error
         quarantined: archive.damage().shown().cloned().collect(),
     };
     // One record at a time: a log of millions must not stand in memory as a whole.
-    let mut reader = Reader::new(opened.replay, &opened.journal);
+    let mut reader = Reader::new(opened.replay, &opened.journal)?;
+    reader.sagas.config = config.sagas.clone();
     let (machine, effects) = Coordinator::recover(config.limits(), identity, &mut reader, last);
     if let Some(failed) = reader.failed {
         return Err(failed);
@@ -86,16 +89,18 @@ pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error
         started,
         archive,
         feed: reader.feed,
+        sagas: reader.sagas,
         replayed: reader.replayed,
         checkpoint,
         report: opened.report,
     })
 }
 
-/// The records of a replay, decoded or quarantined; it ends early when it fails. Events and consumers go to the feed.
+/// The records of a replay, decoded or quarantined; it ends early when it fails. Events, consumers and sagas are kept here.
 pub(crate) struct Reader {
     replay: Replay,
     pub(crate) feed: Feed,
+    pub(crate) sagas: Sagas,
     /// Pieces of quarantined bytes that come next.
     pieces: VecDeque<Record>,
     replayed: u64,
@@ -105,8 +110,9 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(replay: Replay, journal: &Journal) -> Self {
-        Self {
+    pub(crate) fn new(replay: Replay, journal: &Journal) -> Result<Self, Error> {
+        Ok(Self {
+            sagas: Sagas::new(journal)?,
             feed: Feed::new(journal),
             replay,
             pieces: VecDeque::new(),
@@ -114,7 +120,7 @@ impl Reader {
             quarantined: 0,
             has_lineage: false,
             failed: None,
-        }
+        })
     }
 
     fn quarantine(
@@ -130,6 +136,7 @@ impl Reader {
             self.failed = Some(Error::TooManyQuarantined { found, bound });
             return;
         }
+        self.sagas.replay_damaged(head);
         if lsns.is_some() {
             self.feed.replay_damaged(head.map(|head| head.kind));
         }
@@ -153,6 +160,10 @@ impl Reader {
     }
 
     fn read(&mut self, head: &Head, payload: &[u8]) -> Result<Option<Record>, Box<dyn std::error::Error>> {
+        if head.kind == SAGA_KIND {
+            self.sagas.replay(payload)?;
+            return Ok(None);
+        }
         if head.kind == CONSUMER_KIND {
             self.feed.replay_consumer(payload)?;
             return Ok(None);
@@ -257,7 +268,7 @@ mod tests {
         opened.journal.close().unwrap();
         drop(opened);
         let opened = Journal::open_image(image, Options::new("test")).unwrap();
-        Reader::new(opened.replay, &opened.journal).collect()
+        Reader::new(opened.replay, &opened.journal).unwrap().collect()
     }
 
     #[test]

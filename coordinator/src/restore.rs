@@ -19,7 +19,7 @@ use crate::recovery::{Reader, push_record, random};
 /// # Errors
 /// What a start would say about a damaged log.
 pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> {
-    let (mut reader, journal) = (Reader::new(opened.replay, &opened.journal), opened.journal);
+    let (mut reader, journal) = (Reader::new(opened.replay, &opened.journal)?, opened.journal);
     let (mut fold, last) = (Fold::default(), journal.durable_lsn());
     let finished = reader.by_ref().filter_map(|record| fold.apply(record));
     let archive = finished.map(|outcome| encode_outcome(&outcome)).collect();
@@ -40,13 +40,14 @@ pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> 
         push_record(&mut records, &record, false, None);
     }
     let feed = reader.feed.checkpoint(&mut records);
+    let sagas = reader.sagas.checkpoint(&mut records);
     let checkpoint = Checkpoint {
         lsn: last,
         records,
         archive,
         archive_drop_before: 0,
     };
-    journal.checkpoint_with_feed(checkpoint, feed)?;
+    journal.checkpoint_with_sagas(checkpoint, feed, sagas)?;
     // The sender lives as long as the journal.
     let _ = journal
         .checkpoints()

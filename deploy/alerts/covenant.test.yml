@@ -89,6 +89,40 @@ tests:
           - exp_labels: { severity: warning, consumer: c }
             exp_annotations: { summary: "The consumer c has put 2 events aside" }
 
+  - name: sagas
+    interval: 1m
+    input_series:
+      - { series: 'covenant_sagas_open{state="STUCK"}', values: "0 0 2x20" }
+      - { series: 'covenant_sagas_open{state="RUNNING"}', values: "5x20" }
+      - { series: "covenant_saga_failed_compensations_total", values: "0 0 1x20" }
+      - { series: 'covenant_saga_oldest_start_timestamp_seconds{state="RUNNING"}', values: "-172700x20" }
+      - { series: "covenant_saga_retries_total", values: "0+600x20" }
+    alert_rule_test:
+      - { alertname: CovenantSagaStuck, eval_time: 1m }
+      - alertname: CovenantSagaStuck
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: page, state: STUCK }
+            exp_annotations: { summary: "2 sagas wait for a person" }
+      - { alertname: CovenantCompensationFailed, eval_time: 1m }
+      - alertname: CovenantCompensationFailed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations: { summary: "A step of a saga could not be undone" }
+      - { alertname: CovenantSagaOld, eval_time: 1m }
+      - alertname: CovenantSagaOld
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, state: RUNNING }
+            exp_annotations: { summary: "A saga that started more than two days ago is still RUNNING" }
+      - { alertname: CovenantSagaRetries, eval_time: 9m }
+      - alertname: CovenantSagaRetries
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "Steps of sagas have been failing for 10 minutes" }
+
   - name: a process that does no work
     interval: 1m
     input_series:

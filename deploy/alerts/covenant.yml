@@ -125,6 +125,31 @@ groups:
         annotations:
           summary: "PostgreSQL keeps {{ $value | humanize1024 }}B of WAL for the slot of {{ $labels.instance }}"
 
+      - alert: CovenantSagaStuck
+        expr: covenant_sagas_open{state="STUCK"} > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} sagas wait for a person"
+
+      - alert: CovenantCompensationFailed
+        expr: increase(covenant_saga_failed_compensations_total[10m]) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "A step of a saga could not be undone"
+
+      - alert: CovenantSagaOld
+        expr: time() - covenant_saga_oldest_start_timestamp_seconds{state!="STUCK"} > 2 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A saga that started more than two days ago is still {{ $labels.state }}"
+
+      - alert: CovenantSagaRetries
+        expr: rate(covenant_saga_retries_total[5m]) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Steps of sagas have been failing for 10 minutes"
+
       - alert: CovenantClock
         expr: |
           rate(covenant_refused_calls_total{reason="CREATED_AHEAD"}[5m]) > 0

@@ -41,6 +41,7 @@ mod feed;
 mod link;
 mod operators;
 mod outcome;
+mod sagas;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -54,6 +55,7 @@ pub use feed::{Feed, Subscription};
 pub use link::{Link, Retry, bounded};
 pub use operators::Operators;
 pub use outcome::{Outcome, Unknown, Why};
+pub use sagas::{SagaWatch, Sagas};
 pub use transaction::{Branch, Transaction, UnixMillis, View, Wait, from_timestamp, to_timestamp, unix_now};
 
 /// The longest wait for a TCP connection, in milliseconds.

@@ -147,6 +147,7 @@ impl Driver {
         }
         // Before it serves it is RECOVERING, whatever it knows already.
         if alarm.code == AlarmCode::Suspect && self.machine.is_serving() {
+            self.sagas.events.push_front(covenant_saga::Event::HistoryLost);
             self.update_phase();
         }
     }

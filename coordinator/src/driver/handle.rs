@@ -51,6 +51,8 @@ pub(crate) enum Caller {
     /// One call of an ExecuteMany stream.
     Streamed(Ticket),
     Operator(ResultSender<()>),
+    /// A saga, which the loop answers itself.
+    Step(covenant_saga::Key),
 }
 
 impl Caller {
@@ -60,6 +62,7 @@ impl Caller {
             Self::Unary(sender) => drop(sender.send(result)),
             Self::Streamed(ticket) => ticket.send(result),
             Self::Operator(sender) => drop(sender.send(result.map(drop))),
+            Self::Step(_) => {}
         }
     }
 
@@ -68,6 +71,7 @@ impl Caller {
             Self::Unary(sender) => sender.is_closed(),
             Self::Streamed(ticket) => ticket.is_closed(),
             Self::Operator(sender) => sender.is_closed(),
+            Self::Step(_) => false,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The one loop: it owns the machine, performs its effects and feeds completions back.
+//! The one loop: it owns the machines of transactions and of sagas, performs their effects and feeds completions back.
 //!
 //! Its inputs, all in one `select`:
 //! * calls of callers and operators, and frames of sessions, each from a bounded queue;
@@ -16,7 +16,9 @@ mod events;
 mod handle;
 mod orders;
 mod requests;
+mod sagas;
 mod sessions;
+mod steps;
 mod stopping;
 mod traced;
 
@@ -33,11 +35,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
 
+use crate::actions::Services;
 use crate::archive::OutcomeArchive;
 use crate::clock::unix_millis;
 use crate::crash::Crash;
 use crate::feed::Feed;
 use crate::recovery::{Recovered, push_record};
+use crate::sagas::Sagas;
 use crate::tally::Tally;
 use crate::unconfirmed::UnconfirmedAborts;
 use crate::{Config, Error};
@@ -68,12 +72,15 @@ enum Line {
     Refused,
     Replaced,
     Broke,
+    SagaStuck,
 }
 
 pub(crate) struct Driver {
     pub(crate) machine: Coordinator,
     pub(crate) archive: OutcomeArchive,
     pub(crate) feed: Feed,
+    pub(crate) sagas: Sagas,
+    pub(crate) services: Services,
     pub(crate) journal: Journal,
     pub(crate) sessions: HashMap<SessionId, Session>,
     /// When and how the last session of each known participant failed.
@@ -110,10 +117,15 @@ pub(crate) struct Driver {
     /// The session of a frozen participant ends within this time.
     keep_alive: Duration,
     expiring: bool,
+    sagas_expiring: bool,
     /// When the next line about a log that is ahead of the clock may be written.
     clock_line_at: Millis,
     checkpoint_records: u64,
     drain: Duration,
+    /// The default deadline of a transaction, and the longest.
+    deadline_ms: (Millis, Millis),
+    /// The wall clock at `started`.
+    started_at: UnixMillis,
 }
 
 impl Driver {
@@ -129,6 +141,13 @@ impl Driver {
             machine: recovered.machine,
             archive: recovered.archive,
             feed: recovered.feed.retaining(config.events.clone()),
+            sagas: recovered.sagas,
+            services: Services::new(spans.clone()),
+            deadline_ms: (
+                config.transactions.default_deadline_ms,
+                config.transactions.max_deadline_ms,
+            ),
+            started_at: unix_millis().saturating_sub(recovered.started.elapsed().as_millis() as u64),
             journal: recovered.journal,
             crash,
             crashing: None,
@@ -154,6 +173,7 @@ impl Driver {
             room: Room::of(&config.data_dir),
             store: config.store(),
             expiring: true,
+            sagas_expiring: false,
             clock_line_at: 0,
             checkpoint_records: config.log.checkpoint_records,
             drain: Duration::from_millis(config.sessions.drain_ms),
@@ -187,6 +207,7 @@ impl Driver {
                     if changed.is_err() { break; }
                     let lsn = *durable.borrow_and_update();
                     self.feed.durable(lsn);
+                    self.sagas.durable(lsn);
                     self.step(Event::Durable(lsn));
                 }
                 taken = self.inputs.frames.recv_many(&mut frames, MAX_ROUND) => {
@@ -204,10 +225,16 @@ impl Driver {
                 }
                 () = tokio::time::sleep_until(wake) => self.step(Event::Tick),
                 _ = clock.tick() => self.every_second(),
-                _ = checkpoints.changed() => self.archive.checkpointed(checkpoints.borrow().archive_end),
+                _ = checkpoints.changed() => {
+                    self.archive.checkpointed(checkpoints.borrow().archive_end);
+                    self.sagas.ended.checkpointed();
+                }
                 _ = &mut draining, if self.stop_at.is_none() => self.begin_stop(),
                 () = std::future::ready(()), if self.expiring => self.expiring = self.archive.expire()?,
+                () = std::future::ready(()), if self.sagas_expiring => self.expire_sagas()?,
             }
+            self.tick_sagas();
+            self.run_sagas();
             self.failed.take().map_or(Ok(()), Err)?;
             self.flush().await;
             self.checkpoint_if_due(&checkpoints)?;
@@ -238,6 +265,7 @@ impl Driver {
         let wall = unix_millis();
         self.complain_of_clock(wall);
         self.feed.store.expire(wall);
+        self.sagas_expiring = true;
         self.update_participants(wall);
         self.settle_delivered_aborts(wall);
         if self.machine.is_serving() {
@@ -258,7 +286,11 @@ impl Driver {
     fn wake_at(&self) -> Instant {
         let deadline = self.machine.next_deadline();
         let deadline = deadline.map(|at| self.started + Duration::from_millis(at));
-        let times = deadline.into_iter().chain(self.stop_at);
+        let times = deadline
+            .into_iter()
+            .chain(self.stop_at)
+            .chain(self.sagas_due())
+            .chain(self.services.next_timeout());
         times.fold(Instant::now() + CLOCK_PERIOD, Instant::min)
     }
 
@@ -303,7 +335,10 @@ impl Driver {
     fn checkpoint_if_due(&mut self, checkpoints: &watch::Receiver<CheckpointStatus>) -> Result<(), Error> {
         let status = *checkpoints.borrow();
         let records = self.machine.position().saturating_sub(status.lsn);
-        let due = is_due(records, self.journal.log_bytes(), self.checkpoint_records);
+        // A checkpoint writes all open sagas again, so they make it rarer: its cost per record stays the same.
+        let enough = self.checkpoint_records + 4 * self.sagas.machine.open() as u64;
+        let due = is_due(records, self.journal.log_bytes(), enough)
+            && self.machine.position() >= self.sagas.recovered_at;
         if !due || status.running.is_some() || !self.machine.is_serving() {
             return Ok(());
         }
@@ -321,13 +356,14 @@ impl Driver {
             "checkpoint"
         );
         let feed = self.feed.checkpoint(&mut records);
+        let sagas = self.sagas.checkpoint(&mut records);
         let checkpoint = Checkpoint {
             lsn,
             records,
             archive,
             archive_drop_before,
         };
-        Ok(self.journal.checkpoint_with_feed(checkpoint, feed)?)
+        Ok(self.journal.checkpoint_with_sagas(checkpoint, feed, sagas)?)
     }
 }
 

@@ -14,12 +14,19 @@ use crate::unconfirmed::Reported;
 use crate::{Error, refusal};
 
 impl Driver {
-    pub(super) fn execute(&mut self, (mut execute, events): ExecuteCall, caller: Caller) {
-        let has_room = self.feed.undecided.admit(&events);
-        let known = match has_room.and_then(|()| self.admit(&execute.transaction_id)) {
-            Ok(known) => known,
-            Err(status) => return caller.answer(Err(status)),
-        };
+    pub(super) fn execute(&mut self, call: ExecuteCall, caller: Caller) {
+        match self.admit(&call) {
+            Ok(known) => self.begin(call, known, caller),
+            Err(status) => caller.answer(Err(status)),
+        }
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        (mut execute, events): ExecuteCall,
+        known: Option<Arc<Outcome>>,
+        caller: Caller,
+    ) {
         let request = self.register(caller);
         if let Some(traced) = &mut self.traced {
             traced.called(request, &mut execute);
@@ -41,14 +48,20 @@ impl Driver {
     }
 
     /// Checks that new work is taken, and returns the archived outcome of the id, if it has one.
-    fn admit(&mut self, id: &TransactionId) -> Result<Option<Arc<Outcome>>, Status> {
-        if self.stop_at.is_some() {
-            return Err(refusal::stopping());
-        }
-        self.check_room()?;
+    pub(super) fn admit(&mut self, (execute, events): &ExecuteCall) -> Result<Option<Arc<Outcome>>, Status> {
+        let id = &execute.transaction_id;
+        self.feed.undecided.admit(events)?;
+        self.check_takes_work()?;
         self.crash.at(CrashPoint::CExecuteReceived, Some(id.as_str()));
         self.detach_gone_callers(id);
         self.checked(self.archive.by_id(id))
+    }
+
+    pub(crate) fn check_takes_work(&self) -> Result<(), Status> {
+        if self.stop_at.is_some() {
+            return Err(refusal::stopping());
+        }
+        self.check_room()
     }
 
     /// Refuses new records while the log is behind or the disk is full.
@@ -145,6 +158,7 @@ impl Driver {
             self.update_phase();
         }
         match (self.callers.remove(&request), reply) {
+            (Some(Caller::Step(key)), reply) => self.step_answered(key, reply),
             (Some(caller), Reply::Transaction(view)) => {
                 caller.answer(Ok(self.unconfirmed.report(&self.machine, view)));
             }

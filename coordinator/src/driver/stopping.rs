@@ -32,10 +32,11 @@ impl Driver {
     }
 
     pub(super) async fn stop(self) -> Result<Vec<Unfinished>, Error> {
+        let why = Status::unavailable("the coordinator is shutting down; join again");
         for session in self.sessions.values() {
-            let why = "the coordinator is shutting down; join again";
-            session.outbox.end(Status::unavailable(why));
+            session.outbox.end(why.clone());
         }
+        self.services.end_all(&why);
         let branches = self.unconfirmed.total();
         if branches > 0 {
             tracing::warn!(

@@ -2,6 +2,7 @@
 //!
 //! Wire types end here and in `outbox`. A handler validates its request, hands it to the loop and waits.
 
+mod actions;
 mod connections;
 mod consequences;
 mod convert;
@@ -15,6 +16,8 @@ mod orders;
 mod page;
 mod partial_messages;
 mod participant;
+mod saga_listing;
+mod sagas;
 mod subscription;
 mod transaction;
 mod unread_pages;
@@ -24,8 +27,10 @@ use std::time::Duration;
 
 use covenant_codec::MAX_FRAME_BYTES;
 use covenant_fault::metered;
+use covenant_proto::v1::action_service_server::ActionServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
+use covenant_proto::v1::saga_service_server::SagaServiceServer;
 use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
 use futures_util::FutureExt;
 use tokio::net::TcpListener;
@@ -91,6 +96,9 @@ pub(crate) async fn serve(
     let bound_request = move |request: http::Request<Body>| request.map(|body| budget.bound(body));
     let unread = Unread::new(MAX_UNREAD_PAGE_BYTES);
     let connections = connections::bounded(metered::incoming(listener), MAX_CONNECTIONS, PREFACE_TIMEOUT);
+    let sagas = sagas::SagaApi {
+        handle: handle.clone(),
+    };
     let sessions = &config.sessions;
     let server = Server::builder()
         .layer(MapRequestLayer::new(bound_request))
@@ -104,6 +112,8 @@ pub(crate) async fn serve(
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions.max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(participants)
+        .add_service(SagaServiceServer::new(sagas.clone()))
+        .add_service(ActionServiceServer::new(sagas).max_decoding_message_size(MAX_FRAME_BYTES))
         .add_service(events::service(handle.clone()))
         .add_service(OperatorServiceServer::new(operator::OperatorApi { handle }))
         .serve_with_incoming_shutdown(connections, stopped.map(drop));
@@ -121,6 +131,8 @@ async fn set_health(reporter: &HealthReporter, phase: Phase) {
         "covenant.v1.ParticipantService",
         "covenant.v1.OperatorService",
         "covenant.v1.EventService",
+        "covenant.v1.SagaService",
+        "covenant.v1.ActionService",
     ] {
         reporter.set_service_status(service, status).await;
     }

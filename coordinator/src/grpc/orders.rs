@@ -36,13 +36,17 @@ pub(super) fn operate(
     let allowed = driver.machine.may(&order);
     allowed.map_err(|denial| refusal::by_machine(Refusal::Denied(denial)))?;
     if !request.etag.is_empty() && etag::of_order(&driver.machine, &order) != Some(request.etag) {
-        let why =
-            "it is not as it was when you looked at it, and nothing was done; look again, then decide again";
-        return Err(refusal::new(Code::FailedPrecondition, "OTHER_STATE", why));
+        return Err(other_state());
     }
     let consequences = consequences::of(&driver.machine, &order);
     let result = (!request.validate_only).then(|| driver.operate(order, by));
     Ok((consequences, result))
+}
+
+pub(super) fn other_state() -> Status {
+    let why =
+        "it is not as it was when you looked at it, and nothing was done; look again, then decide again";
+    refusal::new(Code::FailedPrecondition, "OTHER_STATE", why)
 }
 
 pub(super) fn operator(actor: &str, reason: &str) -> Result<Operator, Status> {

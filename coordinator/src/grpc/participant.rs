@@ -23,7 +23,7 @@ use crate::refusal::{self, invalid};
 const MAX_RELEASED: usize = 1_024;
 
 /// How long a new stream may take to say Hello.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct ParticipantApi {
     pub(super) handle: Handle,

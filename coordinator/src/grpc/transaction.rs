@@ -5,10 +5,10 @@ use std::sync::Arc;
 use covenant_proto::v1::transaction_service_server::TransactionService;
 use covenant_proto::v1::*;
 use covenant_rules::Limits;
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use prost_types::Timestamp;
 use tokio::sync::Semaphore;
-use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::broadcast::{self, error::RecvError};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -85,13 +85,7 @@ impl TransactionService for TransactionApi {
     async fn watch_transactions(&self, request: Request<WatchTransactionsRequest>) -> Rpc<Watch> {
         let wanted = request.into_inner().transaction_id;
         // Before its present state is asked for: no change falls between the two.
-        let changes = stream::try_unfold(self.handle.changes.subscribe(), |mut changes| async {
-            match changes.recv().await {
-                Ok(change) => Ok(Some((change, changes))),
-                Err(RecvError::Lagged(missed)) => Err(lagged(missed)),
-                Err(RecvError::Closed) => Ok(None),
-            }
-        });
+        let changes = changes(self.handle.changes.subscribe());
         let present = match &*wanted {
             "" => None,
             id => Some(Ok(Arc::new(self.get(id, None).await?))),
@@ -119,7 +113,7 @@ impl TransactionService for TransactionApi {
 }
 
 /// The caller's place in its trace, as instrumented callers send it. Two parents are none; a state may come in parts.
-fn trace_context(metadata: &MetadataMap) -> Option<TraceContext> {
+pub(super) fn trace_context(metadata: &MetadataMap) -> Option<TraceContext> {
     let mut parents = metadata.get_all("traceparent").iter();
     let parent = parents.next()?.to_str().ok()?;
     let state = metadata.get_all("tracestate").iter();
@@ -127,6 +121,16 @@ fn trace_context(metadata: &MetadataMap) -> Option<TraceContext> {
     parents.next().is_none().then(|| TraceContext {
         parent: parent.to_owned(),
         state: state.join(","),
+    })
+}
+
+pub(super) fn changes<T: Clone>(receiver: broadcast::Receiver<T>) -> impl Stream<Item = Result<T, Status>> {
+    stream::try_unfold(receiver, |mut changes| async {
+        match changes.recv().await {
+            Ok(change) => Ok(Some((change, changes))),
+            Err(RecvError::Lagged(missed)) => Err(lagged(missed)),
+            Err(RecvError::Closed) => Ok(None),
+        }
     })
 }
 

@@ -128,7 +128,7 @@ pub fn decode(
     let attempt = || required("the envelope's xid", xid);
     match known {
         // CONSUMER belongs to the feed, and never reaches the rules.
-        Kind::Unspecified | Kind::Consumer => Err(Error::Kind { kind }),
+        Kind::Unspecified | Kind::Consumer | Kind::Saga => Err(Error::Kind { kind }),
         Kind::Lineage => from_lineage_record(&read("LineageRecord", payload)?),
         Kind::Incarnation => from_incarnation_record(read("IncarnationRecord", payload)?),
         Kind::Participant => from_participant_record(&read("ParticipantRecord", payload)?),

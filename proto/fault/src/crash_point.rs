@@ -155,7 +155,8 @@ pub fn crash(point: CrashPoint) -> ! {
     abort_at(point.name())
 }
 
-pub(crate) fn abort_at(point: &str) -> ! {
+/// As [`crash`], at a point that is given by its name.
+pub fn abort_at(point: &str) -> ! {
     // A stderr that is closed must not turn the crash into a panic, which would unwind.
     let _ = writeln!(std::io::stderr(), "crash point {point} reached");
     std::process::abort()

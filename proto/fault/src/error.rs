@@ -8,8 +8,9 @@ use crate::{CrashPoint, Side};
 pub enum Error {
     /// No point has this name.
     #[error(
-        "there is no crash point {name:?}; the names are: {}",
-        CrashPoint::names(None)
+        "there is no crash point {name:?}; the names are: {}, {}",
+        CrashPoint::names(None),
+        crate::SAGA_POINTS.as_flattened().join(", ")
     )]
     UnknownName {
         /// The name given.
@@ -26,6 +27,12 @@ pub enum Error {
         point: CrashPoint,
         /// Whose process it was given to.
         side: Side,
+    },
+    /// A saga's point was given to a participant.
+    #[error("{point} is a crash point of a coordinator, and this is a participant, which never reaches it")]
+    SagaPoint {
+        /// The point.
+        point: &'static str,
     },
     /// A colon with nothing behind it.
     #[error("{given:?} has an empty transaction id; write NAME or NAME:TRANSACTION_ID")]

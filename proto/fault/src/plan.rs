@@ -2,10 +2,20 @@
 
 use crate::{CrashPoint, Error, Side};
 
+/// The coordinator's points at a saga's records: each after it is written, and after it is forced.
+pub const SAGA_POINTS: [[&str; 2]; 5] = [
+    ["s.start.appended", "s.start.forced"],
+    ["s.step.appended", "s.step.forced"],
+    ["s.back.appended", "s.back.forced"],
+    ["s.stuck.appended", "s.stuck.forced"],
+    ["s.end.appended", "s.end.forced"],
+];
+
 /// The armed crash points of a process; none by default.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CrashPlan {
     armed: Vec<(CrashPoint, Option<String>)>,
+    sagas: Vec<(&'static str, Option<String>)>,
 }
 
 impl CrashPlan {
@@ -14,19 +24,31 @@ impl CrashPlan {
     /// # Errors
     /// The first text with an unknown name, listing the names there are, or with an empty id.
     pub fn parse<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Result<Self, Error> {
-        let armed = texts.into_iter().map(|text| {
+        let mut plan = Self::default();
+        for text in texts {
             let text = text.as_ref();
-            match text.split_once(':') {
-                None => Ok((text.parse()?, None)),
-                Some((_, "")) => Err(Error::EmptyTransactionId {
-                    given: text.to_owned(),
-                }),
-                Some((name, id)) => Ok((name.parse()?, Some(id.to_owned()))),
+            let (name, id) = match text.split_once(':') {
+                None => (text, None),
+                Some((_, "")) => {
+                    return Err(Error::EmptyTransactionId {
+                        given: text.to_owned(),
+                    });
+                }
+                Some((name, id)) => (name, Some(id.to_owned())),
+            };
+            match SAGA_POINTS.into_iter().flatten().find(|point| *point == name) {
+                Some(point) => plan.sagas.push((point, id)),
+                None => plan.armed.push((name.parse()?, id)),
             }
-        });
-        Ok(Self {
-            armed: armed.collect::<Result<_, Error>>()?,
-        })
+        }
+        Ok(plan)
+    }
+
+    /// Whether one of [`SAGA_POINTS`] is armed for this saga, or for all.
+    #[must_use]
+    pub fn hit_saga(&self, point: &str, saga_id: &str) -> bool {
+        let mut armed = self.sagas.iter();
+        armed.any(|(armed, only)| *armed == point && only.as_ref().is_none_or(|only| only == saga_id))
     }
 
     /// The plan, if every point of it is one that a process of this side can reach.
@@ -34,6 +56,9 @@ impl CrashPlan {
     /// # Errors
     /// The first one that is not, listing those that are.
     pub fn of_side(self, side: Side) -> Result<Self, Error> {
+        if let (Some((point, _)), Side::Participant) = (self.sagas.first(), side) {
+            return Err(Error::SagaPoint { point });
+        }
         match self.armed.iter().find(|(point, _)| point.side() != side) {
             Some((point, _)) => Err(Error::OtherSide { point: *point, side }),
             None => Ok(self),
@@ -43,7 +68,7 @@ impl CrashPlan {
     /// Whether nothing is armed: the only question to ask on a hot path.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.armed.is_empty()
+        self.armed.is_empty() && self.sagas.is_empty()
     }
 
     /// Whether the point is armed, for any transaction at all.

@@ -15,8 +15,9 @@ const CRATES: &str = "
     monitor:
     backup: journal proto
     trace: rules
+    saga: proto rules
     codec: proto rules
-    coordinator: backup codec fault journal monitor proto rules trace
+    coordinator: backup codec fault journal monitor proto rules saga trace
     participant: codec fault monitor proto rules trace
     ledger: codec fault journal participant proto rules
     postgres: codec fault participant rules
@@ -37,24 +38,26 @@ const CRATES: &str = "
         relay notify outbox monitor participant postgres postgres-ledger postgres-server proto rules trace";
 
 const COORDINATOR: &str = "
+    actions: clock refusal
     answers: refusal unconfirmed
     archive: damage error unconfirmed
     clock:
     config:
     crash: error
     damage: error
-    driver: answers archive clock config crash error feed outbox recovery refusal tally unconfirmed
+    driver: actions sagas answers archive clock config crash error feed outbox recovery refusal tally unconfirmed
     error: config
     etag:
     feed: clock config refusal
-    grpc: answers archive clock config driver error etag feed needs outbox refusal unconfirmed
+    grpc: actions sagas answers archive clock config driver error etag feed needs outbox refusal unconfirmed
     lib:
     monitor: clock driver feed needs refusal tally
     needs: clock driver refusal
     outbox:
     restore: error recovery
-    recovery: archive clock config crash damage error feed
+    recovery: archive clock config crash damage error feed sagas
     refusal: clock
+    sagas: clock config error
     server: config crash driver error grpc monitor recovery
     tally:
     unconfirmed:";
@@ -75,11 +78,19 @@ const PARTICIPANT: &str = "
     suite: error logged resource
     tally:";
 
-/// Which files may name the wire types, by crate. Events and consumers have no other type.
+/// Which files may name the wire types, by crate. Events, consumers and sagas have no other type.
 const WIRE_FILES: &[(&str, &[&str])] = &[
     (
         "coordinator/src",
-        &["grpc/", "outbox.rs", "answers.rs", "feed/", "driver/events.rs"],
+        &[
+            "grpc/",
+            "outbox.rs",
+            "answers.rs",
+            "feed/",
+            "driver/events.rs",
+            "sagas/",
+            "actions.rs",
+        ],
     ),
     (
         "participant/src",

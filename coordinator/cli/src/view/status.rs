@@ -101,6 +101,7 @@ fn next_command(need: &v1::Need, endpoint: &str) -> String {
     match (&*need.code, &*need.transaction_id, &*need.participant) {
         ("QUARANTINED", ..) => format!("covenant quarantine list{endpoint}"),
         ("CONSUMER_BEHIND" | "EVENTS_EXPIRED", ..) => format!("covenant event consumer list{endpoint}"),
+        ("SAGA_STUCK", ..) => format!("covenant saga list --state stuck{endpoint}"),
         ("DEAD_LETTERS", ..) => format!("covenant event dead list{endpoint}"),
         ("DISK_FULL", ..) => "df".to_owned(),
         ("SUSPECT_CLEARED", ..) => format!("covenant status{endpoint}"),

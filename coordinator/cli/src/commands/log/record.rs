@@ -5,6 +5,7 @@ use covenant_codec::record;
 use covenant_journal::{Damaged, Envelope, Head};
 use covenant_proto::log::v1::{
     CommitEvents, ConsumerRecord, CoordinatorRecordKind, LedgerEntry, LedgerPrepared, LedgerRecordKind,
+    SagaRecord,
 };
 use covenant_rules::{Outcome, Record, TransactionId, Vote, Xid};
 use prost::Message;
@@ -202,6 +203,10 @@ fn detail(role: Role, head: &Head, payload: &[u8]) -> Result<String, String> {
             Ok(legs.collect::<Vec<_>>().join(", "))
         }
         Role::Ledger => Ok(String::new()),
+        Role::Coordinator if head.kind == CoordinatorRecordKind::Saga as u8 => {
+            let record = SagaRecord::decode(payload).map_err(|error| error.to_string())?;
+            Ok(record.state().as_str_name().replace("SAGA_STATE_", ""))
+        }
         Role::Coordinator if head.kind == CoordinatorRecordKind::Consumer as u8 => {
             Ok(ConsumerRecord::decode(payload)
                 .map_err(|error| error.to_string())?

@@ -66,6 +66,7 @@ impl Report {
         if let Some(journal) = journal {
             report.archived = report.archive("archive", &journal.archive())?;
             report.archive("feed", &journal.feed())?;
+            report.archive("sagas", &journal.sagas())?;
             report.chain(&journal.chain())?;
         }
         if !knows_its_end {

@@ -1,0 +1,167 @@
+//! Starts and follows sagas, and commits in one phase (PROTOCOL.md, section 13).
+
+use std::time::Duration;
+
+use covenant_proto::v1::action_service_client::ActionServiceClient;
+use covenant_proto::v1::saga_service_client::SagaServiceClient;
+use covenant_proto::v1::*;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use crate::{Client, Error, Link, MAX_RESPONSE_BYTES, bounded};
+
+/// The sagas of one coordinator. Cheap to clone. Each call is repeated until it has an answer or `patience` ends.
+///
+/// After [`Error::Unanswered`] a change may have been made: send the same request again.
+#[derive(Clone)]
+pub struct Sagas {
+    link: Link,
+}
+
+/// An open stream of changes.
+pub struct SagaWatch {
+    link: Link,
+    stream: Streaming<WatchSagasResponse>,
+}
+
+fn stub(channel: Channel) -> SagaServiceClient<Channel> {
+    SagaServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+impl Client {
+    /// The same coordinator's sagas.
+    #[must_use]
+    pub fn sagas(&self) -> Sagas {
+        Sagas {
+            link: self.link().clone(),
+        }
+    }
+
+    /// Commits at one participant without preparing. Only DONE, REFUSED and CANCELLED are final; otherwise send it again.
+    pub async fn execute_one_phase(
+        &self,
+        request: &ExecuteOnePhaseRequest,
+        patience: Duration,
+    ) -> Result<ActionAnswer, Error> {
+        let sends = std::sync::atomic::AtomicU32::new(0);
+        let call = async |to, until| {
+            sends.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            ActionServiceClient::new(to)
+                .execute_one_phase(bounded(request.clone(), until))
+                .await
+        };
+        let mut answer = self
+            .link()
+            .order(patience, call)
+            .await?
+            .into_inner()
+            .answer
+            .unwrap_or_default();
+        // These speak only of the last send.
+        if sends.into_inner() > 1
+            && matches!(
+                answer.outcome(),
+                ActionOutcome::NotDone | ActionOutcome::Impossible
+            )
+        {
+            answer.set_outcome(ActionOutcome::Unknown);
+        }
+        Ok(answer)
+    }
+}
+
+impl Sagas {
+    /// Starts a saga, or says how it stands if its id is known.
+    pub async fn start(&self, request: &StartSagaRequest, patience: Duration) -> Result<Saga, Error> {
+        let call = async |to, until| stub(to).start_saga(bounded(request.clone(), until)).await;
+        Ok(self
+            .link
+            .order(patience, call)
+            .await?
+            .into_inner()
+            .saga
+            .unwrap_or_default())
+    }
+
+    /// A saga and its definition.
+    pub async fn get(&self, saga_id: &str, patience: Duration) -> Result<(Saga, SagaDefinition), Error> {
+        let call = async |to, until| {
+            stub(to)
+                .get_saga(bounded(
+                    GetSagaRequest {
+                        saga_id: saga_id.into(),
+                    },
+                    until,
+                ))
+                .await
+        };
+        let found = self.link.ask(patience, call).await?.into_inner();
+        Ok((
+            found.saga.unwrap_or_default(),
+            found.definition.unwrap_or_default(),
+        ))
+    }
+
+    /// One page.
+    pub async fn list(
+        &self,
+        request: &ListSagasRequest,
+        patience: Duration,
+    ) -> Result<ListSagasResponse, Error> {
+        let call = async |to, until| stub(to).list_sagas(bounded(request.clone(), until)).await;
+        Ok(self.link.ask(patience, call).await?.into_inner())
+    }
+
+    /// Follows one saga from its present state on or, with an empty id, all from now on.
+    pub async fn watch(&self, saga_id: &str, patience: Duration) -> Result<SagaWatch, Error> {
+        let call = async |to, _| {
+            stub(to)
+                .watch_sagas(WatchSagasRequest {
+                    saga_id: saga_id.into(),
+                })
+                .await
+        };
+        Ok(SagaWatch {
+            stream: self.link.ask(patience, call).await?.into_inner(),
+            link: self.link.clone(),
+        })
+    }
+
+    /// Turns a saga back, unless its pivot may be done.
+    pub async fn cancel(&self, saga_id: &str, reason: &str, patience: Duration) -> Result<Saga, Error> {
+        let request = CancelSagaRequest {
+            saga_id: saga_id.into(),
+            reason: reason.into(),
+        };
+        let call = async |to, until| stub(to).cancel_saga(bounded(request.clone(), until)).await;
+        Ok(self
+            .link
+            .order(patience, call)
+            .await?
+            .into_inner()
+            .saga
+            .unwrap_or_default())
+    }
+
+    /// Gives an operator's order. Its etag keeps it from being carried out twice.
+    pub async fn resolve(
+        &self,
+        request: &ResolveSagaRequest,
+        patience: Duration,
+    ) -> Result<ResolveSagaResponse, Error> {
+        let call = async |to, until| stub(to).resolve_saga(bounded(request.clone(), until)).await;
+        Ok(self.link.order(patience, call).await?.into_inner())
+    }
+}
+
+impl SagaWatch {
+    /// The next change. After an error the stream has ended: watch again.
+    pub async fn next(&mut self) -> Result<Saga, Error> {
+        let ended = || Err(Status::unavailable("the coordinator ended the stream"));
+        let frame = self.stream.message().await.transpose().unwrap_or_else(ended);
+        Ok(frame
+            .map_err(|status| self.link.stream_failed(status))?
+            .saga
+            .unwrap_or_default())
+    }
+}

@@ -1,0 +1,273 @@
+//! Delivers actions to the sessions of services, and sees to it that each delivery gets exactly one answer.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::Poll;
+use std::time::{Duration, SystemTime};
+
+use covenant_codec::{MAX_FRAME_BYTES, trace};
+use covenant_proto::frames::{FrameQueue, Source, fitting};
+use covenant_proto::v1::{Action, ActionAnswer, ActionOutcome, ServeActionsResponse, ServiceHello};
+use covenant_rules::{Noted, TraceContext};
+use covenant_trace::{Kind, Span, Spans, new_span_id};
+use prost::Message;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::refusal;
+
+const DEFAULT_TIMEOUT_MS: u64 = 30_000;
+const MAX_SERVICE_SESSIONS: usize = 1_024;
+/// What one session may leave unanswered. A delivery that timed out still counts: the service may be working on it.
+const MAX_UNANSWERED: usize = 10_000;
+const MAX_UNANSWERED_BYTES: usize = 16 << 20;
+
+/// What waits for a session's socket.
+#[derive(Default)]
+pub(crate) struct Outgoing {
+    greets: bool,
+    actions: VecDeque<Action>,
+    end: Option<Status>,
+}
+
+impl Source for Outgoing {
+    type Frame = Result<ServeActionsResponse, Status>;
+
+    fn next_frame(&mut self) -> Poll<Option<Self::Frame>> {
+        let sizes = self.actions.iter().map(|action| action.encoded_len() + 4);
+        let count = match (&self.end, fitting(sizes, MAX_FRAME_BYTES).0) {
+            (Some(end), _) => return Poll::Ready(Some(Err(end.clone()))),
+            _ if std::mem::take(&mut self.greets) => 0,
+            (_, 0) => return Poll::Pending,
+            (_, count) => count,
+        };
+        Poll::Ready(Some(Ok(ServeActionsResponse {
+            actions: self.actions.drain(..count).collect(),
+        })))
+    }
+}
+
+pub(crate) fn end(queue: &FrameQueue<Outgoing>, why: Status) {
+    let mut queue = queue.lock();
+    queue.actions.clear();
+    queue.end.get_or_insert(why);
+    queue.wake();
+}
+
+/// Who gets the answer.
+pub(crate) enum Asker {
+    Saga(covenant_saga::Key),
+    OnePhase(oneshot::Sender<Result<ActionAnswer, Status>>),
+}
+
+struct Delivery {
+    /// `None` once it has timed out.
+    asker: Option<Asker>,
+    due: Instant,
+    bytes: usize,
+    span: Option<Box<dyn FnOnce() -> Span + Send>>,
+}
+
+struct Session {
+    hello: ServiceHello,
+    queue: FrameQueue<Outgoing>,
+    unanswered: BTreeMap<u64, Delivery>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Services {
+    sessions: BTreeMap<u64, Session>,
+    /// With the numbers of the session and of the delivery.
+    timeouts: BTreeSet<(Instant, u64, u64)>,
+    last_number: u64,
+    pub(crate) spans: Option<Spans>,
+    /// The answers for sagas; the loop takes them.
+    pub(crate) answers: VecDeque<covenant_saga::Event>,
+}
+
+fn said(outcome: ActionOutcome, reason: String) -> ActionAnswer {
+    ActionAnswer {
+        outcome: outcome.into(),
+        reason,
+        ..ActionAnswer::default()
+    }
+}
+
+impl Services {
+    pub(crate) fn new(spans: Option<Spans>) -> Self {
+        Self {
+            spans,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn join(&mut self, hello: ServiceHello, queue: FrameQueue<Outgoing>) -> Result<u64, Status> {
+        if self.sessions.len() >= MAX_SERVICE_SESSIONS {
+            return Err(refusal::exhausted(
+                "MAX_SERVICE_SESSIONS",
+                MAX_SERVICE_SESSIONS,
+                "too many services are joined",
+            ));
+        }
+        let name = &hello.name;
+        if self
+            .sessions
+            .values()
+            .any(|one| one.hello.name == *name && one.hello.barrier != hello.barrier)
+        {
+            let why = format!(
+                "a service {name} with another database is joined, so a repeat could run twice; share one, or use another name"
+            );
+            return Err(refusal::new(
+                Code::FailedPrecondition,
+                "OTHER_LINEAGE_JOINED",
+                why,
+            ));
+        }
+        queue.lock().greets = true;
+        queue.lock().wake();
+        self.last_number += 1;
+        self.sessions.insert(
+            self.last_number,
+            Session {
+                hello,
+                queue,
+                unanswered: BTreeMap::new(),
+                bytes: 0,
+            },
+        );
+        Ok(self.last_number)
+    }
+
+    pub(crate) fn leave(&mut self, id: u64) {
+        let Some(session) = self.sessions.remove(&id) else {
+            return;
+        };
+        for (number, delivery) in session.unanswered {
+            self.timeouts.remove(&(delivery.due, id, number));
+            let why = format!("{} left before it answered", session.hello.name);
+            self.finish(delivery, said(ActionOutcome::Unknown, why));
+        }
+    }
+
+    pub(crate) fn end_all(&self, why: &Status) {
+        self.sessions
+            .values()
+            .for_each(|session| end(&session.queue, why.clone()));
+    }
+
+    /// Gives the action to that session of the service which has the least to do.
+    pub(crate) fn deliver(&mut self, service: &str, mut action: Action, timeout_ms: u64, asker: Asker) {
+        self.last_number += 1;
+        action.number = self.last_number;
+        let delivery = Delivery {
+            asker: Some(asker),
+            due: Instant::now()
+                + Duration::from_millis(if timeout_ms == 0 {
+                    DEFAULT_TIMEOUT_MS
+                } else {
+                    timeout_ms
+                }),
+            span: self.spans.as_ref().and_then(|_| begin_span(service, &mut action)),
+            bytes: action.encoded_len(),
+        };
+        let sessions = self
+            .sessions
+            .iter_mut()
+            .filter(|(_, one)| one.hello.name == service);
+        let why = match sessions.min_by_key(|(_, one)| one.unanswered.len()) {
+            None => format!("no service {service} is joined; start it, or correct the name"),
+            Some((_, one)) if one.unanswered.len() >= MAX_UNANSWERED || one.bytes >= MAX_UNANSWERED_BYTES => {
+                format!(
+                    "{service} does not keep up: {} actions are unanswered",
+                    one.unanswered.len()
+                )
+            }
+            Some((id, session)) => {
+                self.timeouts.insert((delivery.due, *id, action.number));
+                session.bytes += delivery.bytes;
+                session.unanswered.insert(action.number, delivery);
+                let mut queue = session.queue.lock();
+                queue.actions.push_back(action);
+                return queue.wake();
+            }
+        };
+        self.finish(delivery, said(ActionOutcome::NotDone, why));
+    }
+
+    /// An answer that is late, repeated, or to something not yet sent changes nothing.
+    pub(crate) fn answered(&mut self, id: u64, number: u64, answer: ActionAnswer) {
+        if let Some(session) = self.sessions.get_mut(&id)
+            && session
+                .queue
+                .lock()
+                .actions
+                .front()
+                .is_none_or(|unsent| number < unsent.number)
+            && let Some(delivery) = session.unanswered.remove(&number)
+        {
+            session.bytes -= delivery.bytes;
+            self.timeouts.remove(&(delivery.due, id, number));
+            self.finish(delivery, answer);
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        self.timeouts.first().map(|(due, ..)| *due)
+    }
+
+    pub(crate) fn time_out(&mut self) {
+        while self.next_timeout().is_some_and(|due| due <= Instant::now())
+            && let Some((_, id, number)) = self.timeouts.pop_first()
+            && let Some(session) = self.sessions.get_mut(&id)
+            && let Some(kept) = session.unanswered.get_mut(&number)
+        {
+            let late = Delivery {
+                asker: kept.asker.take(),
+                span: kept.span.take(),
+                ..*kept
+            };
+            let why = format!("{} did not answer in time", session.hello.name);
+            self.finish(late, said(ActionOutcome::Unknown, why));
+        }
+    }
+
+    fn finish(&mut self, delivery: Delivery, answer: ActionAnswer) {
+        if let (Some(spans), Some(span)) = (&self.spans, delivery.span) {
+            let outcome = answer
+                .outcome()
+                .as_str_name()
+                .trim_start_matches("ACTION_OUTCOME_");
+            spans.add(span().with("covenant.outcome", outcome));
+        }
+        match delivery.asker {
+            Some(Asker::Saga(key)) => self
+                .answers
+                .push_back(covenant_saga::Event::Answer(key, answer.into())),
+            Some(Asker::OnePhase(caller)) => drop(caller.send(Ok(answer))),
+            None => {}
+        }
+    }
+}
+
+/// Puts the action below a span of its own, and returns what ends that.
+fn begin_span(service: &str, action: &mut Action) -> Option<Box<dyn FnOnce() -> Span + Send>> {
+    let under = trace::from_context(action.trace.as_ref())
+        .0
+        .filter(|under| under.sampled)?;
+    let (span_id, start) = (new_span_id(), SystemTime::now());
+    action.trace = trace::context(&Noted(Some(
+        TraceContext {
+            span_id,
+            ..(*under).clone()
+        }
+        .into(),
+    )));
+    let (service, key) = (service.to_owned(), action.key.clone());
+    Some(Box::new(move || {
+        let span = Span::new(&under, Kind::Internal, "action", start).with_id(&under, span_id);
+        span.with("covenant.participant", service)
+            .with("covenant.key", key)
+    }))
+}

@@ -1,0 +1,116 @@
+//! Runs the step of a saga as a transaction or an action, and brings its answer back.
+
+use covenant_codec::{fingerprint, fingerprint_with_events, trace};
+use covenant_rules::coordinator::{Execute, Refusal, Reply};
+use covenant_rules::{OutcomeKind, TransactionId};
+use covenant_saga::{Answer, Call, Event, Key, Work};
+use prost::Message;
+use tonic::Status;
+
+use super::{Caller, Driver, ExecuteCall};
+use crate::actions::Asker;
+use crate::refusal;
+
+impl Driver {
+    pub(super) fn call_step(
+        &mut self,
+        Call {
+            key,
+            timeout_ms,
+            trace,
+            work,
+        }: Call,
+    ) {
+        match work {
+            // The next start asks about it.
+            Work::Action(..) if self.stop_at.is_some() => {}
+            Work::Action(service, mut action) => {
+                action.trace = trace;
+                self.services
+                    .deliver(&service, *action, timeout_ms, Asker::Saga(key));
+            }
+            Work::Transaction {
+                branches,
+                events,
+                created,
+                wait,
+                only_ask,
+            } => {
+                let events: Vec<_> = events.iter().map(|event| event.encode_to_vec().into()).collect();
+                let content = fingerprint(branches.iter().map(|(name, operation)| (name, &**operation)));
+                let (default_ms, max_ms) = self.deadline_ms;
+                let execute = Execute {
+                    transaction_id: TransactionId::new(&key.to_string())
+                        .expect("a saga's id leaves room for its steps"),
+                    created,
+                    fingerprint: fingerprint_with_events(content, &events),
+                    branches,
+                    timeout_ms: if timeout_ms == 0 {
+                        default_ms
+                    } else {
+                        timeout_ms.min(max_ms)
+                    },
+                    wait,
+                    trace: trace::from_context(trace.as_ref()),
+                };
+                // An error has ended the loop.
+                if let Ok(Some(answer)) = self.run_step(&key, (execute, events), only_ask) {
+                    self.sagas.events.push_back(Event::Answer(key, answer));
+                }
+            }
+        }
+    }
+
+    /// Returns the answer, unless the transactions' machine will give it.
+    fn run_step(&mut self, key: &Key, call: ExecuteCall, only_ask: bool) -> Result<Option<Answer>, Status> {
+        let id = &call.0.transaction_id;
+        let known = if only_ask {
+            let known = self.checked(self.archive.by_id(id))?;
+            let view = self.get(id.clone(), Some(call.0.created))?.view;
+            match (view.outcome, &known) {
+                (OutcomeKind::NotFound, _) => return Ok(Some(Answer::Interrupted)),
+                // It was unfinished for longer than outcomes are retained, and ended just before the crash (G4).
+                (OutcomeKind::Expired, Some(outcome)) => {
+                    return Ok(Some((&self.machine.view_of_outcome(outcome)).into()));
+                }
+                _ if view.xid.is_none() => return Ok(Some((&*view).into())),
+                _ => known,
+            }
+        } else {
+            // A stop or a full disk is not the step's failure, and costs it no attempt.
+            let Ok(known) = self.admit(&call) else {
+                return Ok(Some(Answer::Interrupted));
+            };
+            known
+        };
+        self.begin(call, known, Caller::Step(key.clone()));
+        Ok(None)
+    }
+
+    pub(super) fn step_answered(&mut self, key: Key, reply: Reply) {
+        let text = |why: &Refusal| refusal::by_machine(why.clone()).message().to_owned();
+        let answer = match &reply {
+            // R3 and R4 ran nothing, and the saga has the answers to all earlier tries.
+            Reply::Transaction(view) if view.xid.is_none() => Answer::NotDone(
+                "the coordinator runs no new ids now; see `covenant status`".into(),
+                None,
+            ),
+            Reply::Transaction(view) => (&**view).into(),
+            Reply::Refused(Refusal::OtherContent) => {
+                Answer::Impossible(format!("somebody else has used the id {key}"))
+            }
+            Reply::Refused(
+                why @ Refusal::Exhausted {
+                    bound: "max_attached_callers",
+                    ..
+                },
+            ) => Answer::Unknown(text(why)),
+            Reply::Refused(why @ (Refusal::ParticipantUnknown(name) | Refusal::Drained(Some(name)))) => {
+                Answer::NotDone(text(why), Some(name.clone()))
+            }
+            Reply::Refused(why) => Answer::NotDone(text(why), None),
+            Reply::Forgotten | Reply::Done => return,
+        };
+        self.sagas.events.push_back(Event::Answer(key, answer));
+    }
+}

@@ -1,0 +1,154 @@
+//! ActionService: the sessions of services, their completions, and one-phase commit.
+
+use covenant_codec::{MAX_OPERATION_BYTES, trace};
+use covenant_proto::frames::{FrameQueue, FrameStream};
+use covenant_proto::v1::action_service_server::ActionService;
+use covenant_proto::v1::*;
+use covenant_rules::coordinator::Refusal;
+use covenant_saga::{Ask, Key, MAX_RESULT_BYTES};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::participant::HELLO_TIMEOUT;
+use super::sagas::{Prepared, SagaApi, at_most};
+use super::transaction::trace_context;
+use super::{Rpc, convert};
+use crate::actions::{self, Asker, Outgoing};
+use crate::driver::{Driver, Handle, Pending};
+use crate::refusal::{self, invalid};
+
+#[tonic::async_trait]
+impl ActionService for SagaApi {
+    type ServeActionsStream = FrameStream<Outgoing>;
+
+    async fn serve_actions(
+        &self,
+        request: Request<Streaming<ServeActionsRequest>>,
+    ) -> Rpc<Self::ServeActionsStream> {
+        let (handle, queue) = (self.handle.clone(), FrameQueue::<Outgoing>::default());
+        let stream = queue.stream();
+        // The session outlives this handler.
+        tokio::spawn(async move {
+            let ended = session(&handle, &queue, request.into_inner()).await;
+            actions::end(
+                &queue,
+                ended
+                    .err()
+                    .unwrap_or_else(|| Status::ok("the service ended the session")),
+            );
+        });
+        Ok(Response::new(stream))
+    }
+
+    async fn complete_action(&self, request: Request<CompleteActionRequest>) -> Rpc<CompleteActionResponse> {
+        let CompleteActionRequest { key, answer } = request.into_inner();
+        let key = Key::parse(&key)
+            .ok_or_else(|| invalid("key", "give that of a saga's action, such as order-7/2/do"))?;
+        let answer =
+            answer.filter(|one| matches!(one.outcome(), ActionOutcome::Done | ActionOutcome::Refused));
+        let answer = answer.ok_or_else(|| invalid("answer", "give the outcome DONE or REFUSED"))?;
+        at_most("answer.result", answer.result.len(), MAX_RESULT_BYTES)?;
+        let id = key.saga.clone();
+        self.ask(&id, false, |_, _| Ok(Prepared(Ask::Complete(key, answer), None)))
+            .await?;
+        Ok(Response::new(CompleteActionResponse {}))
+    }
+
+    async fn execute_one_phase(
+        &self,
+        request: Request<ExecuteOnePhaseRequest>,
+    ) -> Rpc<ExecuteOnePhaseResponse> {
+        let trace = trace::context(&trace::from_context(trace_context(request.metadata()).as_ref()));
+        let ExecuteOnePhaseRequest {
+            transaction_id: key,
+            participant,
+            operation,
+            cancel,
+        } = request.into_inner();
+        let (id, name) = (
+            convert::transaction_id(&key)?,
+            convert::name("participant", &participant)?,
+        );
+        if Key::parse(&key).is_some() {
+            return Err(invalid(
+                "transaction_id",
+                format!("{id} has the form of a saga's step; choose another"),
+            ));
+        }
+        at_most("operation", operation.len(), MAX_OPERATION_BYTES)?;
+        let action = Action {
+            key,
+            operation,
+            cancel,
+            trace,
+            ..Action::default()
+        };
+        let (caller, pending) = Pending::new();
+        let deliver = move |driver: &mut Driver| {
+            if let Some(whom) = driver
+                .machine
+                .drained()
+                .find(|whom| whom.is_none_or(|whom| *whom == name))
+            {
+                return Err(refusal::by_machine(Refusal::Drained(whom.cloned())));
+            }
+            driver
+                .services
+                .deliver(&participant, action, 0, Asker::OnePhase(caller));
+            Ok(())
+        };
+        self.handle.call(deliver).await?;
+        Ok(Response::new(ExecuteOnePhaseResponse {
+            answer: Some(pending.wait().await?),
+        }))
+    }
+}
+
+async fn session(
+    handle: &Handle,
+    queue: &FrameQueue<Outgoing>,
+    mut frames: Streaming<ServeActionsRequest>,
+) -> Result<(), Status> {
+    let missing = || {
+        invalid(
+            "hello",
+            format!("the first frame must carry it, within {HELLO_TIMEOUT:?}"),
+        )
+    };
+    let first = tokio::time::timeout(HELLO_TIMEOUT, frames.message())
+        .await
+        .map_err(|_| missing())??;
+    let hello = first.and_then(|frame| frame.hello).ok_or_else(missing)?;
+    convert::name("hello.name", &hello.name)?;
+    if !(1..=64).contains(&hello.barrier.len()) {
+        return Err(invalid(
+            "hello.barrier",
+            format!("it has {} bytes; give 1 to 64", hello.barrier.len()),
+        ));
+    }
+    let queue = queue.clone();
+    let id = handle.call(|driver| driver.services.join(hello, queue)).await?;
+    loop {
+        let (answers, end) = match frames.message().await {
+            Ok(Some(frame)) => (frame.answers, None),
+            end => (Vec::new(), Some(end.map(drop))),
+        };
+        let leaves = end.is_some();
+        // Answers must not be refused, so the session waits for a place in the queue.
+        let place = handle.calls.reserve().await.map_err(|_| refusal::stopping())?;
+        let take = move |driver: &mut Driver| {
+            for one in answers {
+                driver
+                    .services
+                    .answered(id, one.number, one.answer.unwrap_or_default());
+            }
+            if leaves {
+                driver.services.leave(id);
+            }
+            Ok(())
+        };
+        Handle::call_with(place, take).await?;
+        if let Some(end) = end {
+            return end;
+        }
+    }
+}

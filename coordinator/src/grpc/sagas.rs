@@ -1,0 +1,290 @@
+//! SagaService: starts, shows, cancels and resolves sagas. Their views are built here, outside the loop.
+
+use covenant_codec::{Audited, MAX_OPERATOR_WHY_BYTES, trace};
+use covenant_proto::log::v1::SagaStart;
+use covenant_proto::v1::saga_service_server::SagaService;
+use covenant_proto::v1::*;
+use covenant_rules::{Noted, OutcomeKind, coordinator};
+use covenant_saga::{Ask, MAX_RESULT_BYTES, Order, Refusal, Saga, SagaId, SagaRecord};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use tokio::sync::oneshot;
+use tonic::{Code, Request, Response, Status};
+
+use super::transaction::{changes, trace_context};
+use super::{Rpc, convert, orders, page, saga_listing};
+use crate::clock::{timestamp, unix_millis};
+use crate::driver::{Driver, Handle};
+use crate::needs;
+use crate::refusal::{self, invalid, unreadable};
+
+#[derive(Clone)]
+pub(super) struct SagaApi {
+    pub(super) handle: Handle,
+}
+
+/// What the machine is asked, with its entry for the audit.
+pub(super) struct Prepared(pub(super) Ask, pub(super) Option<Vec<u8>>);
+
+impl SagaApi {
+    /// `prepare` runs on the loop and sees the saga's latest record, so nothing comes between its checks and the request.
+    pub(super) async fn ask(
+        &self,
+        id: &SagaId,
+        wait: bool,
+        prepare: impl FnOnce(&mut Driver, Option<&SagaRecord>) -> Result<Prepared, Status> + Send + 'static,
+    ) -> Result<SagaRecord, Status> {
+        let ((waiter, reply), own) = (oneshot::channel(), id.clone());
+        let work = move |driver: &mut Driver| {
+            driver.check_takes_work()?;
+            let known = match driver.sagas.machine.latest(&own) {
+                Some(open) => Some(open.clone()),
+                None => driver
+                    .sagas
+                    .ended
+                    .find(&own)
+                    .map_err(unreadable)?
+                    .map(|(_, ended)| ended),
+            };
+            let Prepared(ask, audit) = prepare(driver, known.as_ref())?;
+            driver.ask_saga((own, known), ask, (waiter, wait), audit);
+            Ok(())
+        };
+        self.handle.call(work).await?;
+        reply
+            .await
+            .map_err(|_| refusal::unanswered())?
+            .map_err(|why| refused(id, &why))
+    }
+
+    async fn get(&self, id: SagaId) -> Result<Saga, Status> {
+        Ok(Saga::of(
+            &self.handle.call(move |driver| find(driver, &id)).await?,
+        ))
+    }
+}
+
+#[tonic::async_trait]
+impl SagaService for SagaApi {
+    type WatchSagasStream = BoxStream<'static, Result<WatchSagasResponse, Status>>;
+
+    async fn start_saga(&self, request: Request<StartSagaRequest>) -> Rpc<StartSagaResponse> {
+        let headers = trace_context(request.metadata());
+        let request = request.into_inner();
+        let id = saga_id(&request.saga_id)?;
+        let missing = || invalid("created", "it is required: the caller's first time for this id");
+        let created_unix_ms = convert::created(request.created)?.ok_or_else(missing)?;
+        let definition = request.definition.unwrap_or_default();
+        covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
+        let mut context = trace::from_context(request.trace.or(headers).as_ref());
+        let prepare = move |driver: &mut Driver, known: Option<&SagaRecord>| {
+            if known.is_none() {
+                check_is_new(driver, &request.saga_id, created_unix_ms)?;
+            }
+            let mut start = SagaStart {
+                definition: Some(definition),
+                created_unix_ms,
+                ..SagaStart::default()
+            };
+            if let (Some(_), Noted(Some(own))) = (&driver.services.spans, &mut context)
+                && own.sampled
+            {
+                start.parent_span = own.span_id;
+                std::sync::Arc::make_mut(own).span_id = covenant_trace::new_span_id();
+            }
+            start.trace = trace::context(&context);
+            Ok(Prepared(Ask::Start(Box::new(start)), None))
+        };
+        let saga = Some(Saga::of(&self.ask(&id, request.wait, prepare).await?).view());
+        Ok(Response::new(StartSagaResponse { saga }))
+    }
+
+    async fn get_saga(&self, request: Request<GetSagaRequest>) -> Rpc<GetSagaResponse> {
+        let saga = self.get(saga_id(&request.get_ref().saga_id)?).await?;
+        Ok(page::answer(GetSagaResponse {
+            saga: Some(saga.view()),
+            definition: saga.start().definition.clone(),
+        }))
+    }
+
+    async fn list_sagas(&self, request: Request<ListSagasRequest>) -> Rpc<ListSagasResponse> {
+        let list = move |driver: &mut Driver| saga_listing::page(&driver.sagas, request.get_ref());
+        let (found, next_page_token) = self.handle.call(list).await?;
+        let sagas = found.iter().map(|record| Saga::of(record).view()).collect();
+        Ok(page::answer(ListSagasResponse {
+            sagas,
+            next_page_token,
+        }))
+    }
+
+    async fn watch_sagas(&self, request: Request<WatchSagasRequest>) -> Rpc<Self::WatchSagasStream> {
+        let wanted = request.into_inner().saga_id;
+        let id = (!wanted.is_empty()).then(|| saga_id(&wanted)).transpose()?;
+        let begin = |driver: &mut Driver| {
+            Ok((
+                id.map(|id| find(driver, &id)).transpose()?,
+                driver.sagas.changes.subscribe(),
+            ))
+        };
+        let (present, later) = self.handle.call(begin).await?;
+        let all = stream::iter(present.map(Ok)).chain(changes(later));
+        let records =
+            all.try_filter(move |record| std::future::ready(wanted.is_empty() || record.saga_id == wanted));
+        Ok(Response::new(
+            records
+                .map_ok(|record| WatchSagasResponse {
+                    saga: Some(Saga::of(&record).view()),
+                })
+                .boxed(),
+        ))
+    }
+
+    async fn cancel_saga(&self, request: Request<CancelSagaRequest>) -> Rpc<CancelSagaResponse> {
+        let request = request.into_inner();
+        at_most("reason", request.reason.len(), MAX_OPERATOR_WHY_BYTES)?;
+        let (id, ask) = (saga_id(&request.saga_id)?, Ask::Cancel(request.reason));
+        let saga = Some(Saga::of(&self.ask(&id, false, |_, _| Ok(Prepared(ask, None))).await?).view());
+        Ok(Response::new(CancelSagaResponse { saga }))
+    }
+
+    async fn resolve_saga(&self, request: Request<ResolveSagaRequest>) -> Rpc<ResolveSagaResponse> {
+        let request = request.into_inner();
+        let (id, by) = (
+            saga_id(&request.saga_id)?,
+            orders::operator(&request.actor, &request.reason)?,
+        );
+        let order = order(&request)?;
+        self.handle.call(|driver| check_log_is_whole(driver)).await?;
+        let mut saga = self.get(id.clone()).await?;
+        let consequence = saga.consequence(&order).map_err(|why| refused(&id, &why))?;
+        if !request.etag.is_empty() && request.etag != saga.etag() {
+            return Err(orders::other_state());
+        }
+        if !request.validate_only {
+            let evidence = if request.evidence.is_empty() {
+                ""
+            } else {
+                "; evidence: "
+            };
+            let entry = Audited {
+                at: unix_millis(),
+                by: &by,
+                order: &format!("Saga{:?}", order.what),
+                transaction_id: Some(&convert::transaction_id(&id)?),
+                xid: None,
+                participants: &[],
+                before: &format!("STUCK: {}", saga.problem().1),
+                after: &format!("{consequence}{evidence}{}", request.evidence),
+            };
+            let prepared = Prepared(Ask::Order(order), Some(entry.encode()));
+            let prepare = move |driver: &mut Driver, latest: Option<&SagaRecord>| {
+                check_log_is_whole(driver)?;
+                let is_same = latest.is_some_and(|latest| Saga::of(latest).etag() == request.etag);
+                is_same.then_some(prepared).ok_or_else(orders::other_state)
+            };
+            saga = Saga::of(&self.ask(&id, false, prepare).await?);
+        }
+        Ok(Response::new(ResolveSagaResponse {
+            saga: Some(saga.view()),
+            consequence,
+        }))
+    }
+}
+
+fn order(request: &ResolveSagaRequest) -> Result<Order, Status> {
+    let ResolveSagaRequest {
+        actor,
+        reason,
+        evidence,
+        ..
+    } = request;
+    at_most("evidence", evidence.len(), MAX_OPERATOR_WHY_BYTES)?;
+    at_most("result", request.result.len(), MAX_RESULT_BYTES)?;
+    if request.etag.is_empty() && !request.validate_only {
+        return Err(invalid(
+            "etag",
+            "it is required: the etag of the state that you looked at",
+        ));
+    }
+    let note = match request.order() {
+        SagaOrder::Unspecified => return Err(invalid("order", "there is none")),
+        SagaOrder::Done if evidence.trim().is_empty() => {
+            return Err(invalid(
+                "evidence",
+                "it is required: what shows that the step was done",
+            ));
+        }
+        SagaOrder::Done => format!("{actor}: {reason}; evidence: {evidence}"),
+        _ => format!("{actor}: {reason}"),
+    };
+    Ok(Order {
+        what: request.order(),
+        step: request.step.clone(),
+        note,
+        result: request.result.to_vec(),
+    })
+}
+
+/// Until then a step could not run, and the former coordinator may still be running it.
+fn check_log_is_whole(driver: &Driver) -> Result<(), Status> {
+    let refused = |reason, why: &str| refusal::new(Code::FailedPrecondition, reason, why);
+    if driver.machine.is_suspect() {
+        return Err(refused(
+            "SUSPECT",
+            "the log is SUSPECT, so no saga runs; see `covenant status`",
+        ));
+    }
+    needs::runs_new_ids(&driver.machine).map_err(|why| refused("SUSPECT_CLEARED", &why))
+}
+
+/// An id without a record runs only if it surely never ran. The id of its first step is asked for, so that R3 to R5 apply (G12).
+fn check_is_new(driver: &mut Driver, id: &str, created: u64) -> Result<(), Status> {
+    check_log_is_whole(driver)?;
+    if driver.machine.drained().any(|whom| whom.is_none()) {
+        return Err(refusal::by_machine(coordinator::Refusal::Drained(None)));
+    }
+    let first = driver.get(convert::transaction_id(&format!("{id}/1/do"))?, Some(created))?;
+    let since = driver.sagas.ended.retained_since().max(first.view.retained_since);
+    let why = match first.view.outcome {
+        OutcomeKind::NotFound if created >= since => return Ok(()),
+        OutcomeKind::NotFound | OutcomeKind::Expired => format!(
+            "it was first asked for before {}, and older records are gone",
+            timestamp(since)
+        ),
+        OutcomeKind::Unknown => convert::transaction(&first).detail,
+        _ => format!("the transaction {id}/1/do exists"),
+    };
+    Err(refusal::new(
+        Code::FailedPrecondition,
+        "SAGA_MAY_HAVE_RUN",
+        format!("saga {id} may have run before, and is not started: {why}"),
+    ))
+}
+
+fn find(driver: &Driver, id: &str) -> Result<SagaRecord, Status> {
+    driver
+        .sagas
+        .get(id)
+        .map_err(unreadable)?
+        .ok_or_else(|| refused(id, &Refusal::NotFound))
+}
+
+fn saga_id(text: &str) -> Result<SagaId, Status> {
+    covenant_saga::saga_id(text).map_err(|why| invalid("saga_id", why))
+}
+
+pub(super) fn at_most(field: &str, bytes: usize, most: usize) -> Result<(), Status> {
+    (bytes <= most)
+        .then_some(())
+        .ok_or_else(|| invalid(field, format!("it has {bytes} bytes; give at most {most}")))
+}
+
+fn refused(id: &str, why: &Refusal) -> Status {
+    let (code, reason) = match why {
+        Refusal::Full(bound, value) => return refusal::exhausted(bound, value, &why.to_string()),
+        Refusal::NotFound => (Code::NotFound, "NOT_FOUND"),
+        Refusal::OtherDefinition => (Code::AlreadyExists, "OTHER_CONTENT"),
+        Refusal::PastPivot(_) => (Code::FailedPrecondition, "PAST_PIVOT"),
+        Refusal::OtherState(_) => (Code::FailedPrecondition, "OTHER_STATE"),
+    };
+    refusal::new(code, reason, format!("saga {id}: {why}"))
+}

@@ -1,0 +1,151 @@
+//! Keeps the sagas that have ended in an archive of the journal, finds them by id, and lets the oldest go (G12).
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use covenant_journal::{ArchiveReader, Error, FeedUpdate, IdIndex};
+use covenant_rules::UnixMillis;
+use covenant_saga::SagaRecord;
+use prost::Message;
+
+use crate::config;
+
+/// How many sagas one call of [`Ended::expire`] lets go, so that the loop is never held up.
+const EXPIRE_SLICE: usize = 256;
+/// However many there are, each stays this long, so that a new start is never taken for an expired one.
+const MIN_RETENTION_MS: u64 = 120_000;
+
+pub(crate) struct Ended {
+    reader: ArchiveReader,
+    ids: IdIndex,
+    /// The number of the first item that has not expired, and of the first in `waiting`.
+    start: u64,
+    written: u64,
+    /// Items that are still in the log.
+    waiting: VecDeque<Bytes>,
+    retained_since: UnixMillis,
+}
+
+impl Ended {
+    pub(super) fn open(reader: ArchiveReader) -> Result<Self, Error> {
+        let (start, written) = (reader.start(), reader.end());
+        let mut ended = Self {
+            reader,
+            ids: IdIndex::new(start),
+            start,
+            written,
+            waiting: VecDeque::new(),
+            retained_since: 0,
+        };
+        let mut is_damaged = false;
+        for index in start..written {
+            let Some(record) = ended.get(index)? else {
+                is_damaged = true;
+                continue;
+            };
+            ended.ids.insert(record.saga_id.as_bytes(), index);
+            if std::mem::take(&mut is_damaged) {
+                ended.lost_before(record.time_unix_ms);
+            }
+        }
+        if is_damaged {
+            ended.lost_before(crate::clock::unix_millis());
+        }
+        Ok(ended)
+    }
+
+    /// Damaged items count as expired, so that their ids are not run again.
+    fn lost_before(&mut self, time: UnixMillis) {
+        tracing::error!(until = %crate::clock::timestamp(time), "ended sagas are damaged, and count as expired");
+        self.raise_mark(time + 1);
+    }
+
+    pub(super) fn raise_mark(&mut self, since: UnixMillis) {
+        self.retained_since = self.retained_since.max(since);
+    }
+
+    /// A saga that was first asked for before this may have run and gone.
+    pub(crate) fn retained_since(&self) -> UnixMillis {
+        self.retained_since
+    }
+
+    pub(crate) fn numbers(&self) -> Range<u64> {
+        self.start..self.written + self.waiting.len() as u64
+    }
+
+    pub(super) fn add(&mut self, record: &SagaRecord) {
+        self.ids.insert(record.saga_id.as_bytes(), self.numbers().end);
+        self.waiting.push_back(record.encode_to_vec().into());
+    }
+
+    /// `None` if it is damaged.
+    pub(crate) fn get(&self, index: u64) -> Result<Option<SagaRecord>, Error> {
+        let bytes = match index.checked_sub(self.written) {
+            Some(place) => self.waiting.get(place as usize).cloned(),
+            None => match self.reader.get(index) {
+                Err(Error::ArchiveDamaged { .. }) => None,
+                read => read?.map(Bytes::from),
+            },
+        };
+        Ok(bytes.and_then(|bytes| SagaRecord::decode(bytes).ok()))
+    }
+
+    /// The latest item of an id: a saga that a completion opened again ends twice.
+    pub(crate) fn find(&self, id: &str) -> Result<Option<(u64, SagaRecord)>, Error> {
+        let mut candidates: Vec<u64> = self
+            .ids
+            .candidates(id.as_bytes())
+            .filter(|index| self.numbers().contains(index))
+            .collect();
+        candidates.sort_unstable();
+        for index in candidates.into_iter().rev() {
+            let damaged = Error::ArchiveDamaged {
+                first: index,
+                last: index,
+                why: "an ended saga does not decode",
+            };
+            let record = self.get(index)?.ok_or(damaged)?;
+            if record.saga_id == id {
+                return Ok(Some((index, record)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether more may be due.
+    pub(crate) fn expire(&mut self, now: UnixMillis, config: &config::Sagas) -> Result<bool, Error> {
+        for _ in 0..EXPIRE_SLICE {
+            let keep_ms = match self.numbers().end - self.start {
+                0 => return Ok(false),
+                count if count > config.max_retained => config.retention_ms.min(MIN_RETENTION_MS),
+                _ => config.retention_ms,
+            };
+            if let Some(oldest) = self.get(self.start)? {
+                if oldest.time_unix_ms + keep_ms > now {
+                    return Ok(false);
+                }
+                self.raise_mark(oldest.time_unix_ms + 1);
+                self.ids.remove(oldest.saga_id.as_bytes(), self.start);
+            }
+            self.start += 1;
+            self.ids.raise_base(self.start);
+        }
+        Ok(true)
+    }
+
+    /// Lets go of what a checkpoint has written.
+    pub(crate) fn checkpointed(&mut self) {
+        let written = self.reader.end();
+        self.waiting.drain(..(written - self.written) as usize);
+        self.written = written;
+    }
+
+    pub(super) fn checkpoint(&mut self) -> FeedUpdate {
+        self.checkpointed();
+        FeedUpdate {
+            items: self.waiting.iter().cloned().collect(),
+            drop_before: self.start,
+        }
+    }
+}

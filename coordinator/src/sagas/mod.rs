@@ -1,0 +1,178 @@
+//! Keeps the sagas' machine on the coordinator's journal, and tells those who wait for a saga (PROTOCOL.md, section 13).
+
+mod ended;
+
+use std::collections::VecDeque;
+
+use covenant_journal::{FeedUpdate, Force, Head, HeadRef, Journal, Records};
+use covenant_proto::log::v1::CoordinatorRecordKind as Kind;
+use covenant_rules::Lsn;
+use covenant_saga::{Effect, Event, Machine, Refusal, Replay, SagaRecord, SagaState, has_ended};
+use foldhash::HashMap;
+use prost::{DecodeError, Message};
+use tokio::sync::{broadcast, oneshot};
+
+use crate::clock::unix_millis;
+use crate::{Error, config};
+use ended::Ended;
+
+pub(crate) const SAGA_KIND: u8 = Kind::Saga as u8;
+
+/// The most callers who wait for the end of one saga; one more is answered at once.
+const MAX_WAITERS: usize = 64;
+/// The most changes that a watcher may fall behind.
+const MAX_WATCH_LAG: usize = 4_096;
+
+pub(crate) type Waiter = oneshot::Sender<Result<SagaRecord, Refusal>>;
+
+pub(crate) struct Sagas {
+    pub(crate) machine: Machine,
+    /// Until the coordinator serves.
+    replay: Option<Replay>,
+    pub(crate) config: config::Sagas,
+    pub(crate) ended: Ended,
+    /// What the machine is told at the end of the round.
+    pub(crate) events: VecDeque<Event>,
+    /// The LSNs of its records that are not durable, and how many are.
+    pub(crate) appended: VecDeque<Lsn>,
+    durable: u64,
+    /// No checkpoint is taken below this: it would drop what the start has found and not yet recorded.
+    pub(crate) recovered_at: Lsn,
+    /// Each with whether it waits for the saga's end.
+    pub(crate) requests: HashMap<u64, (Waiter, bool)>,
+    waiters: HashMap<String, Vec<Waiter>>,
+    pub(crate) changes: broadcast::Sender<SagaRecord>,
+}
+
+impl Sagas {
+    /// The sagas as of the last checkpoint; the replay follows.
+    pub(crate) fn new(journal: &Journal) -> Result<Self, Error> {
+        Ok(Self {
+            machine: Machine::default(),
+            replay: Some(Replay::default()),
+            config: config::Sagas::default(),
+            ended: Ended::open(journal.sagas())?,
+            events: VecDeque::new(),
+            appended: VecDeque::new(),
+            durable: 0,
+            recovered_at: 0,
+            requests: HashMap::default(),
+            waiters: HashMap::default(),
+            changes: broadcast::Sender::new(MAX_WATCH_LAG),
+        })
+    }
+
+    pub(crate) fn replay(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
+        let record = SagaRecord::decode(payload)?;
+        if record.saga_id.is_empty() {
+            self.ended.raise_mark(record.retained_since_unix_ms);
+        } else if let Some(ended) = self.replay.get_or_insert_default().apply(record) {
+            self.ended.add(&ended);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn replay_damaged(&mut self, head: Option<&Head>) {
+        if head.is_none_or(|head| head.kind == SAGA_KIND) {
+            let id = head.and_then(|head| head.transaction_id.as_deref());
+            self.replay.get_or_insert_default().damaged(id, unix_millis());
+        }
+    }
+
+    /// Starts the machine, unless it runs already.
+    pub(crate) fn recover(&mut self, is_suspect: bool) -> Option<Vec<Effect>> {
+        let (mut replay, now) = (self.replay.take()?, unix_millis());
+        if is_suspect {
+            replay.damaged(None, now);
+        }
+        let effects;
+        (self.machine, effects) = Machine::recover(self.config.limits(), now, replay);
+        Some(effects)
+    }
+
+    pub(crate) fn durable(&mut self, lsn: Lsn) {
+        let count = self.appended.partition_point(|at| *at <= lsn);
+        if count > 0 {
+            self.appended.drain(..count);
+            self.durable += count as u64;
+            self.events.push_back(Event::Durable(self.durable));
+        }
+    }
+
+    /// The durable record of a saga, open or ended.
+    pub(crate) fn get(&self, id: &str) -> Result<Option<SagaRecord>, Error> {
+        match self.machine.durable_from(id).next() {
+            Some(open) if open.saga_id == id => Ok(Some(open.clone())),
+            _ => Ok(self.ended.find(id)?.map(|(_, record)| record)),
+        }
+    }
+
+    pub(crate) fn reply(&mut self, request: u64, reply: Result<SagaRecord, Refusal>) {
+        let Some((waiter, waits)) = self.requests.remove(&request) else {
+            return;
+        };
+        if let Ok(record) = &reply
+            && waits
+            && !rests(record)
+        {
+            let waiters = self.waiters.entry(record.saga_id.clone()).or_default();
+            waiters.retain(|waiter| !waiter.is_closed());
+            if waiters.len() < MAX_WAITERS {
+                return waiters.push(waiter);
+            }
+        }
+        // A caller that hung up is no error.
+        let _ = waiter.send(reply);
+    }
+
+    pub(crate) fn changed(&mut self, record: SagaRecord) {
+        if has_ended(record.state()) {
+            self.ended.add(&record);
+        }
+        if rests(&record) {
+            for waiter in self.waiters.remove(&record.saga_id).unwrap_or_default() {
+                let _ = waiter.send(Ok(record.clone()));
+            }
+        }
+        let _ = self.changes.send(record);
+    }
+
+    /// Adds the open sagas to a checkpoint's records, and returns those that ended since the last one.
+    pub(crate) fn checkpoint(&mut self, records: &mut Records) -> FeedUpdate {
+        // Only a restore takes one before the machine runs, and its log is SUSPECT: no damage is forgotten.
+        for (record, _) in self.replay.take().into_iter().flat_map(Replay::into_open) {
+            push(records, &record, false);
+        }
+        for record in self.machine.durable_from("") {
+            push(records, record, false);
+        }
+        if let retained_since_unix_ms @ 1.. = self.ended.retained_since() {
+            push(
+                records,
+                &SagaRecord {
+                    retained_since_unix_ms,
+                    ..SagaRecord::default()
+                },
+                false,
+            );
+        }
+        self.ended.checkpoint()
+    }
+}
+
+/// Whether it will not go on by itself.
+fn rests(record: &SagaRecord) -> bool {
+    has_ended(record.state()) || record.state() == SagaState::Stuck
+}
+
+pub(crate) fn push(records: &mut Records, record: &SagaRecord, force: bool) {
+    let transaction_id = Some(&*record.saga_id).filter(|id| !id.is_empty());
+    let head = HeadRef {
+        kind: SAGA_KIND,
+        xid: None,
+        transaction_id,
+    };
+    records.push_with(head, if force { Force::Now } else { Force::Lazy }, |bytes| {
+        record.encode_raw(bytes)
+    });
+}

@@ -1,0 +1,223 @@
+//! Decides what a saga does next: which steps begin, which are given up, and when it ends (G6 to G8).
+
+use covenant_proto::log::v1::SagaRun;
+use covenant_proto::v1::{SagaNoteKind as Note, SagaProblem, SagaState, StepKind, StepState};
+use covenant_rules::{Millis, UnixMillis};
+
+use crate::Saga;
+use crate::definition::stages;
+use crate::saga::one_line;
+
+const DEFAULT_ATTEMPTS: u32 = 10;
+const DEFAULT_BACKOFF_MS: Millis = 500;
+const MAX_DOUBLED_BACKOFF_MS: Millis = 60_000;
+const DEFAULT_DEADLINE_MS: Millis = 86_400_000;
+
+fn or_default(given: Millis, default: Millis) -> Millis {
+    if given == 0 { default } else { given }
+}
+
+impl Saga {
+    /// Follows every change. A run that is under way is left alone: its answer is sure to come.
+    pub(crate) fn advance(&mut self) {
+        if self.is_halted() {
+            return self.state = SagaState::Stuck;
+        }
+        for at in self.runs() {
+            self.check_limits(at);
+        }
+        let (has_ended, end, going) = if self.has_turned_back() {
+            (self.go_back(), SagaState::Compensated, SagaState::Compensating)
+        } else {
+            let has_ended = self.go_forward();
+            let is_past = self
+                .runs()
+                .any(|at| self.step(at).kind() == StepKind::MustSucceed);
+            (
+                has_ended,
+                SagaState::Completed,
+                if is_past {
+                    SagaState::ForwardOnly
+                } else {
+                    SagaState::Running
+                },
+            )
+        };
+        let is_stuck = self
+            .progress
+            .runs
+            .iter()
+            .any(|run| run.state() == StepState::Stuck);
+        self.state = match (is_stuck, has_ended) {
+            (true, _) => SagaState::Stuck,
+            (false, true) => end,
+            (false, false) => going,
+        };
+    }
+
+    fn go_forward(&mut self) -> bool {
+        let mut stages = stages(self.steps()).into_iter();
+        stages.all(|stage| stage.filter(|step| !self.ensure(*step, false)).count() == 0)
+    }
+
+    fn go_back(&mut self) -> bool {
+        for at in self.runs() {
+            let run = self.run(at);
+            let is_open = matches!(
+                run.state(),
+                StepState::Waiting | StepState::Accepted | StepState::Stuck
+            );
+            if is_open && !run.undo && !run.cancelling {
+                self.give_up(at, "the saga turned back");
+            }
+        }
+        let mut last_first = stages(self.steps()).into_iter().rev();
+        let is_undone = last_first.all(|stage| stage.filter(|step| !self.undo(*step)).count() == 0);
+        is_undone && !self.progress.runs.iter().any(|run| run.abandoned)
+    }
+
+    /// Undoes a step if it is done. Returns whether the steps before it may be undone.
+    fn undo(&mut self, step: u32) -> bool {
+        let Some(at) = self.find(step, false) else {
+            return true;
+        };
+        match self.run(at).state() {
+            StepState::Done => self.step(at).undo.is_none() || self.ensure(step, true),
+            StepState::Failed | StepState::Skipped => true,
+            _ => self.run(at).abandoned,
+        }
+    }
+
+    /// Begins a run unless it has begun. Returns whether it is over.
+    fn ensure(&mut self, step: u32, undo: bool) -> bool {
+        if let Some(at) = self.find(step, undo) {
+            return matches!(self.run(at).state(), StepState::Done | StepState::Skipped);
+        }
+        self.progress.runs.push(SagaRun {
+            step,
+            undo,
+            since_unix_ms: self.now,
+            ..SagaRun::default()
+        });
+        self.send(self.progress.runs.len() - 1);
+        false
+    }
+
+    pub(crate) fn send(&mut self, at: usize) {
+        if let Some(name) = self.missing_result(at) {
+            let why = format!("it needs the result of {name}, which has none");
+            return self.stick(at, SagaProblem::Impossible, &why);
+        }
+        self.set(at, StepState::Running);
+        let (now, is_action) = (self.now, self.action(at).is_some());
+        let run = self.edit(at);
+        let is_new_id = std::mem::take(&mut run.spent);
+        run.attempt += u32::from(is_new_id);
+        (run.tries, run.at_unix_ms) = (run.tries.saturating_add(1), now);
+        self.change.holds_calls |= is_action || is_new_id;
+        self.change.sends.push(at);
+    }
+
+    /// Lets a run wait for its next try. Sagas that failed together are spread by the retry budget, so there is no jitter.
+    pub(crate) fn pause(&mut self, at: usize) {
+        let first = or_default(self.step(at).backoff_ms, DEFAULT_BACKOFF_MS);
+        let doubled = first << self.run(at).tries.saturating_sub(1).min(16);
+        self.wait(at, doubled.min(MAX_DOUBLED_BACKOFF_MS).max(first));
+    }
+
+    pub(crate) fn wait(&mut self, at: usize, ms: Millis) {
+        self.set(at, StepState::Waiting);
+        self.edit(at).at_unix_ms = self.now + ms;
+    }
+
+    /// Gives a run its attempts and its deadline anew.
+    pub(crate) fn renew(&mut self, at: usize) {
+        let now = self.now;
+        let run = self.edit(at);
+        (run.tries, run.since_unix_ms) = (0, now);
+    }
+
+    pub(crate) fn deadline(&self, at: usize) -> UnixMillis {
+        self.run(at).since_unix_ms + or_default(self.step(at).deadline_ms, DEFAULT_DEADLINE_MS)
+    }
+
+    fn check_limits(&mut self, at: usize) {
+        let run = self.run(at);
+        let may_give_up = self.may_fail(at) && !run.cancelling;
+        let attempts = match self.step(at).attempts {
+            0 if may_give_up => DEFAULT_ATTEMPTS,
+            0 => u32::MAX,
+            given => given,
+        };
+        let is_late = self.now >= self.deadline(at);
+        let why = match run.state() {
+            StepState::Waiting if run.tries >= attempts => format!("try {} was its last", run.tries),
+            // A restart or a long queue must not make work for people without one try.
+            StepState::Waiting if is_late && (may_give_up || run.tries > 0) => {
+                "its deadline passed".to_owned()
+            }
+            StepState::Accepted if is_late => "no completion came before its deadline".to_owned(),
+            _ => return,
+        };
+        match (may_give_up, run.uncertain) {
+            (true, _) => self.give_up(at, &why),
+            (false, true) => self.stick(at, SagaProblem::OutcomeUnknown, &why),
+            (false, false) => self.stick(at, SagaProblem::Exhausted, &why),
+        }
+    }
+
+    /// Stops trying a forward run. If it may have taken effect, the service is asked; a transaction stays stuck then (G7).
+    fn give_up(&mut self, at: usize, why: &str) {
+        if !self.run(at).uncertain {
+            self.note(Some(at), Note::GivenUp, why);
+            self.fail(at, why);
+        } else if self.action(at).is_some() {
+            self.note(
+                Some(at),
+                Note::GivenUp,
+                &format!("{why}; the service is asked for its outcome"),
+            );
+            self.edit(at).cancelling = true;
+            self.renew(at);
+            self.wait(at, 0);
+        }
+    }
+
+    pub(crate) fn fail(&mut self, at: usize, why: &str) {
+        self.set(at, StepState::Failed);
+        self.turn_back(&format!("{} failed: {why}", self.step(at).name));
+    }
+
+    pub(crate) fn turn_back(&mut self, why: &str) {
+        if !self.has_turned_back() {
+            self.progress.turned_back = one_line(why);
+            self.note(None, Note::TurnedBack, why);
+            self.change.holds_calls = true;
+        }
+    }
+
+    pub(crate) fn stick(&mut self, at: usize, problem: SagaProblem, why: &str) {
+        self.set(at, StepState::Stuck);
+        self.edit(at).set_problem(problem);
+        self.note(Some(at), Note::Stuck, why);
+        self.change.failed_compensations += u64::from(self.run(at).undo);
+    }
+
+    pub(crate) fn halt(&mut self, problem: SagaProblem, why: &str) {
+        if self.progress.halted() != problem {
+            self.progress.set_halted(problem);
+            self.note(None, Note::Stuck, why);
+        }
+    }
+
+    /// G11.
+    pub(crate) fn lose_history(&mut self) {
+        if self.steps().is_empty() {
+            let why = "the record with its definition is damaged; finish or undo it by hand";
+            self.halt(SagaProblem::DefinitionLost, why);
+        } else {
+            let why = "the log was restored or damaged, so it may have gone further, or back; ask its participants first";
+            self.halt(SagaProblem::HistoryLost, why);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Paces the retries for each participant or service, so that an outage is not answered with a storm (G6).
+//!
+//! A retry whose pause is over joins a queue. Each queue lets one out per interval, and one more for every retry that got a
+//! real answer. So it is slow while the participant fails, and empties quickly afterwards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use covenant_rules::{Millis, UnixMillis};
+
+use crate::SagaId;
+
+/// When a run's pause ends, its saga, and the run.
+pub(crate) type Retry = (UnixMillis, SagaId, usize);
+
+#[derive(Clone, Debug, Default)]
+struct Queue {
+    retries: BTreeSet<Retry>,
+    /// Before this only earned retries leave.
+    closed_until: UnixMillis,
+    earned: usize,
+}
+
+impl Queue {
+    /// An empty queue is due, too: it is forgotten then.
+    fn due(&self) -> UnixMillis {
+        match self.retries.first() {
+            Some((at, ..)) if self.earned > 0 => *at,
+            Some((at, ..)) => self.closed_until.max(*at),
+            None => self.closed_until,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Budgets {
+    queues: BTreeMap<String, Queue>,
+    by_due: BTreeSet<(UnixMillis, String)>,
+}
+
+impl Budgets {
+    fn edit<T>(&mut self, name: &str, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let queue = self.queues.entry(name.to_owned()).or_default();
+        self.by_due.remove(&(queue.due(), name.to_owned()));
+        let result = change(queue);
+        queue.earned = queue.earned.min(queue.retries.len());
+        self.by_due.insert((queue.due(), name.to_owned()));
+        result
+    }
+
+    pub(crate) fn add(&mut self, name: &str, retry: Retry) {
+        self.edit(name, |queue| queue.retries.insert(retry));
+    }
+
+    pub(crate) fn remove(&mut self, name: &str, retry: &Retry) {
+        self.edit(name, |queue| queue.retries.remove(retry));
+    }
+
+    pub(crate) fn earn(&mut self, name: &str) {
+        self.edit(name, |queue| queue.earned += 1);
+    }
+
+    pub(crate) fn next_due(&self) -> Option<UnixMillis> {
+        self.by_due.first().map(|(at, _)| *at)
+    }
+
+    pub(crate) fn take(&mut self, now: UnixMillis, interval: Millis) -> Option<Retry> {
+        loop {
+            let (_, name) = self.by_due.first().filter(|(at, _)| *at <= now)?.clone();
+            if self.queues[&name].retries.is_empty() {
+                self.by_due.pop_first();
+                self.queues.remove(&name);
+                continue;
+            }
+            return self.edit(&name, |queue| {
+                match queue.earned.checked_sub(1) {
+                    Some(left) => queue.earned = left,
+                    None => queue.closed_until = now + interval,
+                }
+                queue.retries.pop_first()
+            });
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Builds what is sent for a step, with the results of earlier steps.
+
+use bytes::Bytes;
+use covenant_proto::v1::{Action, StepAction, StepBranch, StepState};
+use covenant_rules::{Name, Wait};
+
+use crate::{Call, Saga, Work};
+
+impl Saga {
+    fn result(&self, name: &str) -> Option<&[u8]> {
+        let mut done = self
+            .runs()
+            .filter(|at| !self.run(*at).undo && self.run(*at).state() == StepState::Done);
+        done.find(|at| self.step(*at).name == name)
+            .map(|at| &*self.run(at).result)
+    }
+
+    /// A step that was settled by hand without the result which this run's operation needs.
+    pub(crate) fn missing_result(&self, at: usize) -> Option<&str> {
+        let mut names = self.work(at).branches.iter().map(|branch| &*branch.append_result);
+        let lacks = |at: usize| self.run(at).by_hand && !self.run(at).undo && self.run(at).result.is_empty();
+        names.find(|name| self.runs().any(|at| lacks(at) && self.step(at).name == *name))
+    }
+
+    /// Whose retry budget the run takes.
+    pub(crate) fn blamed(&self, at: usize) -> &str {
+        match self.action(at) {
+            Some(action) => &action.service,
+            None => &self.work(at).branches[self.run(at).blamed as usize].participant,
+        }
+    }
+
+    pub(crate) fn call(&self, at: usize, only_ask: bool) -> Call {
+        Call {
+            key: self.key(at),
+            timeout_ms: self.step(at).timeout_ms,
+            trace: self.start.trace.clone(),
+            work: match self.action(at) {
+                Some(action) => Work::Action(action.service.clone(), Box::new(self.delivery(at, action))),
+                None => self.transaction(at, only_ask),
+            },
+        }
+    }
+
+    fn transaction(&self, at: usize, only_ask: bool) -> Work {
+        let branch = |branch: &StepBranch| {
+            let name = Name::new(&branch.participant).expect("the definition is checked");
+            match self.result(&branch.append_result) {
+                Some(result) => (name, [&branch.operation, result].concat().into()),
+                None => (name, (*branch.operation).into()),
+            }
+        };
+        let mut branches: Vec<_> = self.work(at).branches.iter().map(branch).collect();
+        branches.sort();
+        // A later transaction follows COMMIT on the participant's session. A service could read before COMMIT has arrived.
+        let mut all = self
+            .steps()
+            .iter()
+            .flat_map(|step| step.forward.iter().chain(&step.undo));
+        let has_actions = all.any(|work| work.action.is_some());
+        Work::Transaction {
+            branches,
+            events: self.work(at).events.clone(),
+            created: self.run(at).at_unix_ms,
+            wait: if has_actions {
+                Wait::Completed
+            } else {
+                Wait::Decided
+            },
+            only_ask,
+        }
+    }
+
+    fn delivery(&self, at: usize, action: &StepAction) -> Action {
+        let (run, step) = (self.run(at), self.step(at));
+        let done = self
+            .find(run.step, false)
+            .filter(|done| run.undo && self.action(*done).is_some());
+        let input = |name: &String| Some((name.clone(), Bytes::copy_from_slice(self.result(name)?)));
+        // What a person did is in no barrier.
+        let in_barrier = |done: &usize| !self.run(*done).by_hand && self.blamed(*done) == action.service;
+        Action {
+            key: self.key(at).to_string(),
+            operation: action.operation.clone(),
+            inputs: action
+                .uses
+                .iter()
+                .chain(done.map(|_| &step.name))
+                .filter_map(input)
+                .collect(),
+            undoes: done
+                .filter(in_barrier)
+                .map(|done| self.key(done).to_string())
+                .unwrap_or_default(),
+            cancel: run.cancelling,
+            saga_id: self.id.to_string(),
+            step: step.name.clone(),
+            ..Action::default()
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The rules of sagas as a pure state machine (PROTOCOL.md, section 13).
+//!
+//! [`Machine`] takes events and returns effects. It has no clock, disk or socket, and durability is an event. It is a client of
+//! transactions: it asks for a [`Call`] by a derived id and is given an [`Answer`].
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `event` | the machine's interface; begin here |
+//! | `definition`, `key` | checks a definition; derives and reads the ids of steps |
+//! | `saga` | one saga: its state, its history and its record |
+//! | `advance` | decides what a saga does next |
+//! | `answers`, `orders` | take answers and completions; cancellations and operators' orders |
+//! | `call`, `view` | build what is sent for a step; what people see |
+//! | `machine`, `requests` | keep all open sagas, their timers and what waits for the disk; serve requests |
+//! | `budget` | paces retries for each participant |
+//! | `replay` | folds the log's records after a start |
+//!
+//! Its state is made of the stored protobuf messages. So there is no conversion to get wrong, and a waiting saga is just its bytes.
+
+mod advance;
+mod answers;
+mod budget;
+mod call;
+mod definition;
+mod event;
+mod key;
+mod machine;
+mod orders;
+mod replay;
+mod requests;
+mod saga;
+mod view;
+
+pub use covenant_proto::log::v1::SagaRecord;
+pub use covenant_proto::v1::SagaState;
+pub use definition::{MAX_RESULT_BYTES, MAX_STEPS, MAX_TEXT_BYTES, check};
+pub use event::{Answer, Ask, Call, Counts, Effect, Event, Limits, Order, Refusal, Work};
+pub use key::{Key, MAX_SAGA_ID_BYTES, SagaId, saga_id};
+pub use machine::Machine;
+pub use replay::Replay;
+pub use saga::{Saga, has_ended};
+pub use view::word;

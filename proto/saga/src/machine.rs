@@ -1,0 +1,323 @@
+//! Keeps all open sagas, their timers, and the effects that wait for the disk.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+
+use covenant_proto::v1::StepState;
+use covenant_rules::UnixMillis;
+
+use crate::budget::{Budgets, Retry};
+use crate::{
+    Answer, Counts, Effect, Event, Key, Limits, Replay, Saga, SagaId, SagaRecord, SagaState, has_ended,
+};
+
+/// The most deadlines and retries of one step of the machine; the others are due at the next.
+const MAX_FIRED: usize = 256;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Entry {
+    /// The last record that was appended, whole.
+    pub(crate) latest: SagaRecord,
+    /// Its number among the records of this start.
+    pub(crate) number: u64,
+    /// The last durable one, unless that is in the archive. It shares its bytes with `latest`.
+    durable: Option<SagaRecord>,
+    /// Kept only while a call is under way.
+    decoded: Option<Box<Saga>>,
+    /// What it has in the machine's `deadlines` and `budgets`.
+    deadline: Option<UnixMillis>,
+    retries: Vec<(String, Retry)>,
+}
+
+/// All sagas that have not ended. Its time is the wall clock, because deadlines outlive the process.
+#[derive(Clone, Debug, Default)]
+pub struct Machine {
+    pub(crate) limits: Limits,
+    pub(crate) now: UnixMillis,
+    pub(crate) open: BTreeMap<SagaId, Box<Entry>>,
+    pub(crate) bytes: usize,
+    deadlines: BTreeSet<(UnixMillis, SagaId)>,
+    budgets: Budgets,
+    /// Calls under way that a budget let out.
+    retrying: BTreeSet<Key>,
+    durable: u64,
+    /// The records after that, each with the effects that wait for it.
+    appended: VecDeque<(SagaRecord, Vec<Effect>)>,
+    effects: Vec<Effect>,
+    pub(crate) counts: Counts,
+}
+
+impl Machine {
+    /// Goes on from a log. Every call that was under way is asked about again (G4).
+    #[must_use]
+    pub fn recover(limits: Limits, now: UnixMillis, replay: Replay) -> (Self, Vec<Effect>) {
+        let mut machine = Self {
+            limits,
+            now,
+            ..Self::default()
+        };
+        for (record, is_latest) in replay.into_open() {
+            let id = SagaId::from(record.saga_id.as_str());
+            let entry = machine.insert(&id, record.clone(), None);
+            entry.durable = Some(record);
+            let mut questions = Vec::new();
+            machine.change(&id, false, |saga| {
+                if !is_latest || saga.steps().is_empty() {
+                    saga.lose_history();
+                }
+                for at in saga.runs() {
+                    match (saga.run(at).state(), saga.action(at)) {
+                        (StepState::Running, Some(_)) => saga.answer(at, Answer::Interrupted),
+                        (StepState::Running, None) => questions.push(Effect::Call(saga.call(at, true))),
+                        _ => {}
+                    }
+                }
+            });
+            machine.effects.append(&mut questions);
+        }
+        let effects = std::mem::take(&mut machine.effects);
+        (machine, effects)
+    }
+
+    /// Takes one event, and returns what to do.
+    pub fn step(&mut self, now: UnixMillis, event: Event) -> Vec<Effect> {
+        self.now = now;
+        match event {
+            Event::Request {
+                request,
+                id,
+                ended,
+                ask,
+            } => self.request(request, &id, ended, ask),
+            Event::Answer(key, answer) => self.answer(&key, answer),
+            Event::Durable(count) => self.release(count),
+            Event::HistoryLost => {
+                let open = self
+                    .open
+                    .iter()
+                    .filter(|(_, entry)| !has_ended(entry.latest.state()));
+                for id in open.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+                    self.change(&id, false, Saga::lose_history);
+                }
+            }
+            Event::Tick => self.fire(),
+        }
+        std::mem::take(&mut self.effects)
+    }
+
+    /// When the next `Tick` is due.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<UnixMillis> {
+        self.deadlines
+            .first()
+            .map(|(at, _)| *at)
+            .into_iter()
+            .chain(self.budgets.next_due())
+            .min()
+    }
+
+    /// The last record of an open saga, durable or not.
+    #[must_use]
+    pub fn latest(&self, id: &str) -> Option<&SagaRecord> {
+        self.open.get(id).map(|entry| &entry.latest)
+    }
+
+    /// The durable records of the open sagas, sorted by id and from this one on. All of them are a checkpoint.
+    pub fn durable_from(&self, id: &str) -> impl Iterator<Item = &SagaRecord> + use<'_> {
+        let entries = self.open.range::<str, _>((Bound::Included(id), Bound::Unbounded));
+        entries.filter_map(|(_, entry)| entry.durable.as_ref())
+    }
+
+    /// How many sagas are open.
+    #[must_use]
+    pub fn open(&self) -> usize {
+        self.open.len()
+    }
+
+    /// What happened since the start.
+    #[must_use]
+    pub fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    fn answer(&mut self, key: &Key, answer: Answer) {
+        let is_real = matches!(
+            answer,
+            Answer::Done(_) | Answer::Accepted | Answer::Refused(_) | Answer::Cancelled
+        );
+        let earns = self.retrying.remove(key) && is_real;
+        let earner = self.change(&key.saga, false, |saga| {
+            let at = saga.awaiting(key)?;
+            saga.answer(at, answer);
+            earns.then(|| saga.blamed(at).to_owned())
+        });
+        if let Some(name) = earner.flatten() {
+            self.budgets.earn(&name);
+        }
+    }
+
+    fn fire(&mut self) {
+        let interval = 1_000_u64.div_ceil(self.limits.retries_per_second);
+        for _ in 0..MAX_FIRED {
+            if let Some((_, id)) = self.deadlines.first().filter(|(at, _)| *at <= self.now).cloned() {
+                self.change(&id, false, |_| ());
+            } else if let Some((_, id, at)) = self.budgets.take(self.now, interval) {
+                self.counts.retries += 1;
+                let key = self.change(&id, false, |saga| {
+                    saga.send(at);
+                    saga.key(at)
+                });
+                self.retrying.extend(key);
+            } else {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn insert(
+        &mut self,
+        id: &SagaId,
+        latest: SagaRecord,
+        decoded: Option<Box<Saga>>,
+    ) -> &mut Entry {
+        self.bytes += size(&latest);
+        self.open.entry(id.clone()).or_insert(Box::new(Entry {
+            latest,
+            decoded,
+            ..Entry::default()
+        }))
+    }
+
+    /// Lets a saga go once its end is durable.
+    pub(crate) fn remove_if_ended(&mut self, id: &str) {
+        if let Some(entry) = self.open.get(id)
+            && has_ended(entry.latest.state())
+            && entry.number <= self.durable
+        {
+            self.bytes -= size(&entry.latest);
+            self.open.remove(id);
+        }
+    }
+
+    /// The one way in which a saga changes: edit it, let it advance, append its record, and send what it asks for.
+    pub(crate) fn change<T>(
+        &mut self,
+        id: &SagaId,
+        is_awaited: bool,
+        edit: impl FnOnce(&mut Saga) -> T,
+    ) -> Option<T> {
+        let entry = self.open.get_mut(id)?;
+        let mut saga = entry
+            .decoded
+            .take()
+            .unwrap_or_else(|| Box::new(Saga::of(&entry.latest)));
+        saga.now = self.now;
+        let (before, result) = (saga.state, edit(&mut saga));
+        saga.advance();
+        let change = std::mem::take(&mut saga.change);
+        if change.needs_record {
+            let mut record = saga.record();
+            self.bytes = self.bytes + record.progress.len() - entry.latest.progress.len();
+            entry.latest = SagaRecord {
+                start: entry.latest.start.clone(),
+                ..record.clone()
+            };
+            if before == SagaState::Unspecified || has_ended(before) {
+                record.start = entry.latest.start.clone();
+            }
+            // A caller may wait for the end.
+            let force = is_awaited || change.holds_calls || has_ended(saga.state);
+            self.effects.push(Effect::Append { record, force });
+            let mut held = Vec::new();
+            let calls = if change.holds_calls {
+                &mut held
+            } else {
+                &mut self.effects
+            };
+            calls.extend(change.sends.iter().map(|at| Effect::Call(saga.call(*at, false))));
+            self.appended.push_back((entry.latest.clone(), held));
+            entry.number = self.durable + self.appended.len() as u64;
+            self.counts.failed_compensations += change.failed_compensations;
+            self.counts.count_end(before, &saga);
+        }
+        entry.schedule(&saga, &mut self.deadlines, &mut self.budgets);
+        let is_calling = saga
+            .progress
+            .runs
+            .iter()
+            .any(|run| run.state() == StepState::Running);
+        entry.decoded = is_calling.then_some(saga);
+        Some(result)
+    }
+
+    /// Emits an effect once the record with this number is durable.
+    pub(crate) fn after(&mut self, number: u64, effect: Effect) {
+        match number.checked_sub(self.durable + 1) {
+            Some(place) => self.appended[place as usize].1.push(effect),
+            None => self.effects.push(effect),
+        }
+    }
+
+    fn release(&mut self, count: u64) {
+        while self.durable < count
+            && let Some((record, held)) = self.appended.pop_front()
+        {
+            self.durable += 1;
+            let is_end = has_ended(record.state());
+            if let Some(entry) = self.open.get_mut(&*record.saga_id) {
+                entry.durable = (!is_end).then(|| record.clone());
+            }
+            if is_end {
+                self.remove_if_ended(&record.saga_id);
+            }
+            self.effects.push(Effect::Changed(record));
+            self.effects.extend(held);
+        }
+    }
+}
+
+impl Entry {
+    /// Replaces the saga's timers with those that it needs now.
+    fn schedule(
+        &mut self,
+        saga: &Saga,
+        deadlines: &mut BTreeSet<(UnixMillis, SagaId)>,
+        budgets: &mut Budgets,
+    ) {
+        if let Some(at) = self.deadline.take() {
+            deadlines.remove(&(at, saga.id.clone()));
+        }
+        for (name, retry) in std::mem::take(&mut self.retries) {
+            budgets.remove(&name, &retry);
+        }
+        if saga.is_halted() {
+            return;
+        }
+        let runs = |state| saga.runs().filter(move |at| saga.run(*at).state() == state);
+        for at in runs(StepState::Waiting) {
+            let retry = (saga.run(at).at_unix_ms, saga.id.clone(), at);
+            budgets.add(saga.blamed(at), retry.clone());
+            self.retries.push((saga.blamed(at).to_owned(), retry));
+        }
+        let all = runs(StepState::Waiting)
+            .chain(runs(StepState::Accepted))
+            .map(|at| saga.deadline(at));
+        self.deadline = all.filter(|at| *at > saga.now).min();
+        deadlines.extend(self.deadline.map(|at| (at, saga.id.clone())));
+    }
+}
+
+impl Counts {
+    fn count_end(&mut self, before: SagaState, saga: &Saga) {
+        match saga.state {
+            state if has_ended(before) || !has_ended(state) => {}
+            _ if saga.progress.by_hand => self.by_hand += 1,
+            SagaState::Completed => self.completed += 1,
+            _ => self.compensated += 1,
+        }
+    }
+}
+
+fn size(record: &SagaRecord) -> usize {
+    record.start.len() + record.progress.len()
+}

@@ -1,0 +1,215 @@
+//! Applies a caller's cancellation and operators' orders to a saga, and says what each order would do (G10).
+
+use covenant_proto::v1::{
+    SagaNoteKind as Note, SagaOption, SagaOrder, SagaProblem, SagaState, StepKind, StepState,
+};
+
+use crate::view::word;
+use crate::{Order, Refusal, Saga};
+
+fn other<T>(why: impl Into<String>) -> Result<T, Refusal> {
+    Err(Refusal::OtherState(why.into()))
+}
+
+impl Saga {
+    pub(crate) fn cancel(&mut self, reason: &str) -> Result<(), Refusal> {
+        if self.has_turned_back() {
+            return Ok(());
+        }
+        if self.is_halted() {
+            return other(
+                "a part of its history is lost, so only an operator can turn it back: `covenant saga resolve`",
+            );
+        }
+        self.may_turn_back()?;
+        self.turn_back(format!("cancelled: {reason}").trim_end_matches([':', ' ']));
+        Ok(())
+    }
+
+    fn may_turn_back(&self) -> Result<(), Refusal> {
+        if self.state == SagaState::Completed {
+            return Err(Refusal::PastPivot(
+                "it is COMPLETED; start another saga to reverse it".into(),
+            ));
+        }
+        for at in self.runs() {
+            let (step, run) = (self.step(at), self.run(at));
+            let why = match (step.kind(), run.state()) {
+                (StepKind::MustSucceed, _) => "has begun and must succeed, so the saga only goes forward",
+                (StepKind::Pivot, StepState::Done) => {
+                    "is the pivot and is done, so the saga only goes forward"
+                }
+                (StepKind::Pivot, state) if run.uncertain || state == StepState::Running => {
+                    "is the pivot and may be done, so the saga waits for its outcome"
+                }
+                _ => continue,
+            };
+            return Err(Refusal::PastPivot(format!("{} {why}", step.name)));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn stuck(&self) -> impl Iterator<Item = usize> {
+        self.runs().filter(|at| self.run(*at).state() == StepState::Stuck)
+    }
+
+    /// Carries out an order and says what it did, or changes nothing.
+    pub(crate) fn order(&mut self, order: &Order) -> Result<String, Refusal> {
+        if self.state != SagaState::Stuck {
+            return other(format!(
+                "it is {}; only a STUCK saga takes orders",
+                word(self.state)
+            ));
+        }
+        if order.what == SagaOrder::TurnBack {
+            if !self.has_turned_back() {
+                self.may_turn_back()?;
+            } else if !self.steps().is_empty() {
+                return other("it has turned back already");
+            }
+            self.note(None, Note::Order, &format!("turn back: {}", order.note));
+            self.resume();
+            self.turn_back("by an operator's order");
+            return Ok("the steps that it shows as done are undone, last first".into());
+        }
+        if self.is_halted() {
+            return self.order_halted(order);
+        }
+        let named = |at: &usize| order.step.is_empty() || self.step(*at).name == order.step;
+        let [at] = self.stuck().filter(named).collect::<Vec<_>>()[..] else {
+            let names: Vec<&str> = self.stuck().map(|at| &*self.step(at).name).collect();
+            return other(format!("name one of its stuck steps: {}", names.join(", ")));
+        };
+        let verb = order.what.as_str_name().replace("SAGA_ORDER_", "").to_lowercase();
+        self.note(Some(at), Note::Order, &format!("{verb}: {}", order.note));
+        let did = if order.what == SagaOrder::Retry {
+            self.retry(at)
+        } else {
+            self.settle(at, order)
+        };
+        Ok(format!("{} {did}", self.label(at)))
+    }
+
+    fn retry(&mut self, at: usize) -> &'static str {
+        let run = self.run(at);
+        let did = if run.problem() == SagaProblem::BarrierLost {
+            self.find(run.step, false)
+                .into_iter()
+                .for_each(|done| self.mark_by_hand(done));
+            "is run although the service has no record of the step"
+        } else if run.uncertain && self.action(at).is_none() {
+            self.edit(at).uncertain = false;
+            self.progress.by_hand = true;
+            "is asked for again, and run if the log has no outcome: first make sure that no participant has its effect"
+        } else if run.cancelling {
+            "is asked for its outcome again"
+        } else {
+            "is tried again"
+        };
+        self.renew(at);
+        self.send(at);
+        did
+    }
+
+    fn mark_by_hand(&mut self, at: usize) {
+        self.edit(at).by_hand = true;
+        self.progress.by_hand = true;
+    }
+
+    fn settle(&mut self, at: usize, order: &Order) -> &'static str {
+        self.mark_by_hand(at);
+        if order.what == SagaOrder::Done {
+            self.done(at, order.result.clone());
+            return "counts as done, by hand";
+        }
+        self.set(at, StepState::Skipped);
+        self.edit(at).abandoned = false;
+        if self.step(at).kind() == StepKind::Pivot {
+            self.turn_back("an operator skipped the pivot");
+        }
+        match (self.run(at).undo, self.run(at).uncertain) {
+            (true, _) => "is left out, by hand: the step's effect may stay",
+            (false, true) => "counts as not done, by hand, although it may be done",
+            (false, false) => "is left out, by hand",
+        }
+    }
+
+    fn order_halted(&mut self, order: &Order) -> Result<String, Refusal> {
+        let did = match (self.progress.halted(), order.what) {
+            (SagaProblem::HistoryLost, SagaOrder::Retry) => "it goes on from the history that it shows",
+            (SagaProblem::HistoryLost, _) => {
+                return other("a part of its history is lost; order a retry or turn it back");
+            }
+            (_, SagaOrder::Done) => "it counts as put right by hand",
+            _ => return other("nothing can be sent for this; put it right by hand, then mark it as done"),
+        };
+        self.note(None, Note::Order, &format!("{did}: {}", order.note));
+        self.resume();
+        Ok(did.into())
+    }
+
+    fn resume(&mut self) {
+        if !self.is_halted() {
+            return;
+        }
+        self.progress.set_halted(SagaProblem::Unspecified);
+        self.progress.by_hand = true;
+        for at in self.runs() {
+            // The lost part of the log may have had a try or a completion.
+            if matches!(self.run(at).state(), StepState::Waiting | StepState::Accepted) {
+                self.edit(at).uncertain = self.action(at).is_some();
+                self.renew(at);
+                self.wait(at, 0);
+            }
+        }
+    }
+
+    /// What an order would do. It is found by giving the order to a copy, so it cannot differ from the real thing.
+    pub fn consequence(&self, order: &Order) -> Result<String, Refusal> {
+        let mut copy = self.clone();
+        let mut text = copy.order(order)?;
+        copy.advance();
+        for at in &copy.change.sends {
+            text += &format!("; {} is sent as {}", copy.label(*at), copy.key(*at));
+        }
+        Ok(format!("{text}; the saga is then {}", word(copy.state)))
+    }
+
+    pub(crate) fn options(&self) -> Vec<SagaOption> {
+        let steps: Vec<&str> = if self.is_halted() {
+            vec![""]
+        } else {
+            self.stuck().map(|at| &*self.step(at).name).collect()
+        };
+        let of_step = |step| [SagaOrder::Retry, SagaOrder::Done, SagaOrder::Skip].map(|what| (what, step));
+        let orders = steps
+            .into_iter()
+            .flat_map(of_step)
+            .chain([(SagaOrder::TurnBack, "")]);
+        let option = |(what, step): (SagaOrder, &str)| {
+            let said = self.consequence(&Order {
+                what,
+                step: step.into(),
+                ..Order::default()
+            });
+            SagaOption {
+                order: what.into(),
+                step: step.into(),
+                allowed: said.is_ok(),
+                consequence: said.unwrap_or_else(|why| why.to_string()),
+            }
+        };
+        orders.map(option).collect()
+    }
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::NotFound => "it never started here, or is no longer retained; see `covenant saga list`",
+            Self::OtherDefinition => "this id is known with another definition; use a new id for a new saga",
+            Self::Full(..) => "too many sagas are open",
+            Self::PastPivot(why) | Self::OtherState(why) => why,
+        })
+    }
+}

@@ -1,0 +1,1 @@
+//! Sagas with real processes.
