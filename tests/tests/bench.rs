@@ -193,3 +193,13 @@ async fn a_bench_with_events_gets_one_for_each_commit() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_bench_with_sagas_moves_money_for_each_step_and_leaves_sagas_waiting() -> Result<()> {
+    let bench = covenant("bench --sagas --waiting 150 --duration 200ms --warm-up 100ms --accounts 9");
+    let report = bench.json(0).await?;
+    for figure in ["steps_to_plain", "waiting_resident_mb"] {
+        ensure!(report.number(figure)? > 0.0, "{report}");
+    }
+    Ok(())
+}

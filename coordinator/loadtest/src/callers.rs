@@ -86,13 +86,24 @@ pub(crate) async fn run_job(name: &str, job: Job) -> Result<(), Failure> {
     let clients = clients.collect::<Result<Arc<[Client]>, _>>()?;
     let workload = Arc::new(Workload::new(job.load.clone(), job.ledgers));
     let tally = Arc::new(Mutex::new(Tally::default()));
-    let (name, shared) = (name.to_owned(), Arc::clone(&tally));
+    let (name, shared, in_sagas) = (Arc::<str>::from(name), Arc::clone(&tally), job.load.in_sagas);
     let execute = move |number: u64, start: Instant| {
         let (clients, tally) = (Arc::clone(&clients), Arc::clone(&shared));
-        let (intent, transaction) = workload.transaction(&name, number);
-        let workload = Arc::clone(&workload);
+        let (name, workload) = (Arc::clone(&name), Arc::clone(&workload));
         async move {
             let client = &clients[number as usize % CONNECTIONS];
+            if in_sagas {
+                // Boxed, so that the futures of plain transfers stay small.
+                let saga = Box::pin(async {
+                    client
+                        .sagas()
+                        .start(&workload.saga(&name, number), PATIENCE)
+                        .await
+                })
+                .await;
+                return lock(&tally).record_saga(saga, start.elapsed());
+            }
+            let (intent, transaction) = workload.transaction(&name, number);
             let outcome = client
                 .execute_with_events(&transaction, workload.events(number), PATIENCE)
                 .await;

@@ -15,8 +15,8 @@ use crate::options::Options;
 use crate::report::PROFILE;
 use crate::servers::Servers;
 
-/// Which turns have events. In this order a machine that gets steadily slower or faster favours neither kind.
-const TURNS: [bool; 8] = [false, true, true, false, true, false, false, true];
+/// Which turns have events, or sagas. In this order a machine that gets steadily slower or faster favours neither kind.
+pub(crate) const TURNS: [bool; 8] = [false, true, true, false, true, false, false, true];
 
 const COLUMNS: &[Column] = &[
     column("TRANSFERS/S", "plain_per_second").right(),

@@ -14,6 +14,7 @@ mod pace;
 mod plot;
 mod postgres;
 mod report;
+mod sagas;
 mod servers;
 mod tally;
 mod workload;
@@ -24,6 +25,7 @@ pub use compare::{Comparison, compare};
 pub use events::measure_events;
 pub use options::Options;
 pub use report::{Report, measure};
+pub use sagas::measure_sagas;
 
 /// Does the job of a child process, which the bench starts as `covenant bench-child --run NAME JOB`.
 pub async fn run_child(name: &str, job: &str) -> Result<(), Failure> {

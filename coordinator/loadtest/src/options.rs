@@ -59,6 +59,8 @@ pub(crate) struct Load {
     pub(crate) seed: u64,
     #[arg(skip)]
     pub(crate) with_event: bool,
+    #[arg(skip)]
+    pub(crate) in_sagas: bool,
 }
 
 fn within(text: &str, least: f64, most: f64) -> Result<f64, String> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use covenant_client::{Error, Outcome};
+use covenant_client::{Error, Outcome, v1};
 use covenant_kit::exit::Failure;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,17 @@ impl Tally {
             Intent::Aborts => {}
         }
         self.add_reasons(reason.map(|reason| (reason, 1)));
+        self.latencies.record(latency);
+    }
+
+    /// Each step of a completed saga counts as a transfer.
+    pub(crate) fn record_saga(&mut self, saga: Result<v1::Saga, Error>, latency: Duration) {
+        match saga {
+            Ok(saga) if saga.state() == v1::SagaState::Completed => {
+                self.outcomes.committed += saga.steps.len() as u64
+            }
+            _ => self.outcomes.unknown += 1,
+        }
         self.latencies.record(latency);
     }
 

@@ -3,8 +3,9 @@
 //! The first ledger pays and every other one receives 1, so the outcomes alone say how much money must have moved.
 
 use bytes::Bytes;
-use covenant_client::{Branch, Event, Transaction, Wait, unix_now};
+use covenant_client::{Branch, Event, Transaction, Wait, to_timestamp, unix_now};
 use covenant_kit::operation;
+use covenant_proto::v1::{SagaDefinition, SagaStep, StartSagaRequest, StepBranch, StepKind, StepWork};
 use fastrand::Rng;
 
 use crate::options::Load;
@@ -62,6 +63,43 @@ impl Workload {
     pub(crate) fn events(&self, number: u64) -> &[Event] {
         let at = (number % u64::from(self.load.accounts)) as usize;
         self.events.get(at..=at).unwrap_or_default()
+    }
+
+    /// Five transfers, each with an undo that pays the money back.
+    pub(crate) fn saga(&self, prefix: &str, number: u64) -> StartSagaRequest {
+        let step = |at: u64| {
+            let branches = self.transaction(prefix, 5 * number + at).1.branches.into_iter();
+            let branch = |one: Branch| StepBranch {
+                participant: one.participant,
+                operation: one.operation,
+                ..StepBranch::default()
+            };
+            let forward = StepWork {
+                branches: branches.map(branch).collect(),
+                ..StepWork::default()
+            };
+            let mut undo = forward.clone();
+            if let [first, second, ..] = &mut undo.branches[..] {
+                std::mem::swap(&mut first.operation, &mut second.operation);
+            }
+            SagaStep {
+                name: format!("transfer-{at}"),
+                kind: StepKind::Undoable.into(),
+                forward: Some(forward),
+                undo: Some(undo),
+                ..SagaStep::default()
+            }
+        };
+        StartSagaRequest {
+            saga_id: format!("{prefix}-{number}"),
+            created: Some(to_timestamp(unix_now())),
+            definition: Some(SagaDefinition {
+                name: "bench".into(),
+                steps: (0..5).map(step).collect(),
+            }),
+            wait: true,
+            trace: None,
+        }
     }
 
     pub(crate) fn transaction(&self, prefix: &str, number: u64) -> (Intent, Transaction) {

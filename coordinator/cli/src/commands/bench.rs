@@ -42,6 +42,12 @@ pub(crate) struct Args {
     /// Measure transfers without and with an event, in eight turns of --duration, and how fast the feed delivers.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare"])]
     events: bool,
+    /// Measure plain transfers and sagas of five, in eight turns of --duration, and what waiting sagas cost.
+    #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "branches", "aborts", "read_only"])]
+    sagas: bool,
+    /// How many sagas wait for a completion.
+    #[arg(long, value_name = "N", requires = "sagas", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
+    waiting: u32,
     /// Also write the result of --compare as an SVG plot.
     #[arg(long, value_name = "FILE", requires = "compare")]
     plot: Option<PathBuf>,
@@ -70,8 +76,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     args.options.check()?;
     let ended = if args.compare {
         unless_stopped(Stop::on_signal()?, compare(args)).await
-    } else if args.events {
-        unless_stopped(Stop::on_signal()?, events(args)).await
+    } else if args.events || args.sagas {
+        unless_stopped(Stop::on_signal()?, in_turns(args)).await
     } else {
         unless_stopped(Stop::on_signal()?, measure(args)).await
     };
@@ -96,8 +102,12 @@ async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
     Ok(Exit::done_if(report.decided() > 0 && report.adds_up()))
 }
 
-async fn events(args: Args) -> Result<Exit, Failure> {
-    let (report, table) = covenant_loadtest::measure_events(&args.options).await?;
+async fn in_turns(args: Args) -> Result<Exit, Failure> {
+    let (report, table) = if args.sagas {
+        covenant_loadtest::measure_sagas(&args.options, args.waiting).await?
+    } else {
+        covenant_loadtest::measure_events(&args.options).await?
+    };
     args.output.one(&report, |_| vec![table])?;
     Ok(Exit::Done)
 }
