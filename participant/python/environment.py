@@ -14,7 +14,7 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parent
 SOURCES = [PACKAGE / "src", PACKAGE / "pyproject.toml", PACKAGE / "hatch_build.py", PACKAGE.parent.parent / "proto/covenant"]
-SOURCES.append(PACKAGE.parent / "outbox/sql/outbox.sql")
+SOURCES += [PACKAGE.parent / "outbox/sql/outbox.sql", PACKAGE.parent / "action/sql/barrier.sql"]
 
 
 def digest() -> str:

@@ -1,7 +1,7 @@
 """Generates the gRPC stubs while the package is built, so that no generated file is committed.
 
 They become the package ``covenant``, as the .proto files name it. Those lie in the repository, or beside this file in a
-source distribution. So does the SQL that the outbox shares with its Rust twin.
+source distribution. So does the SQL that the outbox and the barrier share with Rust.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ PROTO_FILES = [
     "v1/participant_admin.proto",
     "v1/transaction.proto",
     "v1/event.proto",
+    "v1/action.proto",
     "ledger/v1/ledger.proto",
 ]
 
@@ -47,8 +48,8 @@ class GenerateStubs(BuildHookInterface):  # type: ignore[type-arg]
         if protoc.main(["protoc", f"-I{proto}", f"-I{well_known}", *outputs, *files]) != 0:
             raise RuntimeError("the .proto files do not compile; the compiler said why above")
         (self.stubs / "covenant/py.typed").touch()
-        outbox = (root if proto == places[0] else root.parent) / "outbox"
-        shutil.copy(outbox / "sql/outbox.sql", self.stubs / "covenant")
+        for sql in ("outbox/sql/outbox.sql", "action/sql/barrier.sql"):
+            shutil.copy((root if proto == places[0] else root.parent) / sql, self.stubs / "covenant")
         kind = "force_include_editable" if version == "editable" else "force_include"
         build_data.setdefault(kind, {})[str(self.stubs / "covenant")] = "covenant"
 

@@ -132,5 +132,6 @@ pub fn leg(account: &str, direction: Direction, amount: i64) -> Leg {
         direction: direction.into(),
         amount,
         currency: CURRENCY.to_owned(),
+        ..Leg::default()
     }
 }

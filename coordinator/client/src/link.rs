@@ -85,6 +85,12 @@ impl Link {
         &self.endpoint
     }
 
+    /// The connection, for a caller that retries by itself.
+    #[must_use]
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     /// Tells `watch` of every try that brought no answer and is followed by another.
     #[must_use]
     pub fn on_retry(mut self, watch: impl Fn(&Retry) + Send + Sync + 'static) -> Self {

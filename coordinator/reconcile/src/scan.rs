@@ -48,6 +48,17 @@ pub struct Report {
     untold: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) events: Option<EventCounts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sagas: Option<SagaCounts>,
+}
+
+/// What the comparison of sagas has seen; [`Report::tables`] describes each count.
+#[derive(Default, Serialize)]
+pub(crate) struct SagaCounts {
+    pub(crate) sagas: u64,
+    pub(crate) by_hand: u64,
+    pub(crate) steps: u64,
+    pub(crate) not_comparable: u64,
 }
 
 /// What the comparison of events has seen; [`Report::tables`] describes each count.
@@ -87,6 +98,14 @@ impl Report {
                 ),
                 ("not judged: within the grace period", events.under_way),
                 ("not judged: past retention, or lost", events.not_comparable),
+            ]);
+        }
+        if let Some(sagas) = &self.sagas {
+            counts.extend([
+                ("sagas", sagas.sagas),
+                ("sagas settled by hand", sagas.by_hand),
+                ("transactions of sagas", sagas.steps),
+                ("not judged: steps past retention, or lost", sagas.not_comparable),
             ]);
         }
         for (what, count) in counts {

@@ -34,6 +34,22 @@ impl Driver {
         self.audit_entry = None;
     }
 
+    /// Records the barrier of a service that has joined. If it is another one, the sagas hear of that first (G13).
+    pub(crate) fn note_barrier(&mut self, name: String, barrier: String) {
+        match self.sagas.barriers.insert(name.clone(), barrier.clone()) {
+            Some(before) if before == barrier => return,
+            Some(_) => {
+                tracing::warn!(service = name, "it has joined with another database than before");
+                // What the former session left unanswered must be known as unknown by now.
+                self.run_sagas();
+                self.step_sagas(Event::BarrierChanged(name.clone()));
+            }
+            None => self.journal.use_format(covenant_journal::FORMAT_WITH_SAGAS),
+        }
+        self.sagas.recovered_at = self.machine.reserve_lsn();
+        sagas::push_barrier(&mut self.records, name, barrier);
+    }
+
     /// Tells the machine what the round has brought. That comes last, so that a step's COMMIT leaves before the next PREPARE.
     pub(super) fn run_sagas(&mut self) {
         if !self.machine.is_serving() {

@@ -105,7 +105,9 @@ impl Driver {
                     ..
                 },
             ) => Answer::Unknown(text(why)),
-            Reply::Refused(why @ (Refusal::ParticipantUnknown(name) | Refusal::Drained(Some(name)))) => {
+            // Maintenance costs no attempt.
+            Reply::Refused(Refusal::Drained(_)) => Answer::Interrupted,
+            Reply::Refused(why @ Refusal::ParticipantUnknown(name)) => {
                 Answer::NotDone(text(why), Some(name.clone()))
             }
             Reply::Refused(why) => Answer::NotDone(text(why), None),

@@ -16,6 +16,9 @@ use crate::actions::{self, Asker, Outgoing};
 use crate::driver::{Driver, Handle, Pending};
 use crate::refusal::{self, invalid};
 
+/// Every checkpoint has the barrier of each name.
+const MAX_SERVICES: usize = 16_384;
+
 #[tonic::async_trait]
 impl ActionService for SagaApi {
     type ServeActionsStream = FrameStream<Outgoing>;
@@ -126,7 +129,20 @@ async fn session(
         ));
     }
     let queue = queue.clone();
-    let id = handle.call(|driver| driver.services.join(hello, queue)).await?;
+    let join = |driver: &mut Driver| {
+        let known = &driver.sagas.barriers;
+        if known.len() >= MAX_SERVICES && !known.contains_key(&hello.name) {
+            return Err(refusal::exhausted(
+                "MAX_SERVICES",
+                MAX_SERVICES,
+                "too many names of services are known",
+            ));
+        }
+        let id = driver.services.join(hello.clone(), queue)?;
+        driver.note_barrier(hello.name, hello.barrier);
+        Ok(id)
+    };
+    let id = handle.call(join).await?;
     loop {
         let (answers, end) = match frames.message().await {
             Ok(Some(frame)) => (frame.answers, None),

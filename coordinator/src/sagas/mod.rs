@@ -2,10 +2,11 @@
 
 mod ended;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use covenant_journal::{FeedUpdate, Force, Head, HeadRef, Journal, Records};
 use covenant_proto::log::v1::CoordinatorRecordKind as Kind;
+use covenant_proto::v1::ServiceHello;
 use covenant_rules::Lsn;
 use covenant_saga::{Effect, Event, Machine, Refusal, Replay, SagaRecord, SagaState, has_ended};
 use foldhash::HashMap;
@@ -31,12 +32,14 @@ pub(crate) struct Sagas {
     replay: Option<Replay>,
     pub(crate) config: config::Sagas,
     pub(crate) ended: Ended,
+    /// The barrier with which each service joined last.
+    pub(crate) barriers: BTreeMap<String, String>,
     /// What the machine is told at the end of the round.
     pub(crate) events: VecDeque<Event>,
     /// The LSNs of its records that are not durable, and how many are.
     pub(crate) appended: VecDeque<Lsn>,
     durable: u64,
-    /// No checkpoint is taken below this: it would drop what the start has found and not yet recorded.
+    /// No checkpoint is taken below this: it would drop what a start, or a new barrier, has found and not yet recorded.
     pub(crate) recovered_at: Lsn,
     /// Each with whether it waits for the saga's end.
     pub(crate) requests: HashMap<u64, (Waiter, bool)>,
@@ -52,6 +55,7 @@ impl Sagas {
             replay: Some(Replay::default()),
             config: config::Sagas::default(),
             ended: Ended::open(journal.sagas())?,
+            barriers: BTreeMap::new(),
             events: VecDeque::new(),
             appended: VecDeque::new(),
             durable: 0,
@@ -66,6 +70,10 @@ impl Sagas {
         let record = SagaRecord::decode(payload)?;
         if record.saga_id.is_empty() {
             self.ended.raise_mark(record.retained_since_unix_ms);
+            if !record.start.is_empty() {
+                let hello = ServiceHello::decode(record.start)?;
+                self.barriers.insert(hello.name, hello.barrier);
+            }
         } else if let Some(ended) = self.replay.get_or_insert_default().apply(record) {
             self.ended.add(&ended);
         }
@@ -156,6 +164,9 @@ impl Sagas {
                 false,
             );
         }
+        for (name, barrier) in self.barriers.clone() {
+            push_barrier(records, name, barrier);
+        }
         self.ended.checkpoint()
     }
 }
@@ -175,4 +186,16 @@ pub(crate) fn push(records: &mut Records, record: &SagaRecord, force: bool) {
     records.push_with(head, if force { Force::Now } else { Force::Lazy }, |bytes| {
         record.encode_raw(bytes)
     });
+}
+
+pub(crate) fn push_barrier(records: &mut Records, name: String, barrier: String) {
+    let start = ServiceHello { name, barrier }.encode_to_vec().into();
+    push(
+        records,
+        &SagaRecord {
+            start,
+            ..SagaRecord::default()
+        },
+        true,
+    );
 }

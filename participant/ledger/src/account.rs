@@ -167,7 +167,7 @@ pub struct Account {
     pub currency: Currency,
     /// The balance: what committed branches left.
     pub posted: i64,
-    /// What prepared branches will take if they commit; at least 0.
+    /// What prepared branches will take if they commit, and what is reserved; at least 0.
     pub pending_debit: i64,
     /// What prepared branches will bring if they commit; at least 0.
     pub pending_credit: i64,

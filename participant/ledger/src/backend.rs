@@ -1,6 +1,7 @@
 //! The trait through which [`LedgerService`](crate::LedgerService) reaches a ledger, on a journal or in a database.
 
 use covenant_codec::AuditLink;
+use covenant_proto::ledger::v1 as proto;
 use covenant_rules::{TransactionId, Xid};
 
 use crate::account::{Account, AccountName, Currency, OpenSpec};
@@ -8,6 +9,7 @@ use crate::effect::EffectPage;
 use crate::entry::Entry;
 use crate::error::Error;
 use crate::read::{Hold, HoldPlace};
+use crate::service::show_account;
 use crate::store::Ledger;
 
 /// What was written to a ledger's log; all of it only rises while its process runs.
@@ -59,6 +61,15 @@ pub trait Backend: Clone + Send + Sync + 'static {
         limit: usize,
         with_system: bool,
     ) -> impl Future<Output = Result<Vec<(AccountName, Account)>, Error>> + Send;
+
+    /// Accounts that were just read, as the service shows them. By default without reservations and versions.
+    fn show(
+        &self,
+        accounts: Vec<(AccountName, Account)>,
+    ) -> impl Future<Output = Result<Vec<proto::Account>, Error>> + Send {
+        let shown = accounts.iter().map(|(name, account)| show_account(name, account));
+        std::future::ready(Ok(shown.collect()))
+    }
 
     /// At most `limit` entries of an account, newest first, from the one numbered `from` or from the newest on.
     ///
@@ -125,6 +136,23 @@ impl Backend for Ledger {
     ) -> Result<Vec<(AccountName, Account)>, Error> {
         self.read(move |ledger| ledger.accounts(after.as_ref(), limit, with_system))
             .await
+    }
+
+    async fn show(&self, accounts: Vec<(AccountName, Account)>) -> Result<Vec<proto::Account>, Error> {
+        self.expire().await?;
+        // They are read again, so that balance and version are of the same moment.
+        let read = move |ledger: &Self| {
+            let state = &ledger.inner.folded()?.state;
+            let shown = accounts.iter().filter_map(|(name, _)| {
+                let mut shown = show_account(name, state.books.get(name.as_str())?);
+                shown.reserved = state.reservations.reserved(name);
+                shown.pending_debit -= shown.reserved;
+                shown.version = Some(state.books.version(name));
+                Some(shown)
+            });
+            Ok(shown.collect())
+        };
+        self.read(read).await
     }
 
     async fn entries(

@@ -60,7 +60,7 @@ pub enum CloseRefusal {
     #[error("the account {0} has a balance of {1}; it must be 0 to be closed")]
     NotEmpty(AccountName, i64),
     /// A prepared branch holds something on it.
-    #[error("the account {0} is held by a prepared branch; wait until it ends")]
+    #[error("the account {0} is held by a prepared branch or a reservation; wait until it ends")]
     Held(AccountName),
 }
 
@@ -69,6 +69,8 @@ pub enum CloseRefusal {
 pub struct Books {
     /// In the order in which they came. None ever goes, so each keeps its place.
     accounts: Vec<(AccountName, Account)>,
+    /// The version of each account, at the same place.
+    versions: Vec<u64>,
     places: HashMap<AccountName, usize>,
     /// The names in order, for those who read page by page.
     names: BTreeSet<AccountName>,
@@ -238,7 +240,9 @@ impl Books {
     /// As [`Books::check`]; nothing is held then.
     pub fn hold(&mut self, movements: &Movements) -> Result<(), Refusal> {
         self.check(movements)?;
-        self.hold_checked(movements, &[]);
+        if !movements.is_read_only() {
+            self.hold_checked(movements, &[]);
+        }
         Ok(())
     }
 
@@ -255,9 +259,6 @@ impl Books {
 
     /// Holds for a branch that was checked against these balances; `places` are its accounts', or none.
     pub(crate) fn hold_checked(&mut self, movements: &Movements, places: &[usize]) {
-        if movements.is_read_only() {
-            return;
-        }
         for (at, movement) in movements.movements.iter().enumerate() {
             let account = self.account_at(&movement.account, places.get(at));
             if movement.amount < 0 {
@@ -275,9 +276,13 @@ impl Books {
 
     /// Lets go of what [`Books::hold`] held.
     pub fn release(&mut self, movements: &Movements) {
-        if movements.is_read_only() {
-            return;
+        if !movements.is_read_only() {
+            self.release_checked(movements);
         }
+    }
+
+    /// Lets go of what [`Books::hold_checked`] held.
+    pub(crate) fn release_checked(&mut self, movements: &Movements) {
         for movement in &movements.movements {
             release_one(self.account_mut(&movement.account), movement);
         }
@@ -314,7 +319,9 @@ impl Books {
     ) {
         let mut sum = 0;
         for (at, movement) in movements.movements.iter().enumerate() {
-            let account = self.account_at(&movement.account, places.get(at));
+            let place = self.place(&movement.account, places.get(at));
+            self.versions[place] += 1;
+            let account = &mut self.accounts[place].1;
             release_one(account, movement);
             add(account, &movement.account, movement.amount);
             after(account, movement);
@@ -343,6 +350,16 @@ impl Books {
         self.places.insert(name.clone(), self.accounts.len());
         self.names.insert(name.clone());
         self.accounts.push((name, account));
+        self.versions.push(0);
+    }
+
+    /// How many branches have changed the balance of an existing account.
+    pub(crate) fn version(&self, name: &AccountName) -> u64 {
+        self.versions[self.places[name]]
+    }
+
+    pub(crate) fn set_version(&mut self, name: &AccountName, version: u64) {
+        self.versions[self.places[name]] = version;
     }
 
     /// Notes the newest entry of an account and gives the one before.
@@ -350,7 +367,7 @@ impl Books {
         self.account_mut(name).last_entry.replace(entry)
     }
 
-    fn usable(&self, name: &AccountName, asked: Currency) -> Result<&Account, Refusal> {
+    pub(crate) fn usable(&self, name: &AccountName, asked: Currency) -> Result<&Account, Refusal> {
         let account = self
             .get(name.as_str())
             .ok_or_else(|| Refusal::AccountNotFound(name.clone()))?;
@@ -367,7 +384,7 @@ impl Books {
         Ok(account)
     }
 
-    fn account_mut(&mut self, name: &AccountName) -> &mut Account {
+    pub(crate) fn account_mut(&mut self, name: &AccountName) -> &mut Account {
         self.account_at(name, None)
     }
 

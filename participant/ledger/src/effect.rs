@@ -10,7 +10,6 @@ use crate::error::Error;
 use crate::folded::Folded;
 use crate::operation::Movement;
 use crate::store::Ledger;
-use crate::wire;
 
 /// The most attempts that one call looks up.
 pub const MAX_ATTEMPTS: usize = 256;
@@ -89,7 +88,7 @@ impl Ledger {
                     .extend(effect.filter(|effect| effect.transaction_id == *transaction_id));
             }
             if let Some(by_hand) = folded.state.branches.get(xid).and_then(Branch::by_hand)
-                && let Ok(movements) = wire::movements(&by_hand.withheld)
+                && let Ok((movements, _)) = crate::claim::decode(&by_hand.withheld)
             {
                 page.withheld.push(Effect {
                     xid: *xid,

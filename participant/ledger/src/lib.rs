@@ -5,7 +5,7 @@
 //! balances add up to 0. Preparing holds: debits are not available any more, credits not yet, and an assertion
 //! that comes with legs is a floor; so transfers on one account are in flight together as long as they fit. An
 //! operation of assertions alone changes nothing and votes READ_ONLY. Refusals are NO votes with stable codes
-//! ([`Refusal`]).
+//! ([`Refusal`]). The README describes reservations and account versions.
 //!
 //! [`Ledger`] is a `covenant_participant::Resource`; [`LedgerService`] shows and opens accounts, also
 //! those of a ledger that is kept elsewhere ([`Backend`]). Readers
@@ -16,6 +16,7 @@ mod account;
 mod backend;
 mod books;
 mod branch;
+mod claim;
 mod crash;
 mod effect;
 mod entry;
@@ -29,6 +30,7 @@ mod payload;
 mod read;
 mod record;
 mod refusal;
+mod reservations;
 mod resource;
 mod service;
 pub mod simulated;
@@ -37,6 +39,7 @@ mod status;
 mod store;
 #[cfg(test)]
 mod tests;
+mod vote;
 mod wire;
 
 pub use account::{
@@ -55,6 +58,7 @@ pub use operation::{Assertion, Direction, Leg, MAX_ASSERTIONS, MAX_LEGS, Movemen
 pub use read::{Held, Hold, HoldPlace};
 pub use record::Quarantined;
 pub use refusal::Refusal;
+pub use reservations::MAX_RESERVATIONS;
 pub use service::LedgerService;
 pub use store::{CHECKPOINT_BYTES, CHECKPOINT_RECORDS, Clock, Ledger, Options};
 pub use wire::{decode, encode, posted_events};

@@ -20,6 +20,7 @@ use covenant_rules::{
 
 use crate::account::{AccountName, OpenSpec};
 use crate::branch::{Branch, Phase};
+use crate::claim::Claim;
 use crate::entry::{Entry, NewEntry};
 use crate::error::Error;
 use crate::log::{Backlog, JournalLog, Log};
@@ -80,6 +81,8 @@ pub(crate) struct Live<L = JournalLog> {
     recent: Recent,
     /// The LSN of the last record appended.
     appended: Lsn,
+    /// The LSN of the last EXPIRED since the start, or 0.
+    pub(crate) last_expiry: Lsn,
     /// Tombstones made since a floor was recorded, and those that replay found.
     tombstones: usize,
     /// How many of them make a floor worth a record.
@@ -94,6 +97,7 @@ impl<L: Log> Live<L> {
             state: State::new(archived.end),
             unfolded: VecDeque::new(),
             appended: log.next_lsn() - 1,
+            last_expiry: 0,
             tombstones: 0,
             floor_tombstones,
             index: IdIndex::new(archived.start),
@@ -244,43 +248,63 @@ impl<L: Log> Live<L> {
         Ok(lsn)
     }
 
-    /// P2, P4, P5, P6.
+    /// P2, P4, P5, P6 for debits and credits, while no version is asserted.
     pub(crate) fn prepare(&mut self, asked: &Asked, at: UnixMillis) -> Result<Voted, Error> {
+        if let Some(voted) = self.early_vote(asked)? {
+            return Ok(voted);
+        }
+        match self.validate(&asked.operation) {
+            Ok(movements) => self.accept(asked, movements, Vec::new(), at),
+            Err(refusal) => Ok(Voted::No(refusal)),
+        }
+    }
+
+    /// The vote, if it does not depend on what the operation asks for.
+    pub(crate) fn early_vote(&self, asked: &Asked) -> Result<Option<Voted>, Error> {
         let xid = asked.xid;
         if let Some(branch) = self.state.branches.get(&xid) {
             return match &branch.phase {
                 // Its record was appended before: what was appended last covers it.
                 Phase::Prepared(prepared) if prepared.operation == asked.operation => {
-                    Ok(Voted::Yes(self.appended))
+                    Ok(Some(Voted::Yes(self.appended)))
                 }
                 _ => Err(wrong_state(xid, branch, "prepare this operation")),
             };
         }
         if let Some(effect) = self.effect_of(&asked.transaction_id)? {
-            return Ok(Voted::No(Refusal::DuplicateTransaction {
+            return Ok(Some(Voted::No(Refusal::DuplicateTransaction {
                 transaction_id: asked.transaction_id.clone(),
                 xid: effect,
-            }));
+            })));
         }
         if let Some(Backlog { waiting, bound }) = self.log.backlog() {
-            return Ok(Voted::No(Refusal::Exhausted { waiting, bound }));
+            return Ok(Some(Voted::No(Refusal::Exhausted { waiting, bound })));
         }
         if self.log.is_full() {
-            return Ok(Voted::No(Refusal::DiskFull));
+            return Ok(Some(Voted::No(Refusal::DiskFull)));
         }
-        let mut movements = match self.validate(&asked.operation) {
-            Ok(movements) => movements,
-            Err(refusal) => return Ok(Voted::No(refusal)),
-        };
-        if movements.is_read_only() {
+        let (bytes, bound) = (asked.operation.len(), MAX_OPERATION_BYTES);
+        Ok((bytes > bound).then_some(Voted::No(Refusal::TooLarge { bytes, bound })))
+    }
+
+    /// Prepares a branch that was checked.
+    pub(crate) fn accept(
+        &mut self,
+        asked: &Asked,
+        mut movements: Movements,
+        claims: Vec<Claim>,
+        at: UnixMillis,
+    ) -> Result<Voted, Error> {
+        if movements.is_read_only() && claims.is_empty() {
             return Ok(Voted::ReadOnly(self.appended));
         }
         let prepared = Prepared {
-            xid,
+            xid: asked.xid,
             transaction_id: asked.transaction_id.clone(),
             operation: Arc::clone(&asked.operation),
             places: Noted(self.state.books.places(&mut movements)),
             movements,
+            claims,
             position: asked.position,
             prepared_at: at,
             trace: asked.trace.clone(),
@@ -416,13 +440,7 @@ impl<L: Log> Live<L> {
     }
 
     fn validate(&self, operation: &[u8]) -> Result<Movements, Refusal> {
-        if operation.len() > MAX_OPERATION_BYTES {
-            return Err(Refusal::TooLarge {
-                bytes: operation.len(),
-                bound: MAX_OPERATION_BYTES,
-            });
-        }
-        let movements = wire::movements(operation)?;
+        let movements = Movements::of(&wire::decode(operation)?)?;
         self.state.books.check(&movements)?;
         Ok(movements)
     }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use covenant_journal::limits::MAX_BACKLOG_BYTES;
-use covenant_journal::{ArchiveReader, Journal, Records, Room};
+use covenant_journal::{ArchiveReader, FORMAT_WITH_SAGAS, Journal, Records, Room};
 use covenant_rules::Lsn;
 
 use crate::crash::Armed;
@@ -120,6 +120,10 @@ impl Log for JournalLog {
     }
 
     fn append(&mut self, record: &Record) -> Lsn {
+        // Every other record that an older version cannot read comes after such a one.
+        if matches!(record, Record::Prepared(prepared) if !prepared.claims.is_empty()) {
+            self.journal.use_format(FORMAT_WITH_SAGAS);
+        }
         record.push(&mut self.waiting);
         if let Record::Heuristic(by_hand) = record {
             self.waiting.keep(by_hand.audited());

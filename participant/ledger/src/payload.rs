@@ -16,8 +16,9 @@ use covenant_rules::{
 use prost::Message;
 
 use crate::account::{Account, AccountName, NameError, OpenSpec};
+use crate::claim;
 use crate::record::{ByHand, Prepared, Quarantined, Record};
-use crate::wire;
+use crate::reservations::{Key, Reservation};
 
 impl Record {
     /// Appends the payload to the buffer.
@@ -61,14 +62,17 @@ impl Record {
                 account: name.to_string(),
             }
             .encode(buffer),
-            Self::Account(name, account) => proto::LedgerAccount {
+            Self::Account(name, account, version) => proto::LedgerAccount {
                 account: name.to_string(),
                 currency: account.currency.to_string(),
                 posted: account.posted,
                 closed: account.closed,
                 last_entry: account.last_entry,
+                version: *version,
             }
             .encode(buffer),
+            Self::Reservation(key, reservation) => stored_reservation(key, *reservation).encode(buffer),
+            &Self::Expired(until_ms) => proto::LedgerExpired { until_ms }.encode(buffer),
             &Self::Position(lineage, lsn) => proto::LedgerPosition {
                 lineage_high: high(lineage),
                 lineage_low: lineage.0 as u64,
@@ -128,8 +132,11 @@ impl Record {
                 let stored: proto::LedgerAccount = get(payload)?;
                 let currency = stored.currency.parse().map_err(text)?;
                 let account = Account::stored(currency, stored.posted, stored.closed, stored.last_entry);
-                Self::Account(AccountName::any(&stored.account).map_err(text)?, account)
+                let name = AccountName::any(&stored.account).map_err(text)?;
+                Self::Account(name, account, stored.version)
             }
+            Kind::Reservation => read_reservation(get(payload)?)?,
+            Kind::Expired => Self::Expired(get::<proto::LedgerExpired>(payload)?.until_ms),
             Kind::Position => {
                 let stored: proto::LedgerPosition = get(payload)?;
                 Self::Position(whole(stored.lineage_high, stored.lineage_low), stored.lsn)
@@ -146,6 +153,24 @@ impl Record {
             }
         })
     }
+}
+
+fn stored_reservation((account, name): &Key, reservation: Reservation) -> proto::LedgerReservation {
+    proto::LedgerReservation {
+        account: account.to_string(),
+        name: name.to_string(),
+        amount: reservation.amount,
+        expires_at_ms: reservation.expires_at,
+    }
+}
+
+fn read_reservation(stored: proto::LedgerReservation) -> Result<Record, String> {
+    let account = AccountName::new(&stored.account).map_err(text)?;
+    let reservation = Reservation {
+        amount: stored.amount,
+        expires_at: stored.expires_at_ms,
+    };
+    Ok(Record::Reservation((account, stored.name.into()), reservation))
 }
 
 /// A `LedgerPrepared`.
@@ -209,7 +234,13 @@ impl Header {
             },
             Kind::Incarnation => return Salvage::Start,
             Kind::Floor | Kind::Position | Kind::Quarantined => return Salvage::Harmless,
-            Kind::Unspecified | Kind::Lineage | Kind::AccountOpened | Kind::AccountClosed | Kind::Account => {
+            Kind::Unspecified
+            | Kind::Lineage
+            | Kind::AccountOpened
+            | Kind::AccountClosed
+            | Kind::Account
+            | Kind::Reservation
+            | Kind::Expired => {
                 return Salvage::Nothing;
             }
         };
@@ -227,12 +258,13 @@ impl Header {
     }
 
     fn prepared(&self, prepared: proto::LedgerPrepared) -> Result<Record, String> {
-        let movements = wire::movements(&prepared.operation).map_err(|refusal| refusal.to_string())?;
+        let (movements, claims) = claim::decode(&prepared.operation).map_err(|no| no.detail.to_string())?;
         Ok(Record::Prepared(Arc::new(Prepared {
             xid: self.xid()?,
             transaction_id: self.transaction_id()?,
             operation: prepared.operation.into(),
             movements,
+            claims,
             places: Noted::default(),
             position: prepared.position,
             prepared_at: prepared.prepared_at_ms,

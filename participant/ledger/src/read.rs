@@ -97,10 +97,21 @@ impl Ledger {
     /// # Errors
     /// [`Error::Close`], [`Error::Backlogged`].
     pub async fn close_account(&self, name: &AccountName) -> Result<Account, Error> {
+        self.expire().await?;
         let lsn = self.inner.change(|live| live.close_account(name))?;
         self.inner.wait_durable(lsn).await;
         let name = name.clone();
         self.read(move |ledger| ledger.account(&name)).await
+    }
+
+    /// Ends the reservations that have expired, and waits until readers see that.
+    pub(crate) async fn expire(&self) -> Result<(), Error> {
+        let now = self.inner.now();
+        let lsn = self
+            .inner
+            .change(|live| live.expire(now).map(|()| live.last_expiry))?;
+        self.inner.wait_durable(lsn).await;
+        Ok(())
     }
 
     /// Reads on a thread that may block: the folded side may be busy with a checkpoint, and old entries lie on the disk.

@@ -13,7 +13,9 @@ use covenant_rules::{
 };
 
 use crate::account::{Account, AccountName, OpenSpec};
+use crate::claim::Claim;
 use crate::operation::Movements;
+use crate::reservations::{Key, Reservation};
 
 /// The most bytes of a quarantined record that one QUARANTINED record carries on.
 pub(crate) const QUARANTINE_PIECE_BYTES: usize = 40_000;
@@ -27,6 +29,7 @@ pub(crate) struct Prepared {
     pub(crate) operation: Arc<[u8]>,
     /// What the redo comes to; not stored, since it follows.
     pub(crate) movements: Movements,
+    pub(crate) claims: Vec<Claim>,
     /// Where its accounts probably stand in the books; not stored.
     pub(crate) places: Noted<Vec<usize>>,
     /// The highest position seen of the xid's lineage.
@@ -93,8 +96,12 @@ pub(crate) enum Record {
     AccountOpened(OpenSpec, UnixMillis),
     /// **Forced.**
     AccountClosed(AccountName),
-    /// Only in checkpoints; what is pending follows from PREPARED.
-    Account(AccountName, Account),
+    /// Only in checkpoints, with its version; what is pending follows from PREPARED.
+    Account(AccountName, Account, u64),
+    /// Only in checkpoints.
+    Reservation(Key, Reservation),
+    /// **Forced.** Ends the unlocked reservations that expire by this time.
+    Expired(UnixMillis),
     /// Only in checkpoints.
     Position(Lineage, Lsn),
     /// Only in checkpoints.
@@ -117,6 +124,8 @@ impl Record {
             Self::AccountOpened(..) => Kind::AccountOpened,
             Self::AccountClosed(_) => Kind::AccountClosed,
             Self::Account(..) => Kind::Account,
+            Self::Reservation(..) => Kind::Reservation,
+            Self::Expired(_) => Kind::Expired,
             Self::Position(..) => Kind::Position,
             Self::Quarantined(_) => Kind::Quarantined,
         }
@@ -136,6 +145,8 @@ impl Record {
             | Self::AccountOpened(..)
             | Self::AccountClosed(_)
             | Self::Account(..)
+            | Self::Reservation(..)
+            | Self::Expired(_)
             | Self::Position(..) => (None, None),
         }
     }

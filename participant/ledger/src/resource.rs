@@ -43,8 +43,8 @@ impl Resource for Ledger {
 
     async fn prepare(&self, branch: Branch) -> Result<Vote, Error> {
         let at = self.inner.now();
-        let voted = self.inner.change(|live| live.prepare(&branch, at));
-        let (vote, lsn) = voted.map_err(Error::resource)?.told();
+        let voted = self.inner.change(|live| live.vote(&branch, at));
+        let (vote, lsn) = voted.map_err(Error::resource)?;
         self.inner.wait_durable(lsn).await;
         Ok(vote)
     }
@@ -102,7 +102,7 @@ impl Resource for Ledger {
 impl Logged for Ledger {
     fn prepare(&self, branch: &Branch) -> Option<(Vote, Position)> {
         let at = self.inner.now();
-        Some(self.inner.live().prepare(branch, at).ok()?.told())
+        self.inner.live().vote(branch, at).ok()
     }
 
     fn commit(&self, xid: Xid) -> Option<Position> {

@@ -50,7 +50,7 @@ impl<L: Backend> Service for LedgerService<L> {
             opening: request.opening_amount,
         };
         let (account, opened) = self.ledger.open_account(&spec).await?;
-        let account = Some(show_account(&spec.account, &account));
+        let account = self.ledger.show(vec![(spec.account, account)]).await?.pop();
         Ok(Response::new(proto::OpenAccountResponse { account, opened }))
     }
 
@@ -61,7 +61,7 @@ impl<L: Backend> Service for LedgerService<L> {
         let name = AccountName::any(&request.into_inner().account)?;
         let account = self.ledger.close_account(&name).await?;
         Ok(Response::new(proto::CloseAccountResponse {
-            account: Some(show_account(&name, &account)),
+            account: self.ledger.show(vec![(name, account)]).await?.pop(),
         }))
     }
 
@@ -72,7 +72,7 @@ impl<L: Backend> Service for LedgerService<L> {
         let name = AccountName::any(&request.into_inner().account)?;
         let account = self.ledger.account(&name).await?;
         Ok(Response::new(proto::GetAccountResponse {
-            account: Some(show_account(&name, &account)),
+            account: self.ledger.show(vec![(name, account)]).await?.pop(),
         }))
     }
 
@@ -92,10 +92,7 @@ impl<L: Backend> Service for LedgerService<L> {
         found.truncate(size);
         let last = found.last().filter(|_| more);
         let next_page_token = last.map(|(name, _)| name.to_string()).unwrap_or_default();
-        let accounts = found
-            .iter()
-            .map(|(name, account)| show_account(name, account))
-            .collect();
+        let accounts = self.ledger.show(found).await?;
         Ok(Response::new(proto::ListAccountsResponse {
             accounts,
             next_page_token,
@@ -205,7 +202,7 @@ fn show_effect(effect: &Effect) -> proto::Effect {
     }
 }
 
-fn show_account(name: &AccountName, account: &Account) -> proto::Account {
+pub(crate) fn show_account(name: &AccountName, account: &Account) -> proto::Account {
     proto::Account {
         account: name.to_string(),
         currency: account.currency.to_string(),
@@ -214,6 +211,8 @@ fn show_account(name: &AccountName, account: &Account) -> proto::Account {
         pending_credit: account.pending_credit,
         available: account.available(),
         closed: account.closed,
+        reserved: 0,
+        version: None,
     }
 }
 

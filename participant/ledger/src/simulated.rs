@@ -72,6 +72,8 @@ impl StoredRecord {
                 Record::AccountOpened(..)
                 | Record::AccountClosed(_)
                 | Record::Account(..)
+                | Record::Reservation(..)
+                | Record::Expired(_)
                 | Record::Position(..)
                 | Record::Quarantined(_) => Shown::Other,
             },

@@ -21,6 +21,7 @@ use crate::branch::{Branch, Phase, PreparedBranch};
 use crate::entry::{ItemWriter, NewEntry};
 use crate::payload::{Header, Salvage};
 use crate::record::{Prepared, QUARANTINE_PIECE_BYTES, Quarantined, Record};
+use crate::reservations::Reservations;
 
 /// Where a record was read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,6 +60,7 @@ pub(crate) struct State {
     pub(crate) floors: BTreeMap<Lineage, Floor>,
     pub(crate) positions: BTreeMap<Lineage, Lsn>,
     pub(crate) books: Books,
+    pub(crate) reservations: Reservations,
     pub(crate) branches: XidMap<Branch>,
     pub(crate) quarantined: Vec<Quarantined>,
     /// Prepared branches whose operation did not decode and that have not ended.
@@ -108,7 +110,21 @@ impl State {
                 return Ok(made.filter(|_| source != Source::Folded));
             }
             Record::AccountClosed(account) => self.books.close(account).map_err(|why| why.to_string())?,
-            Record::Account(name, account) => self.books.put(name.clone(), account.clone()),
+            Record::Account(name, account, version) => {
+                self.books.put(name.clone(), account.clone());
+                self.books.set_version(name, *version);
+            }
+            Record::Reservation(key @ (account, name), reservation) => {
+                let available = self.books.get(account.as_str()).map_or(0, Account::available);
+                if !(1..=available).contains(&reservation.amount)
+                    || self.reservations.committed.contains_key(key)
+                {
+                    return Err(format!("the reservation {name} does not fit {account}"));
+                }
+                self.reservations
+                    .insert(&mut self.books, key.clone(), *reservation);
+            }
+            Record::Expired(until) => self.reservations.expire(&mut self.books, *until),
             Record::Position(lineage, lsn) => self.see(*lineage, *lsn),
             Record::Quarantined(quarantined) => self.quarantined.push(quarantined.clone()),
         }
@@ -163,14 +179,17 @@ impl State {
                     account.closed,
                     account.last_entry,
                 ),
+                self.books.version(name),
             )
         };
+        let reservations = self.reservations.committed.iter();
         let position = |(lineage, lsn): (&Lineage, &Lsn)| Record::Position(*lineage, *lsn);
         let floor = |(lineage, floor): (&Lineage, &Floor)| Record::Floor(*lineage, *floor);
         lineage
             .into_iter()
             .chain(self.incarnations.iter().copied().map(Record::Incarnation))
             .chain(self.books.after(None).map(account))
+            .chain(reservations.map(|(key, one)| Record::Reservation(key.clone(), *one)))
             .chain(self.positions.iter().map(position))
             .chain(self.floors.iter().map(floor))
             .chain(self.branches.iter().flat_map(|(xid, branch)| branch.records(xid)))
@@ -226,15 +245,19 @@ impl State {
         if self.branches.contains_key(&xid) {
             return Err(out_of_order("PREPARED", xid));
         }
+        let (movements, claims) = (&prepared.movements, &prepared.claims);
         match source {
-            Source::Checkpoint | Source::Log => {
-                let held = self.books.hold(&prepared.movements);
-                held.map_err(|why| why.to_string())?;
-            }
-            Source::Checked | Source::Folded => {
-                self.books.hold_checked(&prepared.movements, &prepared.places.0)
+            Source::Checked | Source::Folded => {}
+            _ if claims.is_empty() => self.books.check(movements).map_err(|why| why.to_string())?,
+            _ => {
+                let checked = self.reservations.check(&self.books, movements, claims);
+                checked.map_err(|no| no.detail.to_string())?;
             }
         }
+        for claim in claims {
+            self.reservations.hold(&mut self.books, claim);
+        }
+        self.books.hold_checked(movements, &prepared.places.0);
         let branch = Branch::new(&prepared.transaction_id, Phase::Prepared(Arc::clone(prepared)));
         self.branches.insert(xid, branch);
         self.see(xid.lineage, prepared.position);
@@ -261,7 +284,7 @@ impl State {
             if let Phase::ByHand(by_hand) = &mut branch.phase {
                 by_hand.withheld = Arc::clone(&prepared.operation);
             }
-            self.books.release(&prepared.movements);
+            self.release(&prepared);
             return Ok(None);
         };
         Ok(self.post(&prepared, committed_at, source))
@@ -279,10 +302,21 @@ impl State {
                     item.line(&movement.account, movement.amount, account.posted, previous);
                 }
             });
+        for claim in &prepared.claims {
+            self.reservations
+                .commit(&mut self.books, claim, prepared.prepared_at);
+        }
         item.map(|item| NewEntry {
             cause: Some((xid, transaction_id.clone())),
             item: item.finish(prepared.prepared_at, committed_at),
         })
+    }
+
+    fn release(&mut self, prepared: &Prepared) {
+        self.books.release_checked(&prepared.movements);
+        for claim in &prepared.claims {
+            self.reservations.abort(&mut self.books, claim);
+        }
     }
 
     fn next_entry(&mut self) -> u64 {
@@ -294,9 +328,9 @@ impl State {
         if self.unreadable.remove(&xid).is_some() {
             return Ok(());
         }
-        let prepared = self.branches.get(&xid).and_then(Branch::prepared);
+        let prepared = self.branches.get(&xid).and_then(Branch::prepared).cloned();
         let prepared = prepared.ok_or_else(|| out_of_order("ABORTED", xid))?;
-        self.books.release(&prepared.movements);
+        self.release(&prepared);
         self.branches.remove(&xid);
         Ok(())
     }

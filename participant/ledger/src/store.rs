@@ -3,7 +3,7 @@
 //! Two states stand side by side. The *live* one has taken everything that was appended: new work is validated
 //! against it and holds are placed in it. The *folded* one has taken only what is durable: every read of an
 //! outsider and every checkpoint comes from it. A change is one record, so the effect of a branch, its entry and
-//! COMMITTED are one atomic unit. Wall time is stored for display and decides nothing.
+//! COMMITTED are one atomic unit. Wall time decides only when reservations expire.
 //!
 //! Opening replays the checkpoint and the records above it, refuses what cannot be told (section 2), appends this
 //! start's INCARNATION and returns when that is durable: holds are back before anything else can happen.
@@ -33,7 +33,7 @@ const FOLD_RECORDS: usize = 256;
 /// The role in the data directory's format file.
 const ROLE: &str = "ledger";
 
-/// Where wall times come from; they are stored for display.
+/// Where wall times come from, for display and for the expiry of reservations.
 pub type Clock = Arc<dyn Fn() -> UnixMillis + Send + Sync>;
 
 /// How to open a ledger.

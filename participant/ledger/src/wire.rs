@@ -1,23 +1,15 @@
 //! Encodes and decodes the operation of a branch, `covenant.ledger.v1.Operation`.
 //!
 //! Whatever is wrong with a payload is a NO vote with the code MALFORMED_OPERATION, never an error. What is wrong
-//! with a decoded operation whatever the balances are is found by [`Movements::of`].
+//! with a decoded operation whatever the balances are is found by [`Movements::of`](crate::Movements::of).
 
 use covenant_proto::ledger::v1 as proto;
 use covenant_proto::v1::Event;
 use prost::Message;
 
 use crate::account::AccountName;
-use crate::operation::{Assertion, Direction, Leg, MAX_ASSERTIONS, MAX_LEGS, Movements, Operation};
+use crate::operation::{Assertion, Direction, Leg, MAX_ASSERTIONS, MAX_LEGS, Operation};
 use crate::refusal::Refusal;
-
-/// What an encoded operation comes to.
-///
-/// # Errors
-/// A [`Refusal`] that holds whatever the balances are.
-pub(crate) fn movements(payload: &[u8]) -> Result<Movements, Refusal> {
-    Movements::of(&decode(payload)?)
-}
 
 /// What an encoded operation posts to customers' accounts, as events, if it asks for them.
 #[must_use]
@@ -28,7 +20,7 @@ pub fn posted_events(payload: &[u8]) -> Vec<Event> {
     if !matches!(Asks::decode(payload), Ok(Asks(true))) {
         return Vec::new();
     }
-    let all = movements(payload).unwrap_or_default().movements;
+    let all = crate::claim::decode(payload).unwrap_or_default().0.movements;
     let customers = all.into_iter().filter(|one| !one.account.is_system());
     let events = customers.map(|one| {
         let (account, currency) = (one.account.to_string(), one.currency.as_str());
@@ -44,11 +36,15 @@ pub fn posted_events(payload: &[u8]) -> Vec<Event> {
     events.collect()
 }
 
-/// Reads a payload.
+/// Reads a payload of debits, credits and assertions. It refuses legs of any other direction.
 ///
 /// # Errors
 /// A [`Refusal`] with the code MALFORMED_OPERATION.
 pub fn decode(payload: &[u8]) -> Result<Operation, Refusal> {
+    operation(&message(payload)?)
+}
+
+pub(crate) fn message(payload: &[u8]) -> Result<proto::Operation, Refusal> {
     let operation =
         proto::Operation::decode(payload).map_err(|error| Refusal::Undecodable(error.to_string()))?;
     // Before any of them is looked at: a payload of 32 KiB may claim thousands.
@@ -58,6 +54,10 @@ pub fn decode(payload: &[u8]) -> Result<Operation, Refusal> {
     if operation.assertions.len() > MAX_ASSERTIONS {
         return Err(Refusal::TooManyAssertions(operation.assertions.len()));
     }
+    Ok(operation)
+}
+
+pub(crate) fn operation(operation: &proto::Operation) -> Result<Operation, Refusal> {
     Ok(Operation {
         legs: operation.legs.iter().map(leg).collect::<Result<_, _>>()?,
         assertions: operation
@@ -79,6 +79,7 @@ pub fn encode(operation: &Operation) -> Vec<u8> {
         },
         amount: leg.amount,
         currency: leg.currency.to_string(),
+        ..proto::Leg::default()
     };
     let assertion = |assertion: &Assertion| proto::Assertion {
         account: assertion.account.to_string(),
@@ -99,8 +100,13 @@ fn leg(leg: &proto::Leg) -> Result<Leg, Refusal> {
     let direction = match proto::Direction::try_from(leg.direction) {
         Ok(proto::Direction::Debit) => Direction::Debit,
         Ok(proto::Direction::Credit) => Direction::Credit,
-        Ok(proto::Direction::Unspecified) | Err(_) => return Err(Refusal::Direction(account, leg.direction)),
+        Ok(_) | Err(_) => return Err(Refusal::Direction(account, leg.direction)),
     };
+    if !leg.reservation.is_empty() || leg.expires_after.is_some() || leg.version != 0 {
+        let why =
+            format!("the {direction:?} leg on {account} takes no reservation, expires_after or version");
+        return Err(Refusal::Undecodable(why));
+    }
     Ok(Leg {
         account,
         direction,

@@ -67,7 +67,7 @@ impl Saga {
                 run.state(),
                 StepState::Waiting | StepState::Accepted | StepState::Stuck
             );
-            if is_open && !run.undo && !run.cancelling {
+            if is_open && !run.undo && !run.cancelling && run.problem() != SagaProblem::BarrierLost {
                 self.give_up(at, "the saga turned back");
             }
         }
@@ -210,12 +210,33 @@ impl Saga {
         }
     }
 
-    /// G11.
+    /// The new database would run a repeat anew, and call an action cancelled that has run (G13).
+    pub(crate) fn lose_barrier(&mut self, service: &str) {
+        for at in self.runs() {
+            let is_open = self.run(at).uncertain && !self.run(at).by_hand;
+            if is_open && self.action(at).is_some_and(|action| action.service == service) {
+                let why = format!(
+                    "{service} came back with another database, which cannot say whether this was done"
+                );
+                self.stick(at, SagaProblem::BarrierLost, &why);
+            }
+        }
+    }
+
+    /// G11. A late pivot stays the problem that is shown, or an order to retry would end the saga without its repair.
     pub(crate) fn lose_history(&mut self) {
+        for at in self.runs() {
+            // The lost part of the log may have had another try.
+            let run = self.run(at);
+            let is_open = matches!(run.state(), StepState::Waiting | StepState::Stuck);
+            if is_open && !run.spent && !run.uncertain && self.action(at).is_some() {
+                self.edit(at).uncertain = true;
+            }
+        }
         if self.steps().is_empty() {
             let why = "the record with its definition is damaged; finish or undo it by hand";
             self.halt(SagaProblem::DefinitionLost, why);
-        } else {
+        } else if !self.is_halted() {
             let why = "the log was restored or damaged, so it may have gone further, or back; ask its participants first";
             self.halt(SagaProblem::HistoryLost, why);
         }

@@ -195,6 +195,12 @@ impl Saga {
         match (run.state(), is_done) {
             (StepState::Done, _) | (StepState::Skipped, false) if run.uncertain => {
                 self.edit(at).uncertain = false;
+                if let Answer::Done(result) = answer
+                    && !key.undo
+                    && self.run(at).result.is_empty()
+                {
+                    self.edit(at).result = result;
+                }
                 let kind = if is_done { Note::Done } else { Note::Refused };
                 self.note(
                     Some(at),

@@ -59,6 +59,15 @@ impl Budgets {
         self.edit(name, |queue| queue.earned += 1);
     }
 
+    /// Otherwise a queue would stay closed until the clock has caught up.
+    pub(crate) fn clock_set_back(&mut self, by: Millis) {
+        for name in self.queues.keys().cloned().collect::<Vec<_>>() {
+            self.edit(&name, |queue| {
+                queue.closed_until = queue.closed_until.saturating_sub(by)
+            });
+        }
+    }
+
     pub(crate) fn next_due(&self) -> Option<UnixMillis> {
         self.by_due.first().map(|(at, _)| *at)
     }

@@ -49,6 +49,8 @@ pub enum Event {
     Durable(u64),
     /// The log may lack records: every open saga stops (G11).
     HistoryLost,
+    /// This service has joined with another barrier than before (G13).
+    BarrierChanged(String),
     /// Time passed.
     Tick,
 }

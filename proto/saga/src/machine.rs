@@ -81,6 +81,9 @@ impl Machine {
 
     /// Takes one event, and returns what to do.
     pub fn step(&mut self, now: UnixMillis, event: Event) -> Vec<Effect> {
+        if now < self.now {
+            self.budgets.clock_set_back(self.now - now);
+        }
         self.now = now;
         match event {
             Event::Request {
@@ -91,15 +94,8 @@ impl Machine {
             } => self.request(request, &id, ended, ask),
             Event::Answer(key, answer) => self.answer(&key, answer),
             Event::Durable(count) => self.release(count),
-            Event::HistoryLost => {
-                let open = self
-                    .open
-                    .iter()
-                    .filter(|(_, entry)| !has_ended(entry.latest.state()));
-                for id in open.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-                    self.change(&id, false, Saga::lose_history);
-                }
-            }
+            Event::HistoryLost => self.change_all(Saga::lose_history),
+            Event::BarrierChanged(service) => self.change_all(|saga| saga.lose_barrier(&service)),
             Event::Tick => self.fire(),
         }
         std::mem::take(&mut self.effects)
@@ -138,6 +134,26 @@ impl Machine {
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
+    }
+
+    fn change_all(&mut self, edit: impl Fn(&mut Saga)) {
+        let open = self
+            .open
+            .iter()
+            .filter(|(_, entry)| !has_ended(entry.latest.state()));
+        for id in open.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.change(&id, false, &edit);
+        }
+    }
+
+    /// Whether the saga got stuck while this call waited for the disk, so that it must not leave.
+    fn is_stopped(&self, key: &Key) -> bool {
+        let stuck = self
+            .latest(&key.saga)
+            .filter(|record| record.state() == SagaState::Stuck);
+        stuck
+            .map(Saga::of)
+            .is_some_and(|saga| saga.is_halted() || saga.awaiting(key).is_none())
     }
 
     fn answer(&mut self, key: &Key, answer: Answer) {
@@ -271,7 +287,14 @@ impl Machine {
                 self.remove_if_ended(&record.saga_id);
             }
             self.effects.push(Effect::Changed(record));
-            self.effects.extend(held);
+            for effect in held {
+                match effect {
+                    Effect::Call(call) if self.is_stopped(&call.key) => {
+                        self.answer(&call.key, Answer::Interrupted)
+                    }
+                    effect => self.effects.push(effect),
+                }
+            }
         }
     }
 }

@@ -92,7 +92,10 @@ impl Saga {
 
     fn retry(&mut self, at: usize) -> &'static str {
         let run = self.run(at);
-        let did = if run.problem() == SagaProblem::BarrierLost {
+        let is_lost = run.problem() == SagaProblem::BarrierLost;
+        let did = if is_lost && run.uncertain {
+            "is sent to the database that is joined now: unless that is the former one, first make sure that it was not done"
+        } else if is_lost {
             self.find(run.step, false)
                 .into_iter()
                 .for_each(|done| self.mark_by_hand(done));
@@ -155,9 +158,8 @@ impl Saga {
         self.progress.set_halted(SagaProblem::Unspecified);
         self.progress.by_hand = true;
         for at in self.runs() {
-            // The lost part of the log may have had a try or a completion.
+            // The lost part of the log may have had a completion.
             if matches!(self.run(at).state(), StepState::Waiting | StepState::Accepted) {
-                self.edit(at).uncertain = self.action(at).is_some();
                 self.renew(at);
                 self.wait(at, 0);
             }

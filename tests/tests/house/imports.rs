@@ -32,10 +32,13 @@ const CRATES: &str = "
     conformance: client codec fault kit proto rules
     relay: client codec fault monitor outbox postgres proto
     notify: client kit monitor postgres outbox relay
+    action: client postgres proto
     outbox: proto
+    shop: action client kit outbox
     model: rules
+    saga-sim: proto saga
     covenant: backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
-        relay notify outbox monitor participant postgres postgres-ledger postgres-server proto rules trace";
+        relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 
 const COORDINATOR: &str = "
     actions: clock refusal

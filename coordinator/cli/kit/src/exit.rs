@@ -34,7 +34,7 @@ pub enum Exit {
     WrongState = 6,
     /// A request may have left and nothing definite came back.
     Unknown = 7,
-    /// A coordinator stopped with unfinished transactions; its next start finishes them.
+    /// A coordinator stopped with unfinished transactions; its next start finishes them. Or a saga is STUCK or was settled by hand.
     Unfinished = 8,
     /// A fault of this program, of the server, or of what it stores.
     Internal = 70,
@@ -45,7 +45,7 @@ pub const EXIT_CODES: &str = "\
 Exit codes:
   0   done (transfer: COMMITTED; tx abort: ABORTED; tx get: COMMITTED, ABORTED or IN_PROGRESS; a server was stopped)
   1   the answer is negative (transfer: ABORTED, or the id has other content; tx abort: it was COMMITTED;
-      status: an operator is needed)
+      status: an operator is needed; saga: it turned back)
   2   usage: a wrong flag, configuration value or argument; another kind of server at the address; a directory that
       belongs to something else or is not on a disk
   3   not found (tx get: NOT_FOUND or EXPIRED)
@@ -55,7 +55,8 @@ Exit codes:
       given now
   7   the outcome is UNKNOWN: a request may have been sent and no definite answer came; the safe next step is printed
       (transfer: also EXPIRED)
-  8   serve: stopped with unfinished transactions, which are listed; the next start finishes them
+  8   serve: stopped with unfinished transactions, which are listed; the next start finishes them;
+      saga: it is STUCK, or an operator settled a step by hand
   70  internal: a fault of this program, of the server or of stored data, such as a damaged log
 
 With -o json, jsonl or yaml a failure is also printed on stdout, unless the command line itself was wrong: an object `error`

@@ -18,6 +18,7 @@ pub fn post(amounts: &[(&str, i64)], currency: &str) -> Vec<u8> {
             direction: direction.into(),
             amount: amount.abs(),
             currency: currency.to_owned(),
+            ..Leg::default()
         });
     }
     operation.encode_to_vec()

@@ -16,12 +16,15 @@ const COLUMNS: &[Column] = &[
     column("PENDING-CREDIT", "pending_credit").right(),
     column("AVAILABLE", "available").right(),
     column("CLOSED", "closed"),
+    column("RESERVED", "reserved").right(),
+    column("VERSION", "version").right(),
 ];
 
 #[derive(clap::Args)]
 #[command(after_help = "\
 Amounts are in minor units. POSTED is what committed transfers left; PENDING-DEBIT and PENDING-CREDIT are what prepared
-branches hold; AVAILABLE is what a new debit may take.
+branches hold; RESERVED is what reservations set aside; AVAILABLE is what a new debit may take. VERSION rises by 1 with
+each transaction that changes POSTED.
 
 Examples:
   covenant accounts
@@ -47,6 +50,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             .with("pending_credit", one.pending_credit)
             .with("available", one.available)
             .with("closed", one.closed)
+            .with("reserved", one.reserved)
+            .with("version", one.version)
     });
     args.output.rows("accounts", COLUMNS, rows, "")?;
     if listed.is_cut {

@@ -23,6 +23,7 @@ pub(crate) mod quarantine;
 pub(crate) mod reconcile;
 pub(crate) mod relay;
 pub(crate) mod restore;
+pub(crate) mod saga;
 pub(crate) mod serve;
 pub(crate) mod status;
 pub(crate) mod transfer;
@@ -75,6 +76,9 @@ pub(crate) enum Command {
     /// Inspect, abort or retry transactions.
     #[command(subcommand, visible_alias = "transaction", arg_required_else_help = true)]
     Tx(tx::Verb),
+    /// Start, follow and resolve sagas: long processes that commit step by step.
+    #[command(subcommand, arg_required_else_help = true)]
+    Saga(saga::Verb),
     /// Show the events of committed transactions, their consumers and dead letters.
     #[command(subcommand, arg_required_else_help = true)]
     Event(event::Verb),
@@ -127,6 +131,9 @@ pub(crate) enum Command {
     /// A child process of `covenant bench`: callers, or a server of the floor.
     #[command(hide = true)]
     BenchChild(bench::ChildArgs),
+    /// A child process of `covenant demo --orders`: the shop's services.
+    #[command(hide = true)]
+    DemoShop(demo::orders::ShopArgs),
 }
 
 /// Reads the command line, or exits with a usage message. Also returns the format in which to report a failure.
@@ -146,6 +153,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Relay(args) => relay::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Tx(verb) => tx::run(verb).await,
+        Command::Saga(verb) => saga::run(verb).await,
         Command::Status(args) => status::run(args).await,
         Command::Event(verb) => event::run(verb).await,
         Command::InDoubt(args) => in_doubt::run(args).await,
@@ -168,6 +176,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Config(verb) => config::run(verb),
         Command::Completion(args) => completion::run(args, Cli::command()),
         Command::Demo(args) => demo::run(args).await,
+        Command::DemoShop(args) => demo::orders::run_shop(args).await,
         Command::Bench(args) => bench::run(*args).await,
         Command::Conformance(args) => conformance::run(*args).await,
         Command::BenchChild(args) => bench::run_child(args).await,

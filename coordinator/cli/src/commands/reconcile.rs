@@ -1,6 +1,6 @@
 //! `covenant reconcile`. The work is done by `covenant-reconcile`.
 
-use covenant_reconcile::{EventScope, Ledger, Report, reconcile, reconcile_events};
+use covenant_reconcile::{EventScope, Ledger, Report, reconcile, reconcile_events, reconcile_sagas};
 
 use crate::args::{EndpointArgs, talking};
 use crate::exit::{Exit, Failure};
@@ -24,6 +24,12 @@ only --since checks its amount.
 Without --since, only what the coordinator still retains is compared (retention, 7 days by default): run it more often than that. What a damaged
 log has lost is compared between the ledgers, if more than one is named. Damage that nobody forgot is shown for longer, but with the
 entries to look at in the place of a transfer: whether that was made is past retention.
+
+Sagas are always checked. What their actions did is in the services' own databases, and is not compared.
+
+  SAGA_STEP_DIFFERS   a step is shown as done and not committed, or as failed and committed
+  SAGA_UNDO_MISSING   a COMPENSATED saga has a done step that is not undone
+  SAGA_STUCK          a saga waits for a person
 
 --events expects one TransferCompleted event from each committed transaction that changed something (with --ledger: at one of those),
 except corrections. What is younger than --grace, or past a retention, is counted and not judged. The runbook explains the findings:
@@ -82,6 +88,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         };
         reconcile_events(&client, scope, &mut report).await?;
     }
+    reconcile_sagas(&client, &args.endpoint.to_option(), &mut report).await?;
     args.output.one(&report, |_| report.tables())?;
     if !args.output.is_for_programs() {
         let next = report.differences.iter().flat_map(|one| &one.next);

@@ -87,7 +87,7 @@ pub(crate) fn held(wait: &v1::BranchWait) -> Option<Value> {
     let operation = Operation::decode(&*wait.operation).ok()?;
     // Another participant's bytes may decode by chance.
     let is_leg =
-        |leg: &Leg| leg.amount > 0 && leg.currency.len() == 3 && leg.direction() != Direction::Unspecified;
+        |leg: &Leg| leg.amount >= 0 && leg.currency.len() == 3 && leg.direction() != Direction::Unspecified;
     let legs = Some(operation.legs).filter(|legs| !legs.is_empty() && legs.iter().all(is_leg))?;
     Some(
         legs.iter()
@@ -97,7 +97,7 @@ pub(crate) fn held(wait: &v1::BranchWait) -> Option<Value> {
 }
 
 fn hold(account: &str, currency: &str, direction: Direction, amount: i64) -> Object {
-    let is_debit = direction == Direction::Debit;
+    let is_debit = matches!(direction, Direction::Debit | Direction::Reserve | Direction::Post);
     Object::default()
         .with("account", account)
         .with("currency", currency)

@@ -59,6 +59,7 @@ fn record((kind, seq, operation, n): (u8, u64, String, u64)) -> Option<Record> {
             movements: Movements::of(&op(&operation))
                 .ok()
                 .filter(|moves| !moves.is_read_only())?,
+            claims: Vec::new(),
             places: Noted::default(),
             operation: encode(&op(&operation)).into(),
             position: n,

@@ -36,6 +36,11 @@ _OPTIONS = [
 ]
 
 
+def open_channel(target: str, keep_alive_ms: int) -> grpc.Channel:
+    """A connection to HOST:PORT for one session."""
+    return grpc.insecure_channel(target, options=[*_OPTIONS, ("grpc.keepalive_time_ms", keep_alive_ms)])
+
+
 class Session:
     """A session that is dialled, up, or over."""
 
@@ -48,7 +53,7 @@ class Session:
     ) -> None:
         """Begins to dial `target`, HOST:PORT; `inputs` gets frames, and at the end why it ended."""
         self._inputs = inputs
-        self._channel = grpc.insecure_channel(target, options=[*_OPTIONS, ("grpc.keepalive_time_ms", keep_alive_ms)])
+        self._channel = open_channel(target, keep_alive_ms)
         self._outgoing: queue.SimpleQueue[pb.JoinRequest | None] = queue.SimpleQueue()
         self._outgoing.put(pb.JoinRequest(hello=hello, confirms_aborts=True))
         self._thread = threading.Thread(target=self._run, name="covenant-session", daemon=True)

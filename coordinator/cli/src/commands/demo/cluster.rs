@@ -84,7 +84,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a relay or the notification service, which the caller owns. The words of `line` hold no spaces.
+    /// Starts a relay, the notification service or the shop, which the caller owns. The words of `line` hold no spaces.
     pub(super) fn consumer(&self, line: &str) -> Result<Child, Failure> {
         let (words, directory) = (Vec::from_iter(line.split(' ')), self.directory.path());
         let people = "account,name,email,push_token\nledger-a/alice,Alice,alice@example.com,alice-phone\n";
@@ -107,6 +107,10 @@ impl Cluster {
         Store::new(&self.directory.path().join("notifications.db").to_string_lossy())
     }
 
+    pub(super) fn directory(&self) -> &std::path::Path {
+        self.directory.path()
+    }
+
     pub(super) fn process(&mut self, node: Node) -> &mut Child {
         &mut self.running[node as usize].0
     }
@@ -120,7 +124,7 @@ impl Cluster {
     }
 
     /// Leaves everything running. Returns what is left, for programs and for people.
-    pub(super) fn keep(self) -> (Object, String) {
+    pub(super) fn keep(self, with_orders: bool) -> (Object, String) {
         let directory = self.directory.keep().display().to_string();
         let (mut left, mut sockets) = (Vec::new(), Vec::new());
         let nodes = [Node::Coordinator, Node::LedgerA, Node::LedgerB];
@@ -139,6 +143,14 @@ impl Cluster {
         let ids = Vec::from_iter(left.iter().map(|(.., id)| id.to_string())).join(" ");
         let paths = [&directory].into_iter().chain(&sockets);
         let paths = Vec::from_iter(paths.map(|path| quoted(path))).join(" ");
+        let (account, example) = if with_orders {
+            ("shop", "saga get order-2")
+        } else {
+            (
+                "bob",
+                "transfer --from ledger-b/bob --to ledger-a/alice --amount 100000",
+            )
+        };
         let text = format!(
             "
 The three processes run on. Talk to them:
@@ -146,8 +158,8 @@ The three processes run on. Talk to them:
   covenant tx list
   covenant participant list
   covenant accounts --ledger {a}
-  covenant entries --ledger {b} --account bob
-  covenant transfer --from ledger-b/bob --to ledger-a/alice --amount 100000
+  covenant entries --ledger {b} --account {account}
+  covenant {example}
 End them and remove their data:
   kill {ids} && sleep 1 && rm -r {paths}
   unset COVENANT_ENDPOINT"

@@ -10,6 +10,7 @@
 mod cluster;
 mod holds;
 mod ledger_kind;
+pub(crate) mod orders;
 mod receivers;
 mod story;
 mod timeline;
@@ -33,12 +34,16 @@ Exit codes: 0 every check held; 1 a check did not hold, or the demo was interrup
 Examples:
   covenant demo
   covenant demo --keep
+  covenant demo --orders
   covenant demo --ledgers sled,python
   covenant demo -o json > report.json")]
 pub(crate) struct Args {
     /// Leave the three processes running at the end, and say how to talk to them.
     #[arg(long)]
     keep: bool,
+    /// Show a shop's orders instead of transfers: as sagas, and again without an orchestrator.
+    #[arg(long)]
+    orders: bool,
     /// The kinds of ledger-a and ledger-b: sled; python (in a checkout, or installed with pip); postgres (PostgreSQL 15
     /// must be installed).
     #[arg(long, value_name = "KIND,KIND", default_value = "sled,sled", value_parser = Kind::pair)]
@@ -53,11 +58,17 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     // Dropping it kills the processes and removes the directory.
     let mut cluster = Cluster::new(args.keep)?;
     let interrupted = Failure::new(Exit::Negative, "INTERRUPTED", "the demo was interrupted");
-    let story = story::tell(&mut cluster, &mut timeline, args.ledgers);
+    let story = async {
+        if args.orders {
+            orders::tell(&mut cluster, &mut timeline, args.ledgers).await?;
+            return Ok(Vec::new());
+        }
+        story::tell(&mut cluster, &mut timeline, args.ledgers).await
+    };
     let ended = unless_stopped(stop, story).await.unwrap_or(Err(interrupted));
     if ended.is_err() {
         cluster.show_logs();
     }
-    let kept = (args.keep && ended.is_ok()).then(|| cluster.keep());
+    let kept = (args.keep && ended.is_ok()).then(|| cluster.keep(args.orders));
     timeline.end(ended, kept)
 }

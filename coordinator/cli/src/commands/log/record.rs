@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 use covenant_codec::record;
 use covenant_journal::{Damaged, Envelope, Head};
+use covenant_proto::ledger::v1::{Direction, Operation};
 use covenant_proto::log::v1::{
     CommitEvents, ConsumerRecord, CoordinatorRecordKind, LedgerEntry, LedgerPrepared, LedgerRecordKind,
     SagaRecord,
@@ -193,12 +194,14 @@ fn detail(role: Role, head: &Head, payload: &[u8]) -> Result<String, String> {
     match role {
         Role::Ledger if head.kind == LedgerRecordKind::Prepared as u8 => {
             let prepared = LedgerPrepared::decode(payload).map_err(|error| error.to_string())?;
-            let operation = covenant_ledger::decode(&prepared.operation).map_err(|why| why.to_string())?;
+            let operation = Operation::decode(&*prepared.operation).map_err(|why| why.to_string())?;
             let legs = operation.legs.iter().map(|leg| {
-                format!(
-                    "{} {:?} {} {}",
-                    leg.account, leg.direction, leg.amount, leg.currency
-                )
+                let what = match leg.direction() {
+                    Direction::AssertVersion => leg.version.to_string(),
+                    Direction::Release => leg.reservation.clone(),
+                    _ => format!("{} {} {}", leg.amount, leg.currency, leg.reservation),
+                };
+                format!("{} {:?} {}", leg.account, leg.direction(), what.trim_end())
             });
             Ok(legs.collect::<Vec<_>>().join(", "))
         }

@@ -1,0 +1,102 @@
+//! `covenant saga check`: validates a definition file and draws it.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use covenant_client::v1::{SagaStep, StepKind, StepWork};
+use covenant_kit::object::Object;
+use prost::Message;
+
+use super::{file, view};
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, Table};
+use crate::view::text;
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+Exit codes: 0 valid; 2 not valid. With -o json, `definition_base64` is the SagaDefinition for StartSaga.
+
+An example; coordinator/SAGAS.md lists all keys:
+  steps:
+    - name: pay
+      do:   {transfer: {from: bank/alice, to: bank/shop, amount: 500}}
+      undo: {transfer: {from: bank/shop, to: bank/alice, amount: 500}}
+    - name: book
+      pivot: true
+      do: {action: seats, json: {seat: 12A}}")]
+pub(crate) struct Args {
+    /// The definition, in YAML or JSON; - reads stdin.
+    file: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) fn run(args: Args) -> Result<Exit, Failure> {
+    let definition = file::read(&args.file)?;
+    let steps = definition.steps.iter().map(|step| {
+        Object::default()
+            .with("name", &step.name)
+            .with("kind", view::kind(step.kind()))
+            .with("together", step.together)
+            .with("owner", text(&step.owner))
+            .with("do", step.forward.as_ref().map(work))
+            .with("undo", step.undo.as_ref().map(work))
+    });
+    let shown = Object::default()
+        .with("name", text(&definition.name))
+        .with_list("steps", steps)
+        .with(
+            "definition_base64",
+            BASE64_STANDARD.encode(definition.encode_to_vec()),
+        );
+    args.output.one(&shown, |_| vec![drawing(&definition.steps)])?;
+    Ok(Exit::Done)
+}
+
+fn drawing(steps: &[SagaStep]) -> Table {
+    let mut table = Table::new(&["FLOW", "DO", "UNDO", "IF-IT-FAILS"]);
+    let line = |text: &str| [text, " ", " ", " "].map(String::from).to_vec();
+    for (index, step) in steps.iter().enumerate() {
+        let next = steps.get(index + 1);
+        let is_stage_end = !next.is_some_and(|next| next.together);
+        let node = if step.together || !is_stage_end {
+            "+-o"
+        } else {
+            "o"
+        };
+        let fails = match (step.kind(), &*step.owner) {
+            (StepKind::MustSucceed, "") => "STUCK: a person must act".into(),
+            (StepKind::MustSucceed, owner) => format!("STUCK: {owner} must act"),
+            _ => "turn back".into(),
+        };
+        let [forward, undo] =
+            [&step.forward, &step.undo].map(|one| one.as_ref().map(work).unwrap_or_default());
+        let pivot = if step.kind() == StepKind::Pivot {
+            " (pivot)"
+        } else {
+            ""
+        };
+        table.row(vec![
+            format!("{node} {} {}{pivot}", index + 1, step.name),
+            forward,
+            undo,
+            fails,
+        ]);
+        if next.is_some_and(|next| next.kind() == StepKind::MustSucceed && next.kind != step.kind) {
+            table.row(line("|== no way back =="));
+        } else if is_stage_end {
+            table.row(line("|"));
+        }
+    }
+    table.row(line("* completed"));
+    table
+}
+
+fn work(work: &StepWork) -> String {
+    match &work.action {
+        Some(action) if action.uses.is_empty() => format!("action at {}", action.service),
+        Some(action) => format!("action at {}, uses {}", action.service, action.uses.join(", ")),
+        None => {
+            let names: Vec<&str> = work.branches.iter().map(|one| &*one.participant).collect();
+            format!("transaction at {}", names.join(", "))
+        }
+    }
+}

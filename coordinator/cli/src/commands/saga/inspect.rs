@@ -1,0 +1,162 @@
+//! `covenant saga get`, `list` and `watch`: the verbs that only read.
+
+use std::time::Duration;
+
+use clap::builder::NonEmptyStringValueParser;
+use covenant_client::v1::{ListSagasRequest, Saga, SagaState};
+use covenant_client::{Error, Sagas};
+
+use super::view::{self, COLUMNS};
+use super::{command, saga_id};
+use crate::args::{self, EndpointArgs, READ_PATIENCE};
+use crate::exit::{Exit, Failure};
+use crate::order::unless_stopped;
+use crate::output::{Output, Reader, Table, say};
+use crate::servers::Stop;
+
+/// How long a watch waits for a coordinator that went away.
+const RECONNECT_PATIENCE: Duration = Duration::from_secs(600);
+/// Keeps a watch from spinning while a coordinator that is stopping ends each stream at once.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args)]
+pub(crate) struct GetArgs {
+    /// The saga's id.
+    #[arg(value_parser = saga_id)]
+    pub(super) id: String,
+    #[command(flatten)]
+    pub(super) endpoint: EndpointArgs,
+    #[command(flatten)]
+    pub(super) output: Output,
+}
+
+pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
+    let (saga, _) = args
+        .endpoint
+        .client()?
+        .sagas()
+        .get(&args.id, READ_PATIENCE)
+        .await?;
+    let exit = view::show(args.output, &saga)?;
+    if saga.state() == SagaState::Stuck {
+        let words = format!("resolve ORDER --reason TEXT --etag {}", saga.etag);
+        say(&format!(
+            "to give an order: {}",
+            command(&words, &args.id, &args.endpoint)
+        ));
+    }
+    Ok(exit)
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum State {
+    Running = SagaState::Running as isize,
+    #[value(alias = "forward_only")]
+    ForwardOnly = SagaState::ForwardOnly as isize,
+    Compensating = SagaState::Compensating as isize,
+    Completed = SagaState::Completed as isize,
+    Compensated = SagaState::Compensated as isize,
+    Stuck = SagaState::Stuck as isize,
+}
+
+#[derive(clap::Args)]
+#[group(skip)]
+pub(crate) struct ListArgs {
+    /// Only those in one of these states, separated by commas.
+    #[arg(long, value_enum, value_delimiter = ',', ignore_case = true)]
+    state: Vec<State>,
+    /// Only those whose id begins with this.
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    id_prefix: Option<String>,
+    #[command(flatten)]
+    list: args::ListArgs,
+}
+
+pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
+    let sagas = args.list.endpoint.client()?.sagas();
+    let mut request = ListSagasRequest {
+        states: args.state.iter().map(|state| *state as i32).collect(),
+        id_prefix: args.id_prefix.unwrap_or_default(),
+        page_size: args.list.page.page_size,
+        page_token: args.list.page.page_token,
+    };
+    let mut rows = Vec::new();
+    // One call looks at a bounded number of sagas, so its page may be empty although more fit.
+    loop {
+        let page = sagas.list(&request, READ_PATIENCE).await?;
+        rows.extend(page.sagas.iter().map(view::object));
+        request.page_size = request.page_size.saturating_sub(page.sagas.len() as u32);
+        request.page_token = page.next_page_token;
+        if request.page_size == 0 || request.page_token.is_empty() {
+            return args.list.output.rows("sagas", COLUMNS, rows, &request.page_token);
+        }
+    }
+}
+
+#[derive(clap::Args)]
+pub(crate) struct WatchArgs {
+    /// Only this saga, until it has ended or is STUCK. Without it: all of them, until Ctrl-C, with exit code 0.
+    #[arg(value_parser = saga_id)]
+    id: Option<String>,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
+    let (sagas, id) = (args.endpoint.client()?.sagas(), args.id.unwrap_or_default());
+    let cut_short = if id.is_empty() { Exit::Done } else { Exit::Unknown };
+    let mut is_first = true;
+    let print = |saga: Saga| {
+        let shown = view::object(&saga);
+        let table = |wide| Table::of(COLUMNS, [&shown], wide).at_least(&[16, 12, 12, 20, 16]);
+        match args.output.item(&shown, std::mem::take(&mut is_first), table) {
+            Ok(_) if !id.is_empty() && is_settled(&saga) => Some(Ok(view::exit(&saga))),
+            Ok(Reader::There) => None,
+            Ok(Reader::Gone) => Some(Ok(cut_short)),
+            Err(failure) => Some(Err(failure)),
+        }
+    };
+    match unless_stopped(Stop::on_signal()?, follow(&sagas, &id, false, print)).await {
+        Some(ended) => ended?,
+        None => Ok(cut_short),
+    }
+}
+
+/// Whether it has ended or needs a person.
+pub(super) fn is_settled(saga: &Saga) -> bool {
+    covenant_saga::has_ended(saga.state()) || saga.state() == SagaState::Stuck
+}
+
+/// Passes each change to `each` until that returns something. A coordinator that `has_answered` before is waited for.
+pub(super) async fn follow<T>(
+    sagas: &Sagas,
+    id: &str,
+    mut has_answered: bool,
+    mut each: impl FnMut(Saga) -> Option<T>,
+) -> Result<T, Failure> {
+    // A running saga must not look as if it was never sent.
+    let lost = |error: Error| {
+        Failure::new(
+            Exit::Unknown,
+            "UNANSWERED",
+            format!("the watch could not be renewed: {error}"),
+        )
+    };
+    loop {
+        let mut watch = if has_answered {
+            sagas.watch(id, RECONNECT_PATIENCE).await.map_err(lost)?
+        } else {
+            sagas.watch(id, READ_PATIENCE).await?
+        };
+        has_answered = true;
+        while let Ok(saga) = watch.next().await {
+            if let Some(end) = each(saga) {
+                return Ok(end);
+            }
+        }
+        say("the watch was cut and is being renewed; changes in between are not shown");
+        tokio::time::sleep(RECONNECT_PAUSE).await;
+    }
+}

@@ -1,0 +1,66 @@
+//! `covenant saga`: checks, starts, shows and resolves sagas.
+
+mod check;
+mod file;
+mod inspect;
+mod ledger;
+mod resolve;
+mod start;
+mod value;
+mod view;
+
+use crate::args::EndpointArgs;
+use crate::exit::{Exit, Failure};
+use crate::parse::quoted;
+
+const EXIT_CODES: &str = "\
+Exit codes: 0 COMPLETED, or still going forward; 1 COMPENSATING or COMPENSATED, or the id has another definition; 2 the file or
+an argument is wrong; 3 not found; 4 surely never sent; 6 it cannot start now; 7 UNKNOWN: no answer, or the wait ended first (run
+the command that is printed, and never use another id); 8 STUCK, or an operator settled a step by hand.";
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Validate a definition file and draw its saga. Needs no coordinator.
+    Check(check::Args),
+    /// Start a saga from a definition file. It is safe to repeat with the same id.
+    #[command(after_help = EXIT_CODES)]
+    Start(start::Args),
+    /// Show a saga's steps and history and, if it is STUCK, what each order would do.
+    #[command(after_help = EXIT_CODES)]
+    Get(inspect::GetArgs),
+    /// List sagas and the steps that they wait for: the open ones first, then the ended ones.
+    List(inspect::ListArgs),
+    /// Print a line for each change. It goes on after a restart of the coordinator.
+    #[command(after_help = EXIT_CODES)]
+    Watch(inspect::WatchArgs),
+    /// Turn a saga back as its caller, unless its pivot may be done.
+    Cancel(start::CancelArgs),
+    /// Give an operator's order to STUCK sagas.
+    Resolve(resolve::Args),
+}
+
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    match verb {
+        Verb::Check(args) => check::run(args),
+        Verb::Start(args) => start::run(args).await,
+        Verb::Get(args) => inspect::get(args).await,
+        Verb::List(args) => inspect::list(args).await,
+        Verb::Watch(args) => inspect::watch(args).await,
+        Verb::Cancel(args) => start::cancel(args).await,
+        Verb::Resolve(args) => resolve::run(args).await,
+    }
+}
+
+fn saga_id(text: &str) -> Result<String, String> {
+    covenant_saga::saga_id(text).map(|id| id.to_string())
+}
+
+/// `covenant saga WORDS` with its last argument, as a shell reads it.
+fn command(words: &str, last: &str, endpoint: &EndpointArgs) -> String {
+    let dashes = if last.starts_with('-') { "-- " } else { "" };
+    format!(
+        "covenant saga {words}{} {dashes}{}",
+        endpoint.to_option(),
+        quoted(last)
+    )
+}

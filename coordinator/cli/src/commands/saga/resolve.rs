@@ -1,0 +1,147 @@
+//! `covenant saga resolve`: gives one order to STUCK sagas, after a dry run of all of them.
+
+use std::collections::BTreeSet;
+
+use covenant_client::v1::{ResolveSagaRequest, ResolveSagaResponse, SagaOrder};
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
+
+use super::{command, saga_id};
+use crate::args::READ_PATIENCE;
+use crate::exit::{Exit, Failure};
+use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
+use crate::output::say;
+
+const COLUMNS: &[Column] = &[
+    column("ID", "saga_id"),
+    column("STATE", "state"),
+    column("BY-HAND", "by_hand"),
+    column("ETAG", "etag").wide(),
+    column("WHAT", "what"),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Order {
+    /// Try the step again, with new attempts and a new deadline.
+    Retry = SagaOrder::Retry as isize,
+    /// The step was done by other means. Needs --evidence.
+    Done = SagaOrder::Done as isize,
+    /// Go on without the step. Without its pivot a saga turns back.
+    Skip = SagaOrder::Skip as isize,
+    /// Undo what is done.
+    TurnBack = SagaOrder::TurnBack as isize,
+}
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+If the dry run of any saga is refused, no order is given. A later failure stops the command, which says how far it came.
+
+Exit codes: 0 the order was given (`covenant saga watch ID` shows how the saga ends); 1 you did not agree; 3 not found; 4 surely
+never sent; 6 the saga is not STUCK, has changed, or cannot take this order; 7 UNKNOWN.
+
+Examples:
+  covenant saga resolve retry order-7 order-8 --reason 'the kitchen is back' --dry-run
+  covenant saga resolve done order-7 --reason 'refunded by phone' --evidence 'receipt 4711'")]
+pub(crate) struct Args {
+    /// What to do.
+    #[arg(value_enum)]
+    order: Order,
+    /// The sagas.
+    #[arg(value_name = "ID", required = true, value_parser = saga_id)]
+    ids: Vec<String>,
+    /// The stuck step; needed only if a saga has several.
+    #[arg(long, value_name = "NAME")]
+    step: Option<String>,
+    /// What shows that the step was done; it is recorded.
+    #[arg(long, value_name = "TEXT", required_if_eq("order", "done"))]
+    evidence: Option<String>,
+    /// With done: the action's result, for its undo and for later steps.
+    #[arg(long, value_name = "TEXT")]
+    result: Option<String>,
+    #[command(flatten)]
+    common: CoordinatorOrder,
+}
+
+impl Args {
+    fn dry_run(&self, id: &str) -> Result<ResolveSagaRequest, Failure> {
+        let (reason, confirm) = (&self.common.order.reason, &self.common.order.confirm);
+        let wrong = |why| Err(Failure::usage("INVALID_ARGUMENT", why));
+        if self.ids.len() > 1 && (confirm.etag.is_some() || self.result.is_some()) {
+            return wrong("--etag and --result belong to one saga; give one id");
+        }
+        if self.result.is_some() && self.order != Order::Done {
+            return wrong("only the order `done` takes a --result");
+        }
+        if confirm.etag.as_deref() == Some("") {
+            return wrong("--etag is empty; give the one that `covenant saga get` shows");
+        }
+        Ok(ResolveSagaRequest {
+            saga_id: id.into(),
+            order: self.order as i32,
+            step: self.step.clone().unwrap_or_default(),
+            actor: confirm.actor(),
+            reason: reason.clone(),
+            evidence: self.evidence.clone().unwrap_or_default(),
+            result: self.result.clone().unwrap_or_default().into(),
+            etag: confirm.etag.clone().unwrap_or_default(),
+            validate_only: true,
+        })
+    }
+}
+
+pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
+    let (endpoint, confirm) = (&args.common.endpoint, &args.common.order.confirm);
+    let (sagas, look) = (endpoint.client()?.sagas(), |id: &str| {
+        command("get", id, endpoint)
+    });
+    let (mut orders, mut question) = (Vec::new(), Vec::new());
+    for id in BTreeSet::from_iter(&args.ids) {
+        let mut request = args.dry_run(id)?;
+        let answer = sagas.resolve(&request, READ_PATIENCE).await;
+        let answer = answer.map_err(|error| pointing(error.into(), &look(id)))?;
+        request.etag = answer
+            .saga
+            .as_ref()
+            .map(|saga| saga.etag.clone())
+            .unwrap_or_default();
+        request.validate_only = false;
+        question.push(format!("{id}: {}", answer.consequence));
+        orders.push((request, answer));
+    }
+    if confirm.dry_run {
+        say("nothing was done; these would be the consequences");
+    } else if confirm.agrees(&question.join("\n"))? {
+        let mut given = Vec::new();
+        for (request, answer) in &mut orders {
+            let id = &*request.saga_id;
+            *answer = answered(&look(id), sagas.resolve(request, PATIENCE))
+                .await
+                .map_err(|mut failure| {
+                    if !given.is_empty() {
+                        failure.message += &format!(
+                            "; stopped at {id}, after giving the order to {}",
+                            given.join(", ")
+                        );
+                        failure.metadata.insert("given".into(), given.join(" "));
+                    }
+                    failure
+                })?;
+            given.push(id);
+        }
+    } else {
+        say("nothing was done");
+        return Ok(Exit::Negative);
+    }
+    let rows = orders.into_iter().map(|(_, answer)| row(answer));
+    args.common.output.rows("consequences", COLUMNS, rows, "")
+}
+
+fn row(answer: ResolveSagaResponse) -> Object {
+    let saga = answer.saga.unwrap_or_default();
+    Object::default()
+        .with("saga_id", &saga.saga_id)
+        .with("state", covenant_saga::word(saga.state()))
+        .with("by_hand", saga.by_hand)
+        .with("etag", saga.etag)
+        .with("what", answer.consequence)
+}

@@ -1,0 +1,132 @@
+//! `covenant saga start` and `cancel`: what a saga's caller does.
+
+use std::time::Duration;
+
+use covenant_client::v1::{Saga, StartSagaRequest};
+use covenant_client::{Sagas, TraceContext, UnixMillis, to_timestamp, unix_now};
+use covenant_kit::progress::Progress;
+
+use super::inspect::{GetArgs, follow, is_settled};
+use super::{command, file, saga_id, view};
+use crate::args::EndpointArgs;
+use crate::exit::{Exit, Failure};
+use crate::order::{PATIENCE, answered, unless_stopped};
+use crate::output::{Output, say};
+use crate::parse::{self, quoted, time_text};
+use crate::servers::Stop;
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The definition, in YAML or JSON; - reads stdin. `covenant saga check --help` has an example.
+    file: String,
+    /// The saga's id, 1 to 109 printable ASCII characters; without it one is made (UUID version 7).
+    #[arg(long, value_parser = saga_id)]
+    id: Option<String>,
+    /// The first time this id was sent (RFC 3339 with milliseconds), the same in every repetition; without it now.
+    #[arg(long, value_name = "TIME", requires = "id", value_parser = parse::time)]
+    created: Option<UnixMillis>,
+    /// Answer only when it is COMPLETED, COMPENSATED or STUCK.
+    #[arg(long)]
+    wait: bool,
+    /// Stop waiting after this time. The saga goes on, as it does after Ctrl-C.
+    #[arg(long, value_name = "DURATION", requires = "wait", value_parser = parse::duration)]
+    timeout: Option<Duration>,
+    /// The trace that this is a part of, as W3C Trace Context writes it: 00-<32 digits>-<16 digits>-01.
+    #[arg(long, value_parser = parse::traceparent)]
+    traceparent: Option<TraceContext>,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
+    let id = args
+        .id
+        .clone()
+        .unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+    let created = args.created.unwrap_or_else(unix_now);
+    let request = StartSagaRequest {
+        saga_id: id.clone(),
+        created: Some(to_timestamp(created)),
+        definition: Some(file::read(&args.file)?),
+        wait: false,
+        trace: args.traceparent.clone(),
+    };
+    let (sagas, stop) = (args.endpoint.client()?.sagas(), Stop::on_signal()?);
+    let (created, flag) = (time_text(created), if args.wait { " --wait" } else { "" });
+    say(&format!("saga {}, created {created}", quoted(&id)));
+    let again = format!("start --id={} --created {created}{flag}", quoted(&id));
+    let again = command(&again, &args.file, &args.endpoint);
+    let started = answered(&again, sagas.start(&request, PATIENCE)).await;
+    let saga = started.map_err(|mut failure| {
+        match failure.exit {
+            _ if failure.code == "SAGA_MAY_HAVE_RUN" => {
+                (failure.exit, failure.next) = (Exit::Unknown, Vec::new())
+            }
+            Exit::NeverSent => failure.next.push(again),
+            Exit::Negative => failure.next.push(command("get", &id, &args.endpoint)),
+            _ => {}
+        }
+        failure
+    })?;
+    if args.wait && !is_settled(&saga) {
+        return wait(&args, &sagas, saga, stop).await;
+    }
+    view::show(args.output, &saga)
+}
+
+async fn wait(args: &Args, sagas: &Sagas, mut saga: Saga, stop: Stop) -> Result<Exit, Failure> {
+    let (id, progress) = (saga.saga_id.clone(), Progress::default());
+    let settled = follow(sagas, &id, true, |change| {
+        saga = change;
+        let note = saga
+            .history
+            .last()
+            .map_or("", |note| &note.text)
+            .replace(char::is_control, " ");
+        progress.show(&format!("{} {note:.64}", covenant_saga::word(saga.state())));
+        is_settled(&saga).then_some(())
+    });
+    let settled = tokio::time::timeout(args.timeout.unwrap_or(Duration::MAX), settled);
+    let ended = unless_stopped(stop, settled).await;
+    drop(progress);
+    let exit = view::show(args.output, &saga)?;
+    match ended {
+        Some(Ok(Ok(()))) => return Ok(exit),
+        Some(Ok(Err(failure))) => say(&failure.message),
+        Some(Err(_)) | None => say("the wait has ended, and the saga goes on"),
+    }
+    say(&format!("next: {}", command("watch", &id, &args.endpoint)));
+    Ok(Exit::Unknown)
+}
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+It asks for no confirmation, and does not wait for the undos: `covenant saga watch ID` does.
+
+Exit codes: 0 it turns back, or has; 3 not found; 4 surely never sent; 6 it is too late; 7 UNKNOWN; 8 STUCK, or an operator
+settled a step by hand.")]
+pub(crate) struct CancelArgs {
+    /// The reason, for the saga's history.
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    args: GetArgs,
+}
+
+pub(super) async fn cancel(CancelArgs { reason, args }: CancelArgs) -> Result<Exit, Failure> {
+    let (sagas, look) = (
+        args.endpoint.client()?.sagas(),
+        command("get", &args.id, &args.endpoint),
+    );
+    let saga = answered(
+        &look,
+        sagas.cancel(&args.id, &reason.unwrap_or_default(), PATIENCE),
+    )
+    .await?;
+    Ok(match view::show(args.output, &saga)? {
+        Exit::Negative => Exit::Done,
+        other => other,
+    })
+}

@@ -1,0 +1,66 @@
+//! What the shop does, whoever drives it. Every change is relative, so one that is lost or repeated shows in the books.
+
+use covenant_client::Branch;
+use covenant_client::v1::Event;
+use covenant_kit::operation;
+use rusqlite::Connection;
+
+/// The price of a meal, in minor units of THB.
+pub const PRICE: i64 = 300;
+
+/// What a customer gets for a meal that was cooked and not delivered.
+pub const CREDIT: i64 = 50;
+
+/// The portions in a new shop's stock.
+pub const STOCK: i64 = 1_000;
+
+/// Each service, the one thing that it counts, and how many it has at first.
+pub(crate) const SERVICES: [(&str, &str, i64); 6] = [
+    ("orders", "orders", 0),
+    ("payments", "authorized", 0),
+    ("inventory", "stock", STOCK),
+    ("kitchen", "cooked", 0),
+    ("delivery", "deliveries", 0),
+    ("messages", "notified", 0),
+];
+
+/// Changes a service's count; false if it would fall below zero.
+pub(crate) fn add(tx: &Connection, change: i64) -> rusqlite::Result<bool> {
+    let sql = "UPDATE books SET count = count + ?1 WHERE count + ?1 >= 0";
+    Ok(tx.execute(sql, [change])? == 1)
+}
+
+/// A ledger and an account there.
+type Account = (&'static str, &'static str);
+
+const CUSTOMER: Account = ("ledger-a", "alice");
+const ESCROW: Account = ("ledger-b", "escrow");
+pub(crate) const SHOP: Account = ("ledger-b", "shop");
+
+/// From, to, and the amount.
+#[derive(Clone, Copy)]
+pub(crate) struct Transfer(Account, Account, i64);
+
+pub(crate) const PAY: Transfer = Transfer(CUSTOMER, ESCROW, PRICE);
+pub(crate) const REFUND: Transfer = Transfer(ESCROW, CUSTOMER, PRICE);
+pub(crate) const SETTLE: Transfer = Transfer(ESCROW, SHOP, PRICE);
+pub(crate) const GIVE_CREDIT: Transfer = Transfer(SHOP, CUSTOMER, CREDIT);
+
+impl Transfer {
+    pub(crate) fn branches(self) -> Vec<Branch> {
+        let Self((source, from), (target, to), amount) = self;
+        let branch = |ledger, legs: &[_]| Branch::new(ledger, operation::post(legs, "THB"));
+        if source == target {
+            return vec![branch(source, &[(from, -amount), (to, amount)])];
+        }
+        vec![
+            branch(source, &[(from, -amount)]),
+            branch(target, &[(to, amount)]),
+        ]
+    }
+
+    pub(crate) fn event(self) -> Event {
+        let [from, to] = [self.0, self.1].map(|(ledger, account)| format!("{ledger}/{account}"));
+        operation::transfer_completed(&from, &to, self.2, "THB")
+    }
+}

@@ -1,0 +1,72 @@
+//! Serves the actions of sagas, once for each key.
+//!
+//! A service implements the `Handler` of [`sqlite`] or [`postgres`] and calls `serve`. Each answer is stored in a barrier
+//! table, in the same local transaction as the effect. README.md is the manual.
+
+mod barrier;
+pub mod postgres;
+mod session;
+pub mod sqlite;
+
+pub use covenant_proto::v1::Action;
+
+/// The longest result of an action, in bytes.
+pub const MAX_RESULT_BYTES: usize = 1024;
+
+/// What a handler answers. It is stored, and every repeat gets the same.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    /// It took effect, with this result of at most [`MAX_RESULT_BYTES`].
+    Done(Vec<u8>),
+    /// The business says no, for this reason. The handler's writes are rolled back.
+    Refused(String),
+    /// The service will call `complete` later.
+    Accepted,
+}
+
+/// Why a handler has no answer. Its writes are rolled back, and nothing is stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Failure {
+    /// Another try may work. `?` turns any error into this.
+    TryAgain(String),
+    /// No try will work until a person acts.
+    Impossible(String),
+}
+
+impl<E: Into<Box<dyn std::error::Error>>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        let error = error.into();
+        let causes = std::iter::successors(Some(&*error), |error| error.source());
+        Self::TryAgain(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+    }
+}
+
+/// Why `serve` or `complete` failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// An argument cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+    /// The connection is in autocommit mode.
+    #[error("no transaction is open; make this call in the transaction that changes your own tables")]
+    NoTransaction,
+    /// The key was never answered with [`Answer::Accepted`].
+    #[error("the action {0:?} was not accepted in this database; give the key of one that was")]
+    NotAccepted(String),
+    /// The key has another completion.
+    #[error("the action {0:?} was already completed with another answer, which stands; roll back")]
+    Completed(String),
+    /// The coordinator refused or ended the session.
+    #[error("the coordinator: {:?}: {}", .0.code(), .0.message())]
+    Coordinator(#[from] tonic::Status),
+    /// There is no connection to PostgreSQL.
+    #[error(transparent)]
+    Connect(#[from] covenant_postgres::Error),
+    /// PostgreSQL failed or refused.
+    #[error("PostgreSQL: {}", .0.as_db_error().map_or_else(|| .0.to_string(), ToString::to_string))]
+    Postgres(#[from] tokio_postgres::Error),
+    /// SQLite failed or refused.
+    #[error("SQLite: {0}")]
+    Sqlite(#[from] rusqlite::Error),
+}

@@ -1,0 +1,163 @@
+//! Serves actions on PostgreSQL, several at a time.
+
+use covenant_postgres::{Connection, Connector};
+use covenant_proto::v1::{ActionAnswer, ActionOutcome};
+use tokio::sync::Mutex;
+use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::{ToSql, Type};
+
+use crate::barrier::{self, Database, Report, Row, Value, answer, statement};
+use crate::session::{self, Store};
+use crate::{Action, Answer, Error, Failure};
+
+/// A service's actions. The methods must not block the thread, nor commit or roll back `tx`.
+pub trait Handler: Send + Sync + 'static {
+    /// Carries out an action, or an undo, in `tx`. It may answer `Refused` after a statement has failed.
+    fn act(&self, tx: &Client, action: &Action) -> impl Future<Output = Result<Answer, Failure>> + Send;
+
+    /// Takes back an accepted action. True promises that it has no effect; after false the writes are rolled back.
+    fn withdraw(&self, _tx: &Client, _action: &Action) -> impl Future<Output = Result<bool, Failure>> + Send {
+        async { Ok(false) }
+    }
+}
+
+/// Serves the actions of `name` for the coordinator at `http://HOST:PORT`, until the future is dropped.
+///
+/// # Errors
+/// Only what waiting cannot cure, such as a bad name, address or password.
+pub async fn serve(name: &str, coordinator: &str, url: &str, handler: impl Handler) -> Result<(), Error> {
+    let service = Service {
+        connector: Connector::new(url)?,
+        idle: Mutex::default(),
+        handler,
+    };
+    session::serve(name, coordinator, service).await
+}
+
+/// Ends an accepted action as `Done` or `Refused`, in the caller's transaction. Returns false if it had ended so before.
+///
+/// # Errors
+/// [`Error::NotAccepted`], [`Error::Completed`], [`Error::Invalid`], [`Error::NoTransaction`], or what the database says.
+pub async fn complete(tx: &Client, key: &str, answer: Answer) -> Result<bool, Error> {
+    // The server refuses a savepoint outside a transaction.
+    match tx
+        .batch_execute("SAVEPOINT covenant_complete; RELEASE covenant_complete")
+        .await
+    {
+        Ok(()) => barrier::complete(tx, key, answer).await,
+        Err(error) if error.code() == Some(&SqlState::NO_ACTIVE_SQL_TRANSACTION) => Err(Error::NoTransaction),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Database for Client {
+    const BEGIN: &'static str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+
+    async fn batch(&self, sql: &str) -> Result<(), Error> {
+        Ok(self.batch_execute(sql).await?)
+    }
+
+    async fn run(&self, name: &str, values: &[Value<'_>]) -> Result<Vec<Row>, Error> {
+        let values: Vec<_> = values.iter().map(typed).collect();
+        let rows = self.query_typed(statement(name), &values).await?;
+        let columns = rows.iter().map(|r| {
+            (
+                r.get(0),
+                r.get(1),
+                r.get(2),
+                r.get(3),
+                r.get(4),
+                r.get(5),
+                r.get(6),
+            )
+        });
+        Ok(columns.map(Row::new).collect())
+    }
+}
+
+fn typed<'a>(value: &'a Value<'_>) -> (&'a (dyn ToSql + Sync), Type) {
+    match value {
+        Value::Text(text) => (text, Type::TEXT),
+        Value::Blob(bytes) => (bytes, Type::BYTEA),
+        Value::Number(number) => (number, Type::INT8),
+    }
+}
+
+struct Service<H> {
+    connector: Connector,
+    /// A connection comes back only after its transaction has ended. Dropping it earlier rolls that back.
+    idle: Mutex<Vec<Connection>>,
+    handler: H,
+}
+
+impl<H> Service<H> {
+    async fn connection(&self) -> Result<Connection, Error> {
+        while let Some(db) = self.idle.lock().await.pop() {
+            if !db.is_closed() {
+                return Ok(db);
+            }
+        }
+        let db = self.connector.connect().await?;
+        self.watched(db.batch(statement("postgres_settings"))).await??;
+        Ok(db)
+    }
+
+    /// Gives up the work if the server freezes.
+    async fn watched<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            value = work => Ok(value),
+            error = self.connector.fall_silent() => Err(error.into()),
+        }
+    }
+}
+
+async fn identify(db: &Client, name: &str, id: &str) -> Result<(String, String), Error> {
+    let state = db.query_one(statement("postgres_state"), &[]).await?;
+    let (syncs, has_tables): (bool, bool) = (state.get(0), state.get(1));
+    if !syncs {
+        return Err(Error::Invalid(
+            "PostgreSQL has fsync = off and could lose the barrier; set it to on".into(),
+        ));
+    }
+    if !has_tables {
+        // One batch is one transaction, so processes that start together take turns.
+        let lock = "SELECT pg_advisory_xact_lock(hashtext('covenant_barrier'))";
+        db.batch(&format!("{lock}; {}", statement("tables"))).await?;
+    }
+    let stored = db.query_one(statement("identify"), &[&name, &id]).await?;
+    Ok((stored.get(0), stored.get(1)))
+}
+
+impl<H: Handler> Store for Service<H> {
+    async fn identify(&self, name: String, id: String) -> Result<(String, String), Error> {
+        let db = self.connection().await?;
+        self.watched(identify(&db, &name, &id)).await?
+    }
+
+    async fn deliver(&self, action: Action) -> ActionAnswer {
+        let db = match self.connection().await {
+            Ok(db) => db,
+            Err(error) => return answer(ActionOutcome::NotDone, &error.to_string()),
+        };
+        let tx: &Client = &db;
+        let act = async { self.handler.act(tx, &action).await };
+        let withdraw = async { self.handler.withdraw(tx, &action).await };
+        let given = self.watched(barrier::deliver(tx, &action, act, withdraw)).await;
+        let given = given.unwrap_or_else(|error| answer(ActionOutcome::Unknown, &error.to_string()));
+        // After a failure the server may have become a standby: a new connection finds the primary.
+        if !barrier::is_failure(&given) {
+            self.idle.lock().await.push(db);
+        }
+        given
+    }
+
+    async fn next_reports(&self, sent: Vec<(String, Report)>) -> Result<Vec<Row>, Error> {
+        let db = self.connection().await?;
+        let next = self
+            .watched(barrier::next_reports::<Client>(&db, &sent))
+            .await??;
+        self.idle.lock().await.push(db);
+        Ok(next)
+    }
+}

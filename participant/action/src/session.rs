@@ -1,0 +1,172 @@
+//! Keeps a session with the coordinator: takes actions, sends answers and reports completions.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use covenant_client::{Link, RETRY_BASE_MS, RETRY_CAP_MS};
+use covenant_proto::v1::action_service_client::ActionServiceClient;
+use covenant_proto::v1::*;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::Error;
+use crate::barrier::{Report, Row, is_failure};
+
+const ACTIONS_AT_ONCE: usize = 8;
+const POLL: Duration = Duration::from_millis(100);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Stub = ActionServiceClient<Channel>;
+
+/// A database together with the service's handler.
+pub(crate) trait Store: Sync {
+    /// Creates the barrier with this name and id if it is missing, and returns the stored ones.
+    fn identify(
+        &self,
+        name: String,
+        id: String,
+    ) -> impl Future<Output = Result<(String, String), Error>> + Send;
+
+    fn deliver(&self, action: Action) -> impl Future<Output = ActionAnswer> + Send;
+
+    fn next_reports(
+        &self,
+        sent: Vec<(String, Report)>,
+    ) -> impl Future<Output = Result<Vec<Row>, Error>> + Send;
+}
+
+pub(crate) async fn serve(name: &str, coordinator: &str, store: impl Store) -> Result<(), Error> {
+    // Checked here, because the barrier stores the name before the coordinator sees it.
+    if !(1..=128).contains(&name.len()) || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/') {
+        return Err(Error::Invalid(format!(
+            "the service's name is {name:?}; give 1 to 128 printable ASCII characters without space and slash"
+        )));
+    }
+    let link = Link::new(coordinator).map_err(|error| Error::Invalid(error.to_string()))?;
+    let mut failures = 0_u32;
+    loop {
+        let Err(error) = session(name, Stub::new(link.channel()), &store, &mut failures).await;
+        if !is_transient(&error) {
+            return Err(error);
+        }
+        if failures.is_multiple_of(30) {
+            tracing::warn!(service = name, coordinator, %error, "not serving actions; trying again");
+        }
+        let pause = (RETRY_BASE_MS << failures.min(16)).min(RETRY_CAP_MS);
+        sleep(Duration::from_millis(fastrand::u64(pause / 2..=pause))).await;
+        failures += 1;
+    }
+}
+
+fn is_transient(error: &Error) -> bool {
+    match error {
+        Error::Coordinator(status) => !matches!(status.code(), Code::InvalidArgument | Code::Unimplemented),
+        Error::Connect(error) => error.is_away(),
+        // These classes are missing rights, tables and schemas.
+        Error::Postgres(error) => !matches!(
+            error.code().and_then(|state| state.code().get(..2)),
+            Some("42" | "3F")
+        ),
+        Error::Sqlite(error) => error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy),
+        _ => false,
+    }
+}
+
+async fn session(
+    name: &str,
+    mut stub: Stub,
+    store: &impl Store,
+    failures: &mut u32,
+) -> Result<Infallible, Error> {
+    let new_id = uuid::Uuid::new_v4().to_string();
+    let (owner, barrier) = store.identify(name.into(), new_id).await?;
+    if owner != name {
+        return Err(Error::Invalid(format!(
+            "this database has the barrier of the service {owner}; give {name} a database of its own"
+        )));
+    }
+    let ended = || Status::unavailable("the session ended");
+    let (outgoing, requests) = mpsc::unbounded_channel();
+    // If the session is over, the incoming stream says why.
+    let send = |hello, answers| drop(outgoing.send(ServeActionsRequest { hello, answers }));
+    send(Some(ServiceHello { name: owner, barrier }), Vec::new());
+    let mut frames = stub
+        .serve_actions(UnboundedReceiverStream::new(requests))
+        .await?
+        .into_inner();
+    let mut waiting = VecDeque::from(frames.message().await?.ok_or_else(ended)?.actions);
+    tracing::info!(service = name, "serving actions");
+    *failures = 0;
+
+    let mut reporter = std::pin::pin!(report_completions(stub, store));
+    let mut running = FuturesUnordered::new();
+    loop {
+        while running.len() < ACTIONS_AT_ONCE
+            && let Some(action) = waiting.pop_front()
+        {
+            running.push(answer(store, action));
+        }
+        tokio::select! {
+            frame = frames.message(), if waiting.is_empty() => waiting.extend(frame?.ok_or_else(ended)?.actions),
+            Some(answer) = running.next() => send(None, vec![answer]),
+            never = &mut reporter => return Ok(never),
+        }
+    }
+}
+
+async fn answer(store: &impl Store, action: Action) -> NumberedActionAnswer {
+    let (number, key) = (action.number, action.key.clone());
+    let answer = store.deliver(action).await;
+    if is_failure(&answer) {
+        tracing::warn!(key, outcome = ?answer.outcome(), reason = answer.reason, "an action did not end");
+    }
+    NumberedActionAnswer {
+        number,
+        answer: Some(answer),
+    }
+}
+
+async fn report_completions(stub: Stub, store: &impl Store) -> Infallible {
+    let mut sent = Vec::new();
+    loop {
+        let next = store.next_reports(sent).await;
+        if let Err(error) = &next {
+            tracing::warn!(%error, "cannot read the completions; trying again");
+            sleep(Duration::from_millis(RETRY_CAP_MS)).await;
+        }
+        let calls = next
+            .unwrap_or_default()
+            .into_iter()
+            .map(|row| report(stub.clone(), row));
+        sent = futures_util::future::join_all(calls).await;
+        if sent.iter().all(|(_, report)| *report == Report::Waiting) {
+            sleep(POLL).await;
+        }
+    }
+}
+
+async fn report(mut stub: Stub, Row { key, answer, .. }: Row) -> (String, Report) {
+    let request = CompleteActionRequest {
+        key: key.clone(),
+        answer: Some(answer),
+    };
+    let rejections = [Code::NotFound, Code::InvalidArgument, Code::FailedPrecondition];
+    match timeout(CALL_TIMEOUT, stub.complete_action(request)).await {
+        Ok(Ok(_)) => (key, Report::Taken),
+        Ok(Err(status)) if rejections.contains(&status.code()) => {
+            let why = status.message();
+            tracing::error!(
+                key,
+                why,
+                "the coordinator rejected a completion; check its effect by hand"
+            );
+            (key, Report::Rejected)
+        }
+        _ => (key, Report::Waiting),
+    }
+}

@@ -1,0 +1,144 @@
+//! Runs the simulation and the model briefly, finds the planted bugs, and bounds the size of a record.
+
+use clap::Parser;
+use covenant_proto::log::v1::{SagaRun, SagaStart};
+use covenant_proto::v1::{SagaOrder, TraceContext};
+use covenant_saga::{
+    Answer, Ask, Effect, Event, MAX_RESULT_BYTES, MAX_SAGA_ID_BYTES, MAX_STEPS, Machine, SagaState, check,
+};
+use prost::Message;
+
+use crate::books::progress;
+use crate::moves::Move;
+use crate::world::World;
+use crate::{Args, plans};
+
+fn run(flags: &str) -> Result<usize, String> {
+    let counts = Args::parse_from(["sim"].into_iter().chain(flags.split(' '))).run()?;
+    println!("{counts:?}");
+    Ok(counts.values().sum())
+}
+
+#[test]
+fn seeds_keep_every_promise_and_meet_every_situation() {
+    assert!(run("--seeds 1000").unwrap() > 1_000);
+}
+
+#[test]
+fn the_model_keeps_every_promise() {
+    assert!(run("--model --faults 1").unwrap() > 1_000);
+}
+
+#[test]
+fn planted_bugs_are_found_and_the_printed_command_repeats_them() {
+    for (flags, finding) in [
+        ("no-barrier", "an effect happened twice"),
+        ("wrong-order", "undos ran in the wrong order"),
+        ("late-success-ignored", "the saga differs from the books"),
+        ("no-retry-budget", "the retry budget was exceeded"),
+        ("wrong-order --model --faults 1", "undos ran in the wrong order"),
+    ] {
+        let report = run(&format!("--plant {flags}")).unwrap_err();
+        assert!(report.starts_with(finding), "{flags}: {report}");
+        assert_eq!(run(report.rsplit_once(" -- ").unwrap().1).unwrap_err(), report);
+    }
+}
+
+fn largest_start() -> SagaStart {
+    // A result counts against the definition's bound, so not all steps can have one.
+    let mut plan = plans::parse(&("Uaa ".repeat(30) + &"Uta ".repeat(MAX_STEPS - 30)));
+    let mut pad = |bytes| {
+        plan.steps[MAX_STEPS - 1].forward.as_mut().unwrap().branches[0].operation = vec![0; bytes].into();
+        check(&plan).is_ok()
+    };
+    assert!(!pad(2_048) && (0..2_048).rev().any(pad));
+    SagaStart {
+        definition: Some(plan),
+        trace: Some(TraceContext {
+            parent: "p".repeat(55),
+            state: "s".repeat(512),
+        }),
+        created_unix_ms: u64::MAX,
+        started_unix_ms: 0,
+        parent_span: 1,
+    }
+}
+
+#[test]
+fn the_largest_record_fits_into_the_journal() {
+    let mut events = vec![Event::Request {
+        request: 0,
+        id: "i".repeat(MAX_SAGA_ID_BYTES).into(),
+        ended: None,
+        ask: Ask::Start(largest_start().into()),
+    }];
+    let (mut machine, mut now, mut records) = (Machine::default(), 1 << 48, Vec::new());
+    let mut tried = std::collections::BTreeSet::new();
+    while let Some(event) = events
+        .pop()
+        .or_else(|| machine.next_deadline().map(|_| Event::Tick))
+    {
+        now += 1_000;
+        for effect in machine.step(now, event) {
+            match effect {
+                Effect::Append { .. } => events.push(Event::Durable(u64::MAX)),
+                Effect::Changed(record) => records.push(record),
+                Effect::Call(call) => {
+                    let fails = tried.insert(call.key.clone()) || call.key.step as usize == MAX_STEPS;
+                    let answer = match fails {
+                        true => Answer::NotDone("e".repeat(5_000), None),
+                        false => Answer::Done(vec![1; MAX_RESULT_BYTES]),
+                    };
+                    events.push(Event::Answer(call.key, answer));
+                }
+                Effect::Reply(..) => {}
+            }
+        }
+    }
+    assert_eq!(records.last().unwrap().state(), SagaState::Compensated);
+    let record = records.iter().max_by_key(|one| one.encoded_len()).unwrap();
+    // No run has all its fields at their widest, so what they lack is added, and room for two more longest texts.
+    let widest = SagaRun {
+        step: 32,
+        undo: true,
+        state: 7,
+        attempt: u32::MAX,
+        spent: true,
+        tries: u32::MAX,
+        since_unix_ms: u64::MAX,
+        at_unix_ms: u64::MAX,
+        uncertain: true,
+        cancelling: true,
+        abandoned: true,
+        by_hand: true,
+        problem: 8,
+        result: Vec::new(),
+        blamed: u32::MAX,
+    };
+    let mut padded = progress(record);
+    padded.runs.resize(2 * MAX_STEPS, SagaRun::default());
+    for run in &mut padded.runs {
+        run.merge(&*widest.encode_to_vec()).unwrap();
+    }
+    let bytes = record.encoded_len() - record.progress.len() + padded.encoded_len() + 600;
+    println!("at most {bytes} bytes");
+    assert!((44 * 1024..48 * 1024 - 256).contains(&bytes));
+}
+
+/// It takes four faults, which is too many for the brief runs above.
+#[test]
+fn a_suspect_log_does_not_hide_a_late_pivot() {
+    use Move::{Complete, Finish, Order, Return, Serve, Start, Suspect, Tick};
+    let (plans, key) = ([plans::parse("Pa")], covenant_saga::Key::parse("0/1/do").unwrap());
+    let (mut world, id) = (World::new(&plans, None), || key.saga.clone());
+    let accept = [Serve(0, Answer::Accepted), Return(0), Tick];
+    let skip = Order(id(), Some(key.clone()), SagaOrder::Skip);
+    let retry = Order(id(), None, SagaOrder::Retry);
+    let late = [skip, Finish(key.clone(), true), Complete(0), Suspect, retry];
+    for next in [&[Start(id())][..], &accept, &accept, &late].concat() {
+        world.play(next).unwrap();
+        world.flush(world.state.tail.len()).unwrap();
+    }
+    assert_eq!(world.check_at_rest(), Ok(()));
+    assert!(world.seen.contains("opened again") && world.seen.contains("STUCK"));
+}

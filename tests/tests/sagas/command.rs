@@ -1,0 +1,234 @@
+//! `covenant saga`: definition files, exit codes, operators' orders, and the guide.
+
+use std::fs;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use covenant_proto::v1::SagaDefinition;
+use covenant_tests::prelude::*;
+use covenant_tests::server::{READY_TIMEOUT, free_port};
+use prost::Message;
+
+const PAY: &str = "owner: finance
+steps:
+  - name: pay
+    do: {transfer: {from: ledger-a/alice, to: ledger-b/bob, amount: 100}}
+    undo: {transfer: {from: ledger-b/bob, to: ledger-a/alice, amount: 100}}
+";
+/// Refused until bob has that much.
+const FEE: &str = "name: fee, do: {transfer: {from: ledger-b/bob, to: ledger-a/alice, amount: 1000}}";
+
+/// Starts a saga of [`PAY`] and one more step.
+fn start(cluster: &Cluster, step: &str, flags: &str) -> Result<Cmd> {
+    let file = cluster.directory().join("saga.yaml");
+    fs::write(&file, format!("{PAY}  - {{{step}}}"))?;
+    Ok(cluster.covenant(&format!("saga start {flags}")).arg(file))
+}
+
+async fn check(bytes: impl AsRef<[u8]>, code: i32) -> Result<Ran> {
+    let directory = scratch()?;
+    fs::write(directory.path().join("saga"), bytes)?;
+    covenant("saga check saga -o json")
+        .dir(&directory)
+        .exits(code)
+        .await
+}
+
+#[tokio::test]
+async fn a_definition_has_the_same_bytes_however_it_is_written_or_saved() -> Result<()> {
+    let yaml = "steps:\n- name: a\n  undo: none\n  deadline: 2d\n  do: {action: s, json: {z: NO, a: é}}\n\
+        - name: b\n  together: true\n  do: {branches: [{participant: p, base64: aGk=}], events: [{type: T, subject: s, json: 1}]}\n  \
+        undo:\n    action: s\n    text: |\n      x\n      y\n";
+    let json = r#"{"steps": [
+        {"do": {"text": "{\"a\":\"é\",\"z\":\"NO\"}", "action": "s"}, "name": "a", "undo": "none", "deadline": "48h"},
+        {"name": "b", "together": true, "undo": {"action": "s", "text": "x\ny\n"}, "do": {
+            "branches": [{"participant": "p", "text": "hi"}],
+            "events": [{"type": "T", "subject": "s", "text": "1", "content-type": "application/json"}]}}]}"#;
+    let windows = format!("\u{feff}{}", yaml.replace('\n', "\r\n"));
+    let utf16 = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));
+    let shown = check(yaml, 0).await?.json()?;
+    for bytes in [json.replace("    ", "\t").as_bytes(), windows.as_bytes(), &utf16] {
+        assert_eq!(check(bytes, 0).await?.json()?, shown);
+    }
+    shown.has("steps.0.kind=NO_UNDO steps.1.kind=UNDOABLE steps.1.together=true")?;
+    let steps = SagaDefinition::decode(&*BASE64_STANDARD.decode(shown.text("definition_base64")?)?)?.steps;
+    assert_eq!(steps[0].deadline_ms, 172_800_000);
+    let work = steps[1].forward.clone().unwrap();
+    assert_eq!([&work.branches[0].operation, &work.events[0].data], ["hi", "1"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_wrong_file_is_refused_with_its_line_and_the_cause() -> Result<()> {
+    let cases = "pivto: true => unknown field `pivto`
+        undo: {acton: s} => unknown field `acton`
+        undo: nothing => `none`
+        name: c => duplicate
+        owner: me => `undo: none`
+        deadline: 5 => with its unit
+        pivot: true, timeout: 2m => at most 60000
+        pivot: true, undo: {action: s} => would never run
+        undo: {action: s, uses: [pay]} => the result of
+        undo: {action: s, text: a, json: 1} => only one of
+        undo: {action: s, json: 123456789012345678901234} => lose digits
+        undo: {action: s, json: {phone: 0812}} => lose digits
+        owner:\u{a0}me => \\u{a0}
+        undo: {transfer: {from: a/x, to: a/y, amount: 1.50}} => minor units
+        undo: {post: {from: a/x, to: a/y, amount: 1}} => `reservation`";
+    for (keys, cause) in cases.lines().map(|line| line.split_once(" => ").unwrap()) {
+        let file = format!("{PAY}  - {{name: b, do: {{action: s}}, {keys}}}");
+        check(file, 2).await?.says(&["SAGA_FILE", "line 6", cause])?;
+    }
+    check(b"name: caf\xe9", 2).await?.says(&["save it as UTF-8"])?;
+    check("", 2).await?.says(&["empty"])
+}
+
+#[tokio::test]
+async fn orders_have_a_dry_run_an_etag_and_an_audit_entry() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    for id in ["A", "B", "C", "D"] {
+        let stuck = start(
+            &cluster,
+            &format!("{FEE}, must-succeed: true"),
+            &format!("--wait --id {id}"),
+        )?;
+        stuck.json(8).await?.has("state=STUCK problem=REFUSED")?;
+    }
+    let listed = cluster.exits(0, "saga list --state stuck --page-size 3").await?;
+    listed.prints(&["fee", "finance must act", "INSUFFICIENT_FUNDS"])?;
+    listed.says(&["--page-token"])?;
+    let shown = cluster.exits(8, "saga get A").await?;
+    shown.prints(&["is tried again", "turn-back"])?;
+    let resolve = |words: &str| cluster.covenant(&format!("saga resolve --reason why --actor ann {words}"));
+    let before = cluster.json(8, "saga get A").await?;
+    before.has("waits_for.0=fee owners.0=finance options.3.allowed=false")?;
+    for (code, words) in [
+        (0, "skip A --dry-run -y"),
+        (2, "skip A"),
+        (2, "done A -y"),
+        (2, "skip A -y --etag ''"),
+        (3, "skip A missing -y"),
+        (6, "skip A -y --step pay"),
+        (6, "turn-back A -y"),
+    ] {
+        resolve(words).exits(code).await?;
+    }
+    cluster.exits(6, "saga cancel A").await?.says(&["PAST_PIVOT"])?;
+    assert_eq!(cluster.json(8, "saga get A").await?, before);
+
+    let retry = format!("retry A -y --etag {}", before.text("etag")?);
+    resolve(&retry).exits(0).await?;
+    cluster.exits(8, "saga watch A").await?;
+    resolve(&retry)
+        .exits(6)
+        .await?
+        .says(&["next: covenant saga get"])?;
+    cluster
+        .exits(
+            0,
+            &format!("{TRANSFER} --amount 2000 --id E/2/do --wait completed"),
+        )
+        .await?;
+    // That transfer has taken the id of this saga's second step.
+    start(&cluster, &format!("{FEE}, undo: none"), "--id E --wait")?
+        .exits(8)
+        .await?;
+    for (words, id, code, end) in [
+        ("retry A", "B", 0, "state=COMPLETED by_hand=false"),
+        (
+            "done --evidence receipt-1",
+            "C",
+            8,
+            "state=COMPLETED steps.1.do.state=DONE",
+        ),
+        ("skip", "D", 8, "state=COMPLETED steps.1.do.state=SKIPPED"),
+        ("turn-back", "E", 1, "state=COMPENSATED"),
+    ] {
+        resolve(&format!("-y {words} {id}")).exits(0).await?;
+        cluster.shows(code, &format!("saga get {id}"), end).await?;
+    }
+    cluster
+        .json(0, "saga list --state stuck")
+        .await?
+        .has("sagas=[]")?;
+    let audit = cluster.exits(0, "audit list -o jsonl").await?;
+    audit.prints(&["SagaRetry", "SagaDone", "SagaSkip", "SagaTurnBack", "receipt-1"])?;
+    assert_eq!(audit.stdout.matches(r#""actor":"ann""#).count(), 6);
+    cluster.exits(0, "audit verify").await?;
+    cluster.ends_with(400).await
+}
+
+#[tokio::test]
+async fn waiting_outlives_the_coordinator_and_a_cancelled_saga_is_no_success() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let step = "name: call, undo: none, backoff: 1h, do: {action: away}";
+    let caller = start(&cluster, step, "--id A --wait")?.spawn()?;
+    cluster.shows(0, "saga get A", "steps.1.do.state=WAITING").await?;
+    let cut = start(&cluster, step, "--id A --wait --timeout 50ms")?
+        .exits(7)
+        .await?;
+    let mut watch = shell(format!("exec {}", cut.next()?)).spawn()?;
+    watch.first_line(PATIENCE).await?;
+    start(&cluster, &step.replace("1h", "2h"), "--id A")?
+        .exits(1)
+        .await?
+        .says(&["OTHER_CONTENT"])?;
+    cluster.coordinator.kill_and_restart().await?;
+    cluster.exits(0, "saga cancel A --reason regret").await?;
+    for mut waiting in [caller, watch] {
+        waiting
+            .finished(PATIENCE)
+            .await?
+            .exits(1)?
+            .prints(&["COMPENSATED", "regret"])?;
+    }
+    cluster.ends_with(0).await
+}
+
+/// A block that begins with `# NAME` is saved as that file. Commands and exit codes are written as in the README.
+#[tokio::test]
+async fn the_guide_works_from_an_empty_directory() -> Result<()> {
+    let (directory, coordinator, ledger) = (scratch()?, free_port()?, free_port()?);
+    let (coordinator_at, ledger_at) = (coordinator.0, ledger.0);
+    let python = covenant_tests::python::python().await?;
+    let guide = fs::read_to_string(repository().join("coordinator/SAGAS.md"))?
+        .replace("127.0.0.1:7400", &coordinator_at.to_string())
+        .replace("$ python", &format!("$ {}", python.display()))
+        .replace(
+            "covenant serve",
+            &format!("covenant serve --listen {coordinator_at}"),
+        )
+        .replace(
+            "covenant ledger",
+            &format!("covenant ledger --listen {ledger_at} --coordinator http://{coordinator_at}"),
+        );
+    let mut running = Vec::new();
+    for block in guide.split("```").skip(1).step_by(2) {
+        let (_, body) = block.split_once('\n').unwrap();
+        if let Some(name) = body.lines().next().unwrap().strip_prefix("# ") {
+            fs::write(directory.path().join(name), body)?;
+        }
+        for step in block.split("\n$ ").skip(1) {
+            let (line, shown) = step.split_once('\n').unwrap_or((step, ""));
+            let command = shell(format!("exec {}", line.trim_end_matches('&'))).dir(&directory);
+            if line.ends_with('&') {
+                let mut server = command.spawn()?;
+                if line.starts_with("covenant") {
+                    server.first_line(READY_TIMEOUT).await?;
+                }
+                running.push(server);
+                continue;
+            }
+            let (shown, code) = shown.split_once("[exit ").unwrap_or((shown, "0"));
+            let command = command
+                .env("COVENANT_ENDPOINT", format!("http://{coordinator_at}"))
+                .timeout(PATIENCE);
+            let ran = command.exits(code[..1].parse()?).await?;
+            ran.prints(&Vec::from_iter(shown.lines().filter(|line| *line != "...")))?;
+        }
+    }
+    assert_eq!(running.len(), 3);
+    let accounts = covenant(format!("accounts --ledger http://{ledger_at}"))
+        .json(0)
+        .await?;
+    accounts.has("accounts.0.available=8700 accounts.1.posted=1300")
+}

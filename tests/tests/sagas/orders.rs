@@ -1,0 +1,242 @@
+//! The order case: its demo, 1,000 orders through crashes, and what `covenant reconcile` says about sagas.
+
+use std::collections::BTreeMap;
+
+use covenant_client::Link;
+use covenant_proto::v1::{ListSagasRequest, Saga, SagaState, StepKind, StepRun, StepState};
+use covenant_shop::{Books, CREDIT, PRICE, Shop, order};
+use covenant_tests::chaos::dice::Dice;
+use covenant_tests::prelude::*;
+use covenant_tests::process::Family;
+use futures_util::future::try_join_all;
+
+const ORDERS: usize = 1_000;
+
+/// For all orders to end, in a debug build on a busy machine.
+const ALL_END: Duration = Duration::from_secs(180);
+
+#[tokio::test]
+async fn the_demo_runs_the_orders_both_ways_and_leaves_nothing() -> Result<()> {
+    let family = Family::new()?;
+    let report = family.adopt(covenant("demo --orders")).json(0).await?;
+    report.has("passed=true checks=13")?;
+    let books = "alice 4500, authorized 2, cooked 4, deliveries 2, escrow 0, notified 2, orders 2, shop 1500, stock 998";
+    let late = "PaymentAuthorized -> inventory -> nothing to do";
+    contains(
+        &report.to_string(),
+        &[books, late, "after the saga had turned back"],
+    )?;
+    family.left_nothing()
+}
+
+#[tokio::test]
+async fn reconcile_finds_a_failed_step_that_committed_and_a_stuck_saga() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    ensure!(
+        cluster
+            .reconcile()
+            .await?
+            .exits(0)?
+            .json()?
+            .get("sagas")
+            .is_none()
+    );
+    // Its only step is never run, which leaves the step's id free.
+    let fail = async |id, kind: StepKind| {
+        let mut request = order(id);
+        let steps = &mut request.definition.as_mut().unwrap().steps;
+        steps.retain(|step| step.name == "SettlePayment");
+        steps[0].forward.as_mut().unwrap().branches[0].participant = "nobody".into();
+        (steps[0].kind, steps[0].attempts, request.wait) = (kind.into(), 1, true);
+        cluster.client().sagas().start(&request, PATIENCE).await
+    };
+    ensure!(fail("failed", StepKind::Pivot).await?.state() == SagaState::Compensated);
+    cluster
+        .reconcile()
+        .await?
+        .exits(0)?
+        .json()?
+        .has("sagas.sagas=1")?;
+
+    cluster.commits(&Transfer::new("failed/1/do", 100)).await?;
+    fail("stuck", StepKind::MustSucceed).await?;
+    let report = cluster.reconcile().await?.exits(1)?.json()?;
+    ensure!(report.column("differences", "kind")? == ["SAGA_STUCK", "SAGA_STEP_DIFFERS"]);
+    ensure!(report.column("differences", "transaction_id")? == ["stuck", "failed/1/do"]);
+    shell(report.text("differences.0.next.0")?)
+        .await?
+        .prints(&["SettlePayment"])
+}
+
+fn start_services(cluster: &Cluster) -> Result<Process> {
+    cluster
+        .covenant("demo-shop")
+        .arg("--data-dir")
+        .arg(cluster.directory())
+        .spawn()
+}
+
+async fn list(cluster: &Cluster, states: &[SagaState]) -> Result<BTreeMap<String, Saga>> {
+    let (mut request, mut all) = (ListSagasRequest::default(), BTreeMap::new());
+    states.iter().for_each(|state| request.push_states(*state));
+    loop {
+        let page = cluster.client().sagas().list(&request, PATIENCE).await?;
+        all.extend(page.sagas.into_iter().map(|saga| (saga.saga_id.clone(), saga)));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Adds the steps that a saga shows as done, and takes away those that it shows as undone.
+fn book(books: &mut Books, saga: &Saga) {
+    let count = |run: &Option<StepRun>| i64::from(run.iter().any(|run| run.state() == StepState::Done));
+    for step in &saga.steps {
+        let (done, undone) = (count(&step.forward), count(&step.undo));
+        let (net, credit) = (done - undone, undone * CREDIT);
+        let changes = match &*step.name {
+            "CreateOrder" => vec![("orders", net)],
+            "AuthorizePayment" => vec![("authorized", net)],
+            "TakePayment" => vec![("alice", -net * PRICE), ("escrow", net * PRICE)],
+            "ReserveInventory" => vec![("stock", -net)],
+            "StartCooking" => vec![("cooked", done), ("shop", -credit), ("alice", credit)],
+            "ArrangeDelivery" => vec![("deliveries", net)],
+            "SettlePayment" => vec![("escrow", -net * PRICE), ("shop", net * PRICE)],
+            "NotifyCustomer" => vec![("notified", net)],
+            other => panic!("an unknown step: {other}"),
+        };
+        for (name, change) in changes {
+            *books.entry(name.into()).or_default() += change;
+        }
+    }
+}
+
+/// Kills or pauses the services, or one of the three servers.
+async fn disturb(
+    cluster: &mut Cluster,
+    services: &mut Process,
+    who: Option<Who>,
+    pause: Option<u64>,
+) -> Result<()> {
+    let process = who.map_or(&mut *services, |who| cluster.server(who).process());
+    if let Some(millis) = pause {
+        process.pause()?;
+        tokio::time::sleep(Duration::from_millis(millis)).await;
+        return process.go_on();
+    }
+    ensure!(!process.has_ended()?, "{}", process.tail());
+    process.kill()?;
+    match who {
+        Some(who) => cluster.server(who).restart().await?,
+        None => *services = start_services(cluster)?,
+    }
+    Ok(())
+}
+
+/// Of each 100 orders, 10 are cancelled, 10 not paid and 20 not delivered. `ORDERS_SEED` chooses other faults.
+async fn finish_under_faults(
+    cluster: &mut Cluster,
+    services: &mut Process,
+    shop: &Shop,
+    ids: &[String],
+) -> Result<()> {
+    let sagas = cluster.client().sagas();
+    let mut dice = Dice::seeded(std::env::var("ORDERS_SEED").map_or(Ok(1), |seed| seed.parse())?);
+    let mut faults = Vec::from_iter(0..10);
+    for batch in ids.chunks(100) {
+        try_join_all(
+            batch[90..]
+                .iter()
+                .map(|id| sagas.cancel(id, "too slow", PATIENCE)),
+        )
+        .await?;
+        shop.reply("payments", &batch[80..90], false)?;
+        shop.reply("payments", batch, true)?;
+        shop.reply("delivery", &batch[40..60], false)?;
+        shop.reply("delivery", batch, true)?;
+        cluster.reconcile().await?.exits(0)?;
+        // Each process is killed and paused at least once, in a random order.
+        let fault = faults.swap_remove(dice.below(faults.len()));
+        let pause = (fault >= 6).then(|| dice.within(50, 500));
+        disturb(cluster, services, Who::ALL.get(fault % 4).copied(), pause).await?;
+    }
+    wait_until("all orders to end", ALL_END, async || {
+        let open = list(
+            cluster,
+            &[
+                SagaState::Running,
+                SagaState::ForwardOnly,
+                SagaState::Compensating,
+            ],
+        )
+        .await?;
+        ensure!(
+            open.is_empty(),
+            "{} are open: {:?}",
+            open.len(),
+            open.values().next()
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_thousand_running_orders_survive_kill_9_of_everything_and_match_the_books() -> Result<()> {
+    let accounts = |launch: Launch| launch.open("escrow=0:THB").open("shop=50000:THB");
+    let mut cluster = Plan::new()?.with(Who::LedgerB, accounts).start().await?;
+    let (shop, sagas) = (Shop::open(cluster.directory())?, cluster.client().sagas());
+    let ledgers = [
+        Link::new(&cluster.ledger_a.url())?,
+        Link::new(&cluster.ledger_b.url())?,
+    ];
+    let mut expected = shop.books(&ledgers).await?;
+    let mut services = start_services(&cluster)?;
+    let ids = Vec::from_iter((0..ORDERS).map(|n| format!("order-{n}")));
+
+    // No courier replies yet, so none can end. Half of each batch gets past the payment.
+    for batch in ids.chunks(100) {
+        shop.reply("payments", &batch[..50], true)?;
+        try_join_all(
+            batch
+                .iter()
+                .map(async |id| sagas.start(&order(id), PATIENCE).await),
+        )
+        .await?;
+    }
+    let is_cooking = async || {
+        (shop.books(&ledgers).await?["cooked"] > 0)
+            .then_some(())
+            .context("no meal")
+    };
+    wait_until("the kitchen", ALL_END, is_cooking).await?;
+    assert_eq!(list(&cluster, &[SagaState::Running]).await?.len(), ORDERS);
+    services.kill()?;
+    Who::ALL
+        .into_iter()
+        .try_for_each(|who| cluster.server(who).kill())?;
+    for who in Who::ALL.into_iter().rev() {
+        cluster.server(who).restart().await?;
+    }
+    services = start_services(&cluster)?;
+
+    finish_under_faults(&mut cluster, &mut services, &shop, &ids).await?;
+    let all = list(&cluster, &[]).await?;
+    for (n, id) in ids.iter().enumerate() {
+        let end = match n % 100 {
+            0..40 | 60..80 => SagaState::Completed,
+            _ => SagaState::Compensated,
+        };
+        ensure!(all[id].state() == end, "{:?}", all[id]);
+        book(&mut expected, &all[id]);
+    }
+    assert_eq!(shop.books(&ledgers).await?, expected);
+    assert_eq!(
+        ["escrow", "stock", "cooked", "authorized"].map(|name| expected[name]),
+        [0, 400, 800, 600]
+    );
+    cluster.quiet(PATIENCE).await?;
+    let report = cluster.reconcile().await?.exits(0)?.json()?;
+    report.has("sagas.sagas=1000 sagas.steps=1800 sagas.not_comparable=0")
+}

@@ -1,0 +1,200 @@
+//! How the coordinator runs steps: ids, failure classes, the pivot, late completions, metrics and spans.
+
+use covenant_client::v1::ActionOutcome::{Accepted, Done, NotDone};
+use covenant_client::v1::*;
+use covenant_tests::collector::{Collector, caller};
+use covenant_tests::prelude::*;
+
+use crate::played::*;
+
+#[tokio::test]
+async fn g1_an_aborted_step_gets_a_new_id_and_an_ended_saga_stays_as_it_is() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    cluster.ledger_b.kill()?;
+    let id = &"x".repeat(109);
+    let request = saga(
+        id,
+        &[SagaStep {
+            timeout_ms: 500,
+            ..pay(7)
+        }],
+    );
+    start(&cluster, &request).await?;
+    cluster
+        .shows(0, &format!("tx get {id}/1/do/1"), "outcome=ABORTED")
+        .await?;
+    cluster.ledger_b.restart().await?;
+    let ended = reaches(&cluster, id, "Completed: Done").await?;
+    refuses(
+        cluster.client().sagas().cancel(id, "", PATIENCE).await,
+        &["PAST_PIVOT"],
+    )?;
+    assert_eq!(start(&cluster, &request).await?, ended);
+    refuses(
+        start(&cluster, &saga(id, &[pay(8)])).await,
+        &["another definition"],
+    )?;
+    refuses(
+        start(&cluster, &saga(&format!("{id}x"), &[pay(8)])).await,
+        &["110", "109"],
+    )?;
+    refuses(
+        start(&cluster, &saga("S", &[of_kind(StepKind::Pivot, act()), pay(8)])).await,
+        &["step 2 (pay-8)"],
+    )?;
+    cluster.ends_with(7).await
+}
+
+#[tokio::test]
+async fn g8_after_the_last_retry_the_steps_are_undone_last_first_in_one_trace() -> Result<()> {
+    let (collector, mut plan) = (Collector::start().await?, Plan::new()?);
+    plan.coordinator = plan
+        .coordinator
+        .watched()?
+        .argument("--otlp-endpoint")
+        .argument(collector.url());
+    let cluster = plan.start().await?;
+    let mut service = Played::join(&cluster, "one").await?;
+    refuses(Played::join(&cluster, "two").await, &["another database"])?;
+    let mut request = saga("S", &[pay(1), pay(2), SagaStep { attempts: 3, ..act() }]);
+    request.trace = Some(caller(
+        "4bf92f3577b34da6a3ce929d0e0e4736",
+        "00f067aa0ba902b7",
+        true,
+    ));
+    start(&cluster, &request).await?;
+    for _ in 0..3 {
+        service.answers("S/3/do", NotDone).await?;
+    }
+    reaches(&cluster, "S", "Compensated: Done Done Done Done Failed").await?;
+    let counted = [
+        ("covenant_saga_retries_total", 2.0),
+        ("covenant_sagas_ended_total{outcome=\"COMPENSATED\"}", 1.0),
+    ];
+    cluster.coordinator.samples().await?.are(&counted)?;
+    let root = eventually(async || {
+        collector
+            .seen()
+            .into_iter()
+            .find(|span| span.name == "saga")
+            .context("no span")
+    })
+    .await?;
+    assert_eq!(root.parent, "00f067aa0ba902b7");
+    let below = collector.seen().into_iter().filter(|span| span.parent == root.id);
+    let ids: Vec<_> = below
+        .map(|span| {
+            [
+                span.attribute("covenant.transaction_id"),
+                span.attribute("covenant.key"),
+            ]
+            .concat()
+        })
+        .collect();
+    assert_eq!(
+        ids.join(" "),
+        "S/1/do S/2/do S/3/do S/3/do S/3/do S/2/undo S/1/undo"
+    );
+    cluster.ends_with(0).await
+}
+
+#[tokio::test]
+async fn g7_a_silent_pivot_goes_neither_way_until_its_outcome_is_known() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let mut service = Played::join(&cluster, "one").await?;
+    let pivot = SagaStep {
+        attempts: 1,
+        timeout_ms: 300,
+        owner: "finance".into(),
+        ..of_kind(StepKind::Pivot, act())
+    };
+    // The last step's credit comes from the pivot's result.
+    let mut last = of_kind(StepKind::MustSucceed, pay(10));
+    let branch = &mut last.forward.as_mut().unwrap().branches[1];
+    branch.append_result = "act".into();
+    let credit = std::mem::take(&mut branch.operation);
+    start(&cluster, &saga("S", &[pay(1), pivot, last])).await?;
+    ensure!(!service.next().await?.cancel && service.next().await?.cancel);
+    let stuck = reaches(&cluster, "S", "Stuck: Done Stuck").await?;
+    assert_eq!(stuck.problem(), SagaProblem::OutcomeUnknown);
+    contains(&stuck.detail, &["did not answer in time", "finance must act"])?;
+    refuses(
+        cluster.client().sagas().cancel("S", "", PATIENCE).await,
+        &["PAST_PIVOT"],
+    )?;
+    cluster.json(1, "status").await?.has("needs.0.code=SAGA_STUCK")?;
+    complete(&cluster, "S/2/do", &credit).await?;
+    reaches(&cluster, "S", "Completed: Done Done Done").await?;
+    cluster.ends_with(11).await
+}
+
+#[tokio::test]
+async fn g9_a_success_that_comes_after_the_end_is_undone() -> Result<()> {
+    let mut cluster = Plan::new()?.set("log.checkpoint_records", 1).start().await?;
+    let mut service = Played::join(&cluster, "one").await?;
+    start(
+        &cluster,
+        &saga(
+            "S",
+            &[
+                pay(1),
+                SagaStep {
+                    deadline_ms: 1_000,
+                    ..act()
+                },
+            ],
+        ),
+    )
+    .await?;
+    service.answers("S/2/do", Accepted).await?;
+    ensure!(service.answers("S/2/do", Accepted).await?.cancel);
+    let etag = reaches(&cluster, "S", "Stuck: Done Done Stuck").await?.etag;
+    let skip = ResolveSagaRequest {
+        saga_id: "S".into(),
+        order: SagaOrder::Skip.into(),
+        actor: "a".into(),
+        reason: "r".into(),
+        etag,
+        ..Default::default()
+    };
+    cluster.client().sagas().resolve(&skip, PATIENCE).await?;
+    ensure!(
+        reaches(&cluster, "S", "Compensated: Done Done Skipped")
+            .await?
+            .by_hand
+    );
+    cluster.coordinator.kill_and_restart().await?;
+    let mut service = Played::join(&cluster, "one").await?;
+    for _ in 0..2 {
+        complete(&cluster, "S/2/do", b"auth-1").await?;
+    }
+    assert_eq!(service.answers("S/2/undo", Done).await?.inputs["act"], "auth-1");
+    let ended = reaches(&cluster, "S", "Compensated: Done Done Done Done").await?;
+    assert_eq!(
+        cluster
+            .client()
+            .sagas()
+            .list(&Default::default(), PATIENCE)
+            .await?
+            .sagas,
+        [ended]
+    );
+    assert_eq!(cluster.bob().await?, 0);
+    cluster.check(&[]).await.map(drop)
+}
+
+#[tokio::test]
+async fn g13_a_service_with_another_database_is_not_asked_what_the_former_one_did() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let mut service = Played::join(&cluster, "one").await?;
+    start(&cluster, &saga("S", &[pay(1), act()])).await?;
+    service.next().await?;
+    cluster.coordinator.kill_and_restart().await?;
+    let _other = Played::join(&cluster, "two").await?;
+    cluster.client().sagas().cancel("S", "", PATIENCE).await?;
+    assert_eq!(
+        reaches(&cluster, "S", "Stuck: Done Stuck").await?.problem(),
+        SagaProblem::BarrierLost
+    );
+    Ok(())
+}
