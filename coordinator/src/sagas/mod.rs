@@ -19,6 +19,8 @@ use ended::Ended;
 
 pub(crate) const SAGA_KIND: u8 = Kind::Saga as u8;
 
+/// More than the journal adds to a record, apart from the id.
+const ENVELOPE_BYTES: usize = 32;
 /// The most callers who wait for the end of one saga; one more is answered at once.
 const MAX_WAITERS: usize = 64;
 /// The most changes that a watcher may fall behind.
@@ -151,9 +153,6 @@ impl Sagas {
         for (record, _) in self.replay.take().into_iter().flat_map(Replay::into_open) {
             push(records, &record, false);
         }
-        for record in self.machine.durable_from("") {
-            push(records, record, false);
-        }
         if let retained_since_unix_ms @ 1.. = self.ended.retained_since() {
             push(
                 records,
@@ -166,6 +165,11 @@ impl Sagas {
         }
         for (name, barrier) in self.barriers.clone() {
             push_barrier(records, name, barrier);
+        }
+        let size = |record: &SagaRecord| ENVELOPE_BYTES + record.saga_id.len() + record.encoded_len();
+        records.reserve(self.machine.durable_from("").map(size).sum());
+        for record in self.machine.durable_from("") {
+            push(records, record, false);
         }
         self.ended.checkpoint()
     }

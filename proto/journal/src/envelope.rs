@@ -94,6 +94,11 @@ impl Records {
         Self::default()
     }
 
+    /// Makes room for so many more bytes. Growing step by step would hold a large run in memory several times.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve_exact(bytes);
+    }
+
     /// Adds a record with this payload.
     ///
     /// # Panics

@@ -3,7 +3,7 @@
 mod actions;
 mod command;
 mod keeping;
-mod played;
-mod steps;
 mod orders;
+mod played;
 mod reservations;
+mod steps;

@@ -173,3 +173,38 @@ async fn a_coordinator_of_format_2_has_its_events_positions_and_dead_letters() -
     let relay = covenant("relay --from sqlite:shop.db --to - --no-coordinator").dir(&fixture);
     contains(&relay.spawn()?.first_line(PATIENCE).await?, &["sale-7/1"])
 }
+
+/// Sagas S1 to S6 each reserved 10 of `a/x` for a year. `open` pays 5 and is stuck at a ledger `b` that never joined.
+#[tokio::test]
+async fn stores_of_format_3_have_their_sagas_and_reservations() -> Result<()> {
+    let fixture = unpack("format-3")?;
+    let (coordinator, then) = coordinator_after(&fixture, 1)?;
+    let coordinator = coordinator.start().await?;
+    let sagas = coordinator.json(0, "saga list").await?;
+    assert_eq!(
+        sagas.column("sagas", "saga_id")?.join(" "),
+        "open S6 S5 S4 S3 S2 S1"
+    );
+    coordinator
+        .exits(8, "saga get open")
+        .await?
+        .prints(&["never joined"])?;
+    let ledger_clock = scratch()?;
+    let clock = Clock::new(
+        &clock::build(ledger_clock.path())?,
+        &ledger_clock.path().join("clock"),
+    )?;
+    clock.step(then - jiff::Timestamp::now().as_millisecond())?;
+    let ledger = clock
+        .governs(Launch::ledger(
+            "a",
+            &fixture.path().join("a"),
+            &coordinator.url(),
+        )?)
+        .start()
+        .await?;
+    let accounts = covenant(format!("accounts --ledger {}", ledger.url()))
+        .json(0)
+        .await?;
+    accounts.has("accounts.0.posted=995 accounts.0.reserved=60 accounts.0.version=1")
+}
