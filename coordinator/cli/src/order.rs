@@ -103,12 +103,6 @@ pub(crate) async fn answered<T>(
 ) -> Result<T, Failure> {
     // Not before: a question at the terminal ends by the signal.
     let answer = match unless_stopped(Stop::on_signal()?, answer).await {
-        // The error's own text is for calls that only read: it says that nothing was changed.
-        Some(Err(Error::Unanswered { endpoint, source })) => {
-            let why = source.message();
-            let why = format!("{endpoint} gave no answer: {why}; it may have been done, or be done yet");
-            Err(Failure::new(Exit::Unknown, "UNANSWERED", why))
-        }
         Some(answer) => answer.map_err(Failure::from),
         None => {
             let why =

@@ -63,10 +63,10 @@ pub enum Error {
     /// The server refused the call and ran nothing of it.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// A call that changes nothing (a list, a watch) got no answer. `execute`, `get` and `abort` never return it: for
+    /// No answer came; an order or a start may have been carried out. `execute`, `get` and `abort` never return it: for
     /// them this is `Outcome::Unknown`.
     #[error(
-        "{endpoint} gave no answer: {}; nothing was changed, ask again",
+        "{endpoint} gave no answer: {}; ask again. If the call changes something, that may have been done",
         describe(source)
     )]
     Unanswered {

@@ -30,6 +30,7 @@ pub async fn serve(name: &str, coordinator: &str, url: &str, handler: impl Handl
     let service = Service {
         connector: Connector::new(url)?,
         idle: Mutex::default(),
+        joined_as: Mutex::default(),
         handler,
     };
     session::serve(name, coordinator, service).await
@@ -88,6 +89,8 @@ struct Service<H> {
     connector: Connector,
     /// A connection comes back only after its transaction has ended. Dropping it earlier rolls that back.
     idle: Mutex<Vec<Connection>>,
+    /// The name and the barrier that the coordinator was told.
+    joined_as: Mutex<Option<(String, String)>>,
     handler: H,
 }
 
@@ -100,6 +103,16 @@ impl<H> Service<H> {
         }
         let db = self.connector.connect().await?;
         self.watched(db.batch(statement("postgres_settings"))).await??;
+        // The address may lead to another database by now, which does not know what this session has done.
+        let joined_as = self.joined_as.lock().await.clone();
+        if let Some((name, barrier)) = joined_as {
+            let new_id = uuid::Uuid::new_v4().to_string();
+            if self.watched(identify(&db, &name, &new_id)).await??.1 != barrier {
+                return Err(Error::Invalid(format!(
+                    "the address of {name} leads to another database than before; bring that back, or restart the service"
+                )));
+            }
+        }
         Ok(db)
     }
 
@@ -132,7 +145,9 @@ async fn identify(db: &Client, name: &str, id: &str) -> Result<(String, String),
 impl<H: Handler> Store for Service<H> {
     async fn identify(&self, name: String, id: String) -> Result<(String, String), Error> {
         let db = self.connection().await?;
-        self.watched(identify(&db, &name, &id)).await?
+        let stored = self.watched(identify(&db, &name, &id)).await??;
+        *self.joined_as.lock().await = Some(stored.clone());
+        Ok(stored)
     }
 
     async fn deliver(&self, action: Action) -> ActionAnswer {

@@ -98,8 +98,10 @@ impl Saga {
             }
             Answer::NotDone(why, blamed) => self.not_done(at, &why, blamed),
             Answer::Interrupted => {
+                // A try that began after the deadline counts, or a drain would keep the saga from ever getting stuck.
+                let is_free = self.run(at).at_unix_ms < self.deadline(at);
                 let run = self.edit(at);
-                (run.tries, run.uncertain) = (run.tries.saturating_sub(1), is_action);
+                (run.tries, run.uncertain) = (run.tries.saturating_sub(is_free.into()), is_action);
                 self.wait(at, REJOIN_MS);
             }
             Answer::Unknown(why) => {

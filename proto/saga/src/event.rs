@@ -147,7 +147,7 @@ pub enum Answer {
     Aborted(String, Option<Name>),
     /// This try surely did nothing, because of this participant. The same id may work.
     NotDone(String, Option<Name>),
-    /// A restart cut the try short. A transaction then surely did nothing; an action may have run.
+    /// A restart, a drain or a full disk stopped the try. A transaction then surely did nothing; an action may have run.
     Interrupted,
     /// It may have taken effect.
     Unknown(String),

@@ -126,6 +126,7 @@ async fn a_reservation_keeps_funds_from_others_until_it_is_posted_or_released_on
         "1 YES reserve:70:r:9; shows 100 0 70 30 0; 2 CONFLICT release:0:r; abort 1; shows 100 0 0 100 0
          3 DONE reserve:70:r:9; 4 INSUFFICIENT_FUNDS debit:31; 4 INSUFFICIENT_FUNDS reserve:16:s:9 debit:15
          4 RESERVATION_EXISTS reserve:1:r:9; 4 RESERVATION_EXCEEDED post:71:r; 4 DONE reserve:30:s:9
+         5 SAME_ACCOUNT post:60:r credit:30
          5 YES post:60:r; shows 100 60 40 0 0; 6 CONFLICT post:1:r; commit 5; shows 40 0 30 10 1
          6 RESERVATION_NOT_FOUND post:1:r; 6 YES release:0:s; shows 40 0 30 10 1; commit 6; shows 40 0 0 40 1
          1004 DUPLICATE_TRANSACTION reserve:30:s:9; 1006 DUPLICATE_TRANSACTION release:0:s",

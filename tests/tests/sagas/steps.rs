@@ -198,3 +198,38 @@ async fn g13_a_service_with_another_database_is_not_asked_what_the_former_one_di
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn g6_a_drain_costs_no_attempt_and_leaves_the_deadline() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    cluster
+        .exits(0, "participant drain ledger-b --reason test --actor test --yes")
+        .await?;
+    start(
+        &cluster,
+        &saga(
+            "patient",
+            &[SagaStep {
+                attempts: 1,
+                ..pay(1)
+            }],
+        ),
+    )
+    .await?;
+    start(
+        &cluster,
+        &saga(
+            "urgent",
+            &[SagaStep {
+                deadline_ms: 1,
+                ..of_kind(StepKind::MustSucceed, pay(2))
+            }],
+        ),
+    )
+    .await?;
+    reaches(&cluster, "urgent", "Stuck: Stuck").await?;
+    cluster
+        .exits(0, "participant undrain ledger-b --reason test --actor test --yes")
+        .await?;
+    reaches(&cluster, "patient", "Completed: Done").await.map(drop)
+}
