@@ -1,5 +1,6 @@
 //! Applies a caller's cancellation and operators' orders to a saga, and says what each order would do (G10).
 
+use covenant_proto::log::v1::SagaRun;
 use covenant_proto::v1::{
     SagaNoteKind as Note, SagaOption, SagaOrder, SagaProblem, SagaState, StepKind, StepState,
 };
@@ -139,16 +140,73 @@ impl Saga {
 
     fn order_halted(&mut self, order: &Order) -> Result<String, Refusal> {
         let did = match (self.progress.halted(), order.what) {
-            (SagaProblem::HistoryLost, SagaOrder::Retry) => "it goes on from the history that it shows",
-            (SagaProblem::HistoryLost, _) => {
-                return other("a part of its history is lost; order a retry or turn it back");
+            (SagaProblem::HistoryLost, SagaOrder::Retry) => {
+                "it goes on from the history that it shows, and may repeat any step that is missing there"
             }
+            (SagaProblem::HistoryLost, what) => self.close(what == SagaOrder::Skip)?,
             (_, SagaOrder::Done) => "it counts as put right by hand",
             _ => return other("nothing can be sent for this; put it right by hand, then mark it as done"),
         };
         self.note(None, Note::Order, &format!("{did}: {}", order.note));
         self.resume();
         Ok(did.into())
+    }
+
+    /// Ends a saga that a person has finished or undone. Sending anything could repeat what the lost log did.
+    fn close(&mut self, is_undone: bool) -> Result<&'static str, Refusal> {
+        if self.runs().any(|at| self.run(at).state() == StepState::Running) {
+            return other("a step is still under way; wait for its answer");
+        }
+        if is_undone && !self.has_turned_back() {
+            let is_past = |at| {
+                !self.may_fail(at)
+                    || (self.step(at).kind() == StepKind::Pivot && self.run(at).state() == StepState::Done)
+            };
+            if self.runs().any(is_past) {
+                self.may_turn_back()?;
+            }
+            self.turn_back("an operator undid it by hand");
+        }
+        let is_undone = self.has_turned_back();
+        for step in 1..=self.steps().len() as u32 {
+            let at = self.close_run(
+                step,
+                false,
+                if is_undone {
+                    StepState::Skipped
+                } else {
+                    StepState::Done
+                },
+            );
+            if is_undone && self.run(at).state() == StepState::Done && self.step(at).undo.is_some() {
+                self.close_run(step, true, StepState::Done);
+            }
+        }
+        Ok(if is_undone {
+            "nothing is sent: all its steps count as undone by hand"
+        } else {
+            "nothing is sent: all its steps count as done by hand"
+        })
+    }
+
+    fn close_run(&mut self, step: u32, undo: bool, state: StepState) -> usize {
+        let at = self.find(step, undo).unwrap_or_else(|| {
+            self.progress.runs.push(SagaRun {
+                step,
+                undo,
+                ..SagaRun::default()
+            });
+            self.progress.runs.len() - 1
+        });
+        if !matches!(
+            self.run(at).state(),
+            StepState::Done | StepState::Failed | StepState::Skipped
+        ) {
+            self.set(at, state);
+            self.edit(at).abandoned = false;
+            self.mark_by_hand(at);
+        }
+        at
     }
 
     fn resume(&mut self) {

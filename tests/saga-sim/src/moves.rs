@@ -113,6 +113,10 @@ impl World<'_> {
             return Vec::new();
         };
         let whole = |what| Move::Order(id.clone(), None, what);
+        if shown.halted() == SagaProblem::HistoryLost {
+            // Done would claim work by hand that this operator has not done.
+            return [Retry, TurnBack].map(whole).into();
+        }
         if shown.halted() != SagaProblem::Unspecified {
             return [Retry, Done, TurnBack].map(whole).into();
         }

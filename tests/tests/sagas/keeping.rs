@@ -155,7 +155,7 @@ async fn g12_an_expired_saga_is_not_run_again_and_open_ones_are_bounded() -> Res
 #[tokio::test]
 async fn g11_a_damaged_saga_is_stuck_and_the_others_go_on() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    for id in ["first", "last", "whole"] {
+    for id in ["first", "last", "back", "whole"] {
         waiting(&cluster, id).await?;
         cluster.coordinator.kill_and_restart().await?;
     }
@@ -168,6 +168,7 @@ async fn g11_a_damaged_saga_is_stuck_and_the_others_go_on() -> Result<()> {
     let lost = [
         ids().position(|id| id == Some("first")),
         ids().rposition(|id| id == Some("last")),
+        ids().rposition(|id| id == Some("back")),
     ];
     let mut records = Records::new();
     for (at, (record, transaction_id)) in all.iter().zip(ids()).enumerate() {
@@ -200,6 +201,36 @@ async fn g11_a_damaged_saga_is_stuck_and_the_others_go_on() -> Result<()> {
     );
     complete(&cluster, "whole/2/do", b"").await?;
     reaches(&cluster, "whole", "Completed: Done Done Done").await?;
-    assert_eq!(cluster.bob().await?, 1_300);
+    for (id, order, end) in [
+        ("first", "done --evidence e", "Completed:"),
+        ("last", "done --evidence e", "Completed: Done Done Done"),
+        ("back", "skip", "Compensated: Done Done Skipped Skipped"),
+    ] {
+        cluster
+            .exits(
+                0,
+                &format!("saga resolve {order} {id} --reason r --actor a --yes"),
+            )
+            .await?;
+        ensure!(reaches(&cluster, id, end).await?.by_hand);
+    }
+    assert_eq!(cluster.bob().await?, 1_400);
     Ok(())
+}
+
+#[tokio::test]
+async fn a_coordinator_is_retired_only_after_its_sagas_have_ended() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let retire = format!(
+        "retire --yes --data-dir {}",
+        cluster.coordinator.data_dir().display()
+    );
+    waiting(&cluster, "S").await?;
+    cluster.coordinator.stop_cleanly().await?;
+    covenant(&retire).exits(6).await?.says(&["unfinished work (1)"])?;
+    cluster.coordinator.restart().await?;
+    complete(&cluster, "S/2/do", b"").await?;
+    reaches(&cluster, "S", "Completed: Done Done Done").await?;
+    cluster.coordinator.stop_cleanly().await?;
+    covenant(&retire).exits(0).await.map(drop)
 }

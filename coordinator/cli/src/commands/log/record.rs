@@ -135,10 +135,11 @@ impl RecordView {
         self.xid.clone()
     }
 
-    /// What it begins that must end: a decision, a branch, a heuristic.
+    /// What it begins that must end: a decision, a branch, a heuristic, a saga.
     pub(super) fn begins(&self) -> Option<(String, String)> {
         match self.kind() {
             "COMMIT" | "PREPARED" => Some((self.about()?, String::new())),
+            "SAGA" => Some((self.transaction_id.clone()?, "saga".into())),
             "HEURISTIC" => Some((self.about()?, self.detail.clone())),
             _ => None,
         }
@@ -150,6 +151,7 @@ impl RecordView {
             "END" | "COMMITTED" | "ABORTED" | "HEURISTIC_COMMIT" | "HEURISTIC_ABORT" => {
                 Some((self.about()?, String::new()))
             }
+            "SAGA" if matches!(&*self.detail, "COMPLETED" | "COMPENSATED") => self.begins(),
             "FORGET_DONE" => Some((self.about()?, self.detail.clone())),
             _ => None,
         }
