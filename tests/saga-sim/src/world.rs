@@ -256,7 +256,9 @@ impl<'a> World<'a> {
     pub(crate) fn tick(&mut self) -> Checked {
         let now = self.state.now.max(self.machine.next_deadline().unwrap_or(0));
         self.state.now = now;
-        let waiting = self.runs(StepState::Waiting);
+        // A deadline can give up an accepted or stuck run, whose cancellation is a retry in the same tick.
+        let states = [StepState::Waiting, StepState::Accepted, StepState::Stuck];
+        let waiting = states.map(|state| self.runs(state)).concat();
         self.step(Event::Tick)?;
         let waited = |key: &Key| {
             waiting
