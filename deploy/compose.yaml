@@ -1,10 +1,4 @@
-# A coordinator and two ledgers. From the root of the repository:
-#   docker compose -f deploy/compose.yaml up --build --detach
-#   docker compose -f deploy/compose.yaml exec coordinator \
-#     covenant transfer --from ledger-a/alice --to ledger-b/bob --amount 100000
-#
-# There is no encryption and no authentication: the three talk on a network of their own, and the published
-# ports are open to this host only.
+# A coordinator and two ledgers with mutual TLS. First put their credentials in ./tls: see "Containers" in README.md.
 name: covenant
 
 x-covenant: &covenant
@@ -23,24 +17,35 @@ x-covenant: &covenant
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   networks: [covenant]
+  healthcheck:
+    # /readyz needs no credentials. The image has bash and no curl.
+    test:
+      - CMD
+      - bash
+      - -c
+      - exec 3<>/dev/tcp/127.0.0.1/$$PROBE_PORT && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && grep -q '^HTTP/... 200' <&3
+    interval: 5s
+    timeout: 3s
+    retries: 3
+    # A start replays the log; failures do not count until this has passed.
+    start_period: 60s
 
-x-healthcheck: &healthcheck
-  interval: 5s
-  timeout: 3s
-  retries: 3
-  # A start replays the log; failures do not count until this has passed.
-  start_period: 60s
+# The whole directory: a mount of one file would not show its renewal.
+x-credentials: &credentials
+  type: bind
+  target: /tls
+  read_only: true
+  bind: { create_host_path: false }
 
 services:
   coordinator:
     <<: *covenant
     command: ["serve", "--name", "c1", "--data-dir", "/data/c1", "--listen", "0.0.0.0:7400", "--default-metrics-listen", "0.0.0.0:7401"]
-    volumes: ["coordinator:/data"]
+    environment: { COVENANT_TLS_DIR: /tls, PROBE_PORT: "7401" }
+    volumes:
+      - { type: volume, source: coordinator, target: /data }
+      - { <<: *credentials, source: ./tls/coordinator-c1 }
     ports: ["127.0.0.1:7400:7400", "127.0.0.1:7401:7401"]
-    healthcheck:
-      <<: *healthcheck
-      # Answers only when the log is replayed.
-      test: ["CMD", "covenant", "participant", "list", "--endpoint", "http://127.0.0.1:7400"]
 
   ledger-a:
     <<: *covenant
@@ -48,15 +53,15 @@ services:
       - ledger
       - --name=ledger-a
       - --data-dir=/data/ledger-a
-      - --coordinator=http://coordinator:7400
+      - --coordinator=https://coordinator:7400
       - --listen=0.0.0.0:7410
       - --metrics-listen=0.0.0.0:7421
       - --open=alice=500000:THB
-    volumes: ["ledger-a:/data"]
+    environment: { COVENANT_TLS_DIR: /tls, PROBE_PORT: "7421" }
+    volumes:
+      - { type: volume, source: ledger-a, target: /data }
+      - { <<: *credentials, source: ./tls/participant-ledger-a }
     ports: ["127.0.0.1:7410:7410", "127.0.0.1:7421:7421"]
-    healthcheck:
-      <<: *healthcheck
-      test: ["CMD", "covenant", "accounts", "--ledger", "http://127.0.0.1:7410"]
 
   ledger-b:
     <<: *covenant
@@ -64,15 +69,15 @@ services:
       - ledger
       - --name=ledger-b
       - --data-dir=/data/ledger-b
-      - --coordinator=http://coordinator:7400
+      - --coordinator=https://coordinator:7400
       - --listen=0.0.0.0:7410
       - --metrics-listen=0.0.0.0:7421
       - --open=bob=0:THB
-    volumes: ["ledger-b:/data"]
+    environment: { COVENANT_TLS_DIR: /tls, PROBE_PORT: "7421" }
+    volumes:
+      - { type: volume, source: ledger-b, target: /data }
+      - { <<: *credentials, source: ./tls/participant-ledger-b }
     ports: ["127.0.0.1:7411:7410", "127.0.0.1:7422:7421"]
-    healthcheck:
-      <<: *healthcheck
-      test: ["CMD", "covenant", "accounts", "--ledger", "http://127.0.0.1:7410"]
 
 networks:
   covenant: {}

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use covenant_rules::{Limits, Name};
 use serde::{Deserialize, Serialize};
 
-/// The value that turns `metrics_listen` or `otlp_endpoint` off.
+/// The value that turns an address or a file off.
 pub const OFF: &str = "off";
 
 /// Everything that can be configured. All times are milliseconds.
@@ -23,6 +23,18 @@ pub struct Config {
     pub metrics_listen: String,
     /// The collector of traces, over OTLP/gRPC without TLS, as http://HOST:PORT, or [`OFF`].
     pub otlp_endpoint: String,
+    /// A directory with ca.crt, tls.crt, tls.key and access, or [`OFF`]. Each of the next four overrides one file of it.
+    pub tls_dir: String,
+    /// The trusted authorities, or [`OFF`].
+    pub tls_ca: String,
+    /// The server's certificate, or [`OFF`].
+    pub tls_cert: String,
+    /// The file of its key, or [`OFF`].
+    pub tls_key: String,
+    /// Hashes of tokens and revoked certificates, or [`OFF`].
+    pub access_file: String,
+    /// Serve clear text to anybody: off loopback without TLS, or beside TLS.
+    pub insecure: bool,
     /// Bounds of transactions.
     pub transactions: Transactions,
     /// How long outcomes stay.
@@ -154,6 +166,12 @@ impl Default for Config {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)),
             metrics_listen: String::from(OFF),
             otlp_endpoint: String::from(OFF),
+            tls_dir: String::from(OFF),
+            tls_ca: String::from(OFF),
+            tls_cert: String::from(OFF),
+            tls_key: String::from(OFF),
+            access_file: String::from(OFF),
+            insecure: false,
             transactions: Transactions::default(),
             retention: Retention::default(),
             events: Events::default(),
@@ -288,6 +306,23 @@ impl Config {
     pub(crate) fn store(&self) -> String {
         let absolute = std::path::absolute(&self.data_dir);
         absolute.as_ref().unwrap_or(&self.data_dir).display().to_string()
+    }
+
+    /// Where its credentials are.
+    #[must_use]
+    pub fn tls_files(&self) -> covenant_net::Files {
+        let path = |text: &String| (![OFF, ""].contains(&&**text)).then(|| PathBuf::from(text));
+        let mut files = covenant_net::Files::default();
+        (files.dir, files.ca) = (path(&self.tls_dir), path(&self.tls_ca));
+        (files.cert, files.key) = (path(&self.tls_cert), path(&self.tls_key));
+        files.access = path(&self.access_file);
+        files
+    }
+
+    pub(crate) fn gate(&self) -> Result<covenant_net::Gate, ConfigError> {
+        let credentials = covenant_net::Credentials::load(&self.tls_files());
+        let gate = credentials.and_then(|credentials| covenant_net::Gate::new(credentials, self.insecure));
+        gate.map_err(|why| invalid("tls_dir", &self.tls_dir, format!("usable ({why})")))
     }
 
     /// Where the metrics are, if anywhere.

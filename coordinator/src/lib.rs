@@ -11,7 +11,7 @@
 //! | `grpc::many`, `grpc::listing` | serve ExecuteMany, the stream that callers share; filter and list transactions |
 //! | `grpc::operator_views`, `grpc::orders`, `grpc::consequences` | answer operators' queries; check an order (`driver::orders` gives and audits it); describe what it would do |
 //! | `grpc::convert`, `grpc::page` | validate requests and build wire types; page sizes and tokens |
-//! | `grpc::connections`, `grpc::partial_messages`, `grpc::unread_pages` | limit the sockets and memory that peers can hold |
+//! | `grpc::partial_messages`, `grpc::unread_pages` | limit the memory that peers can hold |
 //! | `outbox`, `answers` | queue outgoing frames: for a participant; for a stream of callers |
 //! | `refusal` | builds the gRPC status of every refusal |
 //! | `archive` | keeps finished outcomes, found by the caller's id or, through `attempts`, by xid |
@@ -60,4 +60,4 @@ pub use config::Config;
 pub use driver::Unfinished;
 pub use error::Error;
 pub use restore::renew_lineage;
-pub use server::{Listeners, Ready, serve, serve_reporting, serve_retaining};
+pub use server::{Listeners, Ready, Setup, serve, serve_reporting, serve_retaining, serve_with};

@@ -14,7 +14,7 @@ use crate::refusal::disk_full_text;
 const MAX_NEEDS: usize = 100;
 
 /// The stable codes; each has an entry in the runbook.
-const CODES: [&str; 19] = [
+const CODES: [&str; 21] = [
     "SUSPECT",
     "SUSPECT_CLEARED",
     "DISK_FULL",
@@ -34,6 +34,8 @@ const CODES: [&str; 19] = [
     "EVENTS_EXPIRED",
     "DEAD_LETTERS",
     "SAGA_STUCK",
+    "CERTIFICATE_EXPIRING",
+    "TLS_FILES",
 ];
 
 pub(crate) struct Need {
@@ -66,7 +68,27 @@ impl Needs {
         }
         needs.of_consumers(driver, now);
         needs.of_sagas(driver);
+        needs.of_gate(&driver.gate.overview());
         needs
+    }
+
+    fn of_gate(&mut self, gate: &covenant_net::Overview) {
+        if let Some(problem) = &gate.problem {
+            self.add(
+                "TLS_FILES",
+                &format!("a changed file is not in force: {problem}"),
+                None,
+                None,
+            );
+        }
+        for (holder, one) in gate.certificates.iter().filter(|(_, one)| one.expires_soon()) {
+            self.add(
+                "CERTIFICATE_EXPIRING",
+                &format!("{} ({holder}); renew it", one.expiry()),
+                None,
+                None,
+            );
+        }
     }
 
     fn add(&mut self, code: &'static str, detail: &str, name: Option<&Name>, id: Option<&TransactionId>) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use covenant_fault::CrashPlan;
 use covenant_journal::Room;
+use covenant_net::Gate;
 use covenant_rules::coordinator::Order;
 use covenant_rules::{Control, Operator};
 use covenant_trace::Exporter;
@@ -112,20 +113,54 @@ pub async fn serve_reporting(
     shutdown: impl Future<Output = ()> + Send,
     retention: watch::Receiver<Retention>,
 ) -> Result<Vec<Unfinished>, Error> {
+    let setup = Setup {
+        crash,
+        retention: Some(retention),
+        gate: None,
+    };
+    serve_with(config, listeners, setup, ready, shutdown).await
+}
+
+/// What a program gives its coordinator beside the configuration.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Setup {
+    /// Where to crash on purpose.
+    pub crash: CrashPlan,
+    /// Changes of the retention.
+    pub retention: Option<watch::Receiver<Retention>>,
+    /// A gate that the program can reconfigure; by default the one that the configuration describes.
+    pub gate: Option<Gate>,
+}
+
+/// As [`serve_reporting`], with every choice.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with(
+    config: Config,
+    listeners: impl Into<Listeners>,
+    setup: Setup,
+    ready: impl FnOnce(Ready) + Send,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<Vec<Unfinished>, Error> {
     config.validate()?;
+    let gate = setup.gate.map_or_else(|| config.gate(), Ok)?;
     let started = Instant::now();
     let Listeners { grpc, metrics } = listeners.into();
     let listen = grpc.local_addr().unwrap_or(config.listen);
     let metrics_listen = metrics.as_ref().and_then(|metrics| metrics.local_addr().ok());
-    let crash = Crash::new(crash)?;
+    let crash = Crash::new(setup.crash)?;
     let (handle, inputs) = driver::channel();
     let mut phase = handle.phase.clone();
     // Both listeners answer at once: during the replay they say "recovering". The set ends its task when it is dropped.
     let monitor = Monitor::new(handle.clone(), config.store());
-    let _monitor = JoinSet::from_iter(metrics.map(|listener| covenant_monitor::serve(listener, monitor)));
+    let pages = |listener| covenant_monitor::serve_behind(gate.clone(), listener, monitor);
+    let _monitor = JoinSet::from_iter(metrics.map(pages));
     let (stop, stopped) = oneshot::channel::<()>();
     let backups = covenant_backup::Source::default();
-    let transport = grpc::serve(config.clone(), grpc, handle.clone(), backups.service(), stopped);
+    let port = (gate.clone(), grpc);
+    let transport = grpc::serve(config.clone(), port, handle.clone(), backups.service(), stopped);
     let mut transport = tokio::spawn(transport);
 
     tokio::pin!(shutdown);
@@ -151,11 +186,13 @@ pub async fn serve_reporting(
     let exporter = config.collector()?.map(export).transpose()?;
     let spans = exporter.as_ref().map(Exporter::spans);
     let (drain, draining) = oneshot::channel();
-    let driver = Driver::new(&config, recovered, crash, inputs, spans);
+    let driver = Driver::new(&config, recovered, crash, inputs, spans, gate);
     let mut driver = tokio::spawn(driver.run(effects, draining));
 
     // It ends with the channel, whose other end the caller has.
-    tokio::spawn(retain(handle, config, retention));
+    if let Some(retention) = setup.retention {
+        tokio::spawn(retain(handle, config, retention));
+    }
     let life = async {
         // The loop says Serving when the new incarnation is durable; without it there is no loop any more.
         if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {

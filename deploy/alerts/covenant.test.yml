@@ -271,3 +271,32 @@ tests:
             exp_annotations: { summary: "c1 refuses transactions because a bound is reached" }
           - exp_labels: { severity: warning, instance: c2, code: PARTICIPANT_EXHAUSTED }
             exp_annotations: { summary: "c2 refuses transactions because a bound is reached" }
+
+  - name: certificates and clear text
+    interval: 1m
+    input_series:
+      # 14 days and 10 minutes.
+      - { series: 'covenant_certificate_expiry_timestamp_seconds{instance="c1", certificate="own"}', values: "1210200x70" }
+      - { series: 'covenant_certificate_expiry_timestamp_seconds{instance="c1", certificate="authority"}', values: "9000000x70" }
+      - { series: 'covenant_insecure{instance="c1"}', values: "1x70" }
+      - { series: 'covenant_insecure{instance="c2"}', values: "0x70" }
+      - { series: 'covenant_tls_files_unusable{instance="c1"}', values: "1 0 1x68" }
+    alert_rule_test:
+      - { alertname: CovenantCertificateExpiring, eval_time: 10m }
+      - alertname: CovenantCertificateExpiring
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1, certificate: own }
+            exp_annotations: { summary: "c1: a certificate (own) has less than 14 days left" }
+      - { alertname: CovenantInsecure, eval_time: 59m }
+      - alertname: CovenantInsecure
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1 }
+            exp_annotations: { summary: "c1 runs with --insecure: whoever reaches it may do everything" }
+      - { alertname: CovenantTlsFiles, eval_time: 3m }
+      - alertname: CovenantTlsFiles
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1 }
+            exp_annotations: { summary: "c1 cannot use its changed TLS files, and would not start again" }

@@ -164,3 +164,23 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "An operator's order has been in force for an hour: {{ $labels.code }}"
+
+      - alert: CovenantCertificateExpiring
+        expr: covenant_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a certificate ({{ $labels.certificate }}) has less than 14 days left"
+
+      - alert: CovenantInsecure
+        expr: covenant_insecure == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} runs with --insecure: whoever reaches it may do everything"
+
+      - alert: CovenantTlsFiles
+        expr: covenant_tls_files_unusable == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its changed TLS files, and would not start again"

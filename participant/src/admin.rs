@@ -2,12 +2,14 @@
 //!
 //! A program that serves gRPC adds it beside its own services; it is there when the coordinator is not:
 //! `Server::builder().add_service(ParticipantAdminServiceServer::new(AdminService::new(name, handle)))`.
+//! Off loopback, put a [`Gate`](crate::Gate) in front: without one, anybody may decide.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use covenant_codec::{MAX_OPERATOR_WHO_BYTES, MAX_OPERATOR_WHY_BYTES, ids, words};
+use covenant_net::Peer;
 use covenant_proto::v1::participant_admin_service_server::ParticipantAdminService;
 use covenant_proto::v1::{
     self, ForgetBranchRequest, ForgetBranchResponse, ListBranchesRequest, ListBranchesResponse, LocalBranch,
@@ -107,8 +109,8 @@ impl ParticipantAdminService for AdminService {
         &self,
         request: Request<ResolveBranchRequest>,
     ) -> Result<Response<ResolveBranchResponse>, Status> {
-        let request = request.into_inner();
-        let by = operator(&request.actor, &request.reason)?;
+        let (peer, request) = (Peer::of(&request), request.into_inner());
+        let by = operator(&peer, &request.actor, &request.reason)?;
         let decision = words::from_decision("decision", request.decision);
         let decision = decision.map_err(|why| invalid("decision", &why.to_string()))?;
         let xid = self
@@ -129,8 +131,8 @@ impl ParticipantAdminService for AdminService {
         &self,
         request: Request<ForgetBranchRequest>,
     ) -> Result<Response<ForgetBranchResponse>, Status> {
-        let request = request.into_inner();
-        let by = operator(&request.actor, &request.reason)?;
+        let (peer, request) = (Peer::of(&request), request.into_inner());
+        let by = operator(&peer, &request.actor, &request.reason)?;
         let xid = self
             .as_seen(request.xid, &request.etag, request.validate_only)
             .await?;
@@ -177,9 +179,10 @@ fn etag(found: &AgedBranch) -> String {
     format!("{:?}", found.branch.state)
 }
 
-fn operator(actor: &str, reason: &str) -> Result<Operator, Status> {
+fn operator(peer: &Peer, typed: &str, reason: &str) -> Result<Operator, Status> {
+    let actor = covenant_codec::actor(peer.operator(), typed).map_err(|why| invalid("actor", why))?;
     Ok(Operator {
-        who: text("actor", actor, MAX_OPERATOR_WHO_BYTES)?,
+        who: text("actor", &actor, MAX_OPERATOR_WHO_BYTES)?,
         why: text("reason", reason, MAX_OPERATOR_WHY_BYTES)?,
     })
 }

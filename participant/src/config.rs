@@ -28,7 +28,7 @@ pub const MAX_LISTED_IN_DOUBT: usize = 1_000;
 /// The most branches, tombstones included, that a page of them looks at.
 pub const MAX_SCANNED_BRANCHES: usize = 10_000;
 
-/// How long a TCP connection may take.
+/// How long a connection with its TLS handshake may take.
 pub const CONNECT_TIMEOUT_MS: u64 = 1_000;
 
 /// How long connecting and joining may take together, up to Welcome.
@@ -63,7 +63,7 @@ pub const DEFAULT_LEAVE_MS: u64 = 5_000;
 pub struct Config {
     /// The name under which it joins; the same for the life of its data.
     pub name: Name,
-    /// The coordinator, as `http://HOST:PORT`.
+    /// The coordinator, as `http://HOST:PORT` or `https://HOST:PORT`.
     pub coordinator: String,
     /// The bounds of its machine.
     pub limits: Limits,
@@ -93,14 +93,13 @@ impl Config {
             value: self.coordinator.clone(),
             source,
         };
-        if !self.coordinator.starts_with("http://") {
+        if !matches!(self.coordinator.split_once("://"), Some(("http" | "https", _))) {
             return Err(refused(None));
         }
         let endpoint =
             Endpoint::from_shared(self.coordinator.clone()).map_err(|source| refused(Some(source)))?;
         Ok(endpoint
             .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_INTERVAL_MS))
             .keep_alive_timeout(Duration::from_millis(KEEP_ALIVE_TIMEOUT_MS))
             .keep_alive_while_idle(true))

@@ -19,7 +19,7 @@ pub enum Error {
     #[error("somebody ended the branch by hand: it is {0:?}")]
     EndedByHand(Decision),
     /// The coordinator's address cannot be used.
-    #[error("the coordinator address {value:?} cannot be used; give http://HOST:PORT")]
+    #[error("the coordinator address {value:?} cannot be used; give http://HOST:PORT or https://HOST:PORT")]
     Address {
         /// What was given.
         value: String,
@@ -27,6 +27,9 @@ pub enum Error {
         #[source]
         source: Option<tonic::transport::Error>,
     },
+    /// The files for TLS cannot be used.
+    #[error(transparent)]
+    Credentials(#[from] covenant_net::FilesError),
     /// The resource breaks RC5: what it recovered and what it lists as in doubt differ.
     #[error(
         "RC5: start() returned {recovered} prepared branches, in_doubt() lists {listed}; both must be the same \

@@ -29,6 +29,7 @@ mod tally;
 
 pub use admin::AdminService;
 pub use config::Config;
+pub use covenant_net::{Credentials, Files, Gate};
 pub use covenant_rules as rules;
 pub use covenant_rules::participant::{
     Branch, Identity, OpenBranch, Recovered, RecoveredBranch, RecoveredState, Refusal,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use covenant_net::Dialer;
 use covenant_proto::v1::JoinResponse;
 use covenant_rules::participant::Identity;
 use covenant_rules::{Backoff, Hello, Incarnation, Lineage, Name, Xid};
@@ -53,6 +54,7 @@ enum State {
 /// The link of one participant.
 pub(crate) struct Link {
     endpoint: Endpoint,
+    dialer: Dialer,
     name: Name,
     identity: Identity,
     state: State,
@@ -65,10 +67,11 @@ pub(crate) struct Link {
 
 impl Link {
     /// A link that dials at once.
-    pub(crate) fn new(endpoint: Endpoint, name: Name, identity: Identity) -> Self {
+    pub(crate) fn new(endpoint: Endpoint, dialer: Dialer, name: Name, identity: Identity) -> Self {
         let state = State::Pausing(Box::pin(tokio::time::sleep(Duration::ZERO)));
         Self {
             endpoint,
+            dialer,
             name,
             identity,
             state,
@@ -112,7 +115,11 @@ impl Link {
     pub(crate) fn dial(&mut self, hello: Hello) {
         assert!(matches!(self.state, State::Pausing(_)), "a dial follows a pause");
         self.dials += 1;
-        self.state = State::Dialling(Box::pin(session::dial(self.endpoint.clone(), hello)));
+        self.state = State::Dialling(Box::pin(session::dial(
+            self.endpoint.clone(),
+            self.dialer.clone(),
+            hello,
+        )));
     }
 
     /// The session that is up.

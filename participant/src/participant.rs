@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use covenant_net::{Credentials, Dialer, Role};
 use covenant_rules::participant::{Recovered, RecoveredBranch, RecoveredState};
 use tokio::sync::{mpsc, watch};
 
@@ -21,12 +22,25 @@ impl Participant {
     ///
     /// # Errors
     /// [`Error::Address`] for a coordinator address that is none, [`Error::Resource`] if the resource does not start,
-    /// [`Error::Contract`] if it breaks RC5.
+    /// [`Error::Contract`] if it breaks RC5, [`Error::Credentials`] for TLS files that cannot be used.
     pub async fn start<R: Resource>(config: Config, resource: Arc<R>) -> Result<Handle, Error> {
+        Self::start_with(config, resource, None).await
+    }
+
+    /// The same, with other credentials for an `https://` address than [`Credentials::of_process`].
+    ///
+    /// # Errors
+    /// As [`Participant::start`].
+    pub async fn start_with<R: Resource>(
+        config: Config,
+        resource: Arc<R>,
+        credentials: Option<&Credentials>,
+    ) -> Result<Handle, Error> {
         let endpoint = config.endpoint()?;
+        let dialer = Dialer::new(endpoint.uri(), credentials)?.expecting(Role::Coordinator);
         let recovered = resource.start().await?;
         check_holds(&recovered, resource.in_doubt().await?)?;
-        let link = Link::new(endpoint, config.name.clone(), recovered.identity);
+        let link = Link::new(endpoint, dialer, config.name.clone(), recovered.identity);
         let machine =
             covenant_rules::Participant::recover(config.limits.clone(), config.name.clone(), recovered);
         let (commands, requests) = mpsc::channel(MAX_WAITING_COMMANDS);

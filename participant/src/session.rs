@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use covenant_codec::frame;
 use covenant_codec::{FRAME_OVERHEAD_BYTES, MAX_FRAME_BYTES, frame::Welcome};
-use covenant_fault::metered::{Meter, MeteredConnector, frame_bytes};
+use covenant_fault::metered::{Meter, frame_bytes};
+use covenant_net::Dialer;
 use covenant_proto::frames::fitting;
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
 use covenant_proto::v1::{self, JoinRequest, JoinResponse, participant_message::Content};
@@ -51,18 +52,17 @@ pub(crate) struct Session {
 }
 
 /// Connects, says Hello and waits for Welcome, all within [`DIAL_TIMEOUT_MS`].
-pub(crate) async fn dial(endpoint: Endpoint, hello: Hello) -> Result<Session, Error> {
+pub(crate) async fn dial(endpoint: Endpoint, dialer: Dialer, hello: Hello) -> Result<Session, Error> {
     let timeout = Duration::from_millis(DIAL_TIMEOUT_MS);
-    match tokio::time::timeout(timeout, join(endpoint, hello)).await {
+    match tokio::time::timeout(timeout, join(endpoint, dialer, hello)).await {
         Ok(joined) => joined,
         Err(_) => Err(Error::Welcome(DIAL_TIMEOUT_MS)),
     }
 }
 
-async fn join(endpoint: Endpoint, hello: Hello) -> Result<Session, Error> {
-    let connector = MeteredConnector::new();
+async fn join(endpoint: Endpoint, dialer: Dialer, hello: Hello) -> Result<Session, Error> {
     let channel = endpoint
-        .connect_with_connector(connector.clone())
+        .connect_with_connector(dialer.clone())
         .await
         .map_err(Error::Connect)?;
     let (outbound, frames) = mpsc::channel(OUTGOING_FRAMES);
@@ -76,14 +76,14 @@ async fn join(endpoint: Endpoint, hello: Hello) -> Result<Session, Error> {
     let mut client = ParticipantServiceClient::new(channel)
         .max_decoding_message_size(MAX_FRAME_BYTES)
         .max_encoding_message_size(MAX_FRAME_BYTES);
-    let joined = client.join(ReceiverStream::new(frames)).await;
+    let joined = client.join(dialer.request(ReceiverStream::new(frames))).await;
     let mut inbound = joined.map_err(Error::Status)?.into_inner();
     let first = inbound.message().await.map_err(Error::Status)?;
     let first = first.ok_or(Error::Ended)?;
     let welcome = first.welcome.as_ref().ok_or(Error::NoWelcome)?;
     let takes_events = welcome.takes_events;
     let welcome = frame::from_welcome(welcome).map_err(Error::Frame)?;
-    let meter = connector.meter();
+    let meter = dialer.meter();
     Ok(Session {
         welcome,
         takes_events,

@@ -17,6 +17,7 @@ use crate::expect::{Fields, IsOutcome};
 use crate::offline;
 use crate::server::{Launch, Server};
 use crate::snapshot::{LedgerReader, LedgerView, Snapshot, transactions};
+use crate::tls::Pki;
 use crate::transfer::Transfer;
 use crate::wait::{eventually, wait_until};
 
@@ -86,6 +87,22 @@ impl Plan {
         self.directory.path()
     }
 
+    /// With mutual TLS, for `coordinator c1` and the two participants. The test calls them as `operator admin`.
+    pub fn with_tls(mut self) -> Result<Self> {
+        let pki = self.pki();
+        pki.run("init")?;
+        let admin = pki.issue("operator admin")?;
+        self.coordinator = self.coordinator.tls(&pki.issue("coordinator c1")?, &admin);
+        self.ledger_a = self.ledger_a.tls(&pki.issue("participant ledger-a")?, &admin);
+        self.ledger_b = self.ledger_b.tls(&pki.issue("participant ledger-b")?, &admin);
+        Ok(self)
+    }
+
+    /// The authority that [`Plan::with_tls`] makes.
+    pub fn pki(&self) -> Pki {
+        Pki(self.directory().join("pki"))
+    }
+
     /// Changes how one process is started.
     #[must_use]
     pub fn with(mut self, who: Who, change: impl FnOnce(Launch) -> Launch) -> Self {
@@ -118,10 +135,10 @@ impl Plan {
         ledger_a.wait_ready().await?;
         ledger_b.wait_ready().await?;
         let cluster = Cluster {
-            client: Client::new(&self.coordinator.url())?,
+            client: Client::with_link(self.coordinator.link()?),
             readers: [
-                LedgerReader::new(LEDGER_A, &self.ledger_a.url())?,
-                LedgerReader::new(LEDGER_B, &self.ledger_b.url())?,
+                LedgerReader::of(LEDGER_A, &self.ledger_a)?,
+                LedgerReader::of(LEDGER_B, &self.ledger_b)?,
             ],
             coordinator,
             ledger_a,
@@ -183,6 +200,11 @@ impl Cluster {
     /// The directory in which everything of this cluster is.
     pub fn directory(&self) -> &std::path::Path {
         self.directory.path()
+    }
+
+    /// The authority that [`Plan::with_tls`] made.
+    pub fn pki(&self) -> Pki {
+        Pki(self.directory().join("pki"))
     }
 
     /// Waits until the coordinator has a session with both ledgers.

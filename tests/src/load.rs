@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use covenant_client::Client;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -22,14 +23,25 @@ pub struct Load {
 impl Load {
     /// Each caller waits up to `patience` for an answer, and then for `pause` before its next transfer.
     pub fn start(cluster: &Cluster, count: usize, patience: Duration, pause: Duration) -> Self {
+        Self::through(cluster.client(), "L", count, patience, pause)
+    }
+
+    /// The same through any client, with ids that begin with `prefix`.
+    pub fn through(
+        client: &Client,
+        prefix: &'static str,
+        count: usize,
+        patience: Duration,
+        pause: Duration,
+    ) -> Self {
         let (counter, committed) = watch::channel(0);
         let mut callers = JoinSet::new();
         for caller in 0..count {
-            let (client, counter) = (cluster.client().clone(), counter.clone());
+            let (client, counter) = (client.clone(), counter.clone());
             callers.spawn(async move {
                 let mut sent = Vec::new();
                 while !counter.is_closed() {
-                    let transfer = Transfer::new(format!("L{caller}-{}", sent.len()), 1);
+                    let transfer = Transfer::new(format!("{prefix}{caller}-{}", sent.len()), 1);
                     let answer = client.execute(&transfer.transaction(), patience).await;
                     let told = answer.as_ref().map_or(Told::Nothing, Told::from);
                     sent.push(transfer.caller(told));
@@ -49,6 +61,12 @@ impl Load {
             Ok(())
         })
         .await
+    }
+
+    /// Waits until so many more transfers have committed.
+    pub async fn advance(&self, transfers: usize) -> Result<()> {
+        let committed = *self.committed.borrow();
+        self.reach(committed + transfers).await
     }
 
     /// Lets the calls under way end, and returns all that were sent.

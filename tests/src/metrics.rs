@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::cluster::PATIENCE;
-use crate::{Server, wait_until};
+use crate::{Launch, Server, wait_until};
 
 /// How long a page may take.
 pub const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -63,7 +63,18 @@ impl Server {
 
     /// Its metrics now.
     pub async fn samples(&self) -> Result<Samples> {
-        let page = page(&self.launch().metrics()?, "/metrics").await?;
+        self.launch().samples().await
+    }
+}
+
+impl Launch {
+    /// The metrics of the server at its address.
+    pub async fn samples(&self) -> Result<Samples> {
+        let address = self.metrics()?;
+        let page = match &self.called_with {
+            Some(directory) => crate::tls::page(&format!("https://{address}/metrics"), directory, "").await?,
+            None => page(&address, "/metrics").await?,
+        };
         ensure!(page.status == 200, "{page:?}");
         Samples::read(&page.text)
     }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use covenant_client::Link;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
@@ -57,6 +58,8 @@ pub struct Launch {
     inside: Vec<OsString>,
     /// What takes the flags of `covenant ledger` in its place; empty: itself.
     program: Vec<OsString>,
+    /// With TLS, the credentials with which the test calls it.
+    pub(crate) called_with: Option<PathBuf>,
 }
 
 impl Launch {
@@ -91,6 +94,7 @@ impl Launch {
             under: Vec::new(),
             inside: Vec::new(),
             program: Vec::new(),
+            called_with: None,
         })
     }
 
@@ -116,6 +120,24 @@ impl Launch {
     pub fn program(mut self, words: Vec<OsString>) -> Self {
         self.program = words;
         self
+    }
+
+    /// Serves TLS with the credentials in `own`, and joins over TLS. The test calls it with those in `called_with`.
+    #[must_use]
+    pub fn tls(mut self, own: &Path, called_with: &Path) -> Self {
+        if let Role::Ledger { coordinator, .. } = &mut self.role {
+            *coordinator = coordinator.replace("http://", "https://");
+        }
+        self.called_with = Some(called_with.to_owned());
+        self.variable("COVENANT_TLS_DIR", own.display())
+    }
+
+    /// A link to it.
+    pub fn link(&self) -> Result<Link> {
+        match &self.called_with {
+            Some(directory) => crate::tls::link(&self.url(), directory),
+            None => Ok(Link::new(&self.url())?),
+        }
     }
 
     /// Opens an account at the start, e.g. `alice=500000:THB`.
@@ -178,7 +200,7 @@ impl Launch {
     pub fn elsewhere(mut self, listen: SocketAddr, inside: Vec<OsString>) -> Self {
         self.listen = listen;
         self.inside = inside;
-        self
+        self.argument("--insecure")
     }
 
     /// Where its log is.
@@ -188,7 +210,12 @@ impl Launch {
 
     /// Its address.
     pub fn url(&self) -> String {
-        format!("http://{}", self.listen)
+        let scheme = if self.called_with.is_some() {
+            "https"
+        } else {
+            "http"
+        };
+        format!("{scheme}://{}", self.listen)
     }
 
     /// Its address, for who speaks no HTTP.
@@ -310,7 +337,11 @@ impl Server {
             Role::Coordinator => "--endpoint",
             Role::Ledger { .. } => "--participant-endpoint",
         };
-        covenant(line).arg(flag).arg(self.url())
+        let command = covenant(line).arg(flag).arg(self.url());
+        match &self.launch.called_with {
+            Some(directory) => command.tls(directory),
+            None => command,
+        }
     }
 
     /// Runs [`Server::covenant`], which must exit with this code.

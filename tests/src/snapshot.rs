@@ -73,6 +73,15 @@ impl LedgerReader {
         })
     }
 
+    /// A reader of a ledger that the test starts, with TLS if it has it.
+    pub fn of(name: &str, launch: &crate::Launch) -> Result<Self> {
+        let mut reader = Self::new(name, &format!("http://{}", launch.address()))?;
+        if launch.called_with.is_some() {
+            reader.client = LedgerServiceClient::new(launch.link()?.channel());
+        }
+        Ok(reader)
+    }
+
     /// All of it.
     pub async fn view(&self) -> Result<LedgerView> {
         let accounts = self.accounts().await?;

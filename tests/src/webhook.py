@@ -26,6 +26,8 @@ class Receiver(BaseHTTPRequestHandler):
         if status == 429:
             self.send_header("retry-after", "1")
         self.end_headers()
+        if status == 418:
+            self.wfile.write(f"Cannot POST {self.path} {self.headers['authorization']}".encode())
 
 
 HTTPServer.request_queue_size = 64

@@ -8,6 +8,11 @@ use crate::exit::Failure;
 use crate::output::{Output, say};
 use crate::parse::{quoted, time_text};
 
+/// Covenant's servers ignore a password in their URL, and hints on stdout would repeat it.
+fn masked(url: &str) -> Result<String, std::convert::Infallible> {
+    Ok(covenant_kit::secrets::mask(url))
+}
+
 /// The coordinator that commands talk to when nothing else is said.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7400";
 
@@ -20,8 +25,8 @@ const DEFAULT_LEDGER: &str = "http://127.0.0.1:7410";
 /// Which coordinator to talk to.
 #[derive(Args, Clone)]
 pub(crate) struct EndpointArgs {
-    /// The coordinator's address, as http://HOST:PORT.
-    #[arg(long, value_name = "URL", env = ENDPOINT_VARIABLE, default_value = DEFAULT_ENDPOINT)]
+    /// The coordinator's address, as http://HOST:PORT or https://HOST:PORT.
+    #[arg(long, value_name = "URL", env = ENDPOINT_VARIABLE, default_value = DEFAULT_ENDPOINT, value_parser = masked)]
     pub(crate) endpoint: String,
 }
 
@@ -39,7 +44,7 @@ impl EndpointArgs {
 
     /// The option as it must be repeated in a command, or nothing if that command would talk to it anyway, in any shell.
     pub(crate) fn to_option(&self) -> String {
-        self.to_option_beside(std::env::var_os(ENDPOINT_VARIABLE).is_some())
+        self.to_option_beside(std::env::var_os(ENDPOINT_VARIABLE).is_some()) + &crate::tls::to_options()
     }
 
     fn to_option_beside(&self, is_variable_set: bool) -> String {
@@ -53,8 +58,8 @@ impl EndpointArgs {
 /// Which ledger to talk to.
 #[derive(Args, Clone)]
 pub(crate) struct LedgerArgs {
-    /// The ledger's address, as http://HOST:PORT.
-    #[arg(long, value_name = "URL", env = "COVENANT_LEDGER", default_value = DEFAULT_LEDGER)]
+    /// The ledger's address, as http://HOST:PORT or https://HOST:PORT.
+    #[arg(long, value_name = "URL", env = "COVENANT_LEDGER", default_value = DEFAULT_LEDGER, value_parser = masked)]
     ledger: String,
 }
 
@@ -67,7 +72,7 @@ impl LedgerArgs {
 /// Which participant to talk to, without its coordinator.
 #[derive(Args, Clone)]
 pub(crate) struct ParticipantArgs {
-    /// The participant's own address, as http://HOST:PORT; for a ledger that of --listen.
+    /// The participant's own address, as http://HOST:PORT or https://HOST:PORT; for a ledger that of --listen.
     #[arg(long, value_name = "URL")]
     pub(crate) participant_endpoint: String,
 }

@@ -54,6 +54,8 @@ pub(crate) struct ConsumerArgs {
     #[command(flatten)]
     log: LogArgs,
     #[command(flatten)]
+    insecure: crate::tls::InsecureArgs,
+    #[command(flatten)]
     stop: StopArgs,
 }
 
@@ -92,6 +94,10 @@ impl ConsumerArgs {
             metrics: Vec::new(),
             stdout_is_data: false,
             feed,
+            gate: self
+                .metrics_listen
+                .map(|at| self.insecure.gate(&[Some(at)]))
+                .transpose()?,
             metrics_listen: self.metrics_listen,
             stop: self.stop.start()?,
         })
@@ -112,6 +118,7 @@ pub(crate) struct Consumer {
     /// The ready line then goes to stderr.
     pub(crate) stdout_is_data: bool,
     feed: Feed,
+    gate: Option<covenant_net::Gate>,
     metrics_listen: Option<SocketAddr>,
     stop: Stop,
 }
@@ -125,10 +132,10 @@ impl Consumer {
     pub(crate) async fn run(mut self, source: impl Source, sink: impl Sink) -> Result<Exit, Failure> {
         let listener = servers::bind_metrics(self.metrics_listen).await?;
         let address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
-        if let Some(listener) = listener {
+        if let Some((listener, gate)) = listener.zip(self.gate) {
             self.metrics.extend(source.metrics());
             let pages = Pages(Arc::clone(&self.options.counters), self.metrics);
-            tokio::spawn(covenant_monitor::serve(listener, pages));
+            tokio::spawn(covenant_monitor::serve_behind(gate, listener, pages));
         }
         let mut about = json!({"consumer": self.options.consumer, "metrics_listen": address});
         if self.stdout_is_data {

@@ -3,9 +3,10 @@
 //! `COVENANT_LOG` filters it in the manner of `tracing` (`info`, `debug`, `covenant_coordinator=debug,info`). Commands that
 //! only call a server have no log.
 
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 
 use clap::{Args, ValueEnum};
+use covenant_kit::secrets;
 use tracing_subscriber::EnvFilter;
 
 use crate::exit::Failure;
@@ -56,11 +57,29 @@ impl LogArgs {
         let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(filter)
-            .with_writer(std::io::stderr);
+            .with_writer(|| MaskedStderr);
         let started = match self.log_format {
             LogFormat::Text => subscriber.with_ansi(colours).try_init(),
             LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
         };
-        started.map_err(|error| Failure::internal("LOG", format!("the log did not start: {error}")))
+        started.map_err(|error| Failure::internal("LOG", format!("the log did not start: {error}")))?;
+        if let Some(warning) = secrets::warning() {
+            tracing::warn!("{warning}");
+        }
+        Ok(())
+    }
+}
+
+/// Masks secrets, also in the messages of libraries. Each write is one whole message.
+struct MaskedStderr;
+
+impl Write for MaskedStderr {
+    fn write(&mut self, message: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(secrets::mask(&String::from_utf8_lossy(message)).as_bytes())?;
+        Ok(message.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

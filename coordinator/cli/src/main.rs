@@ -13,6 +13,7 @@ mod participant_client;
 mod server_kind;
 mod servers;
 mod settings;
+mod tls;
 mod view;
 
 use std::io;
@@ -41,6 +42,7 @@ fn runtime() -> io::Result<Runtime> {
 }
 
 fn main() -> ExitCode {
+    covenant_kit::secrets::protect();
     let (command, output) = commands::parse();
     covenant_journal::quiet_store_panics();
     let runtime = match runtime() {

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use covenant_coordinator::Config;
+use covenant_kit::secrets;
 use toml::{Table, Value};
 
 use crate::exit::Failure;
@@ -17,7 +18,16 @@ use crate::exit::Failure;
 const PREFIX: &str = "COVENANT_";
 
 /// Variables, without the prefix, that are options of commands rather than configuration keys.
-const OPTIONS: &[&str] = &["ACTOR", "CONFIG", "ENDPOINT", "LEDGER", "LOG", "LOG_FORMAT"];
+const OPTIONS: &[&str] = &[
+    "ACTOR",
+    "CONFIG",
+    "ENDPOINT",
+    "LEDGER",
+    "LOG",
+    "LOG_FORMAT",
+    "TOKEN",
+    "TOKEN_FILE",
+];
 
 /// Where the configuration of a coordinator comes from.
 #[derive(clap::Args, Clone, Default)]
@@ -44,6 +54,9 @@ pub(crate) struct ConfigArgs {
     /// The collector of traces, over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: off.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String>,
+    /// Serve clear text to anybody: off loopback without TLS, or beside TLS while clients move to it.
+    #[arg(long, help_heading = "TLS")]
+    insecure: bool,
 }
 
 impl ConfigArgs {
@@ -66,21 +79,30 @@ impl ConfigArgs {
             settings.set("otlp_endpoint", &endpoint, format!("environment {variable}"))?;
         }
         for (variable, text) in variables {
+            if secrets::VARIABLES.contains(&variable.as_str()) || variable == secrets::CORE_DUMPS {
+                continue;
+            }
             if let Some(name) = variable.strip_prefix(PREFIX).filter(|name| is_key(name)) {
                 let key = name.to_ascii_lowercase().replace("__", ".");
                 settings.set(&key, text, format!("environment {variable}"))?;
             }
         }
-        for (key, given) in [
+        let flags = [
             ("data_dir", &self.data_dir),
             ("name", &self.name),
             ("listen", &self.listen.map(|address| address.to_string())),
             ("metrics_listen", &self.metrics_listen),
             ("otlp_endpoint", &self.otlp_endpoint),
-        ] {
-            if let Some(text) = given {
-                settings.set(key, text, format!("flag --{}", key.replace('_', "-")))?;
-            }
+            ("insecure", &self.insecure.then(|| true.to_string())),
+        ];
+        let flags = flags
+            .into_iter()
+            .filter_map(|(key, given)| Some((key, given.clone()?)));
+        for (key, text) in flags
+            .chain(crate::tls::flags())
+            .filter(|(key, _)| *key != "token_file")
+        {
+            settings.set(key, &text, format!("flag --{}", key.replace('_', "-")))?;
         }
         match settings.config.validate() {
             Ok(()) => Ok(settings),
@@ -115,6 +137,16 @@ impl Settings {
         Ok(leaves(Table::try_from(&self.config).map_err(refused)?, ""))
     }
 
+    /// Masks the secrets in all values, so that they can be shown.
+    pub(crate) fn mask(&mut self) -> Result<(), Failure> {
+        for (key, value) in self.values()? {
+            if let Some(text) = value.as_str() {
+                self.set(&key, &secrets::mask(text), self.origin(&key).to_owned())?;
+            }
+        }
+        Ok(())
+    }
+
     /// The configuration as a TOML file, with each origin as a comment.
     pub(crate) fn to_toml(&self) -> Result<String, Failure> {
         let (mut table, mut text) = (String::new(), String::new());
@@ -143,23 +175,18 @@ impl Settings {
             let before = error.span().and_then(|span| text.get(..span.start));
             let number = before.unwrap_or_default().matches('\n').count();
             // Escaped, so that an invisible character shows.
-            let line: String = text
-                .lines()
-                .nth(number)
-                .unwrap_or_default()
-                .chars()
-                .take(80)
-                .collect();
+            let line = quotable(text.lines().nth(number).unwrap_or_default());
             refused(format!(
                 "the configuration {file}, line {} ({line:?}): {}",
                 number + 1,
                 error.message()
             ))
         };
-        self.config = toml::from_str(&text).map_err(invalid)?;
-        for (key, _) in leaves(toml::from_str(&text).map_err(invalid)?, "") {
+        for (key, value) in leaves(toml::from_str(&text).map_err(invalid)?, "") {
+            secrets::hide(value.as_str().unwrap_or_default());
             self.origins.insert(key, file.clone());
         }
+        self.config = toml::from_str(&text).map_err(invalid)?;
         Ok(())
     }
 
@@ -191,9 +218,28 @@ impl Settings {
     }
 }
 
+/// The start of a wrong line of the file. A line that sets none of our keys may be a pasted secret, and is masked.
+fn quotable(line: &str) -> String {
+    let name = line.split('=').next().unwrap_or_default().trim();
+    let keys = Settings::default().values().unwrap_or_default();
+    let is_ours = name.starts_with('[') || keys.iter().any(|(key, _)| key.rsplit('.').next() == Some(name));
+    secrets::hide(line);
+    let shown = |c: char| {
+        if is_ours || !(c.is_alphanumeric() || c.is_ascii_graphic()) {
+            c
+        } else {
+            '*'
+        }
+    };
+    secrets::mask(line).chars().map(shown).take(80).collect()
+}
+
 /// A failure with the code CONFIG, on one line.
 pub(crate) fn refused(why: impl Display) -> Failure {
-    Failure::usage("CONFIG", why.to_string().trim_end().replace('\n', " "))
+    Failure::usage(
+        "CONFIG",
+        secrets::mask(&why.to_string()).trim_end().replace('\n', " "),
+    )
 }
 
 /// The variable of a key: `log.open_timeout_ms` is `COVENANT_LOG__OPEN_TIMEOUT_MS`.
@@ -256,7 +302,11 @@ mod tests {
     #[test]
     fn a_refusal_names_the_place_and_the_cause() {
         let cases: [(&[u8], &str, &str); _] = [
-            (b"[log]\nopen = 7", "", "line 2 (\"open = 7\"): unknown field"),
+            (
+                b"[log]\nopen = 7",
+                "",
+                "line 2 (\"**** * *\"): unknown field `open`",
+            ),
             (b"name = 7", "", "line 1 (\"name = 7\"): invalid type"),
             (b"name = 'a/b'", "", "key name is \"a/b\""),
             (b"metrics_listen = '7401'", "", "or off (from: file /"),
@@ -282,7 +332,7 @@ mod tests {
             ("http://otel:1", "http://otel:1"),
             ("http://otel:1 COVENANT_OTLP_ENDPOINT=off", "off"),
             ("", "http://file:1"),
-            ("https://otel:1", "http://file:1"),
+            ("https://otel:1", "https://otel:1"),
             ("http://[::1", "http://file:1"),
         ] {
             let settings = load(

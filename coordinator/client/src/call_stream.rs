@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::View;
 use crate::error::{NeverLeft, root};
+use crate::{Link, View};
 
 /// The most calls under way on a stream, as every coordinator has it; more wait here.
 const MAX_STREAM_CALLS: usize = 8_192;
@@ -43,6 +43,7 @@ impl Calls {
     /// One send of Execute, until it is answered or `until`.
     pub(crate) async fn execute(
         &self,
+        link: &Link,
         service: TransactionServiceClient<Channel>,
         request: ExecuteRequest,
         until: Instant,
@@ -50,7 +51,7 @@ impl Calls {
         let (stream, (number, answered)) = {
             let mut current = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
             let live = current.take().filter(|stream| !stream.queue.lock().has_ended);
-            let stream = current.insert(live.unwrap_or_else(|| CallStream::open(service)));
+            let stream = current.insert(live.unwrap_or_else(|| CallStream::open(link, service)));
             (stream.clone(), stream.put(request))
         };
         let call = Call { stream, number };
@@ -162,13 +163,13 @@ struct CallStream {
 }
 
 impl CallStream {
-    fn open(service: TransactionServiceClient<Channel>) -> Self {
+    fn open(link: &Link, service: TransactionServiceClient<Channel>) -> Self {
         let stream = Self::default();
         // A task that its runtime drops ends the stream too.
         let task = Task {
             stream: stream.clone(),
         };
-        tokio::spawn(task.run(service));
+        tokio::spawn(task.run(link.clone(), service));
         stream
     }
 
@@ -231,9 +232,9 @@ struct Task {
 }
 
 impl Task {
-    async fn run(self, mut service: TransactionServiceClient<Channel>) {
+    async fn run(self, link: Link, mut service: TransactionServiceClient<Channel>) {
         let frames = self.stream.queue.stream();
-        let mut answers = match service.execute_many(frames).await {
+        let mut answers = match service.execute_many(link.request(frames)).await {
             Ok(answers) => answers.into_inner(),
             // No call of it was read if it says so.
             Err(status) => return self.stream.end(&status),

@@ -11,8 +11,8 @@ use covenant_proto::v1::{
     WatchTransactionsResponse,
 };
 use tokio::time::Instant;
+use tonic::Streaming;
 use tonic::transport::Channel;
-use tonic::{Request, Streaming};
 
 use crate::call_stream::Calls;
 use crate::error::is_wrong_server;
@@ -110,7 +110,7 @@ impl Client {
         let last_look = Duration::from_millis(LAST_LOOK_MS).min(patience / 8);
         let call = |to, until| {
             self.calls
-                .execute(service(to), transaction.to_request(events), until)
+                .execute(&self.link, service(to), transaction.to_request(events), until)
         };
         let why = match self
             .link
@@ -135,7 +135,10 @@ impl Client {
                     wait: covenant_proto::v1::Wait::Decided.into(),
                     ..transaction.to_request(events)
                 };
-                let call = |to, until| self.calls.execute(service(to), decided.clone(), until);
+                let call = |to, until| {
+                    self.calls
+                        .execute(&self.link, service(to), decided.clone(), until)
+                };
                 Ok(match self.link.persist(last_look / 2, call).await {
                     Ok(Ended::Answer(answer)) => Outcome::from_answer(answer),
                     Ok(Ended::Open(why)) => Outcome::unknown(why, None),
@@ -252,7 +255,7 @@ impl Client {
         // No deadline goes with it: a watch lasts as long as it is read.
         let call = async |channel, _: Instant| {
             service(channel)
-                .watch_transactions(Request::new(request.clone()))
+                .watch_transactions(self.link.request(request.clone()))
                 .await
         };
         let stream = self.link.ask(patience, call).await?.into_inner();

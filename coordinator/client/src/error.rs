@@ -15,7 +15,7 @@ const DOMAIN: &str = "covenant";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The address cannot be used; nothing was sent.
-    #[error("the endpoint '{endpoint}' cannot be used: {why}; give http://HOST:PORT")]
+    #[error("the endpoint '{endpoint}' cannot be used: {why}; give http://HOST:PORT or https://HOST:PORT")]
     Endpoint {
         /// As given.
         endpoint: String,
@@ -119,6 +119,10 @@ impl Refusal {
     /// The refusal in a status, if the status is one.
     #[must_use]
     pub fn from_status(status: &Status) -> Option<Self> {
+        // This side refused the server, before anything was sent.
+        if let Some(denied) = covenant_net::Denied::among(status) {
+            return Self::from_status(&denied.clone().into());
+        }
         let info = status
             .get_details_error_info()
             .filter(|info| info.domain == DOMAIN)?;

@@ -31,7 +31,11 @@ impl Feed {
         patience: Duration,
     ) -> Result<Subscription, Error> {
         // No deadline goes with it: the stream lasts as long as it is read.
-        let call = async |to, _| EventServiceClient::new(to).subscribe(request.clone()).await;
+        let call = async |to, _| {
+            EventServiceClient::new(to)
+                .subscribe(self.link.request(request.clone()))
+                .await
+        };
         Ok(Subscription {
             stream: self.link.ask(patience, call).await?.into_inner(),
             link: self.link.clone(),

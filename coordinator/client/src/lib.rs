@@ -5,8 +5,9 @@
 //! be said of the transaction, with UNKNOWN as a value of its own, and [`Error`] is only what surely ran nothing. After
 //! an earlier send got no answer, no error is returned any more: a refusal or a dead coordinator is then UNKNOWN too.
 //!
-//! It leaves out: choosing ids (any unique text will do; one id is one transaction for ever), storing them (whoever
-//! must survive its own crash writes down the id, `created` and the branches before the first send), and TLS.
+//! It leaves out: choosing ids (any unique text will do; one id is one transaction for ever) and storing them (whoever
+//! must survive its own crash writes down the id, `created` and the branches before the first send).
+//! An `https://` address uses the files in `COVENANT_TLS_DIR`, or those given to [`Link::with_credentials`].
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -48,6 +49,7 @@ mod transaction;
 
 pub use bounds::{MAX_BRANCHES, MAX_EXECUTE_BYTES, MAX_ID_BYTES, MAX_OPERATION_BYTES};
 pub use client::{Client, TransactionPage, Watch};
+pub use covenant_net::{Credentials, Files};
 pub use covenant_proto::v1;
 pub use covenant_proto::v1::{Event, TraceContext};
 pub use error::{Error, Refusal, RefusalKind};
@@ -58,7 +60,7 @@ pub use outcome::{Outcome, Unknown, Why};
 pub use sagas::{SagaWatch, Sagas};
 pub use transaction::{Branch, Transaction, UnixMillis, View, Wait, from_timestamp, to_timestamp, unix_now};
 
-/// The longest wait for a TCP connection, in milliseconds.
+/// The longest wait for a connection with its TLS handshake, in milliseconds.
 pub const CONNECT_TIMEOUT_MS: u64 = 1_000;
 /// How often an idle or silent connection is pinged, in milliseconds.
 pub const KEEP_ALIVE_INTERVAL_MS: u64 = 5_000;

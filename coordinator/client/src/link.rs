@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use covenant_net::{Credentials, Dialer};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
@@ -28,6 +29,11 @@ pub struct Retry {
     pub pause: Duration,
 }
 
+tokio::task_local! {
+    /// The dialer of the link whose call is being made. A `Channel` cannot add a header, so [`bounded`] takes the token from here.
+    static CALLING: Dialer;
+}
+
 type OnRetry = Arc<dyn Fn(&Retry) + Send + Sync>;
 
 /// An address with a connection that is made when it is first needed, and made again when it breaks. Cheap to clone.
@@ -35,6 +41,7 @@ type OnRetry = Arc<dyn Fn(&Retry) + Send + Sync>;
 pub struct Link {
     endpoint: Arc<str>,
     channel: Channel,
+    dialer: Dialer,
     on_retry: Option<OnRetry>,
 }
 
@@ -46,35 +53,51 @@ pub(crate) enum Ended<T> {
 }
 
 impl Link {
-    /// A link to `http://HOST:PORT`; nothing is sent.
+    /// A link to `http://HOST:PORT`, or to `https://HOST:PORT` with [`Credentials::of_process`]; nothing is sent.
     ///
     /// # Errors
-    /// [`Error::Endpoint`] if the address is no such URL.
+    /// [`Error::Endpoint`] if the address is no such URL; [`Error::Refused`] if the credentials cannot be used.
     pub fn new(endpoint: &str) -> Result<Self, Error> {
+        Self::open(endpoint, None)
+    }
+
+    /// The same with other credentials than those of the process.
+    ///
+    /// # Errors
+    /// As [`Link::new`].
+    pub fn with_credentials(endpoint: &str, credentials: &Credentials) -> Result<Self, Error> {
+        Self::open(endpoint, Some(credentials))
+    }
+
+    fn open(endpoint: &str, credentials: Option<&Credentials>) -> Result<Self, Error> {
         let bad = |why: &str| Error::Endpoint {
             endpoint: endpoint.to_owned(),
             why: why.to_owned(),
         };
         let address = Endpoint::from_shared(endpoint.to_owned()).map_err(|error| bad(&error.to_string()))?;
-        match address.uri().scheme_str() {
-            Some("http") => {}
-            Some("https") => return Err(bad("TLS is not spoken here")),
-            Some(_) | None => return Err(bad("it does not begin with http://")),
+        if !matches!(address.uri().scheme_str(), Some("http" | "https")) {
+            return Err(bad("it does not begin with http:// or https://"));
         }
         if address.uri().port().is_none() {
             return Err(bad("it names no port"));
         }
+        let dialer = Dialer::new(address.uri(), credentials).map_err(|why| Refusal {
+            kind: RefusalKind::InvalidArgument,
+            reason: "TLS_FILES".to_owned(),
+            message: why.to_string(),
+            metadata: Default::default(),
+        })?;
         let channel = address
             .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_INTERVAL_MS))
             .keep_alive_timeout(Duration::from_millis(KEEP_ALIVE_TIMEOUT_MS))
             // A gRPC server with default settings closes a connection that pings between calls.
             .keep_alive_while_idle(false)
-            .connect_lazy();
+            .connect_with_connector_lazy(dialer.clone());
         Ok(Self {
             endpoint: Arc::from(endpoint),
             channel,
+            dialer,
             on_retry: None,
         })
     }
@@ -89,6 +112,11 @@ impl Link {
     #[must_use]
     pub fn channel(&self) -> Channel {
         self.channel.clone()
+    }
+
+    /// A request without a deadline, with this link's token if it has one.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        self.dialer.request(message)
     }
 
     /// Tells `watch` of every try that brought no answer and is followed by another.
@@ -176,7 +204,8 @@ impl Link {
         let cut = until + Duration::from_millis(CONNECT_TIMEOUT_MS);
         let mut may_have_run = false;
         for attempt in 1.. {
-            let status = match timeout_at(cut, call(self.channel.clone(), until)).await {
+            let sent = CALLING.sync_scope(self.dialer.clone(), || call(self.channel.clone(), until));
+            let status = match timeout_at(cut, CALLING.scope(self.dialer.clone(), sent)).await {
                 Ok(Ok(answer)) => return Ok(Ended::Answer(answer)),
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("the caller's patience ended"),
@@ -214,9 +243,9 @@ impl Link {
     }
 }
 
-/// A request that tells the server how long its answer is awaited.
+/// A request that tells the server how long its answer is awaited. Within a call of a [`Link`] it has the link's token.
 pub fn bounded<T>(message: T, until: Instant) -> Request<T> {
-    let mut request = Request::new(message);
+    let mut request = CALLING.try_get().unwrap_or_default().request(message);
     request.set_timeout(until.saturating_duration_since(Instant::now()));
     request
 }
@@ -244,7 +273,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_without_scheme_or_port_is_refused_with_the_way_out() {
-        for endpoint in ["127.0.0.1:7400", "https://a:1", "http://a", "", "http://a b:1"] {
+        for endpoint in ["127.0.0.1:7400", "ftp://a:1", "http://a", "", "http://a b:1"] {
             let error = Link::new(endpoint).err().expect(endpoint);
             assert!(error.to_string().contains("http://HOST:PORT"), "{error}");
         }

@@ -116,9 +116,9 @@ impl Sagas {
     pub async fn watch(&self, saga_id: &str, patience: Duration) -> Result<SagaWatch, Error> {
         let call = async |to, _| {
             stub(to)
-                .watch_sagas(WatchSagasRequest {
+                .watch_sagas(self.link.request(WatchSagasRequest {
                     saga_id: saga_id.into(),
-                })
+                }))
                 .await
         };
         Ok(SagaWatch {

@@ -15,7 +15,7 @@ use crate::options::Options;
 use crate::report::PROFILE;
 use crate::servers::Servers;
 
-/// Which turns have events, or sagas. In this order a machine that gets steadily slower or faster favours neither kind.
+/// Which turns have events, sagas or TLS. In this order a machine that gets steadily slower or faster favours neither kind.
 pub(crate) const TURNS: [bool; 8] = [false, true, true, false, true, false, false, true];
 
 const COLUMNS: &[Column] = &[

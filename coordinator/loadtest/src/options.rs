@@ -21,7 +21,7 @@ pub struct Options {
     /// How many processes the callers are in.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) caller_processes: u16,
-    /// A coordinator that runs already, as http://HOST:PORT; needs --ledger for each of its ledgers to use. COVENANT_ENDPOINT is
+    /// A coordinator that runs already, as http(s)://HOST:PORT; needs --ledger for each of its ledgers to use. COVENANT_ENDPOINT is
     /// not read: without this the bench starts its own.
     #[arg(long, value_name = "URL", requires = "ledger")]
     pub endpoint: Option<String>,

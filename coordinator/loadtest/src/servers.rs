@@ -1,5 +1,7 @@
 //! Starts the servers of a bench, or takes running ones, and reads their counters and balances.
 
+use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use covenant_client::{Client, Link};
@@ -8,6 +10,8 @@ use covenant_kit::exit::Failure;
 use covenant_kit::parse::NamedUrl;
 use covenant_kit::{READ_PATIENCE, ledger_client, temp_dir};
 use covenant_monitor::ProcessFigures;
+use covenant_net::{Credentials, Files, Role};
+use covenant_pki::{Authority, Request};
 use covenant_proto::ledger::v1::Account;
 use covenant_proto::v1::LogFigures;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
@@ -25,11 +29,17 @@ const OPENING: i64 = 1_000_000_000_000;
 
 const OPENINGS_AT_A_TIME: usize = 64;
 
+type Variable = (&'static str, OsString);
+
 pub(crate) struct Servers {
     /// The coordinator, then the ledgers.
     pub(crate) all: Vec<NamedUrl>,
     /// Their processes, if they were started here. They are dropped before the directory.
     pub(crate) children: Vec<Child>,
+    /// The bench's own credentials, if it started the servers with TLS.
+    operator: Option<Credentials>,
+    /// The environment variables that give the callers their credentials.
+    for_callers: Vec<Variable>,
     directory: TempDir,
 }
 
@@ -54,6 +64,8 @@ impl Servers {
         Ok(Self {
             all: Vec::new(),
             children: Vec::new(),
+            operator: None,
+            for_callers: Vec::new(),
             directory: temp_dir::make("covenant-bench-")?,
         })
     }
@@ -64,14 +76,44 @@ impl Servers {
         if let Some(url) = options.endpoint.clone() {
             let name = "coordinator".to_owned();
             servers.all = [&[NamedUrl { name, url }], &options.ledger[..]].concat();
+            servers.for_callers = variables(Credentials::process_files());
+            let token = std::env::var_os("COVENANT_TOKEN");
+            servers
+                .for_callers
+                .extend(token.map(|token| ("COVENANT_TOKEN", token)));
             return Ok(servers);
         }
-        let url = servers.start("coordinator", &["serve"]).await?;
+        servers.start_all(options).await
+    }
+
+    /// New servers that take only mutual TLS, from an authority of their own.
+    pub(crate) async fn with_tls(options: &Options) -> Result<Self, Failure> {
+        let mut servers = Self::empty()?;
+        servers.operator = Some(Credentials::load(&servers.issue(Role::Operator, "bench")?)?);
+        servers.for_callers = variables(&servers.issue(Role::Caller, "bench")?);
+        servers.start_all(options).await
+    }
+
+    fn issue(&self, role: Role, name: &str) -> Result<Files, Failure> {
+        let issued = Authority::init(self.path("pki")).and_then(|pki| pki.issue(&Request::new(role, name)));
+        let issued = issued.map_err(|error| Failure::internal("PKI", error.to_string()))?;
+        Ok(Files::in_dir(issued.dir))
+    }
+
+    fn link(&self, url: &str) -> Result<Link, covenant_client::Error> {
+        match &self.operator {
+            Some(credentials) => Link::with_credentials(url, credentials),
+            None => Link::new(url),
+        }
+    }
+
+    async fn start_all(mut self, options: &Options) -> Result<Self, Failure> {
+        let url = self.start(Role::Coordinator, "coordinator", &["serve"]).await?;
         for name in (0..options.branches).map(|number| format!("ledger-{number}")) {
             let arguments = ["ledger", "--name", &name, "--coordinator", &url];
-            servers.start(&name, &arguments).await?;
+            self.start(Role::Participant, &name, &arguments).await?;
         }
-        let client = Client::new(&url)?;
+        let client = Client::with_link(self.link(&url)?);
         let have_joined = async || {
             let page = client.participants(0, "", READ_PATIENCE).await?;
             let joined = page.participants.iter().filter(|one| one.joined).count();
@@ -79,32 +121,44 @@ impl Servers {
         };
         let late = Failure::internal("START", format!("a ledger did not join within {START_TIMEOUT:?}"));
         poll(START_TIMEOUT, have_joined).await?.ok_or(late)?;
-        Ok(servers)
+        Ok(self)
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
         self.directory.path().join(name).display().to_string()
     }
 
-    fn spawn(&self, name: &str, arguments: &[&str]) -> Result<Child, Failure> {
+    fn spawn(&self, name: &str, arguments: &[&str], variables: Vec<Variable>) -> Result<Child, Failure> {
         let log = self.path(name) + ".log";
-        Child::spawn(child::covenant(arguments)?.arg("--stop-with-stdin"), log.as_ref())
+        let mut command = child::covenant(arguments)?;
+        Child::spawn(command.envs(variables).arg("--stop-with-stdin"), log.as_ref())
     }
 
     pub(crate) fn spawn_job(&self, name: &str, job: &impl Serialize) -> Result<Child, Failure> {
         let job = serde_json::json!(job).to_string();
-        self.spawn(name, &["bench-child", "--run", name, &job])
+        self.spawn(
+            name,
+            &["bench-child", "--run", name, &job],
+            self.for_callers.clone(),
+        )
     }
 
-    async fn start(&mut self, name: &str, arguments: &[&str]) -> Result<String, Failure> {
+    async fn start(&mut self, role: Role, name: &str, arguments: &[&str]) -> Result<String, Failure> {
         let more = ["--data-dir", &self.path(name), "--listen", "127.0.0.1:0"];
-        let child = self.spawn(name, &[arguments, &more].concat())?;
+        let files = match self.operator {
+            Some(_) => self.issue(role, name)?,
+            None => Files::default(),
+        };
+        let child = self.spawn(name, &[arguments, &more].concat(), variables(&files))?;
         self.add(name, child).await
     }
 
     /// Waits until a server is ready, and returns its address.
     pub(crate) async fn add(&mut self, name: &str, mut child: Child) -> Result<String, Failure> {
-        let (name, url) = (name.to_owned(), child.url(START_TIMEOUT).await?);
+        let (name, mut url) = (name.to_owned(), child.url(START_TIMEOUT).await?);
+        if self.operator.is_some() {
+            url = url.replace("http://", "https://");
+        }
         self.children.push(child);
         self.all.push(NamedUrl {
             name,
@@ -119,7 +173,7 @@ impl Servers {
 
     pub(crate) async fn open_accounts(&self, accounts: u32) -> Result<(), Failure> {
         for ledger in self.ledgers() {
-            let link = Link::new(&ledger.url)?;
+            let link = self.link(&ledger.url)?;
             let open = |number| ledger_client::open_account(&link, account(number), CURRENCY, OPENING);
             let all = iter(0..accounts as usize).map(Ok);
             all.try_for_each_concurrent(OPENINGS_AT_A_TIME, open).await?;
@@ -128,10 +182,12 @@ impl Servers {
     }
 
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, Failure> {
-        let figures = Client::new(&self.all[0].url)?.figures(READ_PATIENCE).await?;
+        let figures = Client::with_link(self.link(&self.all[0].url)?)
+            .figures(READ_PATIENCE)
+            .await?;
         let mut logs = vec![figures.log.unwrap_or_default()];
         for ledger in self.ledgers() {
-            logs.push(ledger_client::log_figures(&Link::new(&ledger.url)?).await?);
+            logs.push(ledger_client::log_figures(&self.link(&ledger.url)?).await?);
         }
         let process = |at: usize| ProcessFigures::of(self.children.get(at)?.id());
         Ok(Snapshot {
@@ -145,7 +201,7 @@ impl Servers {
     pub(crate) async fn money(&self) -> Result<Vec<Money>, Failure> {
         let mut sums = Vec::new();
         for NamedUrl { name, url } in self.ledgers() {
-            let link = Link::new(url)?;
+            let link = self.link(url)?;
             let quiet = async || {
                 let accounts = ledger_client::accounts(&link, true).await?.items;
                 let is_free = |one: &Account| one.pending_debit == 0 && one.pending_credit == 0;
@@ -163,4 +219,18 @@ impl Servers {
         }
         Ok(sums)
     }
+}
+
+/// Names these files to a child, which inherits none of the user's settings.
+fn variables(files: &Files) -> Vec<Variable> {
+    let all = [
+        ("COVENANT_TLS_DIR", &files.dir),
+        ("COVENANT_TLS_CA", &files.ca),
+        ("COVENANT_TLS_CERT", &files.cert),
+        ("COVENANT_TLS_KEY", &files.key),
+        ("COVENANT_ACCESS_FILE", &files.access),
+        ("COVENANT_TOKEN_FILE", &files.token),
+    ];
+    let given = |(name, path): (_, &Option<PathBuf>)| Some((name, path.clone()?.into()));
+    all.into_iter().filter_map(given).collect()
 }

@@ -18,6 +18,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How much of an answer's body goes into the reason for a failure.
 const QUOTED_BYTES: usize = 200;
+/// A shorter part of a URL is not taken for a token.
+const MIN_TOKEN_BYTES: usize = 12;
 /// What the HTTP binding of CloudEvents encodes in a header, beside all that is not ASCII.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
@@ -97,7 +99,7 @@ impl Webhook {
         }
         let after = None;
         let unanswered = match request.send().await {
-            Ok(response) => return (Some(response.status().as_u16()), judge(response).await),
+            Ok(response) => return (Some(response.status().as_u16()), judge(response, &self.url).await),
             Err(error) if error.is_builder() => Err(Undelivered::Refused(cause(error))),
             Err(error) if error.is_connect() => Err(Undelivered::Outage {
                 why: cause(error),
@@ -133,14 +135,34 @@ fn sign(keys: &[Hmac<Sha256>], id: &str, seconds: u64, body: &[u8]) -> String {
     signatures.collect::<Vec<_>>().join(" ")
 }
 
-async fn judge(mut response: Response) -> Result<(), Undelivered> {
+/// The start of an answer, without the credentials in `url`: error pages often repeat the request.
+fn quote(body: &[u8], url: &Url) -> String {
+    let decode = |text| {
+        percent_encoding::percent_decode_str(text)
+            .decode_utf8_lossy()
+            .into_owned()
+    };
+    let (user, password) = (url.username(), url.password().unwrap_or_default());
+    let basic = BASE64_STANDARD.encode(format!("{}:{}", decode(user), decode(password)));
+    let parts = url
+        .path()
+        .split('/')
+        .chain(url.query().unwrap_or_default().split(['&', '=']));
+    let tokens = parts.chain([user]).filter(|part| part.len() >= MIN_TOKEN_BYTES);
+    let mut text = String::from_utf8_lossy(body).into_owned();
+    for secret in tokens.chain([basic.as_str()]).chain(url.password()) {
+        text = text.replace(secret, "***").replace(&decode(secret), "***");
+    }
+    text[..text.floor_char_boundary(QUOTED_BYTES)].replace(char::is_control, " ")
+}
+
+async fn judge(mut response: Response, url: &Url) -> Result<(), Undelivered> {
     let status = response.status();
     let after = response.headers().get(RETRY_AFTER);
     let after = after.and_then(|value| retry_after(value.to_str().ok()?, SystemTime::now()));
     // Also after a success: an unread body would close the connection.
     let body = response.chunk().await.ok().flatten().unwrap_or_default();
-    let body = String::from_utf8_lossy(&body[..body.len().min(QUOTED_BYTES)]).replace(char::is_control, " ");
-    let why = match body.trim() {
+    let why = match quote(&body, url).trim() {
         _ if status.is_redirection() => {
             format!("HTTP {status}: redirects are not followed; give the new URL")
         }

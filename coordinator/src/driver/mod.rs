@@ -94,6 +94,7 @@ pub(crate) struct Driver {
     pub(crate) room: Room,
     /// The absolute path of the data directory.
     pub(crate) store: String,
+    pub(crate) gate: covenant_net::Gate,
     crash: Crash,
     /// A message of this round that ends the process once it has left its session; no effect is performed after it.
     crashing: Option<(SessionId, CrashPoint)>,
@@ -135,6 +136,7 @@ impl Driver {
         crash: Crash,
         inputs: Inputs,
         spans: Option<Spans>,
+        gate: covenant_net::Gate,
     ) -> Self {
         let keep_alive_ms = config.sessions.keep_alive_interval_ms + config.sessions.keep_alive_timeout_ms;
         Self {
@@ -149,6 +151,7 @@ impl Driver {
             ),
             started_at: unix_millis().saturating_sub(recovered.started.elapsed().as_millis() as u64),
             journal: recovered.journal,
+            gate,
             crash,
             crashing: None,
             inputs,

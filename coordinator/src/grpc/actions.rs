@@ -1,7 +1,9 @@
 //! ActionService: the sessions of services, their completions, and one-phase commit.
 
 use covenant_codec::{MAX_OPERATION_BYTES, trace};
+use covenant_net::{Peer, Role};
 use covenant_proto::frames::{FrameQueue, FrameStream};
+use covenant_proto::log::v1::SagaRecord;
 use covenant_proto::v1::action_service_server::ActionService;
 use covenant_proto::v1::*;
 use covenant_rules::coordinator::Refusal;
@@ -31,7 +33,7 @@ impl ActionService for SagaApi {
         let stream = queue.stream();
         // The session outlives this handler.
         tokio::spawn(async move {
-            let ended = session(&handle, &queue, request.into_inner()).await;
+            let ended = session(&handle, &queue, Peer::of(&request), request.into_inner()).await;
             actions::end(
                 &queue,
                 ended
@@ -43,6 +45,7 @@ impl ActionService for SagaApi {
     }
 
     async fn complete_action(&self, request: Request<CompleteActionRequest>) -> Rpc<CompleteActionResponse> {
+        let peer = Peer::of(&request);
         let CompleteActionRequest { key, answer } = request.into_inner();
         let key = Key::parse(&key)
             .ok_or_else(|| invalid("key", "give that of a saga's action, such as order-7/2/do"))?;
@@ -51,8 +54,18 @@ impl ActionService for SagaApi {
         let answer = answer.ok_or_else(|| invalid("answer", "give the outcome DONE or REFUSED"))?;
         at_most("answer.result", answer.result.len(), MAX_RESULT_BYTES)?;
         let id = key.saga.clone();
-        self.ask(&id, false, |_, _| Ok(Prepared(Ask::Complete(key, answer), None)))
-            .await?;
+        let prepare = move |_: &mut Driver, known: Option<&SagaRecord>| {
+            // The machine refuses a key that names no action.
+            if let Some(service) = known
+                .map(covenant_saga::Saga::of)
+                .as_ref()
+                .and_then(|saga| saga.service(&key))
+            {
+                peer.require_name(Role::Participant, service)?;
+            }
+            Ok(Prepared(Ask::Complete(key, answer), None))
+        };
+        self.ask(&id, false, prepare).await?;
         Ok(Response::new(CompleteActionResponse {}))
     }
 
@@ -109,6 +122,7 @@ impl ActionService for SagaApi {
 async fn session(
     handle: &Handle,
     queue: &FrameQueue<Outgoing>,
+    peer: Peer,
     mut frames: Streaming<ServeActionsRequest>,
 ) -> Result<(), Status> {
     let missing = || {
@@ -122,6 +136,7 @@ async fn session(
         .map_err(|_| missing())??;
     let hello = first.and_then(|frame| frame.hello).ok_or_else(missing)?;
     convert::name("hello.name", &hello.name)?;
+    peer.require_name(Role::Participant, &hello.name)?;
     if !(1..=64).contains(&hello.barrier.len()) {
         return Err(invalid(
             "hello.barrier",

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use covenant_codec::MAX_REASON_DETAIL_BYTES;
+use covenant_net::{Peer, Role};
 use covenant_proto::events::{MAX_EVENT_ID_BYTES, MAX_EVENTS_BYTES};
 use covenant_proto::log::v1::consumer_record::Change;
 use covenant_proto::v1::event_service_server::{EventService, EventServiceServer};
@@ -14,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::convert::name;
 use super::subscription::{self, Frames};
-use super::{Rpc, feed_orders};
+use super::{Rpc, feed_orders, orders};
 use crate::clock::{timestamp, unix_millis};
 use crate::driver::{Driver, Handle};
 use crate::feed::id_of;
@@ -55,6 +56,9 @@ impl EventService for EventApi {
     type SubscribeStream = Frames;
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Rpc<Frames> {
+        if !request.get_ref().consumer.is_empty() {
+            check_consumer(&request, &request.get_ref().consumer)?;
+        }
         let full = |_| refusal::exhausted("MAX_SUBSCRIPTIONS", MAX_SUBSCRIPTIONS, "too many read the feed");
         let place = Arc::clone(&self.streams).try_acquire_owned().map_err(full)?;
         let handle = self.handle.clone();
@@ -65,6 +69,7 @@ impl EventService for EventApi {
     }
 
     async fn acknowledge(&self, request: Request<v1::AcknowledgeRequest>) -> Rpc<v1::AcknowledgeResponse> {
+        check_consumer(&request, &request.get_ref().consumer)?;
         self.durably(request, acknowledge).await
     }
 
@@ -78,6 +83,7 @@ impl EventService for EventApi {
         mut request: Request<v1::UpdateDeadLettersRequest>,
     ) -> Rpc<v1::UpdateDeadLettersResponse> {
         name("consumer", &request.get_ref().consumer)?;
+        check_consumer(&request, &request.get_ref().consumer)?;
         feed_orders::check_ids("delivered", &request.get_ref().delivered, 0)?;
         feed_orders::check_ids("put", &request.get_ref().put, 0)?;
         request.get_mut().put.iter_mut().try_for_each(prepare)?;
@@ -89,6 +95,10 @@ impl EventService for EventApi {
         request: Request<v1::ListDeadLettersRequest>,
     ) -> Rpc<v1::ListDeadLettersResponse> {
         let consumer = name("consumer", &request.get_ref().consumer)?;
+        // The letters of an outbox's relay are not in the feed, which every consumer may read.
+        if Peer::of(&request).require(&[Role::Viewer], "").is_err() {
+            check_consumer(&request, consumer.as_str())?;
+        }
         self.durably(request, move |driver, _| {
             let found = driver.feed.consumers.get(consumer.as_str());
             let letters = found.iter().flat_map(|one| one.letters()).cloned().collect();
@@ -97,9 +107,22 @@ impl EventService for EventApi {
         .await
     }
 
-    async fn operate_feed(&self, request: Request<v1::OperateFeedRequest>) -> Rpc<v1::OperateFeedResponse> {
+    async fn operate_feed(
+        &self,
+        mut request: Request<v1::OperateFeedRequest>,
+    ) -> Rpc<v1::OperateFeedResponse> {
+        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
         self.durably(request, feed_orders::operate).await
     }
+}
+
+/// Only the consumer itself, or an operator, may take its place.
+fn check_consumer<T>(request: &Request<T>, consumer: &str) -> Result<(), Status> {
+    let peer = Peer::of(request);
+    if peer.identities().iter().all(|one| one.role != Role::Operator) {
+        peer.require_name(Role::Consumer, consumer)?;
+    }
+    Ok(())
 }
 
 fn acknowledge(

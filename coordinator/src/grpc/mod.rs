@@ -1,9 +1,8 @@
-//! The gRPC server: its services, health and reflection, and the limits on connections and memory.
+//! The gRPC server: its services, health and reflection, and the limits on memory.
 //!
 //! Wire types end here and in `outbox`. A handler validates its request, hands it to the loop and waits.
 
 mod actions;
-mod connections;
 mod consequences;
 mod convert;
 mod events;
@@ -26,7 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_codec::MAX_FRAME_BYTES;
-use covenant_fault::metered;
+use covenant_net::Gate;
+use covenant_net::limits::{MAX_HEALTH_REQUEST_BYTES, MAX_UNFINISHED_HEALTH_BYTES};
 use covenant_proto::v1::action_service_server::ActionServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
@@ -44,7 +44,6 @@ use tower::util::{MapRequestLayer, MapResponseLayer};
 use crate::driver::{Handle, Phase};
 use crate::outbox::max_outbox_bytes;
 use crate::{Config, Error};
-use connections::{MAX_CONNECTIONS, PREFACE_TIMEOUT};
 use partial_messages::{Budget, MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT};
 use unread_pages::{MAX_UNREAD_PAGE_BYTES, Unread};
 
@@ -60,7 +59,7 @@ const MAX_REQUEST_BYTES: usize = 128 * (covenant_codec::MAX_OPERATION_BYTES + 1_
 /// Serves until `stopped` resolves or its sender is dropped.
 pub(crate) async fn serve(
     config: Config,
-    listener: TcpListener,
+    (gate, listener): (Gate, TcpListener),
     handle: Handle,
     backups: covenant_backup::Server,
     stopped: oneshot::Receiver<()>,
@@ -92,21 +91,19 @@ pub(crate) async fn serve(
     })
     .max_decoding_message_size(MAX_FRAME_BYTES)
     .max_encoding_message_size(2 * MAX_FRAME_BYTES);
-    let budget = Budget::new(MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT);
-    let bound_request = move |request: http::Request<Body>| request.map(|body| budget.bound(body));
     let unread = Unread::new(MAX_UNREAD_PAGE_BYTES);
-    let connections = connections::bounded(metered::incoming(listener), MAX_CONNECTIONS, PREFACE_TIMEOUT);
     let sagas = sagas::SagaApi {
         handle: handle.clone(),
     };
     let sessions = &config.sessions;
     let server = Server::builder()
-        .layer(MapRequestLayer::new(bound_request))
+        .layer(gate.clone())
+        .layer(MapRequestLayer::new(bound_requests()))
         .layer(MapResponseLayer::new(move |response| unread.bound(response)))
         .http2_keepalive_interval(Some(Duration::from_millis(sessions.keep_alive_interval_ms)))
         .http2_keepalive_timeout(Some(Duration::from_millis(sessions.keep_alive_timeout_ms)))
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
-        .add_service(health)
+        .add_service(health.max_decoding_message_size(MAX_HEALTH_REQUEST_BYTES))
         .add_service(backups)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
@@ -116,8 +113,19 @@ pub(crate) async fn serve(
         .add_service(ActionServiceServer::new(sagas).max_decoding_message_size(MAX_FRAME_BYTES))
         .add_service(events::service(handle.clone()))
         .add_service(OperatorServiceServer::new(operator::OperatorApi { handle }))
-        .serve_with_incoming_shutdown(connections, stopped.map(drop));
+        .serve_with_incoming_shutdown(gate.incoming(listener), stopped.map(drop));
     Ok(server.await?)
+}
+
+/// Anybody may call the health service, so it has a budget of its own.
+fn bound_requests() -> impl Fn(http::Request<Body>) -> http::Request<Body> + Clone {
+    let known = Budget::new(MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT);
+    let health = Budget::new(MAX_UNFINISHED_HEALTH_BYTES, MESSAGE_TIMEOUT);
+    move |request| {
+        let is_health = request.uri().path().starts_with(covenant_net::roles::HEALTH);
+        let budget = if is_health { &health } else { &known };
+        request.map(|body| budget.bound(body))
+    }
 }
 
 async fn set_health(reporter: &HealthReporter, phase: Phase) {

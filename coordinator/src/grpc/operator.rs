@@ -28,7 +28,11 @@ impl OperatorApi {
 #[tonic::async_trait]
 impl OperatorService for OperatorApi {
     async fn get_status(&self, request: Request<GetStatusRequest>) -> Rpc<GetStatusResponse> {
-        self.on_loop(request, views::status).await.map(Response::new)
+        let peer = covenant_net::Peer::of(&request);
+        let mut status = self.on_loop(request, views::status).await?;
+        status.security.get_or_insert_default().identities =
+            peer.identities().iter().map(ToString::to_string).collect();
+        Ok(Response::new(status))
     }
 
     async fn describe_transaction(
@@ -65,7 +69,8 @@ impl OperatorService for OperatorApi {
         self.on_loop(request, views::quarantined).await.map(page::answer)
     }
 
-    async fn operate(&self, request: Request<OperateRequest>) -> Rpc<OperateResponse> {
+    async fn operate(&self, mut request: Request<OperateRequest>) -> Rpc<OperateResponse> {
+        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
         let (consequences, given) = self.on_loop(request, orders::operate).await?;
         if let Some(given) = given {
             given.wait().await?;

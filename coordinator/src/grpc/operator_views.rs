@@ -22,6 +22,8 @@ type Result<T> = std::result::Result<T, Status>;
 /// The most transactions that one call looks up.
 const MAX_FOUND: usize = 256;
 
+const MAX_CERTIFICATES: usize = 1_000;
+
 pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Result<v1::GetStatusResponse> {
     let too_long_ms = convert::millis("in_doubt_after", request.in_doubt_after, TOO_LONG_MS)?;
     let participants: Vec<_> = driver.machine.participants_after(None).collect();
@@ -65,7 +67,28 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         total_needs: needs.by_code.values().sum::<usize>() as u64,
         etag: etag::of_server(machine),
         store: driver.store.clone(),
+        security: Some(security(&driver.gate.overview())),
     })
+}
+
+fn security(gate: &covenant_net::Overview) -> v1::Security {
+    let certificates = gate
+        .certificates
+        .iter()
+        .map(|(holder, one)| v1::CertificateInUse {
+            holder: holder.to_string(),
+            name: cut(&one.to_string()),
+            serial: one.serial.clone(),
+            expires: Some(timestamp(one.not_after.max(0).unsigned_abs() * 1_000)),
+        });
+    v1::Security {
+        tls: gate.tls,
+        insecure: gate.insecure,
+        clear_connections: gate.open[0],
+        tls_connections: gate.open[1],
+        certificates: certificates.take(MAX_CERTIFICATES).collect(),
+        identities: Vec::new(),
+    }
 }
 
 pub(super) fn figures(driver: &mut Driver, _: v1::GetFiguresRequest) -> Result<v1::GetFiguresResponse> {

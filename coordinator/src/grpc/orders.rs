@@ -49,6 +49,12 @@ pub(super) fn other_state() -> Status {
     refusal::new(Code::FailedPrecondition, "OTHER_STATE", why)
 }
 
+/// Who gives this order: its peer, beside what was typed.
+pub(super) fn actor<T>(request: &tonic::Request<T>, typed: &str) -> Result<String, Status> {
+    covenant_codec::actor(covenant_net::Peer::of(request).operator(), typed)
+        .map_err(|why| invalid("actor", why))
+}
+
 pub(super) fn operator(actor: &str, reason: &str) -> Result<Operator, Status> {
     Ok(Operator {
         who: words_of("actor", actor, MAX_OPERATOR_WHO_BYTES)?,

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use covenant_codec::{frame, ids};
-use covenant_fault::metered::{Meter, MeterInfo};
+use covenant_fault::metered::Meter;
+use covenant_net::{Peer, Role, Visitor};
 use covenant_proto::frames::FrameStream;
 use covenant_proto::v1::participant_service_server::ParticipantService;
 use covenant_proto::v1::{JoinRequest, participant_message::Content};
@@ -39,8 +40,9 @@ impl ParticipantService for ParticipantApi {
         if self.handle.phase.borrow().is_starting() {
             return Err(refusal::of_join(JoinRefusal::Recovering));
         }
-        let meter = request.extensions().get::<MeterInfo>();
+        let meter = request.extensions().get::<Arc<Visitor>>();
         let reader = Reader {
+            peer: Peer::of(&request),
             handle: self.handle.clone(),
             session: self.next_session.fetch_add(1, Ordering::Relaxed),
             outbox: Outbox::new(self.max_outbox_bytes),
@@ -55,6 +57,7 @@ impl ParticipantService for ParticipantApi {
 
 /// Reads the frames of one session and passes them to the loop.
 struct Reader {
+    peer: Peer,
     handle: Handle,
     session: SessionId,
     outbox: Outbox,
@@ -87,6 +90,7 @@ impl Reader {
         let first = stream.message().await?.unwrap_or_default();
         let missing = || invalid("hello", "the first frame of a session must carry it");
         let (hello, version) = frame::from_hello(&first.hello.ok_or_else(missing)?).map_err(bad_frame)?;
+        self.peer.require_name(Role::Participant, hello.name.as_str())?;
         if hello.incarnation.counter == 0 {
             let why = "it is 0; the first start of a lineage is 1";
             return Err(invalid("hello.incarnation.counter", why));

@@ -146,7 +146,8 @@ impl SagaService for SagaApi {
         Ok(Response::new(CancelSagaResponse { saga }))
     }
 
-    async fn resolve_saga(&self, request: Request<ResolveSagaRequest>) -> Rpc<ResolveSagaResponse> {
+    async fn resolve_saga(&self, mut request: Request<ResolveSagaRequest>) -> Rpc<ResolveSagaResponse> {
+        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
         let request = request.into_inner();
         let (id, by) = (
             saga_id(&request.saga_id)?,

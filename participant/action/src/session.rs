@@ -50,7 +50,7 @@ pub(crate) async fn serve(name: &str, coordinator: &str, store: impl Store) -> R
     let link = Link::new(coordinator).map_err(|error| Error::Invalid(error.to_string()))?;
     let mut failures = 0_u32;
     loop {
-        let Err(error) = session(name, Stub::new(link.channel()), &store, &mut failures).await;
+        let Err(error) = session(name, &link, &store, &mut failures).await;
         if !is_transient(&error) {
             return Err(error);
         }
@@ -79,7 +79,7 @@ fn is_transient(error: &Error) -> bool {
 
 async fn session(
     name: &str,
-    mut stub: Stub,
+    link: &Link,
     store: &impl Store,
     failures: &mut u32,
 ) -> Result<Infallible, Error> {
@@ -95,15 +95,15 @@ async fn session(
     // If the session is over, the incoming stream says why.
     let send = |hello, answers| drop(outgoing.send(ServeActionsRequest { hello, answers }));
     send(Some(ServiceHello { name: owner, barrier }), Vec::new());
-    let mut frames = stub
-        .serve_actions(UnboundedReceiverStream::new(requests))
+    let mut frames = Stub::new(link.channel())
+        .serve_actions(link.request(UnboundedReceiverStream::new(requests)))
         .await?
         .into_inner();
     let mut waiting = VecDeque::from(frames.message().await?.ok_or_else(ended)?.actions);
     tracing::info!(service = name, "serving actions");
     *failures = 0;
 
-    let mut reporter = std::pin::pin!(report_completions(stub, store));
+    let mut reporter = std::pin::pin!(report_completions(link, store));
     let mut running = FuturesUnordered::new();
     loop {
         while running.len() < ACTIONS_AT_ONCE
@@ -131,7 +131,7 @@ async fn answer(store: &impl Store, action: Action) -> NumberedActionAnswer {
     }
 }
 
-async fn report_completions(stub: Stub, store: &impl Store) -> Infallible {
+async fn report_completions(link: &Link, store: &impl Store) -> Infallible {
     let mut sent = Vec::new();
     loop {
         let next = store.next_reports(sent).await;
@@ -139,10 +139,7 @@ async fn report_completions(stub: Stub, store: &impl Store) -> Infallible {
             tracing::warn!(%error, "cannot read the completions; trying again");
             sleep(Duration::from_millis(RETRY_CAP_MS)).await;
         }
-        let calls = next
-            .unwrap_or_default()
-            .into_iter()
-            .map(|row| report(stub.clone(), row));
+        let calls = next.unwrap_or_default().into_iter().map(|row| report(link, row));
         sent = futures_util::future::join_all(calls).await;
         if sent.iter().all(|(_, report)| *report == Report::Waiting) {
             sleep(POLL).await;
@@ -150,13 +147,14 @@ async fn report_completions(stub: Stub, store: &impl Store) -> Infallible {
     }
 }
 
-async fn report(mut stub: Stub, Row { key, answer, .. }: Row) -> (String, Report) {
+async fn report(link: &Link, Row { key, answer, .. }: Row) -> (String, Report) {
     let request = CompleteActionRequest {
         key: key.clone(),
         answer: Some(answer),
     };
     let rejections = [Code::NotFound, Code::InvalidArgument, Code::FailedPrecondition];
-    match timeout(CALL_TIMEOUT, stub.complete_action(request)).await {
+    let mut stub = Stub::new(link.channel());
+    match timeout(CALL_TIMEOUT, stub.complete_action(link.request(request))).await {
         Ok(Ok(_)) => (key, Report::Taken),
         Ok(Err(status)) if rejections.contains(&status.code()) => {
             let why = status.message();

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_postgres::config::{Host, LoadBalanceHosts};
-use tokio_postgres::{Config, NoTls, SimpleQueryMessage};
+use tokio_postgres::{Config, SimpleQueryMessage};
 
-use crate::{Connection, Error, password, rights};
+use crate::tls::Tls;
+use crate::{Connection, Error};
 
 /// How long a statement waits for a lock that another transaction holds, in milliseconds; then the vote is NO(`CONFLICT`).
 /// This also ends a deadlock across two databases, well before the default deadline of 5 s.
@@ -45,7 +46,7 @@ const SESSION_SETTINGS: [(&str, u64); 8] = [
     ("tcp_user_timeout", SILENCE_MS),
 ];
 
-/// Opens plain connections with the passwords, fail-over and session time-outs of a participant.
+/// Opens single connections with the passwords, TLS, fail-over and session time-outs of a participant.
 pub struct Connector(Hosts);
 
 impl Connector {
@@ -55,6 +56,12 @@ impl Connector {
     /// If it does not parse. The message never holds the password.
     pub fn new(url: &str) -> Result<Self, Error> {
         Hosts::parse(url).map(Self)
+    }
+
+    /// The settings of the first host. The driver's own parser refuses an address with TLS files.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.0.all[0]
     }
 
     /// Tries each host once.
@@ -77,13 +84,15 @@ impl Connector {
 pub(crate) struct Hosts {
     /// Never empty.
     all: Vec<Config>,
+    tls: Tls,
     /// The index of the host that last accepted a connection. It is tried first, because a dead host costs seconds.
     last_good: AtomicUsize,
 }
 
 impl Hosts {
     pub(crate) fn parse(url: &str) -> Result<Self, Error> {
-        let parsed = Config::from_str(url);
+        let (tls, url) = Tls::take_from(url)?;
+        let parsed = Config::from_str(&url);
         // The parser ends the password at the first '@'. The rest of it must reach neither DNS nor a message.
         if url.contains("://") && url.matches('@').count() > 1 && !parsed.as_ref().is_ok_and(is_plausible) {
             return Err(Error::UnescapedPassword);
@@ -103,6 +112,7 @@ impl Hosts {
         }
         Ok(Self {
             all: hosts,
+            tls,
             last_good: AtomicUsize::new(0),
         })
     }
@@ -115,7 +125,7 @@ impl Hosts {
             _ => self.last_good.load(Ordering::Relaxed),
         };
         for index in (first..self.all.len()).chain(0..first) {
-            match bounded(log_in(self.all[index].clone())).await {
+            match bounded(log_in(&self.all[index], &self.tls)).await {
                 Ok(connection) => {
                     self.last_good.store(index, Ordering::Relaxed);
                     return Ok(connection);
@@ -151,7 +161,7 @@ impl Hosts {
         let host = &self.all[self.last_good.load(Ordering::Relaxed)];
         loop {
             sleep(Duration::from_millis(CONNECT_TIMEOUT_MS)).await;
-            if let Err(Error::Silent) = bounded(log_in(host.clone())).await {
+            if let Err(Error::Silent) = bounded(log_in(host, &self.tls)).await {
                 return Error::Silent;
             }
         }
@@ -179,23 +189,15 @@ fn one_host(all: &Config, index: usize) -> Config {
     all.get_password().map(|password| one.password(password));
     all.get_dbname().map(|name| one.dbname(name));
     all.get_options().map(|options| one.options(options));
-    one.ssl_mode(all.get_ssl_mode())
+    one.ssl_negotiation(all.get_ssl_negotiation())
         .load_balance_hosts(all.get_load_balance_hosts())
         .channel_binding(all.get_channel_binding())
         .target_session_attrs(all.get_target_session_attrs());
     one
 }
 
-async fn log_in(mut config: Config) -> Result<Connection, Error> {
-    let advice = password::fill_in(&mut config);
-    let connected = config.connect(NoTls).await;
-    let (client, socket) = connected.map_err(|error| rights::refused(&config, error, advice))?;
-    let task = tokio::spawn(async move {
-        if let Err(error) = socket.await {
-            tracing::warn!(error = %Error::from(error), "a connection ended");
-        }
-    });
-    let connection = Connection::new(client, task);
+async fn log_in(config: &Config, tls: &Tls) -> Result<Connection, Error> {
+    let connection = Box::pin(tls.log_in(config.clone())).await?;
     check_writable(&connection).await?;
     Ok(connection)
 }

@@ -20,9 +20,12 @@ pub const OPERATION_FAILED: &str = "OPERATION_FAILED";
 pub enum Error {
     /// The address does not parse, or no server will ever accept it.
     #[error(
-        "the address of PostgreSQL cannot be used; give postgresql://USER@HOST:PORT/DATABASE, a database that is there, and no TLS"
+        "the address of PostgreSQL cannot be used; give postgresql://USER@HOST:PORT/DATABASE with a database that exists"
     )]
     Address(#[source] tokio_postgres::Error),
+    /// A TLS setting or file is unusable, or one side refused the other's certificate.
+    #[error("TLS to PostgreSQL: {0}")]
+    Tls(String),
     /// The user or the password in the URL has an `@` that is not percent-encoded.
     #[error(
         "the address of PostgreSQL has more than one '@'; in user and password write @ as %40 and % as %25, or put the password in PGPASSWORD as it is"

@@ -73,6 +73,7 @@ mod rights;
 mod schema;
 pub mod sql;
 mod start;
+mod tls;
 mod work;
 
 pub use connect::{

@@ -77,9 +77,11 @@ async fn a_bad_address_is_refused_and_an_unreachable_one_is_told_and_does_not_de
     reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let address = reserved.local_addr().unwrap().to_string();
     let start = async |url: &str| Participant::start(config(url), Shelf::default().into()).await;
-    for bad in [&address, &format!("https://{address}"), "http://bad host", ""] {
+    for bad in [&address, &format!("ftp://{address}"), "http://bad host", ""] {
         assert!(matches!(start(bad).await, Err(Error::Address { .. })), "{bad}");
     }
+    let without_authority = start(&format!("https://{address}")).await;
+    assert!(matches!(without_authority, Err(Error::Credentials(_))));
     let handle = start(&format!("http://{address}")).await.unwrap();
     away(&handle, "cannot be reached").await;
     away(&handle, "refused").await;

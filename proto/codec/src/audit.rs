@@ -31,9 +31,10 @@ impl Audited<'_> {
     /// The bytes that are kept and hashed: a `covenant.v1.AuditedOrder`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        let (actor, authenticated_by) = split_actor(&self.by.who).unwrap_or((&self.by.who, ""));
         let order = v1::AuditedOrder {
             time_unix_ms: self.at,
-            actor: OPERATOR_WHO.cut(&self.by.who),
+            actor: OPERATOR_WHO.cut(actor),
             reason: OPERATOR_WHY.cut(&self.by.why),
             order: self.order.to_owned(),
             transaction_id: self.transaction_id.map(ToString::to_string).unwrap_or_default(),
@@ -41,10 +42,38 @@ impl Audited<'_> {
             participants: self.participants.iter().map(ToString::to_string).collect(),
             before: self.before.to_owned(),
             after: self.after.to_owned(),
-            authenticated_by: String::new(),
+            authenticated_by: OPERATOR_WHO.cut(authenticated_by),
         };
         order.encode_to_vec()
     }
+}
+
+/// The text for [`Operator::who`]. With the name and proof of a known peer it is `NAME (PROOF; typed: TYPED)`.
+///
+/// One text, so that every resource stores the identity without a change, in the formats that it has.
+///
+/// # Errors
+/// Why an anonymous peer may not type this.
+pub fn actor(known: Option<(&str, &str)>, typed: &str) -> Result<String, &'static str> {
+    match known {
+        Some((name, proof)) => {
+            let text = format!("{name} ({proof}; typed: {typed}");
+            Ok(format!(
+                "{})",
+                &text[..text.floor_char_boundary(crate::MAX_OPERATOR_WHO_BYTES - 1)]
+            ))
+        }
+        None if split_actor(typed).is_some() => {
+            Err("it has the form of a verified identity; give only your name")
+        }
+        None => Ok(typed.to_owned()),
+    }
+}
+
+fn split_actor(who: &str) -> Option<(&str, &str)> {
+    let (name, rest) = who.strip_suffix(')')?.split_once(" (")?;
+    let has_proof = rest.starts_with("certificate ") || rest.starts_with("token ");
+    (has_proof && rest.contains("; typed: ")).then_some((name, rest))
 }
 
 /// The state of a branch that was decided by hand.

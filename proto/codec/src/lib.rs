@@ -25,7 +25,7 @@ pub mod words;
 #[cfg(test)]
 mod tests;
 
-pub use audit::{AuditLink, Audited, forgotten_by_hand, resolved_by_hand};
+pub use audit::{AuditLink, Audited, actor, forgotten_by_hand, resolved_by_hand};
 pub use error::Error;
 pub use fingerprint::{fingerprint, fingerprint_with_events};
 pub use limits::{

@@ -6,8 +6,8 @@
 //! sum of [`frame_bytes`] of the session's frames, in order, whatever headers, pings and window updates pass between.
 //!
 //! Guaranteed: [`Meter::data_written`] is never ahead of what the kernel took. It counts plaintext HTTP/2 without
-//! compression and padding, which is what tonic sends by default; over TLS and HTTP/1 the count means nothing, and
-//! does no harm.
+//! compression and padding, which is what tonic sends by default; TLS belongs below it. Over HTTP/1 the count
+//! means nothing, and does no harm.
 
 mod connector;
 mod data_bytes;
@@ -25,9 +25,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tonic::transport::server::Connected;
 
-pub use connector::MeteredConnector;
+pub use connector::{MeteredConnector, host_and_port};
 use data_bytes::DataBytes;
-pub use incoming::{ACCEPT_PAUSE_MS, incoming};
+pub use incoming::{ACCEPT_PAUSE_MS, accepted, incoming};
 
 /// The prefix of a gRPC message: a flag and the length, in bytes.
 const GRPC_PREFIX_BYTES: u64 = 5;
@@ -89,6 +89,8 @@ pub struct MeteredStream<S> {
     stream: S,
     data_bytes: DataBytes,
     meter: Arc<Meter>,
+    /// Only over a stream with a buffer: the bytes that count at the next flush.
+    unflushed: Option<u64>,
 }
 
 impl<S> MeteredStream<S> {
@@ -98,6 +100,7 @@ impl<S> MeteredStream<S> {
             stream,
             data_bytes: DataBytes::of_server(),
             meter: Arc::default(),
+            unflushed: None,
         }
     }
 
@@ -107,6 +110,21 @@ impl<S> MeteredStream<S> {
             stream,
             data_bytes: DataBytes::of_client(),
             meter: Arc::default(),
+            unflushed: None,
+        }
+    }
+
+    /// Says whether the stream below may keep what it is given until a flush, as TLS does.
+    #[must_use]
+    pub fn buffered(mut self, is_buffered: bool) -> Self {
+        self.unflushed = is_buffered.then_some(0);
+        self
+    }
+
+    fn count(&mut self, data_bytes: u64) {
+        match &mut self.unflushed {
+            Some(unflushed) => *unflushed += data_bytes,
+            None => self.meter.add(data_bytes),
         }
     }
 
@@ -137,7 +155,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
         let data_bytes = self.data_bytes.passed(&bytes[..written]);
-        self.meter.add(data_bytes);
+        self.count(data_bytes);
         Poll::Ready(Ok(written))
     }
 
@@ -153,7 +171,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
             data_bytes += self.data_bytes.passed(&slice[..taken]);
             left -= taken;
         }
-        self.meter.add(data_bytes);
+        self.count(data_bytes);
         Poll::Ready(Ok(written))
     }
 
@@ -162,7 +180,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        let flushed = self.unflushed.as_mut().map_or(0, std::mem::take);
+        self.meter.add(flushed);
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

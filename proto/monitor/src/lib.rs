@@ -4,7 +4,7 @@
 //! A process answers one question, [`Monitored::report`], and [`serve`] makes the three pages of the answer. Nothing is
 //! kept here and nothing is asked between two requests, so a process that nobody watches pays nothing.
 //!
-//! What is not here: who may ask (the address belongs on a network of its own), and any knowledge of transactions.
+//! With TLS, metrics need a role. Probes have no identity, so they get the status of the other two pages without the reasons.
 
 mod process;
 mod report;
@@ -13,5 +13,7 @@ mod spread;
 
 pub use process::ProcessFigures;
 pub use report::{LogFigures, Report};
-pub use server::{MAX_CONNECTIONS, MAX_REQUEST_BYTES, Monitored, REPORT_TIMEOUT, REQUEST_TIMEOUT, serve};
+pub use server::{
+    MAX_CONNECTIONS, MAX_REQUEST_BYTES, Monitored, REPORT_TIMEOUT, REQUEST_TIMEOUT, serve, serve_behind,
+};
 pub use spread::{PLACES, Spread};

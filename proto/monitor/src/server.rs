@@ -1,22 +1,25 @@
 //! Serves /metrics, /livez and /readyz over HTTP/1.1, with limits on connections, size and time.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use covenant_net::{Connection, Gate, Overview, Visitor, roles};
+use futures_util::StreamExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::{Instant, timeout};
 
 use crate::{ProcessFigures, Report};
 
-/// The most connections at a time; others wait until one of them ends.
+/// The most connections that are answered at a time; others wait.
 pub const MAX_CONNECTIONS: usize = 16;
 
 /// The longest head of a request; a body is not read.
@@ -28,8 +31,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a process may take to say how it is. One that takes longer does not live.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause after a connection that could not be taken, such as for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Unknown peers share one answer for this long, so that they cannot keep the process busy.
+const PROBE_PERIOD: Duration = Duration::from_millis(100);
 
 const PAGES: &str = "/metrics for Prometheus; /livez: does it run; /readyz: does it do its work, and if not why \
                      (/readyz?verbose: every check)\n";
@@ -40,36 +43,61 @@ pub trait Monitored: Clone + Send + Sync + 'static {
     fn report(&self) -> impl Future<Output = Report> + Send;
 }
 
-/// Serves the pages until the future is dropped.
+/// Serves the pages to anybody, in clear text, until the future is dropped.
 pub async fn serve(listener: TcpListener, monitored: impl Monitored) -> Infallible {
-    let started = SystemTime::now();
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
-            // Nobody closes it.
-            return std::future::pending().await;
-        };
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let monitored = monitored.clone();
-                tokio::spawn(async move {
-                    // Whoever is too slow is cut, and told nothing.
-                    let _ = timeout(REQUEST_TIMEOUT, connection(stream, monitored, started)).await;
-                    drop(place);
-                });
-            }
-            Err(error) => {
-                tracing::debug!(%error, "a connection to the metrics was not taken");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
+    serve_behind(Gate::default(), listener, monitored).await
+}
+
+/// Serves the pages to those whom the gate lets in, and adds the gate's metrics.
+pub async fn serve_behind(gate: Gate, listener: TcpListener, monitored: impl Monitored) -> Infallible {
+    let mut connections = gate.incoming_http(listener);
+    let (started, places) = (SystemTime::now(), Semaphore::new(MAX_CONNECTIONS));
+    let pages = Arc::new(Pages {
+        gate,
+        monitored,
+        started,
+        places,
+        probed: Mutex::default(),
+    });
+    while let Some(stream) = connections.next().await {
+        // Whoever is too slow is cut, and told nothing.
+        tokio::spawn(timeout(REQUEST_TIMEOUT, connection(stream, Arc::clone(&pages))));
+    }
+    std::future::pending().await
+}
+
+struct Pages<M> {
+    gate: Gate,
+    monitored: M,
+    started: SystemTime,
+    places: Semaphore,
+    /// When an unknown peer last made the process report, and whether it was ready.
+    probed: Mutex<Option<(Instant, bool)>>,
+}
+
+impl<M: Monitored> Pages<M> {
+    /// A process that hangs gives no answer: the probe's connection is cut first.
+    async fn probe(&self, path: &str) -> Response<Full<Bytes>> {
+        let mut probed = self.probed.lock().await;
+        if probed.is_none_or(|(at, _)| at.elapsed() > PROBE_PERIOD) {
+            let is_ready = self.monitored.report().await.is_ready();
+            *probed = Some((Instant::now(), is_ready));
+        }
+        match (path, *probed) {
+            ("/livez", _) => text(StatusCode::OK, "alive\n".to_owned()),
+            (_, Some((_, true))) => text(StatusCode::OK, "ready\n".to_owned()),
+            _ => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "not ready; the role monitor is told why\n".to_owned(),
+            ),
         }
     }
 }
 
-async fn connection(stream: TcpStream, monitored: impl Monitored, started: SystemTime) {
-    let answer = |request: Request<Incoming>| {
-        let monitored = monitored.clone();
-        async move { Ok::<_, Infallible>(answer(&request, monitored, started).await) }
+async fn connection(stream: Connection, pages: Arc<Pages<impl Monitored>>) {
+    let (visitor, pages) = (&stream.visitor(), &*pages);
+    let answer = |request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(answer(&request, visitor, pages).await)
     };
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -84,8 +112,8 @@ async fn connection(stream: TcpStream, monitored: impl Monitored, started: Syste
 
 async fn answer(
     request: &Request<Incoming>,
-    monitored: impl Monitored,
-    started: SystemTime,
+    visitor: &Visitor,
+    pages: &Pages<impl Monitored>,
 ) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n".to_owned());
@@ -94,13 +122,29 @@ async fn answer(
     if !["/metrics", "/livez", "/readyz"].contains(&path) {
         return text(StatusCode::NOT_FOUND, PAGES.to_owned());
     }
-    let Ok(mut report) = timeout(REPORT_TIMEOUT, monitored.report()).await else {
+    let is_monitor = |peer: covenant_net::Peer| peer.require(roles::MONITOR, path).is_ok();
+    if path != "/metrics" && !visitor.identify(request.headers()).is_ok_and(is_monitor) {
+        return pages.probe(path).await;
+    }
+    if let Err(denied) = visitor.authorize(request.headers(), roles::MONITOR, path) {
+        let mut refusal = text(StatusCode::FORBIDDEN, format!("{denied}\n"));
+        if !denied.is_forbidden() {
+            *refusal.status_mut() = StatusCode::UNAUTHORIZED;
+            refusal
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        return refusal;
+    }
+    let _place = pages.places.acquire().await;
+    let Ok(mut report) = timeout(REPORT_TIMEOUT, pages.monitored.report()).await else {
         let why = format!("it did not say within {} s how it is\n", REPORT_TIMEOUT.as_secs());
         return text(StatusCode::SERVICE_UNAVAILABLE, why);
     };
     match path {
         "/metrics" => {
-            process(&mut report, started);
+            process(&mut report, pages.started);
+            security(&mut report, pages.gate.overview());
             match report.metrics() {
                 Ok(page) => text(StatusCode::OK, page),
                 Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
@@ -124,6 +168,49 @@ fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
     let kind = HeaderValue::from_static(prometheus_client::encoding::prometheus_text::CONTENT_TYPE);
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
+}
+
+fn security(report: &mut Report, gate: Overview) {
+    let help = "1 if --insecure lets anybody in over clear text.";
+    report.gauge("covenant_insecure", help, f64::from(gate.insecure));
+    let help = "1 if a changed certificate, key or access file cannot be used.";
+    report.gauge(
+        "covenant_tls_files_unusable",
+        help,
+        f64::from(gate.problem.is_some()),
+    );
+    let latest_first = gate.certificates.iter().rev();
+    let earliest: BTreeMap<_, _> = latest_first
+        .map(|(holder, one)| (holder.to_string(), one.not_after as f64))
+        .collect();
+    let help = "When the first certificate of each kind expires, in Unix time.";
+    report.gauges(
+        "covenant_certificate_expiry_timestamp_seconds",
+        help,
+        "certificate",
+        earliest,
+    );
+    let transports = || ["clear", "tls"].into_iter();
+    let open = transports().zip(gate.open.map(|count| count as f64));
+    report.gauges(
+        "covenant_connections",
+        "Open gRPC connections.",
+        "transport",
+        open,
+    );
+    let accepted = transports().zip(gate.accepted);
+    report.counters(
+        "covenant_connections_accepted",
+        "Accepted gRPC connections.",
+        "transport",
+        accepted,
+    );
+    report.counters(
+        "covenant_access_denied",
+        "Refused calls and connections.",
+        "code",
+        gate.denied,
+    );
 }
 
 /// What every process of Prometheus' world says of itself.
@@ -151,6 +238,7 @@ mod tests {
     use super::*;
     use std::net::SocketAddr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     /// Answers, or never does.
     #[derive(Clone)]
@@ -183,8 +271,8 @@ mod tests {
         answer
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn connections_that_stay_silent_go_and_let_others_in() {
+    #[tokio::test]
+    async fn connections_that_stay_silent_keep_nobody_out() {
         let address = started(false).await;
         let mut silent = Vec::new();
         for _ in 0..2 * MAX_CONNECTIONS {
@@ -192,14 +280,19 @@ mod tests {
         }
         let began = tokio::time::Instant::now();
         assert!(get(address, "/livez").await.contains(" 200 OK"));
-        assert!(began.elapsed() >= REQUEST_TIMEOUT, "{:?}", began.elapsed());
+        assert!(
+            began.elapsed() < covenant_net::limits::STRANGER_TIMEOUT,
+            "{:?}",
+            began.elapsed()
+        );
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_process_that_does_not_say_how_it_is_does_not_live() {
         let address = started(true).await;
-        for path in ["/livez", "/readyz", "/metrics"] {
-            assert!(get(address, path).await.contains(" 503 "), "{path}");
+        let asked = ["/livez", "/readyz", "/metrics"].map(|path| get(address, path));
+        for answer in futures_util::future::join_all(asked).await {
+            assert!(answer.contains(" 503 "), "{answer}");
         }
         assert!(get(address, "/else").await.contains(" 404 "));
     }

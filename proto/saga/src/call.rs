@@ -22,6 +22,12 @@ impl Saga {
         names.find(|name| self.runs().any(|at| lacks(at) && self.step(at).name == *name))
     }
 
+    /// The service that this key's action was sent to.
+    #[must_use]
+    pub fn service(&self, key: &crate::Key) -> Option<&str> {
+        Some(&self.action(self.find(key.step, key.undo)?)?.service)
+    }
+
     /// Whose retry budget the run takes.
     pub(crate) fn blamed(&self, at: usize) -> &str {
         match self.action(at) {

@@ -23,6 +23,9 @@ const WARNING_PERIOD: Duration = Duration::from_secs(600);
 /// The longest pause that a collector may ask for.
 const MAX_THROTTLE: Duration = Duration::from_secs(3_600);
 
+/// A shorter word in a header, such as `Bearer`, is not taken for a secret.
+const MIN_KEY_BYTES: usize = 8;
+
 /// The result of one export.
 pub(crate) enum Export {
     /// The collector has the batch, except so many spans. Those must not be sent again.
@@ -44,8 +47,12 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(address: http::Uri, variables: &Variables, service: &str, instance: &str) -> Self {
         variables.warn_of_unsupported();
+        let channel = match address.scheme_str() {
+            Some("https") => variables.tls().channel(address),
+            _ => Channel::builder(address).connect_lazy(),
+        };
         Self {
-            service: TraceServiceClient::new(Channel::builder(address).connect_lazy()),
+            service: TraceServiceClient::new(channel),
             resource: (&variables.resource(service, instance)).into(),
             headers: MetadataMap::from_headers(variables.headers()),
             timeout: variables.timeout(),
@@ -74,7 +81,12 @@ impl Client {
             Ok(Err(status)) => status,
             Err(_) => Status::deadline_exceeded(format!("no answer in {:?}", self.timeout)),
         };
-        let why = format!("{:?}: {}", status.code(), status.message());
+        let cause = std::iter::successors(status.source(), |&cause| cause.source()).last();
+        let cause = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
+        let mut why = format!("{:?}: {cause}", status.code());
+        if cause.to_lowercase().contains("certificate") {
+            why += "; check the host and OTEL_EXPORTER_OTLP_CERTIFICATE, _CLIENT_CERTIFICATE and _CLIENT_KEY";
+        }
         let Some(after) = retry_after(&status) else {
             self.warn("refuses spans, so they are dropped", &why);
             return Export::Refused;
@@ -88,6 +100,16 @@ impl Client {
         self.warned.retain(|(_, at)| at.elapsed() < WARNING_PERIOD);
         if self.warned.iter().all(|(said, _)| *said != what) {
             self.warned.push((what, Instant::now()));
+            // A collector may quote the key that it refuses.
+            let values = self
+                .headers
+                .as_ref()
+                .values()
+                .filter_map(|value| value.to_str().ok());
+            let keys = values
+                .flat_map(str::split_whitespace)
+                .filter(|word| word.len() >= MIN_KEY_BYTES);
+            let why = keys.fold(why.to_owned(), |why, key| why.replace(key, "***"));
             tracing::warn!("the collector {what} ({why})");
         }
     }

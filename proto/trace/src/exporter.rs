@@ -91,10 +91,10 @@ impl Spans {
     }
 }
 
-/// Whether spans can be sent there: HTTP without TLS.
+/// Whether spans can be sent there: an `http://` or `https://` URL.
 #[must_use]
 pub fn is_endpoint(text: &str) -> bool {
-    text.starts_with("http://") && text.parse::<Uri>().is_ok()
+    matches!(text.split_once("://"), Some(("http" | "https", _))) && text.parse::<Uri>().is_ok()
 }
 
 /// Sends the spans of a process until it is ended or dropped.
@@ -250,7 +250,7 @@ mod tests {
         for endpoint in [
             "",
             "localhost:4317",
-            "https://localhost:4317",
+            "ftp://localhost:4317",
             "http://",
             "http://a b",
             "http://[::1",

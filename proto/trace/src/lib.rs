@@ -6,7 +6,7 @@
 //! [`Spans::add`] never waits. One task sends what it is given, in batches over OTLP/gRPC; while the collector is away or slow,
 //! [`MAX_QUEUED`] spans wait, and those beyond are dropped and counted. A span that a kill takes with it is lost.
 //!
-//! What is not here: who is recorded (callers decide that, by the sampled flag of their trace), TLS, metrics and logs.
+//! What is not here: who is recorded (callers decide that, by the sampled flag of their trace), metrics and logs.
 
 mod client;
 mod exporter;

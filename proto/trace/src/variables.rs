@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use covenant_net::external::{Settings, Trust};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry::KeyValue;
 use opentelemetry_otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT;
@@ -50,7 +52,7 @@ impl Variables {
             return Some((name, address));
         }
         tracing::warn!(
-            "{name} is '{address}' and is ignored: give an OTLP/gRPC collector without TLS, as http://HOST:PORT"
+            "{name} is '{address}' and is ignored: give an OTLP/gRPC collector as https://HOST:PORT or http://HOST:PORT"
         );
         None
     }
@@ -87,12 +89,21 @@ impl Variables {
             .build()
     }
 
+    pub(crate) fn tls(&self) -> Settings {
+        let file = |option| self.get(&self.otlp(option)).map(PathBuf::from);
+        Settings {
+            trust: file("CERTIFICATE").map_or(Trust::System, Trust::File),
+            checks_host: true,
+            certificate: file("CLIENT_CERTIFICATE"),
+            key: file("CLIENT_KEY"),
+        }
+    }
+
     pub(crate) fn headers(&self) -> HeaderMap {
         HeaderMap::from_iter(self.pairs(&self.otlp("HEADERS"), |key, value| {
-            Some((
-                key.parse::<HeaderName>().ok()?,
-                value.parse::<HeaderValue>().ok()?,
-            ))
+            let mut value = value.parse::<HeaderValue>().ok()?;
+            value.set_sensitive(true);
+            Some((key.parse::<HeaderName>().ok()?, value))
         }))
     }
 

@@ -12,22 +12,24 @@ const CRATES: &str = "
     proto:
     journal:
     fault:
-    monitor:
+    net: fault
+    pki: net
+    monitor: net
     backup: journal proto
-    trace: rules
+    trace: net rules
     saga: proto rules
     codec: proto rules
-    coordinator: backup codec fault journal monitor proto rules saga trace
-    participant: codec fault monitor proto rules trace
+    coordinator: net backup codec fault journal monitor proto rules saga trace
+    participant: net codec fault monitor proto rules trace
     ledger: codec fault journal participant proto rules
-    postgres: codec fault participant rules
+    postgres: net codec fault participant rules
     postgres-ledger: ledger participant postgres rules
     postgres-server:
     sim: codec fault ledger rules
     bench: rules
-    client: proto
-    kit: client codec journal ledger postgres-server proto rules
-    loadtest: client codec fault journal kit monitor postgres-server proto
+    client: net proto
+    kit: net client codec journal ledger postgres-server proto rules
+    loadtest: net pki client codec fault journal kit monitor postgres-server proto
     reconcile: notify client codec kit proto rules
     conformance: client codec fault kit proto rules
     relay: client codec fault monitor outbox postgres proto
@@ -37,7 +39,7 @@ const CRATES: &str = "
     shop: action client kit outbox
     model: rules
     saga-sim: proto saga
-    covenant: backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
+    covenant: net pki backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
         relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 
 const COORDINATOR: &str = "

@@ -28,8 +28,15 @@ async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
     )?;
     let (gateway, _port) = covenant_tests::server::free_port()?;
     let notify = format!("notify --recipients nobody --push http://{gateway} --metrics-listen 127.0.0.1:0");
+    // One process has a certificate, and denies a request.
+    let issue = shell("covenant pki init; covenant pki issue consumer notify");
+    issue.dir(cluster.directory()).exits(0).await?;
+    let notify = notify + " --tls-dir pki/consumer-notify --insecure";
     let mut notify = cluster.covenant(&notify).dir(cluster.directory()).spawn()?;
     let ready: Value = serde_json::from_str(&notify.first_line(PATIENCE).await?)?;
+    let url = format!("https://{}/metrics", ready.text("metrics_listen")?);
+    let curl = program("curl --fail --noproxy * --cacert pki/ca.crt --oauth2-bearer wrong");
+    curl.arg(url).dir(cluster.directory()).exits(22).await?;
     let prometheus = Prometheus::watching_with(&cluster, &[ready.text("metrics_listen")?]).await?;
     cluster.commits(&Transfer::new("before", 1)).await?;
     let consumer = covenant_client::v1::SubscribeRequest {

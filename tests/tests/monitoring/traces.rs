@@ -241,8 +241,8 @@ async fn a_collector_that_hangs_or_is_away_disturbs_nothing_and_costs_a_line() -
 
 #[tokio::test]
 async fn a_collector_that_only_other_programs_can_use_keeps_no_server_from_starting() -> Result<()> {
-    let with_tls = Collector::start().await?.url().replace("http", "https");
-    let others = |launch: Launch| launch.variable("OTEL_EXPORTER_OTLP_ENDPOINT", &with_tls);
+    let unusable = Collector::start().await?.url().replace("http", "grpc");
+    let others = |launch: Launch| launch.variable("OTEL_EXPORTER_OTLP_ENDPOINT", &unusable);
     let plan = Plan::new()?
         .with(Who::Coordinator, others)
         .with(Who::LedgerA, others);
@@ -250,7 +250,7 @@ async fn a_collector_that_only_other_programs_can_use_keeps_no_server_from_start
     commits(&cluster, "T", None).await?;
     for server in [&mut cluster.coordinator, &mut cluster.ledger_a] {
         let said = server.process().stderr().join("\n");
-        ensure!(said.contains(&with_tls), "{said}");
+        ensure!(said.contains(&unusable), "{said}");
     }
     Ok(())
 }

@@ -102,7 +102,9 @@ fn the_convention_is_read_as_it_is_written() -> Result<()> {
 async fn the_example_configuration_is_what_is_in_force_by_default() -> Result<()> {
     let example = repository().join("deploy/covenant.toml");
     let shown = covenant("config show").exits(0).await?.stdout;
-    assert_eq!(std::fs::read_to_string(&example)?, shown);
+    let text = std::fs::read_to_string(&example)?;
+    let keys = text.split_inclusive('\n').filter(|line| !line.starts_with('#'));
+    assert_eq!(String::from_iter(keys), shown);
     let again = covenant("config show --config").arg(example).exits(0).await?;
     assert_eq!(again.stdout.parse::<toml::Table>()?, shown.parse()?);
     Ok(())

@@ -149,3 +149,11 @@ async fn whoever_breaks_a_rule_fails_at_that_rule_alone() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn the_check_listens_off_loopback_only_with_insecure() -> Result<()> {
+    // The address is reserved for documentation, so nothing is opened.
+    let check = || covenant("conformance --command true --listen 192.0.2.77:0");
+    check().exits(2).await?.says(&["TLS_REQUIRED", "--insecure"])?;
+    check().arg("--insecure").exits(2).await?.says(&["cannot listen"])
+}

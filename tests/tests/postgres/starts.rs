@@ -24,7 +24,7 @@ async fn an_address_that_can_never_work_is_refused_at_once() -> Result<()> {
     let server = Postgres::shared()?;
     let url = server.database("address").await?;
     refuses("", 2, &["give postgresql://"]).await?;
-    refuses(&format!("{url}&sslmode=require"), 2, &["TLS"]).await?;
+    refuses(&format!("{url}&sslmode=on"), 2, &["verify-full"]).await?;
     refuses(&server.server.url("nowhere"), 2, &["nowhere"]).await?;
     refuses(&server.server.url_as("nobody", "address"), 5, &["nobody"]).await
 }

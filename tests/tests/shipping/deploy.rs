@@ -1,7 +1,6 @@
-//! Starts the files of deploy/ as systemd, Compose and Prometheus would, with free ports and below a temporary root.
+//! Starts the files of deploy/ as systemd and Prometheus would, with free ports and below a temporary root.
 //!
-//! Prometheus is real. Units and containers are only read and their commands run, so this shows nothing of the sandbox or
-//! of the image's build.
+//! Prometheus is real. Units are only read and their commands run, so this shows nothing of the sandbox.
 
 use std::collections::BTreeMap;
 use std::fs::read_to_string;
@@ -9,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use covenant_tests::metrics::page;
+use covenant_tests::network::commands;
 use covenant_tests::prelude::*;
 use covenant_tests::server::free_port;
 
@@ -56,12 +56,23 @@ impl Machine {
         self.sh(line).timeout(Duration::from_secs(300)).exits(0).await
     }
 
+    /// Runs the lines of a section of deploy/README.md that start with one of these programs.
+    pub(crate) async fn follow(&self, heading: &str, programs: &[&str]) -> Result<()> {
+        let lines = commands("README.md", heading)?.concat().replace(" /", " ./");
+        for line in lines.lines() {
+            if programs.iter().any(|name| line.starts_with(name)) {
+                shell(line).dir(&self.root).exits(0).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Starts the units of the coordinator, both ledgers and a relay, which are installed below this prefix.
     pub(crate) async fn start_units(&self, prefix: &str) -> Result<Vec<Process>> {
         let config = self.path("etc/covenant/covenant.toml");
         std::fs::write(&config, self.localize(&read_to_string(&config)?))?;
         // These transfers have no events, so nothing is posted.
-        let relay = "RELAY_OPTIONS=--endpoint http://127.0.0.1:7400 --to http://127.0.0.1:7401\nCOVENANT_WEBHOOK_SECRET=";
+        let relay = "RELAY_OPTIONS=--to http://127.0.0.1:7401\nCOVENANT_WEBHOOK_SECRET=";
         std::fs::write(
             self.path("etc/covenant/relay-shop.env"),
             [relay, covenant_tests::relay::SECRET].concat(),
@@ -84,9 +95,17 @@ impl Machine {
     fn service(&self, unit: &str) -> Result<Cmd> {
         let unit = unit.replace("\\\n", " ").replace("%S", "/var/lib");
         let (mut assignments, mut line) = (Vec::new(), "");
+        let mut mount = None;
+        // The default, which must move to this machine's port.
+        assignments.push("COVENANT_ENDPOINT=http://127.0.0.1:7400".to_owned());
         for (key, value) in unit.lines().filter_map(|line| line.split_once('=')) {
             match key {
                 "Environment" => assignments.extend(shlex::split(value).context("an open quote")?),
+                "BindReadOnlyPaths" => mount = value.trim_start_matches(['-', '/']).split_once(':'),
+                "EnvironmentFile"
+                    if value
+                        .strip_prefix('-')
+                        .is_some_and(|file| !self.path(file).exists()) => {}
                 "EnvironmentFile" => {
                     let file = read_to_string(self.path(value.trim_start_matches('-')))?;
                     assignments.extend(file.lines().filter(|line| !line.starts_with('#')).map(Into::into));
@@ -105,34 +124,21 @@ impl Machine {
                 None => vec![word],
             });
         let relative = words.map(|word| self.localize(word.trim_start_matches('/')));
+        let (source, target) = mount.context("no credentials are mounted")?;
+        let local = |one: &String| self.localize(&one.replace(target, source));
         Ok(program("env -i")
-            .args(&assignments)
+            .args(assignments.iter().map(local))
             .args(relative)
             .dir(&self.root))
     }
 
-    /// A list of arguments from a Compose service or an image, with the container's ports replaced by the published ones.
-    fn in_container(&self, arguments: &[Value], ports: &[Value]) -> Result<Cmd> {
-        let mut line = serde_json::to_string(arguments)?
-            .replace("\"/data/", "\"data/")
-            .replace("=/data/", "=data/");
-        for port in ports {
-            let (published, inner) = port.text("")?.rsplit_once(':').context("HOST:PORT:PORT")?;
-            for host in ["127.0.0.1", "0.0.0.0"] {
-                line = line.replace(&format!("{host}:{inner}"), published);
-            }
-        }
-        ensure!(!line.contains("0.0.0.0"), "a port is not published: {line}");
-        let line = self.localize(&line.replace("//coordinator:", "//127.0.0.1:"));
-        let words: Vec<String> = serde_json::from_str(&line)?;
-        Ok(covenant("").args(words).dir(&self.root))
-    }
-
-    /// Sends a transfer from alice to bob.
-    pub(crate) async fn transfers(&self) -> Result<()> {
-        let line =
-            "transfer --from ledger-a/alice --to ledger-b/bob --amount 1 --endpoint http://127.0.0.1:7400";
-        eventually(async || covenant(self.localize(line)).json(0).await.map(drop)).await
+    /// Sends a transfer from alice to bob; over TLS, as the README's operator.
+    pub(crate) async fn transfers(&self, endpoint: &str) -> Result<()> {
+        let line = self.localize(&format!("{TRANSFER} --amount 1 --endpoint {endpoint}"));
+        let tls = endpoint
+            .starts_with("https")
+            .then_some("--tls-dir=pki/operator-admin");
+        eventually(async || covenant(&line).args(tls).dir(&self.root).json(0).await.map(drop)).await
     }
 
     /// Prometheus, with the files in this directory, loads the alerts and scrapes the three servers.
@@ -153,52 +159,10 @@ impl Machine {
 }
 
 #[tokio::test]
-async fn the_services_of_compose_are_healthy_and_watched() -> Result<()> {
-    let machine = Machine::new()?;
-    machine.run(&format!("cp -r {:?}/deploy .", repository())).await?;
-    let compose: Value = serde_saphyr::from_str(&read_to_string(machine.path("deploy/compose.yaml"))?)?;
-    let mut running = Vec::new();
-    for service in compose["services"].as_object().context("services")?.values() {
-        let ports = service.list("ports")?;
-        running.push(start(machine.in_container(service.list("command")?, ports)?).await?);
-        service.has("healthcheck.test.0=CMD healthcheck.test.1=covenant")?;
-        let check = &service.list("healthcheck.test")?[2..];
-        machine.in_container(check, ports)?.exits(0).await?;
-    }
-    machine.transfers().await?;
-    machine.is_watched("deploy").await
-}
-
-#[tokio::test]
-async fn the_command_of_the_image_serves_on_exposed_ports() -> Result<()> {
-    let (machine, file) = (
-        Machine::new()?,
-        read_to_string(repository().join("deploy/Containerfile"))?,
-    );
-    let instruction = |name| {
-        file.lines()
-            .find_map(|line| line.strip_prefix(name))
-            .context(name)
-    };
-    let publish = |port| format!("127.0.0.1:{port}:{port}").into();
-    let ports: Vec<Value> = instruction("EXPOSE ")?.split(' ').map(publish).collect();
-    let arguments: Vec<Value> = serde_json::from_str(instruction("CMD ")?)?;
-    let _running = start(machine.in_container(&arguments, &ports)?).await?;
-    let metrics = page(&machine.localize("127.0.0.1:7401"), "/metrics").await?;
-    contains(&metrics.text, &["/data/c1"])?;
-    keeps_existing_metrics_settings(|machine| machine.in_container(&arguments, &ports)).await
-}
-
-#[tokio::test]
 async fn the_unit_keeps_an_existing_metrics_address() -> Result<()> {
     let file = read_to_string(repository().join("deploy/systemd/coordinator.env"))?;
     let options = file.split_once("\nCOORDINATOR_OPTIONS=").context("no options")?.1;
     let line = format!("serve --data-dir data --listen 127.0.0.1:7400 {options}");
-    keeps_existing_metrics_settings(|machine| Ok(covenant(machine.localize(&line)).dir(&machine.root))).await
-}
-
-/// The command serves metrics where a variable or a configuration file says.
-async fn keeps_existing_metrics_settings(serve: impl Fn(&Machine) -> Result<Cmd>) -> Result<()> {
     for (variable, value) in [
         ("COVENANT_METRICS_LISTEN", "127.0.0.1:7422"),
         ("COVENANT_CONFIG", "own.toml"),
@@ -206,7 +170,8 @@ async fn keeps_existing_metrics_settings(serve: impl Fn(&Machine) -> Result<Cmd>
         let machine = Machine::new()?;
         let own = machine.localize("127.0.0.1:7422");
         std::fs::write(machine.path("own.toml"), format!("metrics_listen = {own:?}"))?;
-        let (_running, ready) = start(serve(&machine)?.env(variable, machine.localize(value))).await?;
+        let serve = covenant(machine.localize(&line)).dir(&machine.root);
+        let (_running, ready) = start(serve.env(variable, machine.localize(value))).await?;
         ensure!(ready.text("metrics_listen")? == own, "{variable}: {ready}");
     }
     Ok(())

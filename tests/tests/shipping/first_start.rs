@@ -17,8 +17,8 @@ async fn a_start_that_nobody_meant_creates_nothing() -> Result<()> {
         (serve, "--config /dev/null", "or --init"),
         (serve, &defaults, "or --init"),
         (both, "--data-dir ''", "--data-dir"),
-        (both, "--data-dir postgresql://u:secret@db/x --init", "URL"),
-        (both, "--data-dir 'host=db password=secret'", "connection string"),
+        (both, "--data-dir postgresql://u:hunter2@db/x --init", "URL"),
+        (both, "--data-dir 'host=db password=hunter2'", "connection string"),
         (both, "--data-dir '~/data'", "unexpanded variable"),
         (both, "--data-dir . --no-init", "mount its volume"),
     ] {
@@ -26,7 +26,7 @@ async fn a_start_that_nobody_meant_creates_nothing() -> Result<()> {
             let command = covenant(format!("{server} --listen 127.0.0.1:0 {flags}"));
             let ran = command.dir(&empty).exits(2).await?;
             ran.says(&[says])?;
-            ensure!(!ran.stderr.contains("secret"), "{ran}");
+            ensure!(!ran.stderr.contains("hunter2"), "{ran}");
             ensure!(empty.path().read_dir()?.count() == 0, "{ran}");
         }
     }

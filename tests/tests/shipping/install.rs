@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use covenant_tests::metrics::page;
 use covenant_tests::postgres::Postgres;
 use covenant_tests::prelude::*;
 
@@ -40,7 +39,7 @@ async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<
     ] {
         running.push(start(machine.sh(&format!("exec {server}"))).await?);
     }
-    machine.transfers().await
+    machine.transfers("http://127.0.0.1:7400").await
 }
 
 #[tokio::test]
@@ -100,8 +99,15 @@ async fn debian(built: &Path) -> Result<()> {
           sed -i 's|^#LEDGER_STORE|LEDGER_STORE|; s|postgresql:.*|{database}\&password=secret|' etc/covenant/ledger-b.env"
     );
     machine.run(&install).await?;
+    // As after an upgrade: the new units, without tls.env or credentials.
+    let clear = machine.start_units("usr").await?;
+    machine.transfers("http://127.0.0.1:7400").await?;
+    drop(clear);
+    machine.run("cp usr/share/covenant/tls.env etc/covenant").await?;
     let running = check_installed(&machine, "usr").await?;
-    let metrics = page(&machine.localize("127.0.0.1:7422"), "/metrics").await?.text;
+    let curl = "cd pki/monitor-prometheus
+                curl --noproxy '*' --cacert ca.crt --cert tls.crt --key tls.key https://127.0.0.1:7422/metrics";
+    let metrics = machine.run(curl).await?.stdout;
     contains(&metrics, &["covenant_store_info{store=\"postgresql://"])?;
     ensure!(!metrics.contains("secret"), "{metrics}");
     drop(running);
@@ -121,8 +127,16 @@ async fn check_installed(machine: &Machine, prefix: &str) -> Result<Vec<Process>
          grep 'Apache License' doc/covenant/copyright"
     );
     machine.run(&checks).await?;
+    machine.follow("Credentials", &["covenant"]).await?;
+    machine.follow("Packages", &["install", "rsync"]).await?;
+    let others = format!(
+        "covenant pki issue consumer shop
+         cp -rL pki/consumer-shop etc/covenant/tls
+         rsync -aL pki/monitor-prometheus {prefix}/share/covenant/tls"
+    );
+    machine.run(&others).await?;
     let running = machine.start_units(prefix).await?;
-    machine.transfers().await?;
+    machine.transfers("https://127.0.0.1:7400").await?;
     machine.is_watched(&format!("{prefix}/share/covenant")).await?;
     Ok(running)
 }

@@ -1,5 +1,6 @@
 //! Tests what is shipped: each way to install, the files of deploy/, first starts, and compatibility with the release.
 
+mod containers;
 mod database_backups;
 mod deploy;
 mod first_start;

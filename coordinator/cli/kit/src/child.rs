@@ -45,12 +45,15 @@ pub async fn poll<T>(
     }
 }
 
-/// A command that does not inherit the user's `COVENANT_*` configuration, except the log filter.
+/// A command that does not inherit the user's `COVENANT_*` configuration, except for the log filter and core dumps.
 pub fn command(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments);
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("COVENANT_") && name != "COVENANT_LOG" {
+        if name.to_string_lossy().starts_with("COVENANT_")
+            && name != "COVENANT_LOG"
+            && name != crate::secrets::CORE_DUMPS
+        {
             command.env_remove(name);
         }
     }

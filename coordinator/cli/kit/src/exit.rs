@@ -9,6 +9,7 @@ use covenant_client::{Error, Refusal, RefusalKind};
 use tonic::Code;
 
 use crate::object::Object;
+use crate::secrets::mask;
 
 /// The code of a failure that another kind of server answered; `endpoint` in its metadata says where.
 pub const WRONG_SERVER: &str = "WRONG_SERVER";
@@ -50,7 +51,7 @@ Exit codes:
       belongs to something else or is not on a disk
   3   not found (tx get: NOT_FOUND or EXPIRED)
   4   surely nothing was run: the server was not reached, or does not serve yet
-  5   not allowed: a directory that may not be read, a database user without the rights
+  5   not allowed: a refused certificate, token or role, a directory that may not be read, a database user without the rights
   6   wrong state: a participant never joined, a limit is reached, a port or directory is in use, an order may not be
       given now
   7   the outcome is UNKNOWN: a request may have been sent and no definite answer came; the safe next step is printed
@@ -115,12 +116,13 @@ impl Failure {
 
     /// The failure as `--output json` shows it.
     pub fn view(&self) -> Object {
+        let metadata = self.metadata.iter().map(|(key, value)| (key, mask(value)));
         let error = Object::default()
             .with("code", &self.code)
-            .with("message", &self.message)
+            .with("message", mask(&self.message))
             .with("exit_code", self.exit as u8)
-            .with("next", self.next.first())
-            .with("metadata", &self.metadata);
+            .with("next", self.next.first().map(|next| mask(next)))
+            .with("metadata", BTreeMap::from_iter(metadata));
         Object::default().with_object("error", error)
     }
 }
@@ -152,6 +154,12 @@ pub fn journal_failure(error: &covenant_journal::Error) -> Failure {
 impl From<covenant_journal::Error> for Failure {
     fn from(error: covenant_journal::Error) -> Self {
         journal_failure(&error)
+    }
+}
+
+impl From<covenant_net::FilesError> for Failure {
+    fn from(error: covenant_net::FilesError) -> Self {
+        Self::usage("TLS_FILES", error.to_string())
     }
 }
 

@@ -8,6 +8,7 @@ pub mod operation;
 pub mod output;
 pub mod parse;
 pub mod progress;
+pub mod secrets;
 pub mod table;
 pub mod temp_dir;
 

@@ -183,9 +183,9 @@ impl Output {
     }
 }
 
-/// Writes a line to stderr. Unlike `eprintln!` it does not panic if stderr is closed.
+/// Writes a line to stderr, with secrets masked. Unlike `eprintln!` it does not panic if stderr is closed.
 pub fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", crate::secrets::mask(line));
 }
 
 /// Writes text to stdout and flushes it.

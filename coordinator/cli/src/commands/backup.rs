@@ -134,10 +134,13 @@ impl<'a> NewFile<'a> {
     }
 
     async fn download(&self, url: &str, role: &str) -> Result<BackupFile, Failure> {
-        let (link, mut write) = (talking(url)?, self.writer()?);
+        let (link, mut write) = (&talking(url)?, self.writer()?);
         // No deadline on the request: it would end the stream, too.
         let call = |channel, _| async move {
-            match BackupServiceClient::new(channel).backup(BackupRequest {}).await {
+            match BackupServiceClient::new(channel)
+                .backup(link.request(BackupRequest {}))
+                .await
+            {
                 Err(status) if refusal(&status).is_none() => Err(status),
                 answer => Ok(answer),
             }

@@ -20,6 +20,7 @@ start at that rate whatever becomes of them (open loop), and latencies count fro
 
 With --endpoint nobody else may move money at these ledgers meanwhile: the sums are compared. The accounts that it opens there,
 named bench-0, bench-1 and so on, stay with their large balances: use ledgers that you can throw away.
+Over https it needs the credentials of an operator.
 
 Exit codes: 0 measured, and the money adds up; 1 it does not add up, nothing was decided, or interrupted; 2 an argument is wrong;
 4 a server was not reached; 6 there is no directory on a disk; 7 a server was gone after the load; 70 it could not be carried through.
@@ -45,6 +46,9 @@ pub(crate) struct Args {
     /// Measure plain transfers and sagas of five, in eight turns of --duration, and what waiting sagas cost.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "branches", "aborts", "read_only"])]
     sagas: bool,
+    /// Measure transfers in clear text and with mutual TLS, in eight turns of --duration. It makes its own certificates.
+    #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas"])]
+    tls: bool,
     /// How many sagas wait for a completion.
     #[arg(long, value_name = "N", requires = "sagas", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     waiting: u32,
@@ -76,7 +80,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     args.options.check()?;
     let ended = if args.compare {
         unless_stopped(Stop::on_signal()?, compare(args)).await
-    } else if args.events || args.sagas {
+    } else if args.events || args.sagas || args.tls {
         unless_stopped(Stop::on_signal()?, in_turns(args)).await
     } else {
         unless_stopped(Stop::on_signal()?, measure(args)).await
@@ -105,6 +109,8 @@ async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
 async fn in_turns(args: Args) -> Result<Exit, Failure> {
     let (report, table) = if args.sagas {
         covenant_loadtest::measure_sagas(&args.options, args.waiting).await?
+    } else if args.tls {
+        covenant_loadtest::measure_tls(&args.options).await?
     } else {
         covenant_loadtest::measure_events(&args.options).await?
     };

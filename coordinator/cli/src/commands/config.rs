@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use covenant_coordinator::Config;
+use covenant_kit::secrets::{self, MASK};
 
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Output, Table};
@@ -19,6 +20,7 @@ Flags override the environment, which overrides the file, which overrides the de
 the key in capitals, with `__` for the dot: COVENANT_TRANSACTIONS__MAX_IN_PROGRESS. An unknown key is refused.
 
 The output is a valid --config file, with each origin as a comment; -o wide prints a table with the variable of each key.
+The variables with secrets that are set are listed too. Their values, and passwords in URLs, are shown as ***.
 
 Examples:
   covenant config show > covenant.toml
@@ -35,12 +37,20 @@ Examples:
 struct Shown<'a> {
     config: &'a Config,
     origin: BTreeMap<String, &'a str>,
+    secrets: BTreeMap<&'a str, &'a str>,
 }
 
 pub(crate) fn run(Verb::Show { config, output }: Verb) -> Result<Exit, Failure> {
-    let settings = config.load()?;
+    let mut settings = config.load()?;
+    settings.mask()?;
+    let is_set = |name: &&&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let set = secrets::VARIABLES.iter().filter(is_set);
+    let secrets: BTreeMap<_, _> = set.map(|name| (*name, MASK)).collect();
     if !output.is_for_programs() && !output.is_wide() {
-        output::write(&settings.to_toml()?)?;
+        let comments = secrets
+            .keys()
+            .map(|name| format!("# secret in the environment: {name}={MASK}\n"));
+        output::write(&(String::from_iter(comments) + &settings.to_toml()?))?;
         return Ok(Exit::Done);
     }
     let (config, mut origin) = (&settings.config, BTreeMap::new());
@@ -51,6 +61,16 @@ pub(crate) fn run(Verb::Show { config, output }: Verb) -> Result<Exit, Failure> 
         table.row(vec![key.clone(), value, from.to_owned(), variable(&key)]);
         origin.insert(key, from);
     }
-    output.one(&Shown { config, origin }, |_| vec![table])?;
+    for name in secrets.keys() {
+        table.row(["(secret)", MASK, "environment", name].map(String::from).to_vec());
+    }
+    output.one(
+        &Shown {
+            config,
+            origin,
+            secrets,
+        },
+        |_| vec![table],
+    )?;
     Ok(Exit::Done)
 }

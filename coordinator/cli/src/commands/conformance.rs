@@ -36,11 +36,21 @@ pub(crate) struct Args {
     /// The address to listen on; port 0 takes a free one.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     listen: SocketAddr,
+    /// Allow a --listen off loopback. The check has no TLS.
+    #[arg(long, env = "COVENANT_INSECURE")]
+    insecure: bool,
     #[command(flatten)]
     output: Output,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    if !args.insecure && !args.listen.ip().to_canonical().is_loopback() {
+        let why = format!(
+            "{} is off loopback, and the check has no TLS; listen on 127.0.0.1, or give --insecure",
+            args.listen
+        );
+        return Err(Failure::usage("TLS_REQUIRED", why));
+    }
     let failed = |error| Failure::internal("OUTPUT", format!("no file for the participant's log: {error}"));
     let mut builder = tempfile::Builder::new();
     let log = builder.prefix("covenant-conformance-").suffix(".log").tempfile();

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use covenant_client::Link;
-use covenant_fault::{Side, metered};
+use covenant_fault::Side;
 use covenant_ledger::{CHECKPOINT_RECORDS, Error, Ledger, LedgerService, OpenSpec, Options, Served};
+use covenant_net::Gate;
 use covenant_participant::{AdminService, Config, Handle, JoinState, Monitor, Participant, Resource};
 use covenant_postgres::START_WAIT_MS;
 use covenant_postgres_ledger::PostgresLedger;
@@ -73,7 +74,9 @@ pub(crate) struct Args {
     postgres: Option<String>,
     #[command(flatten)]
     init: InitArgs,
-    /// The coordinator to join, as http://HOST:PORT.
+    #[command(flatten)]
+    insecure: crate::tls::InsecureArgs,
+    /// The coordinator to join, as http://HOST:PORT or https://HOST:PORT.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:7400")]
     coordinator: String,
     /// The address to listen on; port 0 takes a free one and says which in the ready line.
@@ -121,6 +124,7 @@ struct Start {
     args: Args,
     config: Config,
     stop: Stop,
+    gate: Gate,
     listener: TcpListener,
     metrics_listen: Option<SocketAddr>,
     monitor: LedgerMonitor,
@@ -135,12 +139,15 @@ struct Opened<L> {
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    Link::new(&args.coordinator)
-        .map_err(|error| Failure::usage("COORDINATOR", format!("--coordinator: {error}")))?;
+    Link::new(&args.coordinator).map_err(|error| match error {
+        covenant_client::Error::Refused(_) => error.into(),
+        _ => Failure::usage("COORDINATOR", format!("--coordinator: {error}")),
+    })?;
     let crash = servers::crash_plan(&args.crash_at, args.listen)?
         .of_side(Side::Participant)
         .map_err(|error| Failure::usage("CRASH_AT", format!("--crash-at: {error}")))?;
     args.log.start()?;
+    let gate = args.insecure.gate(&[Some(args.listen), args.metrics_listen])?;
     let (url, directory) = (args.postgres.clone().unwrap_or_default(), args.data_dir.clone());
     let monitor = match &directory {
         Some(directory) => LedgerMonitor::of_directory(&args.init.check(directory, true)?),
@@ -158,13 +165,14 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         },
         args,
         stop: stop.clone(),
+        gate: gate.clone(),
         listener,
         metrics_listen: metrics.as_ref().and_then(|metrics| metrics.local_addr().ok()),
         monitor: monitor.clone(),
     };
     if let Some(metrics) = metrics {
         // Before the replay, so that /readyz can say why a start takes long.
-        tokio::spawn(covenant_monitor::serve(metrics, monitor));
+        tokio::spawn(covenant_monitor::serve_behind(gate, metrics, monitor));
     }
     let server = async {
         match &directory {
@@ -278,13 +286,14 @@ async fn serve(start: Start, opened: Opened<impl Served>) -> Result<(), Failure>
     start.monitor.started(Monitor::new(handle.clone()), opened.store);
     let admin = AdminService::new(name.clone(), handle.clone());
     let grpc = Server::builder()
+        .layer(start.gate.clone())
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .add_service(backups.service())
         .add_service(LedgerServiceServer::new(LedgerService::new(opened.ledger)))
         .add_service(ParticipantAdminServiceServer::new(admin))
-        .serve_with_incoming_shutdown(metered::incoming(start.listener), start.stop.clone().wait());
+        .serve_with_incoming_shutdown(start.gate.incoming(start.listener), start.stop.clone().wait());
     let ready = async {
         let away = wait_joined(handle).await;
         servers::print_ready(About {
@@ -384,9 +393,11 @@ fn postgres_failure(error: &covenant_postgres::Error) -> Failure {
             let why = format!("{message}; start it, or correct --postgres");
             Failure::new(Exit::NeverSent, "POSTGRES", why)
         }
-        Pg::Address(_) | Pg::UnescapedPassword | Pg::MissingPassword { .. } | Pg::OtherName { .. } => {
-            Failure::usage("POSTGRES", message)
-        }
+        Pg::Address(_)
+        | Pg::Tls(_)
+        | Pg::UnescapedPassword
+        | Pg::MissingPassword { .. }
+        | Pg::OtherName { .. } => Failure::usage("POSTGRES", message),
         Pg::NotAllowed { .. } => Failure::new(Exit::NotAllowed, "POSTGRES", message),
         Pg::Setting { .. }
         | Pg::InUse { .. }

@@ -19,6 +19,7 @@ pub(crate) mod log;
 pub(crate) mod notification;
 pub(crate) mod notify;
 pub(crate) mod participant;
+pub(crate) mod pki;
 pub(crate) mod quarantine;
 pub(crate) mod reconcile;
 pub(crate) mod relay;
@@ -30,6 +31,7 @@ pub(crate) mod transfer;
 pub(crate) mod tx;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use covenant_kit::secrets;
 
 use crate::exit::{EXIT_CODES, Exit};
 use crate::output::Output;
@@ -58,6 +60,8 @@ A first tour (the three servers run until they are stopped: end each line with &
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
+    #[command(flatten)]
+    tls: crate::tls::TlsArgs,
 }
 
 #[derive(Subcommand)]
@@ -120,6 +124,8 @@ pub(crate) enum Command {
     /// Look at the coordinator's configuration.
     #[command(subcommand, arg_required_else_help = true)]
     Config(config::Verb),
+    /// Issue, renew and revoke certificates and tokens with a small private authority.
+    Pki(pki::Args),
     /// Print a completion script for a shell.
     Completion(completion::Args),
     /// Watch transfers survive crashes: real processes on this machine, about ten seconds.
@@ -138,11 +144,30 @@ pub(crate) enum Command {
 
 /// Reads the command line, or exits with a usage message. Also returns the format in which to report a failure.
 pub(crate) fn parse() -> (Command, Output) {
-    let matches = Cli::command().get_matches();
+    let matches = Cli::command()
+        .try_get_matches()
+        .unwrap_or_else(|error| exit_masked(&error));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    cli.tls.install();
     let mut levels = std::iter::successors(Some(&matches), |level| Some(level.subcommand()?.1));
+    // A server warns in its log, which may be JSON.
+    let has_log = |level: &clap::ArgMatches| level.ids().any(|id| id == "log_format");
+    if let Some(warning) = secrets::warning().filter(|_| !levels.clone().any(has_log)) {
+        crate::output::say(&format!("covenant: warning: {warning}"));
+    }
     let format = levels.find_map(|level| level.try_get_one("output").ok()?.copied());
     (cli.command, Output::new(format.unwrap_or_default()))
+}
+
+/// Prints the help or a usage error, which quote variables and arguments.
+fn exit_masked(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    match secrets::mask(&text) {
+        masked if masked == text => error.exit(),
+        masked if error.use_stderr() => crate::output::say(masked.trim_end()),
+        masked => drop(crate::output::write(&masked)),
+    }
+    std::process::exit(error.exit_code())
 }
 
 /// Runs a command and reports its failure, if any.
@@ -174,6 +199,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Accounts(args) => accounts::run(args).await,
         Command::Entries(args) => entries::run(args).await,
         Command::Config(verb) => config::run(verb),
+        Command::Pki(args) => pki::run(&args),
         Command::Completion(args) => completion::run(args, Cli::command()),
         Command::Demo(args) => demo::run(args).await,
         Command::DemoShop(args) => demo::orders::run_shop(args).await,

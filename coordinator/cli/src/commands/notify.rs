@@ -66,7 +66,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse::duration)]
     smtp_timeout: Duration,
     /// The http or https URL of the push gateway.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", env = "COVENANT_PUSH_URL", hide_env_values = true)]
     push: Option<String>,
     /// Sign pushes with this secret, whsec_BASE64. Default: the variable COVENANT_PUSH_SECRET, or no signature.
     #[arg(long, value_name = "FILE", requires = "push")]

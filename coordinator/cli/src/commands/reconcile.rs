@@ -70,7 +70,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let mut ledgers = Vec::new();
     for NamedUrl { name, url } in args.ledgers {
-        let link = talking(&url)?;
+        let link = talking(&covenant_kit::secrets::mask(&url))?;
         // Under a wrong name every effect would be a difference.
         participant_client::check_name(&link, &name, &url).await?;
         ledgers.push(Ledger { name, link });

@@ -30,7 +30,7 @@ Examples:
   covenant relay --consumer archive --to - >> events.jsonl")]
 pub(crate) struct Args {
     /// Where to publish: `kafka://HOST:PORT,.../TOPIC`, an http or https URL, or - for JSON lines on stdout.
-    #[arg(long, value_name = "SINK")]
+    #[arg(long, value_name = "SINK", env = "COVENANT_RELAY_TO", hide_env_values = true)]
     to: String,
     /// Where to read: feed (the coordinator's events), or a service's outbox: `postgres://USER@HOST/DATABASE` or sqlite:PATH.
     #[arg(long, value_name = "SOURCE", default_value = "feed")]

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use covenant_coordinator::config::Retention;
-use covenant_coordinator::{Config, Error, Listeners, serve_reporting};
+use covenant_coordinator::{Config, Error, Listeners, Setup, serve_with};
+use covenant_net::Gate;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -12,14 +13,15 @@ use crate::exit::{Exit, Failure};
 use crate::init::InitArgs;
 use crate::logging::LogArgs;
 use crate::servers::{self, StopArgs};
-use crate::settings::{ConfigArgs, Settings, refused};
+use crate::settings::{ConfigArgs, refused};
 
 /// Run a coordinator.
 #[derive(clap::Args)]
 #[command(after_help = "\
 When it serves it prints one line on stdout: {\"ready\":true,\"listen\":\"127.0.0.1:7400\",...}. Logs go to stderr.
 SIGTERM and SIGINT stop it: it refuses new work, and waits for running transactions up to sessions.drain_ms (10 s; also
-COVENANT_SESSIONS__DRAIN_MS). Participants can join meanwhile. SIGHUP reads the configuration again, of which retention.* counts at once.
+COVENANT_SESSIONS__DRAIN_MS). Participants can join meanwhile. SIGHUP reads the configuration again, of which retention.*,
+tls_*, access_file and insecure count at once.
 
 Every value can also come from a file or from the environment: see `covenant config show --help`.
 
@@ -51,7 +53,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     args.init
         .check(&settings.config.data_dir, settings.names_data_dir())?;
     let config = settings.config;
-    let crash = servers::crash_plan(&args.crash_at, config.listen)?;
+    let mut setup = Setup::default();
+    setup.crash = servers::crash_plan(&args.crash_at, config.listen)?;
+    let gate = crate::tls::coordinator_gate(&config)?;
+    setup.gate = Some(gate.clone());
     let stop = args.stop.start()?;
     let metrics = config.metrics_address().map_err(refused)?;
     let listeners = Listeners {
@@ -65,35 +70,66 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         }
     };
     let stopped = stop.clone().wait();
-    let retention = reread_on_hangup(args.config, config.clone())?;
+    setup.retention = Some(reread_on_hangup(args.config, config.clone(), gate)?);
     let data_dir = config.data_dir.clone();
     let server = async {
-        let left = serve_reporting(config, listeners, crash, ready, stopped, retention).await;
+        let left = serve_with(config, listeners, setup, ready, stopped).await;
         servers::check_finished(&left.map_err(|error| failure(&error, &data_dir))?, drain)
     };
     stop.bounded(drain, server).await
 }
 
-/// The retention as the configuration says it whenever SIGHUP comes. Every other key needs a restart.
-fn reread_on_hangup(source: ConfigArgs, mut config: Config) -> Result<watch::Receiver<Retention>, Failure> {
+/// Reloads the configuration whenever SIGHUP comes, and passes on its retention.
+fn reread_on_hangup(
+    source: ConfigArgs,
+    config: Config,
+    gate: Gate,
+) -> Result<watch::Receiver<Retention>, Failure> {
     let mut hangup = signal(SignalKind::hangup())
         .map_err(|error| Failure::internal("SIGNAL", format!("cannot listen for signals: {error}")))?;
     let (changes, retention) = watch::channel(config.retention.clone());
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
-            match source.load() {
-                Ok(Settings { config: read, .. }) => {
-                    config.retention = read.retention.clone();
-                    if read != config {
-                        tracing::warn!("only retention.* is reloaded; the other changed keys need a restart");
-                    }
-                    changes.send_replace(read.retention);
-                }
+            match reload(&source, &config, &gate) {
+                Ok(retention) => drop(changes.send_replace(retention)),
                 Err(failure) => tracing::error!(code = failure.code, "nothing changed: {}", failure.message),
             }
         }
     });
     Ok(retention)
+}
+
+fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retention, Failure> {
+    let read = source.load()?.config;
+    let Config {
+        retention,
+        tls_dir,
+        tls_ca,
+        tls_cert,
+        tls_key,
+        access_file,
+        insecure,
+        ..
+    } = read.clone();
+    let config = Config {
+        retention,
+        tls_dir,
+        tls_ca,
+        tls_cert,
+        tls_key,
+        access_file,
+        insecure,
+        ..started.clone()
+    };
+    // The checks of a start, against the addresses that are really bound.
+    crate::tls::coordinator_gate(&config)?;
+    gate.reconfigure(&config.tls_files(), insecure)?;
+    if read != config {
+        tracing::warn!(
+            "only retention.* is reloaded, and the keys for TLS; the other changed keys need a restart"
+        );
+    }
+    Ok(config.retention)
 }
 
 fn failure(error: &Error, data_dir: &Path) -> Failure {

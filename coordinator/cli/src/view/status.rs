@@ -52,6 +52,36 @@ pub(crate) fn consumer(one: &v1::Consumer) -> Object {
         .with("dead_letters", one.dead_letters)
 }
 
+const SECURITY: &[Column] = &[
+    column("TLS", "tls"),
+    column("INSECURE", "insecure"),
+    column("CLEAR-CONNECTIONS", "clear_connections").right(),
+    column("TLS-CONNECTIONS", "tls_connections").right(),
+    column("NEXT-EXPIRY", "next_expiry"),
+    column("YOU", "identities"),
+];
+
+fn security(one: &v1::Security) -> Object {
+    let certificate = |one: &v1::CertificateInUse| {
+        Object::default()
+            .with("holder", &one.holder)
+            .with("name", &one.name)
+            .with("serial", &one.serial)
+            .with("expires", time(one.expires))
+    };
+    Object::default()
+        .with("tls", one.tls)
+        .with("insecure", one.insecure)
+        .with("clear_connections", one.clear_connections)
+        .with("tls_connections", one.tls_connections)
+        .with(
+            "next_expiry",
+            time(one.certificates.first().and_then(|first| first.expires)),
+        )
+        .with_list("certificates", one.certificates.iter().map(certificate))
+        .with("identities", &one.identities)
+}
+
 /// `endpoint` is the `--endpoint` option for the commands that it proposes.
 pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
     let counts = one.counts.iter();
@@ -83,11 +113,15 @@ pub(crate) fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Ta
         .with_list("consumers", one.consumers.iter().map(consumer))
         .with_list("needs", one.needs.iter().map(need))
         .with("total_needs", one.total_needs)
+        .with_object("security", security(&one.security.clone().unwrap_or_default()))
         .with("etag", &one.etag);
     let mut summary = json!(shown);
     summary["transactions"] = counts.values().sum::<u64>().into();
     summary["joined"] = format!("{}/{}", one.joined, one.participants).into();
     let mut tables = vec![Table::of(SUMMARY, [summary], false)];
+    if let Some(found) = one.security.as_ref().filter(|found| found.tls || found.insecure) {
+        tables.push(Table::of(SECURITY, [security(found)], false));
+    }
     if !one.consumers.is_empty() {
         tables.push(Table::of(CONSUMERS, shown.list("consumers"), false));
     }
@@ -104,7 +138,8 @@ fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ("SAGA_STUCK", ..) => format!("covenant saga list --state stuck{endpoint}"),
         ("DEAD_LETTERS", ..) => format!("covenant event dead list{endpoint}"),
         ("DISK_FULL", ..) => "df".to_owned(),
-        ("SUSPECT_CLEARED", ..) => format!("covenant status{endpoint}"),
+        ("CERTIFICATE_EXPIRING", ..) => "covenant pki list".to_owned(),
+        ("SUSPECT_CLEARED" | "TLS_FILES", ..) => format!("covenant status{endpoint}"),
         ("PARTICIPANT_EXHAUSTED", _, name) => format!(
             "covenant tx list --reason RESOURCE_EXHAUSTED {}{endpoint}",
             option("--participant", name)

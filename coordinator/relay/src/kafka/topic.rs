@@ -42,8 +42,12 @@ impl KafkaTopic {
             .set("client.id", "covenant");
         let lines = properties.lines().map(str::trim).zip(1..);
         for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-            let Some((key, value)) = line.split_once('=') else {
-                return Err(format!("line {number} of the Kafka properties is not NAME=VALUE"));
+            // Messages quote the name, and with another separator a password that holds '=' would be part of it.
+            let is_name = |key: &str| consists_of(key.trim(), "._") && !key.contains(char::is_uppercase);
+            let Some((key, value)) = line.split_once('=').filter(|(key, _)| is_name(key)) else {
+                return Err(format!(
+                    "line {number} of the Kafka properties is not NAME=VALUE with a name in lower case"
+                ));
             };
             let key = key.trim();
             if RESERVED

@@ -19,7 +19,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(url: &str) -> Result<Self, Error> {
         let connector = Connector::new(url).map_err(unusable)?;
-        let config: tokio_postgres::Config = url.parse().map_err(unusable)?;
+        let config = connector.config().clone();
         Ok(Self {
             connector,
             connection: None,

@@ -15,7 +15,8 @@ import grpc
 from covenant.v1 import action_pb2 as pb
 from covenant.v1.action_pb2_grpc import ActionServiceStub
 
-from covenant_participant.session import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, open_channel
+from covenant_participant.credentials import Credentials, SecurityError
+from covenant_participant.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
 
 from ._barrier import SQL, Act, Row, Withdraw, deliver, log, now_ms, run
 
@@ -27,23 +28,28 @@ _TAKEN, _WAITING, _REJECTED = range(3)
 
 
 class Service:
-    """Serves the actions of `name` for the coordinator at http://HOST:PORT, with the SQLite file `database`.
+    """Serves the actions of `name` with the SQLite file `database`. `coordinator` and `credentials` are as for `Dialer`.
 
     `act` and `withdraw` are called one at a time, in the thread of `run`. They must not commit or roll back.
     """
 
     def __init__(
-        self, name: str, coordinator: str, database: str | os.PathLike[str], act: Act, *, withdraw: Withdraw | None = None
+        self,
+        name: str,
+        coordinator: str,
+        database: str | os.PathLike[str],
+        act: Act,
+        *,
+        withdraw: Withdraw | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         if not re.fullmatch("[!-.0-~]{1,128}", name):
             raise ValueError(f"the name is {name!r}; give 1 to 128 printable ASCII characters without space and slash")
-        if not (address := re.fullmatch(r"http://([^/\s]+:\d+)/?", coordinator)):
-            raise ValueError(f"the coordinator {coordinator!r} is not http://HOST:PORT")
         if os.fspath(database) in ("", ":memory:"):
             raise ValueError("a temporary database would lose the barrier; give the path of a file")
         if sqlite3.sqlite_version_info < (3, 35):
             raise RuntimeError(f"this Python has SQLite {sqlite3.sqlite_version}; 3.35 or later is needed")
-        self._name, self._target, self._database = name, address[1], database
+        self._name, self._dialer, self._database = name, Dialer(coordinator, credentials), database
         self._act = act
         self._withdraw: Withdraw = withdraw or (lambda _tx, _action: False)
         self._stopped = threading.Event()
@@ -52,24 +58,27 @@ class Service:
 
     def run(self) -> None:
         """Serves until `stop` or Ctrl-C, and reconnects as needed. Raises only what waiting cannot cure."""
-        keep_alive_ms = KEEP_ALIVE_MS
+        keep_alive_ms, logged = KEEP_ALIVE_MS, ""
         while not self._stopped.is_set():
             why = "the session ended"
             try:
                 db = sqlite3.connect(self._database, check_same_thread=False)
-                with closing(db), open_channel(self._target, keep_alive_ms) as channel:
+                with closing(db), self._dialer.connect(keep_alive_ms) as channel:
                     self._session(db, ActionServiceStub(channel))
             except grpc.RpcError as error:
                 why = f"{error.code().name}: {error.details()}"
                 if error.code() in (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED):
-                    raise ValueError(f"{self._target} refuses actions; is it the coordinator? {why}") from None
+                    raise ValueError(f"{self._dialer} refuses actions; is it the coordinator? {why}") from None
                 if re.search("too.many.pings", why, re.IGNORECASE):
                     keep_alive_ms = SLOW_KEEP_ALIVE_MS
+            except (SecurityError, ConnectionError) as error:
+                why = str(error)
             except sqlite3.OperationalError as error:
                 if "locked" not in (why := str(error)):
                     raise
-            if self._failures % 30 == 0 and not self._stopped.is_set():
-                log.warning("%s is not serving actions for %s, and tries again: %s", self._name, self._target, why)
+            if (why != logged or self._failures % 30 == 0) and not self._stopped.is_set():
+                logged = why
+                log.warning("%s is not serving actions for %s, and tries again: %s", self._name, self._dialer, why)
             self._stopped.wait(min(0.025 * 2 ** min(self._failures, 16), 1) * random.uniform(0.5, 1))
             self._failures += 1
 

@@ -10,23 +10,21 @@ import re
 import signal
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import grpc
 from covenant.ledger.v1 import ledger_pb2_grpc
 from covenant.v1 import participant_admin_pb2_grpc
 
 from covenant_participant import Participant, StoreError
-from covenant_participant.admin import SERVER_OPTIONS, AdminService
+from covenant_participant.admin import AdminService
+from covenant_participant.credentials import FILES, Credentials
+from covenant_participant.gate import Gate
 
 from .ledger import MAX_AMOUNT, Ledger, Problem
 from .service import LedgerService
 
 JOIN_WAIT_S = 3.0
 """How long the ready line waits for the first joining; then it says `"joined": false`."""
-MAX_CALLS = 272
-"""The most calls of the ledger's own service at a time; more of them wait."""
 CRASH_POINTS = ("p.prepare.received", "p.prepared.forced", "p.decision.received", "p.committed.forced")
 """Where `--crash-at` can end the process."""
 
@@ -61,6 +59,11 @@ def arguments() -> argparse.Namespace:
     add("--coordinator", default="http://127.0.0.1:7400", metavar="URL", help="the coordinator to join (%(default)s)")
     add("--listen", default="127.0.0.1:7410", metavar="ADDRESS", help="port 0 takes a free one (%(default)s)")
     add("--open", action="append", default=[], type=opening, metavar="NAME=AMOUNT:CURRENCY", help="open an account")
+    add("--tls-dir", metavar="DIR", help="its credentials, as `covenant pki issue` makes them (COVENANT_TLS_DIR)")
+    for setting, name in FILES.items():
+        add(f"--{setting.replace('_', '-')}", type=Path, help=f"instead of DIR/{name} (COVENANT_{setting.upper()})")
+    add("--token-listen", metavar="ADDRESS", help="a second TLS port, for clients with a token and no certificate")
+    add("--insecure", action="store_true", help="serve clear text to anybody, also off loopback (COVENANT_INSECURE)")
     add("--crash-at", action="append", default=[], type=crash_point, help=argparse.SUPPRESS)
     add("--stop-with-stdin", action="store_true", help=argparse.SUPPRESS)
     return parser.parse_args()
@@ -100,11 +103,14 @@ def run(args: argparse.Namespace) -> None:
             os.abort()
 
     stop = stop_signal(args.stop_with_stdin)
+    credentials = Credentials(args.tls_dir, **{setting: getattr(args, setting) for setting in FILES})
+    gate = Gate(credentials, insecure=args.insecure)
+    server, port = gate.server, gate.listen(args.listen)
+    if args.token_listen:
+        gate.listen(args.token_listen, for_tokens=True)
     ledger = Ledger(database(args.data_dir), args.open)
-    server = grpc.server(ThreadPoolExecutor(MAX_CALLS), options=[*SERVER_OPTIONS, ("grpc.so_reuseport", 0)])
     ledger_pb2_grpc.add_LedgerServiceServicer_to_server(LedgerService(ledger), server)
-    port = server.add_insecure_port(args.listen)
-    with Participant(args.name, args.coordinator, ledger, passing) as participant:
+    with Participant(args.name, args.coordinator, ledger, passing, credentials=credentials) as participant:
         participant_admin_pb2_grpc.add_ParticipantAdminServiceServicer_to_server(AdminService(participant), server)
         server.start()
         away = participant.wait_joined(JOIN_WAIT_S)

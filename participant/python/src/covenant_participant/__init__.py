@@ -5,6 +5,8 @@ Subclass `SqliteResource` (or `Resource`, for another store) and give it to `Par
 
 from covenant.v1.types_pb2 import Event
 
+from .credentials import Credentials, SecurityError
+from .dialer import Dialer
 from .participant import Participant, Refused
 from .resource import Busy, Resource
 from .sqlite import SqliteResource, StoreError
@@ -28,7 +30,9 @@ __all__ = [
     "DUPLICATE_TRANSACTION",
     "Branch",
     "Busy",
+    "Credentials",
     "Decision",
+    "Dialer",
     "Event",
     "Floor",
     "Incarnation",
@@ -40,6 +44,7 @@ __all__ = [
     "Recovered",
     "Refused",
     "Resource",
+    "SecurityError",
     "SqliteResource",
     "State",
     "StoreError",

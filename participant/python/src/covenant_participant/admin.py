@@ -1,9 +1,9 @@
 """`covenant.v1.ParticipantAdminService`: what a participant has in doubt, and how a person decides it.
 
-`covenant in-doubt` and `covenant branch` ask for it with `--participant-endpoint`. Add it to a gRPC server of yours:
-`participant_admin_pb2_grpc.add_ParticipantAdminServiceServicer_to_server(AdminService(participant), server)`. It needs the
-package's extra `admin`. A decision by hand takes a thread for up to 5 s, so give the server 256 threads or more:
-`covenant branch resolve` sends that many at once.
+`covenant in-doubt` and `covenant branch` ask for it with `--participant-endpoint`. Add it to the server of a `gate.Gate`:
+`participant_admin_pb2_grpc.add_ParticipantAdminServiceServicer_to_server(AdminService(participant), gate.server)`. It needs
+the package's extra `admin`. On a server of your own it checks no roles. That server needs `SERVER_OPTIONS` and 256 threads:
+a decision by hand takes a thread for up to 5 s, and `covenant branch resolve` sends that many at once.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import NoReturn
 
 import grpc
@@ -36,6 +37,8 @@ MAX_REASON_BYTES = 1_024
 """The longest reason."""
 SERVER_OPTIONS = [("grpc.http2.min_ping_interval_without_data_ms", 1_000), ("grpc.keepalive_permit_without_calls", 1)]
 """For `grpc.server(options=...)`. The `covenant` command pings while it waits, more often than gRPC's default permits."""
+CALLER: ContextVar[tuple[str, str] | None] = ContextVar("caller", default=None)
+"""In a call that a `Gate` with TLS let in: the caller's name, and what proved it."""
 
 _BRINGS = {
     Decision.COMMIT: "the branch has its effect, and releases what it held; if the decision was ABORT, that is damage",
@@ -117,13 +120,23 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
         if request.etag and present and request.etag != present:
             why = "the branch is not as it was when you looked at it, and nothing was done; look again"
             refuse(context, "FAILED_PRECONDITION", "OTHER_STATE", why)
-        return xid, Operator(request.actor, request.reason)
+        return xid, Operator(_who(request.actor, context), request.reason)
 
     def _branches(self, context: grpc.ServicerContext) -> list[OpenBranch]:
         try:
             return self._participant.branches()
         except RuntimeError as error:
             _unknown(context, error)
+
+
+def _who(typed: str, context: grpc.ServicerContext) -> str:
+    """The caller's identity, with the actor that they typed beside it."""
+    if caller := CALLER.get():
+        name, proof = caller
+        return f"{name} ({proof}; typed: {typed}".encode()[: MAX_ACTOR_BYTES - 1].decode(errors="ignore") + ")"
+    if wire.AUTHENTICATED_ACTOR.fullmatch(typed):
+        _invalid(context, "actor", "it has the form of an authenticated identity; give a plain name")
+    return typed
 
 
 @contextmanager

@@ -23,10 +23,12 @@ from covenant.v1.types_pb2 import Event
 
 from . import wire
 from .consulting import Question, Questions
+from .credentials import Credentials
+from .dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
 from .events import check
 from .machine import Alarm, Call, Heard, Machine, RaiseFloor, Say, pause_ms
 from .resource import Busy, Resource
-from .session import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Session
+from .session import Session
 from .values import Decision, No, OpenBranch, Operator, Refusal, State, Vote, Xid
 
 MAX_INPUTS = 256
@@ -65,20 +67,24 @@ class Participant:
     """A resource that takes part in transactions, from here until `stop`; also a context manager."""
 
     def __init__(
-        self, name: str, coordinator: str, resource: Resource, passing: Callable[[str, str], None] | None = None
+        self,
+        name: str,
+        coordinator: str,
+        resource: Resource,
+        passing: Callable[[str, str], None] | None = None,
+        *,
+        credentials: Credentials | None = None,
     ) -> None:
         """Starts the resource and begins to dial; it returns before the first joining.
 
-        `name` is the same for the life of the resource's data, `coordinator` is http://HOST:PORT. For tests, `passing` is
-        called with the name of each crash point (PROTOCOL.md, section 9) and the transaction id.
+        `name` is the same for the life of the resource's data, `coordinator` and `credentials` are as for `Dialer`.
+        For tests, `passing` is called with the name of each crash point (PROTOCOL.md, section 9) and the transaction id.
         """
         if not re.fullmatch(r"[!-.0-~]{1,128}", name):
             raise ValueError(f"the name {name!r} is not 1 to 128 printable ASCII characters without space and '/'")
-        if not (address := re.fullmatch(r"http://([^/\s]+:\d+)/?", coordinator)):
-            raise ValueError(f"the coordinator {coordinator!r} is not http://HOST:PORT")
         self.name = name
         """The name under which it joins."""
-        self._target = address[1]
+        self._dialer = Dialer(coordinator, credentials)
         self._started_ns = time.monotonic_ns()
         self._resource = resource
         self._passing = passing or (lambda _point, _transaction_id: None)
@@ -269,7 +275,7 @@ class Participant:
         recovered = self.recovered
         hello = wire.hello(self.name, recovered.lineage, recovered.incarnation, self._connection, self._machine.seen)
         self._session_since = now
-        self._session = Session(self._target, hello, self._inputs, self._keep_alive_ms)
+        self._session = Session(self._dialer, hello, self._inputs, self._keep_alive_ms)
 
     def _from_session(self, what: pb.JoinResponse | str) -> None:
         now = self._now()

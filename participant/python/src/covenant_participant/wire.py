@@ -23,6 +23,8 @@ MAX_CODE_BYTES = 64
 """The longest code of a NO."""
 MAX_DETAIL_BYTES = 512
 """The longest detail of a NO."""
+AUTHENTICATED_ACTOR = re.compile(r"(.*?) \(((?:certificate|token) .*; typed: .*)\)", re.DOTALL)
+"""`Operator.who` of a known caller: the name, and what the audit keeps as `authenticated_by`."""
 
 _CODE = re.compile(r"[A-Z][A-Z0-9_]{0,63}")
 
@@ -56,7 +58,6 @@ def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Oper
     """The order that decided a prepared branch, as every participant's audit keeps it."""
     order = types.AuditedOrder(
         time_unix_ms=now,
-        actor=by.who,
         reason=by.why,
         order="Resolve",
         transaction_id=transaction_id,
@@ -64,14 +65,13 @@ def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Oper
         before="PREPARED",
         after=f"HEURISTIC_{what.name}",
     )
-    return order.SerializeToString(deterministic=True)
+    return _encode_order(order, by)
 
 
 def forgotten_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Operator, now: int) -> bytes:
     """The order that lets such a branch be forgotten at its participant."""
     order = types.AuditedOrder(
         time_unix_ms=now,
-        actor=by.who,
         reason=by.why,
         order="ForgetBranch",
         transaction_id=transaction_id,
@@ -79,6 +79,12 @@ def forgotten_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Ope
         before=f"HEURISTIC_{what.name}",
         after="FORGOTTEN",
     )
+    return _encode_order(order, by)
+
+
+def _encode_order(order: types.AuditedOrder, by: Operator) -> bytes:
+    known = AUTHENTICATED_ACTOR.fullmatch(by.who)
+    order.actor, order.authenticated_by = known.groups() if known else (by.who, "")
     return order.SerializeToString(deterministic=True)
 
 

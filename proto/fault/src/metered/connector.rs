@@ -35,7 +35,10 @@ impl MeteredConnector {
 }
 
 /// Host without the brackets of an IPv6 address, and port.
-fn host_and_port(uri: &Uri) -> io::Result<(&str, u16)> {
+///
+/// # Errors
+/// If it names no host.
+pub fn host_and_port(uri: &Uri) -> io::Result<(&str, u16)> {
     let host = uri.host().ok_or_else(|| {
         let message = format!("{uri} names no host; give an endpoint such as http://127.0.0.1:7400");
         io::Error::new(io::ErrorKind::InvalidInput, message)

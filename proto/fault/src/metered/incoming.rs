@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream};
+use futures_util::stream::{self, Stream, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep};
 
@@ -19,6 +19,11 @@ pub const ACCEPT_PAUSE_MS: u64 = 50;
 /// An error of accepting, such as too many open files, is logged once, accepting goes on after [`ACCEPT_PAUSE_MS`],
 /// and the stream never yields an error: what is connected keeps working and the listener recovers by itself.
 pub fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<MeteredStream<TcpStream>>> {
+    accepted(listener).map(|connection| Ok(MeteredStream::server(connection)))
+}
+
+/// The same without a meter.
+pub fn accepted(listener: TcpListener) -> impl Stream<Item = TcpStream> {
     connections(move |cx| {
         let (connection, _) = ready!(listener.poll_accept(cx))?;
         Poll::Ready(Ok(connection))
@@ -27,7 +32,7 @@ pub fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<MeteredS
 
 fn connections(
     mut poll_accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<TcpStream>>,
-) -> impl Stream<Item = io::Result<MeteredStream<TcpStream>>> {
+) -> impl Stream<Item = TcpStream> {
     let mut pause: Option<Pin<Box<Sleep>>> = None;
     let mut is_failing = false;
     stream::poll_fn(move |cx| {
@@ -44,7 +49,7 @@ fn connections(
                     }
                     // Fails only where the peer is gone already, which its first read will say.
                     let _ = connection.set_nodelay(true);
-                    return Poll::Ready(Some(Ok(MeteredStream::server(connection))));
+                    return Poll::Ready(Some(connection));
                 }
                 Err(error) => {
                     if !is_failing {
@@ -62,7 +67,6 @@ fn connections(
 mod tests {
     use std::collections::VecDeque;
 
-    use futures_util::StreamExt;
     use tokio::time::Instant;
 
     use super::*;
@@ -85,8 +89,8 @@ mod tests {
         }));
         let begin = Instant::now();
         for pauses in [0, 3, 6] {
-            let accepted = incoming.next().await.unwrap().unwrap();
-            assert!(accepted.stream.nodelay().unwrap());
+            let accepted = incoming.next().await.unwrap();
+            assert!(accepted.nodelay().unwrap());
             let waited_ms = begin.elapsed().as_millis();
             // The timer wheel rounds each pause up to its next millisecond.
             assert!(

@@ -17,6 +17,7 @@ pub(super) const COLUMNS: &[Column] = &[
     column("BEFORE", "before"),
     column("AFTER", "after"),
     column("REASON", "reason"),
+    column("AUTHENTICATED-BY", "authenticated_by"),
     column("XID", "xid").wide(),
     column("HASH", "hash").wide(),
 ];

@@ -41,7 +41,8 @@ impl LedgerMonitor {
 
     pub(super) fn of_database(url: &str) -> Self {
         // Opening the database explains an address that does not parse.
-        let address: tokio_postgres::Config = url.parse().unwrap_or_default();
+        let connector = covenant_postgres::Connector::new(url);
+        let address = connector.map(|one| one.config().clone()).unwrap_or_default();
         let host = address
             .get_hosts()
             .first()

@@ -1,0 +1,200 @@
+//! Connects with or without TLS, as libpq's `sslmode`, `sslrootcert`, `sslcert` and `sslkey` say.
+
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::path::PathBuf;
+
+use covenant_net::external::{Settings, Trust};
+use percent_encoding::percent_decode_str;
+use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::{Config, NoTls, Socket};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::{Connection, Error, password, rights};
+
+const KEYS: [&str; 4] = ["sslmode", "sslrootcert", "sslcert", "sslkey"];
+const MODES: [&str; 6] = [
+    "disable",
+    "allow",
+    "prefer",
+    "require",
+    "verify-ca",
+    "verify-full",
+];
+
+/// The values of [`KEYS`], from the address or else from `PGSSLMODE` and its like.
+pub(crate) struct Tls(BTreeMap<&'static str, String>);
+
+impl Tls {
+    /// Also returns the address without these keys, which the driver would refuse.
+    pub(crate) fn take_from(address: &str) -> Result<(Self, String), Error> {
+        let variable =
+            |key: &'static str| Some((key, std::env::var(format!("PG{key}").to_uppercase()).ok()?));
+        let mut tls = Self(KEYS.into_iter().filter_map(variable).collect());
+        let is_url = matches!(address.split_once("://"), Some(("postgres" | "postgresql", _)));
+        let mut rest = address;
+        if is_url {
+            // For the driver, a '?' before the first '@' is part of the password.
+            rest = address.split_once('@').map_or(address, |(_, rest)| rest);
+            rest = rest.split_once('?').unwrap_or_default().1;
+        }
+        let mut kept = address[..address.len() - rest.len()].to_owned();
+        while let Some((key, text)) = rest.split_once('=') {
+            let Some((value, after)) = first_value(text, is_url) else {
+                break;
+            };
+            match KEYS.into_iter().find(|known| *known == key.trim()) {
+                Some(key) => drop(tls.0.insert(key, value)),
+                None => kept += &rest[..rest.len() - after.len()],
+            }
+            rest = after;
+        }
+        tls.0.retain(|_, value| !value.is_empty());
+        let modes = if tls.trusts_system() {
+            &["verify-full"][..]
+        } else {
+            &MODES
+        };
+        if !modes.contains(&tls.mode()) {
+            let (mode, modes) = (tls.mode(), modes.join(", "));
+            return Err(Error::Tls(format!(
+                "sslmode (or PGSSLMODE) is {mode:?}; with this sslrootcert give one of: {modes}"
+            )));
+        }
+        Ok((tls, kept + rest))
+    }
+
+    fn trusts_system(&self) -> bool {
+        self.0.get("sslrootcert").is_some_and(|name| name == "system")
+    }
+
+    fn mode(&self) -> &str {
+        let default = if self.trusts_system() {
+            "verify-full"
+        } else {
+            "prefer"
+        };
+        self.0.get("sslmode").map_or(default, String::as_str)
+    }
+
+    /// The file that the key names, or else libpq's default file if it exists.
+    fn file(&self, key: &str, default: &str) -> Option<PathBuf> {
+        let default =
+            || Some(std::env::home_dir()?.join(".postgresql").join(default)).filter(|path| path.exists());
+        self.0.get(key).map(PathBuf::from).or_else(default)
+    }
+
+    fn load(&self) -> Result<MakeRustlsConnect, String> {
+        let trust = match self.file("sslrootcert", "root.crt") {
+            _ if self.trusts_system() => Trust::System,
+            Some(path) => Trust::File(path),
+            None if self.mode().starts_with("verify") => {
+                return Err(
+                    "the server cannot be verified; give sslrootcert=FILE or sslrootcert=system".into(),
+                );
+            }
+            None => Trust::Any,
+        };
+        let settings = Settings {
+            trust,
+            checks_host: self.mode() == "verify-full",
+            certificate: self.file("sslcert", "postgresql.crt"),
+            key: self.file("sslkey", "postgresql.key"),
+        };
+        settings.load("postgresql").map(MakeRustlsConnect::new)
+    }
+
+    /// Logs in at one host. The files are read each time.
+    pub(crate) async fn log_in(&self, mut config: Config) -> Result<Connection, Error> {
+        let advice = password::fill_in(&mut config);
+        if let ([], &[ip]) = (config.get_hosts(), config.get_hostaddrs()) {
+            // The driver starts no handshake without a name.
+            config.host(ip.to_string());
+        }
+        let is_socket = matches!(
+            (config.get_hosts(), config.get_hostaddrs()),
+            ([Host::Unix(_)], [])
+        );
+        let (first, second) = match self.mode() {
+            mode if is_socket || mode == "disable" => (SslMode::Disable, None),
+            "allow" => (SslMode::Disable, Some(SslMode::Prefer)),
+            "prefer" => (SslMode::Prefer, Some(SslMode::Disable)),
+            _ => (SslMode::Require, None),
+        };
+        let (error, second) = match (self.attempt(config.ssl_mode(first), &advice).await, second) {
+            (Err(error), Some(second)) if !error.to_string().contains("error connecting to server") => {
+                (error, second)
+            }
+            (result, _) => return result,
+        };
+        match self.attempt(config.ssl_mode(second), &advice).await {
+            // The server allows only the first way, so that error says more.
+            Err(Error::NotAllowed { said, .. }) if said.contains("pg_hba.conf") => Err(error),
+            Ok(connection) if matches!(error, Error::Tls(_)) => {
+                tracing::warn!("{error}; connected in clear text, which sslmode=prefer allows");
+                Ok(connection)
+            }
+            result => result,
+        }
+    }
+
+    async fn attempt(&self, config: &Config, advice: &str) -> Result<Connection, Error> {
+        let opened = match config.get_ssl_mode() {
+            SslMode::Disable => open(config, NoTls).await,
+            _ => open(config, self.load().map_err(Error::Tls)?).await,
+        };
+        opened
+            .map_err(|error| explain(&error).unwrap_or_else(|| rights::refused(config, error, advice.into())))
+    }
+}
+
+async fn open<T>(config: &Config, tls: T) -> Result<Connection, tokio_postgres::Error>
+where
+    T: MakeTlsConnect<Socket, Stream: Send + 'static>,
+{
+    let (client, socket) = config.connect(tls).await?;
+    let task = tokio::spawn(async move {
+        if let Err(error) = socket.await {
+            tracing::warn!(error = %Error::from(error), "a connection ended");
+        }
+    });
+    Ok(Connection::new(client, task))
+}
+
+/// Tells a refused handshake from a server that is away.
+fn explain(error: &tokio_postgres::Error) -> Option<Error> {
+    let cause = error.source()?;
+    let inner = cause.downcast_ref().and_then(std::io::Error::get_ref);
+    let way = match inner.and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            "the server needs a valid X.509 version 3 certificate for this host, from an authority in sslrootcert"
+        }
+        Some(_) => "check sslcert, sslkey and the server's log",
+        None if cause.to_string().contains("not support TLS") => "set ssl = on there, or change sslmode",
+        None if error.as_db_error()?.message().contains("certificate") => {
+            "give the user's sslcert and sslkey"
+        }
+        None => return None,
+    };
+    Some(Error::Tls(format!("{cause}; {way}")))
+}
+
+/// The value at the start of `text`, and what follows it. `None` if a quote is left open.
+fn first_value(text: &str, is_url: bool) -> Option<(String, &str)> {
+    if is_url {
+        let (value, after) = text.split_once('&').unwrap_or((text, ""));
+        return Some((percent_decode_str(value).decode_utf8_lossy().into(), after));
+    }
+    let quoted = text.trim_start().strip_prefix('\'');
+    let (mut value, mut chars) = (String::new(), quoted.unwrap_or(text.trim_start()).chars());
+    loop {
+        match (chars.next(), quoted) {
+            (Some('\\'), _) => value.extend(chars.next()),
+            (Some('\''), Some(_)) => break,
+            (next, None) if next.is_none_or(char::is_whitespace) => break,
+            (next, _) => value.push(next?),
+        }
+    }
+    Some((value, chars.as_str()))
+}

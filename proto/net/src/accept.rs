@@ -1,0 +1,269 @@
+//! Accepts connections within the limits. Each has a task that makes its handshake and then supervises it.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use covenant_fault::metered::{self, MeteredStream};
+use futures_util::{Stream, StreamExt};
+use rustls::AlertDescription;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, Semaphore, mpsc};
+use tokio::time::{Instant, sleep_until};
+
+use crate::connection::{Control, Io, Socket};
+use crate::limits::{MAX_CONNECTIONS, MAX_HANDSHAKES_PER_SECOND, MAX_STRANGERS, STRANGER_TIMEOUT};
+use crate::verify::Chain;
+use crate::{Connection, Denied, Gate, Visitor};
+
+/// The first byte of every TLS handshake. HTTP begins with a letter.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// How far handshakes may catch up after a pause; timers are too coarse to space them one by one.
+const HANDSHAKE_BURST: Duration = Duration::from_millis(20);
+
+impl Gate {
+    /// The connections of a gRPC port, for `serve_with_incoming`. It never ends or fails; dropping it closes the port.
+    pub fn incoming(
+        &self,
+        listener: TcpListener,
+    ) -> impl Stream<Item = io::Result<Connection>> + Unpin + use<> {
+        self.accept(listener, b"h2", MAX_CONNECTIONS).map(Ok)
+    }
+
+    /// The same for HTTP/1.1. It takes few connections, so that it cannot use up the process's file descriptors.
+    pub fn incoming_http(&self, listener: TcpListener) -> impl Stream<Item = Connection> + Unpin + use<> {
+        self.accept(listener, b"http/1.1", 2 * MAX_STRANGERS)
+    }
+
+    fn accept(
+        &self,
+        listener: TcpListener,
+        protocol: &'static [u8],
+        most: usize,
+    ) -> impl Stream<Item = Connection> + Unpin + use<> {
+        // Bounded by the places.
+        let (ready, mut connections) = mpsc::unbounded_channel();
+        let port = Arc::new(Port {
+            gate: self.clone(),
+            protocol,
+            ready,
+            next_handshake: Mutex::new(Instant::now()),
+        });
+        let (mut sockets, places) = (metered::accepted(listener), Arc::new(Semaphore::new(most)));
+        let mut strangers = Strangers::default();
+        futures_util::stream::poll_fn(move |cx| {
+            if let Poll::Ready(connection) = connections.poll_recv(cx) {
+                return Poll::Ready(connection);
+            }
+            let accepted = std::task::ready!(sockets.poll_next_unpin(cx));
+            // One at a time, so that the handshakes and the rest of the process get their turns.
+            cx.waker().wake_by_ref();
+            let Some((Ok(remote), tcp)) = accepted.map(|tcp| (tcp.peer_addr(), tcp)) else {
+                return Poll::Pending;
+            };
+            let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+                let cause = format!("the bound MAX_CONNECTIONS ({most}) is reached");
+                Denied::new(
+                    "BOUND_REACHED",
+                    cause,
+                    "new connections are closed until others end",
+                )
+                .noted(Some(remote));
+                return Poll::Pending;
+            };
+            let (control, port) = (Arc::<Control>::default(), Arc::clone(&port));
+            // Without TLS, a crowd of callers that connect at once is no threat, and must not be turned away.
+            if port.gate.has_tls() || most < MAX_CONNECTIONS {
+                strangers.add(remote, &control);
+            }
+            tokio::spawn(async move {
+                port.attend(tcp, remote, &control).await;
+                control.cut("closed");
+                drop(place);
+            });
+            Poll::Pending
+        })
+    }
+}
+
+/// The connections of a port that are not yet known, the oldest first.
+#[derive(Default)]
+struct Strangers(Vec<(SocketAddr, Arc<Control>)>);
+
+impl Strangers {
+    fn add(&mut self, remote: SocketAddr, control: &Arc<Control>) {
+        self.0
+            .retain(|(_, one)| !one.is_admitted() && one.check().is_ok());
+        self.0.push((remote, Arc::clone(control)));
+        if self.0.len() <= MAX_STRANGERS {
+            return;
+        }
+        // For each source: how many it has, and where its oldest is.
+        let mut sources = HashMap::new();
+        for (at, (remote, _)) in self.0.iter().enumerate() {
+            sources
+                .entry(source(*remote))
+                .or_insert((0, std::cmp::Reverse(at)))
+                .0 += 1;
+        }
+        let (remote, oldest) = self.0.remove(sources.values().max().map_or(0, |(_, at)| at.0));
+        let cause =
+            format!("more than MAX_STRANGERS ({MAX_STRANGERS}) connections have not said who they are");
+        oldest.cut(
+            Denied::new(
+                "BOUND_REACHED",
+                cause,
+                "the address that has the most loses its oldest",
+            )
+            .noted(Some(remote)),
+        );
+    }
+}
+
+/// One machine usually has a whole /64 of IPv6.
+fn source(remote: SocketAddr) -> IpAddr {
+    match remote.ip().to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+struct Port {
+    gate: Gate,
+    protocol: &'static [u8],
+    ready: mpsc::UnboundedSender<Connection>,
+    next_handshake: Mutex<Instant>,
+}
+
+impl Port {
+    /// Returns when the connection has ended, or must end.
+    async fn attend(&self, tcp: TcpStream, remote: SocketAddr, control: &Arc<Control>) {
+        let deadline = Instant::now() + STRANGER_TIMEOUT;
+        let opened = tokio::select! {
+            biased;
+            () = control.changed.notified() => return,
+            opened = Box::pin(self.handshake(tcp, control)) => opened,
+            () = sleep_until(deadline) => return,
+        };
+        let (io, chain) = match opened {
+            Ok(opened) => opened,
+            Err(error) => return drop(explain(&error).map(|denied| denied.noted(Some(remote)))),
+        };
+        let stream = MeteredStream::server(io).buffered(chain.is_some());
+        let visitor = Arc::new(Visitor::new(&self.gate, control, stream.meter(), remote, chain));
+        // If the server has stopped, this drops the connection.
+        let _ = self
+            .ready
+            .send(Connection::new(stream, control, Arc::clone(&visitor)));
+        let overdue = async {
+            sleep_until(deadline).await;
+            if control.is_admitted() && (control.has_spoken() || self.protocol != b"h2") {
+                std::future::pending::<()>().await;
+            }
+        };
+        let lasts = async {
+            tokio::select! {
+                ended = control.supervise(self.gate.credentials(), |trust| visitor.recheck(trust)) => ended,
+                () = overdue => Ok(()),
+            }
+        };
+        // Probes may use clear text for ever, so counting HTTP would hide when the last client has moved to TLS.
+        let ended = if self.protocol == b"h2" {
+            self.gate.counting(&visitor, lasts).await
+        } else {
+            lasts.await
+        };
+        if let Err(denied) = ended {
+            denied.noted(Some(remote));
+        }
+    }
+
+    async fn handshake(
+        &self,
+        tcp: TcpStream,
+        control: &Arc<Control>,
+    ) -> io::Result<(Box<dyn Io>, Option<Chain>)> {
+        let mut first = [0];
+        if tcp.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let is_tls = first == [TLS_HANDSHAKE];
+        if is_tls || !self.gate.is_open() {
+            let mut next = self.next_handshake.lock().await;
+            if *next > Instant::now() + HANDSHAKE_BURST {
+                sleep_until(*next - HANDSHAKE_BURST).await;
+            }
+            *next = Instant::now().max(*next) + Duration::from_secs(1) / MAX_HANDSHAKES_PER_SECOND;
+        }
+        if !is_tls {
+            return Ok((Box::new(Socket::new(tcp, control)), None));
+        }
+        let Some(own) = self.gate.credentials().trust().own.clone() else {
+            // Anything but TLS tells the client. Unread bytes would turn the close into a reset, which may overtake it.
+            let _ = tcp.try_read(&mut [0; 8_192]);
+            tcp.writable().await?;
+            tcp.try_write(b"HTTP/1.1 400 This port has no TLS\r\n\r\n")?;
+            return Err(io::Error::other(not_tls()));
+        };
+        let acceptor =
+            tokio_rustls::TlsAcceptor::from(own.server_config(self.protocol).map_err(io::Error::other)?);
+        let tls = acceptor.accept(Socket::new(tcp, control)).await?;
+        let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok((Box::new(tls), Some(chain)))
+    }
+}
+
+pub(crate) fn not_tls() -> Denied {
+    let way = "use http:// in the address, or start the server with --tls-dir";
+    Denied::new(
+        "NOT_TLS",
+        "the client speaks TLS, and the server only clear text",
+        way,
+    )
+}
+
+/// Why a handshake failed; `None` if the peer just left.
+fn explain(error: &io::Error) -> Option<Denied> {
+    let cause = error.get_ref()?;
+    let alert = match cause.downcast_ref() {
+        Some(rustls::Error::AlertReceived(alert)) => alert,
+        Some(other) => return Some(failed_handshake(other)),
+        None => return cause.downcast_ref().cloned(),
+    };
+    let (why, way) = match alert {
+        AlertDescription::CertificateExpired => (
+            "it has expired or is not yet valid",
+            "run `covenant pki renew`, or correct the clocks",
+        ),
+        AlertDescription::UnknownCA => (
+            "it does not trust the authority",
+            "give both sides the same ca.crt",
+        ),
+        AlertDescription::CertificateRevoked => (
+            "it is revoked",
+            "run `covenant pki issue ROLE NAME` for a new one",
+        ),
+        AlertDescription::BadCertificate => (
+            "probably it is not for the host that was dialled",
+            "run `covenant pki issue ROLE NAME --host HOST`",
+        ),
+        _ => (
+            "it may have the wrong role or usage",
+            "check the client's address, and that the certificate has this server's role and the usage serverAuth",
+        ),
+    };
+    Some(Denied::new(
+        "CERTIFICATE_REJECTED",
+        format!("a client refused this server's certificate ({alert:?}): {why}"),
+        way,
+    ))
+}
+
+pub(crate) fn failed_handshake(error: &rustls::Error) -> Denied {
+    let way = "check the port; both sides need TLS 1.2 or 1.3, and the key of their own certificate";
+    Denied::new("TLS_HANDSHAKE", format!("the TLS handshake failed: {error}"), way)
+}

@@ -1,0 +1,94 @@
+//! Reads the access file: the hashes of tokens, and the serial numbers of revoked certificates.
+
+use std::collections::BTreeSet;
+
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+use crate::{Denied, Identity, Peer};
+
+const NEW_TOKEN: &str =
+    "make one with `covenant pki issue ROLE NAME --token`, and copy the access file to the server";
+
+/// The SHA-256 of a token, in hex, as the access file has it. Tokens are long and random, so a slow hash would add nothing.
+#[must_use]
+pub fn token_hash(token: &str) -> String {
+    crate::hex(&Sha256::digest(token))
+}
+
+#[derive(Default)]
+pub(crate) struct Access {
+    tokens: Vec<Token>,
+    pub(crate) revoked: BTreeSet<String>,
+}
+
+struct Token {
+    hash: String,
+    identity: Identity,
+    expires: i64,
+}
+
+impl Access {
+    /// Adds every good line, so that a typing error holds up no other revocation. The error is about the first bad line.
+    pub(crate) fn read(&mut self, text: &str) -> Result<(), String> {
+        // The line is not quoted: somebody may have pasted the token itself.
+        let add = |(at, line)| self.add(line).map_err(|why| format!("line {}: {why}", at + 1));
+        text.lines().enumerate().map(add).fold(Ok(()), Result::and)
+    }
+
+    fn add(&mut self, line: &str) -> Result<(), String> {
+        let is_hex = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let ends = |rest: &[&str]| rest.first().is_none_or(|word| word.starts_with('#'));
+        match &line.split_whitespace().collect::<Vec<_>>()[..] {
+            rest if ends(rest) => {}
+            ["revoked", serial, rest @ ..] if ends(rest) => {
+                let serial = serial.replace([':', '-'], "").to_ascii_lowercase();
+                if !is_hex(&serial) {
+                    return Err("give the serial number in hex".to_owned());
+                }
+                self.revoked.insert(serial.trim_start_matches('0').to_owned());
+            }
+            ["token", hash, role, name, expires, rest @ ..] if ends(rest) => {
+                if hash.len() != 64 || !is_hex(hash) {
+                    return Err("give the token's SHA-256 as 64 hex digits, not the token".to_owned());
+                }
+                let expires = expires.parse::<jiff::Timestamp>();
+                self.tokens.push(Token {
+                    hash: hash.to_ascii_lowercase(),
+                    identity: Identity::new(role.parse()?, name)?,
+                    expires: expires
+                        .map_err(|_| "give the expiry like 2030-01-31T00:00:00Z")?
+                        .as_second(),
+                });
+            }
+            _ => return Err("give `token HASH ROLE NAME EXPIRY` or `revoked SERIAL`".to_owned()),
+        }
+        Ok(())
+    }
+
+    /// Whose token has this hash, and when it expires. A token with several roles has a line for each.
+    pub(crate) fn bearer(&self, hash: &str) -> Result<(Peer, i64), Denied> {
+        let is_it = |token: &&Token| token.hash.as_bytes().ct_eq(hash.as_bytes()).into();
+        let lines: Vec<_> = self.tokens.iter().filter(is_it).collect();
+        let Some(first) = lines.iter().min_by_key(|token| token.expires) else {
+            return Err(Denied::new(
+                "TOKEN_REFUSED",
+                "the token is unknown or was revoked",
+                NEW_TOKEN,
+            ));
+        };
+        if first.expires < crate::now() {
+            let cause = format!(
+                "the token of {} expired at {}",
+                first.identity,
+                crate::time_text(first.expires)
+            );
+            return Err(Denied::new("TOKEN_REFUSED", cause, NEW_TOKEN));
+        }
+        let identities = lines.iter().map(|token| token.identity.clone()).collect();
+        Ok((
+            Peer::known(identities, format!("token {}", &hash[..12])),
+            first.expires,
+        ))
+    }
+}

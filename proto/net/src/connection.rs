@@ -1,0 +1,244 @@
+//! The layers of a connection, from the top: the meter of crash points, TLS if any, and a socket that can be held back or cut.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use covenant_fault::metered::MeteredStream;
+use futures_util::task::AtomicWaker;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tonic::transport::server::Connected;
+
+use crate::credentials::Trust;
+use crate::limits::MAX_STRANGER_BYTES;
+use crate::{Credentials, Denied, Visitor};
+
+/// The preface of HTTP/2 (RFC 9113, section 3.4). After it, the server's keep-alive finds a silent peer.
+const PREFACE_BYTES: usize = 24;
+
+/// The wall clock can jump, so no wait for an expiry is longer.
+const RECHECK_SECONDS: i64 = 60;
+
+/// Controls a socket from outside the task that uses it.
+#[derive(Default, Debug)]
+pub(crate) struct Control {
+    is_admitted: AtomicBool,
+    has_spoken: AtomicBool,
+    ended: OnceLock<String>,
+    reader: AtomicWaker,
+    writer: AtomicWaker,
+    /// Wakes the task that supervises the connection.
+    pub(crate) changed: Notify,
+}
+
+impl Control {
+    /// Lifts the limits of a stranger.
+    pub(crate) fn admit(&self) {
+        self.is_admitted.store(true, Ordering::Release);
+        self.reader.wake();
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.is_admitted.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_spoken(&self) -> bool {
+        self.has_spoken.load(Ordering::Acquire)
+    }
+
+    /// Makes every read and write fail from now on.
+    pub(crate) fn cut(&self, why: impl ToString) {
+        self.ended.get_or_init(|| why.to_string());
+        self.reader.wake();
+        self.writer.wake();
+        self.changed.notify_one();
+    }
+
+    /// The error is plain text, never a refusal: what was sent before the cut may have run.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.ended.get().map_or(Ok(()), |why| {
+            Err(io::Error::new(io::ErrorKind::ConnectionAborted, &**why))
+        })
+    }
+
+    /// Runs `check` whenever the files change or the time that it returned has passed, until it fails or the connection ends.
+    pub(crate) async fn supervise(
+        &self,
+        credentials: &Credentials,
+        check: impl Fn(&Trust) -> Result<i64, Denied>,
+    ) -> Result<(), Denied> {
+        let mut changes = credentials.changes();
+        while self.check().is_ok() {
+            let trust = Arc::clone(&changes.borrow_and_update());
+            let until = check(&trust).inspect_err(|denied| self.cut(denied))?;
+            let seconds = until.saturating_sub(crate::now()).clamp(1, RECHECK_SECONDS);
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = self.changed.notified() => {}
+                () = tokio::time::sleep(Duration::from_secs(seconds.unsigned_abs())) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(crate) struct Socket {
+    tcp: TcpStream,
+    control: Arc<Control>,
+    bytes_read: usize,
+}
+
+impl Socket {
+    pub(crate) fn new(tcp: TcpStream, control: &Arc<Control>) -> Self {
+        Self {
+            tcp,
+            control: Arc::clone(control),
+            bytes_read: 0,
+        }
+    }
+
+    fn for_writing(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
+        self.control.writer.register(cx.waker());
+        self.control.check().map(|()| Pin::new(&mut self.tcp))
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.control.cut("closed");
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.control.reader.register(cx.waker());
+        self.control.check()?;
+        if self.control.is_admitted() {
+            return Pin::new(&mut self.tcp).poll_read(cx, buffer);
+        }
+        // Waits and does not fail: a large first request arrives before its token has been looked at.
+        let left = MAX_STRANGER_BYTES - self.bytes_read;
+        if left == 0 {
+            return Poll::Pending;
+        }
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(left.min(buffer.remaining())));
+        ready!(Pin::new(&mut self.tcp).poll_read(cx, &mut part))?;
+        let read = part.filled().len();
+        buffer.advance(read);
+        self.bytes_read += read;
+        Poll::Ready(Ok(()))
+    }
+}
+
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// A connection with or without TLS. `T` is what a server knows of its peer.
+pub struct Connection<T = Arc<Visitor>> {
+    stream: MeteredStream<Box<dyn Io>>,
+    control: Arc<Control>,
+    preface_missing: usize,
+    about: T,
+}
+
+impl<T> Connection<T> {
+    pub(crate) fn new(stream: MeteredStream<Box<dyn Io>>, control: &Arc<Control>, about: T) -> Self {
+        Self {
+            stream,
+            control: Arc::clone(control),
+            preface_missing: PREFACE_BYTES,
+            about,
+        }
+    }
+
+    fn for_writing(&mut self, _: &Context<'_>) -> io::Result<Pin<&mut MeteredStream<Box<dyn Io>>>> {
+        self.control.check().map(|()| Pin::new(&mut self.stream))
+    }
+}
+
+impl Connection {
+    /// Who is at the other end.
+    #[must_use]
+    pub fn visitor(&self) -> Arc<Visitor> {
+        Arc::clone(&self.about)
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Arc<Visitor>;
+
+    fn connect_info(&self) -> Arc<Visitor> {
+        self.visitor()
+    }
+}
+
+impl<T: Unpin> AsyncRead for Connection<T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        if self.preface_missing > 0 {
+            self.preface_missing = self
+                .preface_missing
+                .saturating_sub(buffer.filled().len() - before);
+            self.control
+                .has_spoken
+                .store(self.preface_missing == 0, Ordering::Release);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Passes every write to what `for_writing` returns.
+macro_rules! pass_writes {
+    () => {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            cx: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            self.for_writing(cx)?.poll_write(cx, bytes)
+        }
+
+        fn poll_write_vectored(
+            mut self: Pin<&mut Self>,
+            cx: &mut Context<'_>,
+            slices: &[IoSlice<'_>],
+        ) -> Poll<io::Result<usize>> {
+            self.for_writing(cx)?.poll_write_vectored(cx, slices)
+        }
+
+        fn is_write_vectored(&self) -> bool {
+            true
+        }
+
+        fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+            self.for_writing(cx)?.poll_flush(cx)
+        }
+
+        fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+            self.for_writing(cx)?.poll_shutdown(cx)
+        }
+    };
+}
+
+impl AsyncWrite for Socket {
+    pass_writes!();
+}
+
+impl<T: Unpin> AsyncWrite for Connection<T> {
+    pass_writes!();
+}

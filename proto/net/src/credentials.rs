@@ -1,0 +1,205 @@
+//! Keeps a process's credentials up to date with their files.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use tokio::sync::watch;
+use tonic::metadata::AsciiMetadataValue;
+
+use crate::access::Access;
+use crate::files::{Stamp, bearer};
+use crate::limits::RELOAD_PERIOD;
+use crate::verify::{Authorities, Own};
+use crate::{Certificate, Files, FilesError, lock};
+
+/// After this many periods, files that could not be used are read again although they have not changed.
+const RETRY_PERIODS: u64 = 10;
+
+static PROCESS_FILES: OnceLock<Files> = OnceLock::new();
+static PROCESS: Mutex<Option<Credentials>> = Mutex::new(None);
+
+/// The content of the files at one moment.
+#[derive(Default)]
+pub(crate) struct Trust {
+    pub(crate) files: Files,
+    stamps: [Stamp; 5],
+    pub(crate) authorities: Option<Arc<Authorities>>,
+    pub(crate) own: Option<Arc<Own>>,
+    pub(crate) access: Access,
+    token: Option<AsciiMetadataValue>,
+    /// Why a file is not in force.
+    pub(crate) problem: Option<FilesError>,
+}
+
+impl Trust {
+    pub(crate) fn load(files: &Files) -> Result<Self, FilesError> {
+        let mut trust = Self::default().reread(files);
+        trust.problem.take().map_or(Ok(trust), Err)
+    }
+
+    /// Each part that cannot be used stays as it was, so a half-copied key holds up no revocation.
+    fn reread(&self, files: &Files) -> Self {
+        let stamps = files.stamps();
+        let (authorities, own, token) = (files.authorities(), files.own(self.own.is_some()), files.token());
+        let mut access = Access::default();
+        let read = files.read_access(!self.access.revoked.is_empty(), &mut access);
+        if read.is_err() {
+            // A damaged or deleted file lets nobody back in.
+            access.revoked.extend(self.access.revoked.iter().cloned());
+        }
+        let problems = [
+            authorities.as_ref().err(),
+            own.as_ref().err(),
+            read.as_ref().err(),
+            token.as_ref().err(),
+        ];
+        let problem = problems.into_iter().flatten().next().cloned();
+        Self {
+            problem,
+            files: files.clone(),
+            stamps,
+            authorities: authorities.unwrap_or_else(|_| self.authorities.clone()),
+            own: own.unwrap_or_else(|_| self.own.clone()),
+            token: token.unwrap_or_else(|_| self.token.clone()),
+            access,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Shared {
+    trust: watch::Sender<Arc<Trust>>,
+    is_followed: Mutex<bool>,
+}
+
+/// Whom a process trusts, and how it proves who it is. Clones share the files; the default has none.
+#[derive(Clone, Default)]
+pub struct Credentials {
+    shared: Arc<Shared>,
+    token: Option<AsciiMetadataValue>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Credentials").field(&self.trust().files).finish()
+    }
+}
+
+impl Credentials {
+    /// Reads the files, and again whenever they change.
+    ///
+    /// # Errors
+    /// The first file that cannot be used.
+    pub fn load(files: &Files) -> Result<Self, FilesError> {
+        let credentials = Self::default();
+        credentials.replace(Trust::load(files)?)?;
+        Ok(credentials)
+    }
+
+    /// Names the files of [`Credentials::of_process`]. Only the first call counts, and only before their first use.
+    pub fn set_process_files(files: Files) {
+        PROCESS_FILES.get_or_init(|| files);
+    }
+
+    /// Those files: by default [`Files::from_env`].
+    pub fn process_files() -> &'static Files {
+        PROCESS_FILES.get_or_init(Files::from_env)
+    }
+
+    /// What clients use unless they are given others: the process's files, and the token in `COVENANT_TOKEN`.
+    ///
+    /// # Errors
+    /// As [`Credentials::load`].
+    pub fn of_process() -> Result<Self, FilesError> {
+        let mut kept = lock(&PROCESS);
+        if let Some(credentials) = &*kept {
+            return Ok(credentials.clone());
+        }
+        let (files, variable) = (Self::process_files(), "COVENANT_TOKEN");
+        let mut credentials = Self::load(files)?;
+        let token = std::env::var(variable).unwrap_or_default();
+        if !token.is_empty() && files.token.is_none() {
+            credentials = credentials
+                .with_token(&token)
+                .map_err(|why| FilesError(format!("{variable}: {why}")))?;
+        }
+        Ok(kept.insert(credentials).clone())
+    }
+
+    /// The same files, with this token for calls. A server goes by the token, not by the certificate.
+    ///
+    /// # Errors
+    /// If it cannot be a token.
+    pub fn with_token(&self, token: &str) -> Result<Self, FilesError> {
+        Ok(Self {
+            shared: Arc::clone(&self.shared),
+            token: Some(bearer(token)?),
+        })
+    }
+
+    /// The process's own certificate, as it is now.
+    #[must_use]
+    pub fn certificate(&self) -> Option<Certificate> {
+        self.trust().own.as_ref()?.certificates.first().cloned()
+    }
+
+    pub(crate) fn authorization(&self) -> Option<AsciiMetadataValue> {
+        self.token.clone().or_else(|| self.trust().token.clone())
+    }
+
+    pub(crate) fn trust(&self) -> Arc<Trust> {
+        Arc::clone(&self.shared.trust.borrow())
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<Trust>> {
+        self.shared.trust.subscribe()
+    }
+
+    /// Makes every connection check its peer again.
+    pub(crate) fn touch(&self) {
+        self.shared.trust.send_modify(|_| {});
+    }
+
+    pub(crate) fn replace(&self, trust: Trust) -> Result<(), FilesError> {
+        let mut is_followed = lock(&self.shared.is_followed);
+        if !*is_followed && trust.files != Files::default() {
+            let shared = Arc::downgrade(&self.shared);
+            let thread = std::thread::Builder::new().name("credentials".to_owned());
+            let started = thread.spawn(move || follow(&shared));
+            started.map_err(|error| FilesError(format!("no thread to follow the TLS files: {error}")))?;
+            *is_followed = true;
+        }
+        self.shared.trust.send_replace(Arc::new(trust));
+        Ok(())
+    }
+}
+
+/// Polls, because notifications miss swapped symbolic links and network file systems. On a thread, because those can hang.
+fn follow(shared: &Weak<Shared>) {
+    let mut seen = <[Stamp; 5]>::default();
+    for period in 1_u64.. {
+        std::thread::sleep(RELOAD_PERIOD);
+        let Some(shared) = shared.upgrade() else { return };
+        let old = Arc::clone(&shared.trust.borrow());
+        let before = std::mem::replace(&mut seen, old.files.stamps());
+        let retry = old.problem.is_some() && period.is_multiple_of(RETRY_PERIODS);
+        if seen != before || (seen == old.stamps && !retry) {
+            continue;
+        }
+        let new = old.reread(&old.files);
+        if old.files.stamps() != seen || (new.stamps == old.stamps && new.problem == old.problem) {
+            continue;
+        }
+        let problem = new.problem.clone();
+        shared.trust.send_modify(|current| {
+            // Otherwise other files were named meanwhile.
+            if Arc::ptr_eq(current, &old) {
+                *current = Arc::new(new);
+            }
+        });
+        match problem {
+            Some(problem) => tracing::error!(code = "TLS_FILES", "a changed file is not in force: {problem}"),
+            None => tracing::info!("the changed TLS files are in force"),
+        }
+    }
+}

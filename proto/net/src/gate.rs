@@ -1,0 +1,271 @@
+//! Guards a server's ports: says whether clear text is allowed, checks the role of each gRPC call, and reports.
+
+use std::collections::BTreeMap;
+use std::future::{Ready, ready};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+
+use futures_util::future::Either;
+use tonic::Status;
+
+use crate::credentials::Trust;
+use crate::{Certificate, Credentials, Denied, Files, FilesError, Visitor, lock, roles};
+
+/// What all ports of a server share. The default has no TLS and believes everybody.
+///
+/// A gRPC server needs both halves: `Server::builder().layer(gate.clone())` and `.serve_with_incoming(gate.incoming(listener))`.
+#[derive(Clone, Default)]
+pub struct Gate(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    credentials: Credentials,
+    insecure: AtomicBool,
+    /// Clear text, then TLS.
+    accepted: [AtomicU64; 2],
+    /// The valid certificate of each open connection, by whether it has TLS and by its number.
+    open: Mutex<BTreeMap<(bool, u64), Option<Certificate>>>,
+}
+
+/// Whose a certificate is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Holder {
+    /// This process's.
+    Own,
+    /// A trusted authority's.
+    Authority,
+    /// A connected client's.
+    Peer,
+}
+
+impl std::fmt::Display for Holder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// A gate's state, for status and metrics.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Overview {
+    /// Whether it speaks TLS.
+    pub tls: bool,
+    /// Whether `--insecure` is set.
+    pub insecure: bool,
+    /// Why a changed file is not in force.
+    pub problem: Option<FilesError>,
+    /// Each certificate once, the first to expire first.
+    pub certificates: Vec<(Holder, Certificate)>,
+    /// Open gRPC connections: in clear text, and with TLS. Clear text counts only where it is allowed.
+    pub open: [u64; 2],
+    /// The same since the start.
+    pub accepted: [u64; 2],
+    /// The process's refusals, by code.
+    pub denied: Vec<(&'static str, u64)>,
+}
+
+impl Gate {
+    /// With a certificate, only known peers are served, unless `insecure` lets clear text in beside them.
+    ///
+    /// # Errors
+    /// If the credentials have an authority and no certificate: TLS was meant, and cannot be served.
+    pub fn new(credentials: Credentials, insecure: bool) -> Result<Self, FilesError> {
+        can_serve(&credentials.trust(), insecure)?;
+        let gate = Self(Arc::new(Shared {
+            credentials,
+            ..Shared::default()
+        }));
+        gate.set_insecure(insecure);
+        Ok(gate)
+    }
+
+    /// Goes on with other files or another `insecure`, and cuts the connections that are no longer allowed.
+    ///
+    /// # Errors
+    /// As [`Credentials::load`] and [`Gate::new`]; nothing has changed then.
+    pub fn reconfigure(&self, files: &Files, insecure: bool) -> Result<(), FilesError> {
+        let trust = Trust::load(files)?;
+        can_serve(&trust, insecure)?;
+        // In this order, clear text that is allowed before and after is never refused in between.
+        self.0.insecure.fetch_or(insecure, Ordering::AcqRel);
+        if *files != self.credentials().trust().files {
+            self.credentials().replace(trust)?;
+        }
+        self.set_insecure(insecure);
+        Ok(())
+    }
+
+    fn set_insecure(&self, insecure: bool) {
+        self.0.insecure.store(insecure, Ordering::Release);
+        self.credentials().touch();
+        if insecure {
+            tracing::warn!(
+                "--insecure: whoever reaches a port of this process in clear text may do everything"
+            );
+        }
+    }
+
+    /// The server's credentials.
+    #[must_use]
+    pub fn credentials(&self) -> &Credentials {
+        &self.0.credentials
+    }
+
+    /// Whether it speaks TLS.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.credentials().trust().own.is_some()
+    }
+
+    /// Whether it serves clear text.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        !self.has_tls() || self.0.insecure.load(Ordering::Acquire)
+    }
+
+    /// # Errors
+    /// TLS_REQUIRED for an address off loopback without TLS, unless `insecure` is set.
+    pub fn check_address(&self, listen: SocketAddr) -> Result<(), Denied> {
+        if listen.ip().to_canonical().is_loopback()
+            || self.has_tls()
+            || self.0.insecure.load(Ordering::Acquire)
+        {
+            return Ok(());
+        }
+        let cause = format!(
+            "{listen} can be reached from other machines, and without TLS anybody there could do everything"
+        );
+        let way = "run `covenant pki init` and `covenant pki issue ROLE NAME --host HOST`, then give --tls-dir; or give --insecure";
+        Err(Denied::new("TLS_REQUIRED", cause, way))
+    }
+
+    pub(crate) fn check_clear_text(&self) -> Result<(), Denied> {
+        if self.is_open() {
+            return Ok(());
+        }
+        let way =
+            "use https:// in the address, and --tls-dir with a directory from `covenant pki issue ROLE NAME`";
+        Err(Denied::new(
+            "TLS_REQUIRED",
+            "the client speaks clear text, and the server only TLS",
+            way,
+        ))
+    }
+
+    /// Counts the connection while `lasts` runs.
+    pub(crate) async fn counting<T>(&self, visitor: &Visitor, lasts: impl Future<Output = T>) -> T {
+        let is_tls = visitor.chain.is_some();
+        if !is_tls && !self.is_open() {
+            return lasts.await;
+        }
+        let key = (
+            is_tls,
+            self.0.accepted[usize::from(is_tls)].fetch_add(1, Ordering::Relaxed),
+        );
+        lock(&self.0.open).insert(key, visitor.certificate.clone());
+        let result = lasts.await;
+        lock(&self.0.open).remove(&key);
+        result
+    }
+
+    /// Its state now.
+    #[must_use]
+    pub fn overview(&self) -> Overview {
+        let (trust, open) = (self.credentials().trust(), lock(&self.0.open));
+        let own = trust
+            .own
+            .iter()
+            .flat_map(|own| &own.certificates)
+            .map(|one| (Holder::Own, one));
+        let authorities = trust
+            .authorities
+            .iter()
+            .flat_map(|all| &all.certificates)
+            .map(|one| (Holder::Authority, one));
+        let all = own
+            .chain(authorities)
+            .chain(open.values().flatten().map(|one| (Holder::Peer, one)));
+        let sorted: BTreeMap<_, _> = all
+            .map(|(holder, one)| ((one.not_after, holder, &one.serial), one))
+            .collect();
+        Overview {
+            tls: trust.own.is_some(),
+            insecure: self.0.insecure.load(Ordering::Acquire),
+            problem: trust.problem.clone(),
+            certificates: sorted
+                .into_iter()
+                .map(|((_, holder, _), one)| (holder, one.clone()))
+                .collect(),
+            open: [false, true].map(|tls| open.range((tls, 0)..=(tls, u64::MAX)).count() as u64),
+            accepted: self
+                .0
+                .accepted
+                .each_ref()
+                .map(|count| count.load(Ordering::Relaxed)),
+            denied: Denied::totals(),
+        }
+    }
+}
+
+fn can_serve(trust: &Trust, insecure: bool) -> Result<(), FilesError> {
+    if trust.authorities.is_some() && trust.own.is_none() && !insecure {
+        let why = "a server needs a certificate and its key: give --tls-dir with tls.crt and tls.key in it, from \
+                   `covenant pki issue ROLE NAME --host HOST`";
+        return Err(FilesError(why.to_owned()));
+    }
+    Ok(())
+}
+
+impl<S> tower::Layer<S> for Gate {
+    type Service = Guarded<S>;
+
+    fn layer(&self, services: S) -> Guarded<S> {
+        Guarded(services)
+    }
+}
+
+/// gRPC services that see only the calls which [`roles`] allows. A refused call's messages are never decoded.
+#[derive(Clone, Debug)]
+pub struct Guarded<S>(S);
+
+impl<S, Q, A> tower::Service<http::Request<Q>> for Guarded<S>
+where
+    S: tower::Service<http::Request<Q>, Response = http::Response<A>>,
+    A: Default,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: http::Request<Q>) -> Self::Future {
+        match admit(&mut request) {
+            Ok(()) => Either::Left(self.0.call(request)),
+            Err(status) => Either::Right(ready(Ok(status.into_http()))),
+        }
+    }
+}
+
+fn admit<Q>(request: &mut http::Request<Q>) -> Result<(), Status> {
+    let visitor = request.extensions().get::<Arc<Visitor>>();
+    let visitor = visitor
+        .ok_or_else(|| Status::internal("the server must take its connections from Gate::incoming"))?;
+    // HTTP/2 may have read many more calls before the cut.
+    visitor.control.check()?;
+    let (path, headers) = (request.uri().path(), request.headers());
+    if path.starts_with(roles::HEALTH) {
+        // It still counts against a stranger's calls.
+        drop(visitor.identify(headers));
+        return Ok(());
+    }
+    let allowed = roles::allowed(path);
+    let peer = visitor.authorize(headers, allowed.unwrap_or(crate::Role::ALL), path)?;
+    allowed.ok_or_else(|| Status::unimplemented(""))?;
+    request.extensions_mut().insert(peer);
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! Accepts, dials and identifies: TLS, roles and tokens for every port and call. `deploy/SECURITY.md` is the user's guide.
+//!
+//! [`Credentials`] follow a process's files. A server puts a [`Gate`] in front of its ports, and a client uses a [`Dialer`].
+//! A certificate is checked once per connection, and again when the files change or it expires; then the connection is cut.
+//!
+//! A server finishes the handshake whatever the client's certificate is, and refuses the calls. A TLS alert could not say
+//! why, and in TLS 1.3 it comes after the client has sent its request, which would then be UNKNOWN. Tokens need connections
+//! without a certificate anyway, and [`limits`] bounds what those can cost.
+
+mod accept;
+mod access;
+mod connection;
+mod credentials;
+mod denied;
+mod dial;
+pub mod external;
+mod files;
+mod gate;
+mod identity;
+pub mod limits;
+pub mod roles;
+mod verify;
+mod visitor;
+
+pub use access::token_hash;
+pub use connection::Connection;
+pub use credentials::Credentials;
+pub use denied::Denied;
+pub use dial::Dialer;
+pub use files::{Files, FilesError};
+pub use gate::{Gate, Guarded, Holder, Overview};
+pub use identity::{Certificate, Identity, Peer, Role};
+pub use visitor::Visitor;
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+/// The wall clock, in seconds since the Unix epoch.
+fn now() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
+
+fn time_text(seconds: i64) -> String {
+    jiff::Timestamp::from_second(seconds).map_or_else(|_| "the end of time".to_owned(), |at| at.to_string())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,88 @@
+//! Says which role may call which RPC. An RPC of Covenant without a row cannot be called at all.
+//!
+//! Names are checked by the handlers, with [`Peer::require_name`](crate::Peer::require_name), because they are in the messages.
+
+use crate::Role::{self, Caller, Consumer, Monitor, Operator, Participant, Viewer};
+
+const RUN: &[Role] = &[Caller, Operator];
+const FOLLOW: &[Role] = &[Caller, Viewer, Operator];
+const JOIN: &[Role] = &[Participant];
+const CONSUME: &[Role] = &[Consumer, Operator];
+const READ_EVENTS: &[Role] = &[Consumer, Viewer, Operator];
+const VIEW: &[Role] = &[Viewer, Operator];
+const ORDER: &[Role] = &[Operator];
+
+/// Who may read metrics and the status.
+pub const MONITOR: &[Role] = &[Monitor, Viewer, Operator];
+
+/// The service that needs no identity, because probes have none.
+pub const HEALTH: &str = "/grpc.health.v1.Health/";
+
+/// The path of each RPC, and who may call it.
+pub const TABLE: &[(&str, &[Role])] = &[
+    ("/covenant.v1.TransactionService/Execute", RUN),
+    ("/covenant.v1.TransactionService/ExecuteMany", RUN),
+    ("/covenant.v1.TransactionService/AbortTransaction", RUN),
+    ("/covenant.v1.TransactionService/GetTransaction", FOLLOW),
+    ("/covenant.v1.TransactionService/ListTransactions", FOLLOW),
+    ("/covenant.v1.TransactionService/WatchTransactions", FOLLOW),
+    ("/covenant.v1.SagaService/StartSaga", RUN),
+    ("/covenant.v1.SagaService/CancelSaga", RUN),
+    ("/covenant.v1.SagaService/GetSaga", FOLLOW),
+    ("/covenant.v1.SagaService/ListSagas", FOLLOW),
+    ("/covenant.v1.SagaService/WatchSagas", FOLLOW),
+    ("/covenant.v1.SagaService/ResolveSaga", ORDER),
+    ("/covenant.v1.ParticipantService/Join", JOIN),
+    ("/covenant.v1.ActionService/ServeActions", JOIN),
+    ("/covenant.v1.ActionService/CompleteAction", JOIN),
+    ("/covenant.v1.ActionService/ExecuteOnePhase", RUN),
+    ("/covenant.v1.EventService/Subscribe", READ_EVENTS),
+    ("/covenant.v1.EventService/ListDeadLetters", READ_EVENTS),
+    (
+        "/covenant.v1.EventService/GetFeed",
+        &[Caller, Consumer, Viewer, Monitor, Operator],
+    ),
+    ("/covenant.v1.EventService/Acknowledge", CONSUME),
+    ("/covenant.v1.EventService/UpdateDeadLetters", CONSUME),
+    ("/covenant.v1.EventService/OperateFeed", ORDER),
+    ("/covenant.v1.OperatorService/GetStatus", MONITOR),
+    ("/covenant.v1.OperatorService/GetFigures", MONITOR),
+    ("/covenant.v1.OperatorService/DescribeTransaction", VIEW),
+    ("/covenant.v1.OperatorService/FindTransactions", VIEW),
+    ("/covenant.v1.OperatorService/ListParticipants", VIEW),
+    ("/covenant.v1.OperatorService/ListHeuristics", VIEW),
+    ("/covenant.v1.OperatorService/ListQuarantined", VIEW),
+    ("/covenant.v1.OperatorService/ListAudit", VIEW),
+    ("/covenant.v1.OperatorService/Operate", ORDER),
+    ("/covenant.v1.BackupService/Backup", ORDER),
+    ("/covenant.v1.ParticipantAdminService/ListBranches", VIEW),
+    ("/covenant.v1.ParticipantAdminService/ResolveBranch", ORDER),
+    ("/covenant.v1.ParticipantAdminService/ForgetBranch", ORDER),
+    ("/covenant.ledger.v1.LedgerService/OpenAccount", ORDER),
+    ("/covenant.ledger.v1.LedgerService/CloseAccount", ORDER),
+    ("/covenant.ledger.v1.LedgerService/GetAccount", FOLLOW),
+    ("/covenant.ledger.v1.LedgerService/ListAccounts", FOLLOW),
+    ("/covenant.ledger.v1.LedgerService/ListEntries", FOLLOW),
+    ("/covenant.ledger.v1.LedgerService/ListHolds", VIEW),
+    ("/covenant.ledger.v1.LedgerService/ListEffects", VIEW),
+    ("/covenant.ledger.v1.LedgerService/ListAudit", VIEW),
+    ("/covenant.ledger.v1.LedgerService/GetFigures", MONITOR),
+    (
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        Role::ALL,
+    ),
+    (
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        Role::ALL,
+    ),
+];
+
+/// Who may call this path; `None`: it does not exist. A program's own services are open to every known peer.
+#[must_use]
+pub fn allowed(path: &str) -> Option<&'static [Role]> {
+    let row = TABLE
+        .iter()
+        .find(|(rpc, _)| *rpc == path)
+        .map(|(_, roles)| *roles);
+    row.or_else(|| (!path.starts_with("/covenant.")).then_some(Role::ALL))
+}

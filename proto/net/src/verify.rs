@@ -1,0 +1,326 @@
+//! Sets up rustls, verifies chains of certificates, and puts what is wrong with one into words.
+
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    ServerConfig, SignatureScheme,
+};
+
+use crate::credentials::Trust;
+use crate::{Certificate, Denied, Role, time_text};
+
+/// Named in every call, so that nothing depends on the process's default.
+#[allow(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange; the alternative is a heavy C build"
+)]
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+
+pub(crate) type Chain = Vec<CertificateDer<'static>>;
+
+pub(crate) struct Authorities {
+    pub(crate) certificates: Vec<Certificate>,
+    clients: Arc<dyn ClientCertVerifier>,
+    servers: Arc<WebPkiServerVerifier>,
+}
+
+impl Authorities {
+    /// The newest authority of this name, if it has expired. rustls ignores the dates of trusted authorities.
+    fn expired(&self, name: &str) -> Option<&Certificate> {
+        let named = self.certificates.iter().filter(|one| one.subject == name);
+        named
+            .max_by_key(|one| one.not_after)
+            .filter(|one| one.not_after < crate::now())
+    }
+
+    pub(crate) fn new(
+        roots: Chain,
+        certificates: Vec<Certificate>,
+    ) -> Result<Self, Box<dyn std::error::Error>> {
+        let mut store = RootCertStore::empty();
+        roots.into_iter().try_for_each(|root| store.add(root))?;
+        let store = Arc::new(store);
+        Ok(Self {
+            certificates,
+            clients: WebPkiClientVerifier::builder_with_provider(Arc::clone(&store), Arc::clone(&PROVIDER))
+                .build()?,
+            servers: WebPkiServerVerifier::builder_with_provider(store, Arc::clone(&PROVIDER)).build()?,
+        })
+    }
+}
+
+/// A process's certificate and key.
+pub(crate) struct Own {
+    /// The chain; never empty.
+    pub(crate) certificates: Vec<Certificate>,
+    pair: Arc<SingleCertAndKey>,
+}
+
+impl Own {
+    pub(crate) fn new(pair: CertifiedKey, certificates: Vec<Certificate>) -> Self {
+        Self {
+            certificates,
+            pair: Arc::new(pair.into()),
+        }
+    }
+
+    pub(crate) fn server_config(&self, protocol: &[u8]) -> Result<Arc<ServerConfig>, Error> {
+        let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(Arc::new(KeyOnly))
+            .with_cert_resolver(self.pair.clone());
+        config.alpn_protocols = vec![protocol.to_vec()];
+        // Connections are few and long, so resuming would save nothing.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Arc::new(config))
+    }
+}
+
+/// The server that a client means.
+#[derive(Clone, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) host: ServerName<'static>,
+    pub(crate) role: Option<Role>,
+}
+
+impl Trust {
+    /// Verifies a server's chain, or without `server` a client's. Returns the first certificate, with the chain's earliest expiry.
+    pub(crate) fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        server: Option<&Wanted>,
+    ) -> Result<Certificate, Denied> {
+        let (Some((first, rest)), Some(authorities)) = (chain.split_first(), &self.authorities) else {
+            let way = "give --tls-dir with a directory from `covenant pki issue ROLE NAME`, or --token-file";
+            return Err(Denied::new(
+                "NO_CREDENTIALS",
+                "the client showed no certificate and no token",
+                way,
+            ));
+        };
+        let side = server.map_or("client", |_| "server");
+        let parsed: Result<Vec<_>, _> = chain.iter().map(|der| Certificate::parse(der)).collect();
+        let parsed = parsed.map_err(|why| invalid(format!("the {side}'s certificate is damaged: {why}")))?;
+        let mut shown = parsed[0].clone();
+        let it = format!("the {side}'s certificate ({shown}, serial {})", shown.serial);
+        let verified = match server {
+            Some(wanted) => authorities
+                .servers
+                .verify_server_cert(first, rest, &wanted.host, &[], UnixTime::now())
+                .map(drop),
+            None => authorities
+                .clients
+                .verify_client_cert(first, rest, UnixTime::now())
+                .map(drop),
+        };
+        verified.map_err(|error| explain(&error, &it, &shown))?;
+        if let Some(authority) = parsed.iter().find_map(|one| authorities.expired(&one.issuer)) {
+            let cause = format!(
+                "{it} is from an authority that has expired: {}",
+                authority.expiry()
+            );
+            let way = "run `covenant pki rotate` and `covenant pki renew` and copy the new files, or correct the clock";
+            return Err(Denied::new("CERTIFICATE_EXPIRED", cause, way));
+        }
+        if parsed.iter().any(|one| self.access.revoked.contains(&one.serial)) {
+            let way = "it needs a new one (`covenant pki issue ROLE NAME`)";
+            return Err(Denied::new(
+                "CERTIFICATE_REVOKED",
+                format!("{it} is revoked"),
+                way,
+            ));
+        }
+        if server.is_none() && shown.identities.is_empty() {
+            let way =
+                "issue it with the URI name covenant://ROLE/NAME, as `covenant pki issue ROLE NAME` does";
+            return Err(Denied::new("NO_ROLE", format!("{it} names no role"), way));
+        }
+        if let Some(role) = server
+            .and_then(|wanted| wanted.role)
+            .filter(|role| shown.is_other_than(*role))
+        {
+            return Err(Denied::new(
+                "WRONG_ROLE",
+                format!("{it} is not a {role}'s"),
+                "correct the address",
+            ));
+        }
+        // One that has expired was not needed for the path.
+        let expiries = parsed
+            .iter()
+            .map(|one| one.not_after)
+            .filter(|at| *at >= crate::now());
+        shown.not_after = expiries.fold(shown.not_after, i64::min);
+        Ok(shown)
+    }
+}
+
+fn invalid(cause: String) -> Denied {
+    let way =
+        "issue a new one; a client's needs the usage clientAuth, and a server's needs serverAuth and --host";
+    Denied::new("CERTIFICATE_INVALID", cause, way)
+}
+
+fn explain(error: &Error, it: &str, shown: &Certificate) -> Denied {
+    let text = |time: &UnixTime| time_text(time.as_secs().cast_signed());
+    match error {
+        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, time }) => Denied::new(
+            "CERTIFICATE_EXPIRED",
+            format!("{it} expired at {}, and it is {}", text(not_after), text(time)),
+            "run `covenant pki renew` and copy the new files, or correct the clock",
+        ),
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, time }) => Denied::new(
+            "CERTIFICATE_NOT_YET_VALID",
+            format!(
+                "{it} is not valid before {}, and it is {}",
+                text(not_before),
+                text(time)
+            ),
+            "correct the clock of the machine that checks it or of the one that issued it, or wait",
+        ),
+        // A foreign authority with the name of ours fails at the signature.
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            Denied::new(
+                "UNKNOWN_AUTHORITY",
+                format!(
+                    "{it} is from an authority that the other side does not trust ({})",
+                    shown.issuer
+                ),
+                "give both sides the same ca.crt, and certificates from it (`covenant pki renew`)",
+            )
+        }
+        Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, .. }) => Denied::new(
+            "WRONG_HOST",
+            format!(
+                "{it} is not for the host {}, only for [{}]",
+                expected.to_str(),
+                shown.hosts.join(", ")
+            ),
+            "use one of those in the address, or run `covenant pki issue ROLE NAME --host HOST`",
+        ),
+        other => invalid(format!("{it} cannot be used: {other}")),
+    }
+}
+
+/// The checks that a peer has the key of its certificate, which both of rustls's traits ask for.
+macro_rules! signature_checks {
+    () => {
+        signature_checks!(verify_tls12_signature);
+        signature_checks!(verify_tls13_signature);
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            PROVIDER
+                .signature_verification_algorithms
+                .supported_schemes()
+        }
+    };
+    ($check:ident) => {
+        fn $check(
+            &self,
+            message: &[u8],
+            cert: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            $check(
+                message,
+                cert,
+                signed,
+                &PROVIDER.signature_verification_algorithms,
+            )
+        }
+    };
+}
+
+/// Checks only that a client has its certificate's key. The chain gives no identity until [`Trust::verify`] has passed it.
+#[derive(Debug)]
+struct KeyOnly;
+
+impl ClientCertVerifier for KeyOnly {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signature_checks!();
+}
+
+/// Verifies the server of one handshake, and keeps why it was refused.
+pub(crate) struct ServerCheck {
+    pub(crate) trust: Arc<Trust>,
+    pub(crate) wanted: Wanted,
+    pub(crate) denied: OnceLock<Denied>,
+}
+
+impl ServerCheck {
+    pub(crate) fn client_config(self: &Arc<Self>) -> Result<Arc<ClientConfig>, Error> {
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(self.clone());
+        let mut config = match &self.trust.own {
+            Some(own) => builder.with_client_cert_resolver(own.pair.clone()),
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.resumption = rustls::client::Resumption::disabled();
+        Ok(Arc::new(config))
+    }
+}
+
+impl std::fmt::Debug for ServerCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.wanted.fmt(f)
+    }
+}
+
+impl ServerCertVerifier for ServerCheck {
+    fn verify_server_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Err(denied) = self
+            .trust
+            .verify(&[std::slice::from_ref(first), rest].concat(), Some(&self.wanted))
+        else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        // This chooses the alert, from which the server learns the cause.
+        Err(Error::InvalidCertificate(
+            match self.denied.get_or_init(|| denied).code {
+                "CERTIFICATE_EXPIRED" | "CERTIFICATE_NOT_YET_VALID" => CertificateError::Expired,
+                "UNKNOWN_AUTHORITY" => CertificateError::UnknownIssuer,
+                "CERTIFICATE_REVOKED" => CertificateError::Revoked,
+                "WRONG_HOST" => CertificateError::NotValidForName,
+                _ => CertificateError::ApplicationVerificationFailure,
+            },
+        ))
+    }
+
+    signature_checks!();
+}

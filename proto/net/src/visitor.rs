@@ -1,0 +1,138 @@
+//! Identifies the peer of an accepted connection, by its certificate or by the token of a call.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use covenant_fault::metered::Meter;
+use http::HeaderMap;
+
+use crate::connection::Control;
+use crate::credentials::Trust;
+use crate::limits::MAX_STRANGER_CALLS;
+use crate::verify::Chain;
+use crate::{Certificate, Denied, Gate, Peer, Role, lock, token_hash};
+
+/// The other end of an accepted connection. A gRPC request has it among its extensions, in an `Arc`.
+pub struct Visitor {
+    gate: Gate,
+    pub(crate) control: Arc<Control>,
+    /// Counts what has been sent to it.
+    pub meter: Arc<Meter>,
+    remote: SocketAddr,
+    /// What it showed in the handshake; `None` in clear text.
+    pub(crate) chain: Option<Chain>,
+    /// Only a valid one.
+    pub(crate) certificate: Option<Certificate>,
+    /// Who it is in a call without a token.
+    peer: Result<Peer, Denied>,
+    /// The valid tokens that it has used, by hash.
+    tokens: Mutex<BTreeMap<String, Peer>>,
+    stranger_calls: AtomicUsize,
+}
+
+impl Visitor {
+    pub(crate) fn new(
+        gate: &Gate,
+        control: &Arc<Control>,
+        meter: Arc<Meter>,
+        remote: SocketAddr,
+        chain: Option<Chain>,
+    ) -> Self {
+        let verified = match &chain {
+            Some(chain) => gate.credentials().trust().verify(chain, None).map(Some),
+            None => gate.check_clear_text().map(|()| None),
+        };
+        if verified.is_ok() {
+            control.admit();
+        }
+        let known = |one: Certificate| Peer::known(one.identities, format!("certificate {}", one.serial));
+        Self {
+            gate: gate.clone(),
+            control: Arc::clone(control),
+            meter,
+            remote,
+            chain,
+            certificate: verified.clone().ok().flatten(),
+            peer: verified.map(|certificate| certificate.map(known).unwrap_or_default()),
+            tokens: Mutex::default(),
+            stranger_calls: AtomicUsize::new(0),
+        }
+    }
+
+    /// Who makes the call with these headers. A refusal is not logged.
+    ///
+    /// # Errors
+    /// Why it is nobody.
+    pub fn identify(&self, headers: &HeaderMap) -> Result<Peer, Denied> {
+        let bearer = |value: &http::HeaderValue| {
+            let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
+            scheme
+                .eq_ignore_ascii_case("bearer")
+                .then(|| token_hash(token.trim()))
+        };
+        // A token in clear text proves nothing: anybody on the way has it.
+        let peer = match headers
+            .get(http::header::AUTHORIZATION)
+            .filter(|_| self.chain.is_some())
+        {
+            Some(value) => self.bearer(bearer(value).unwrap_or_default()),
+            None => self.peer.clone(),
+        };
+        if !self.control.is_admitted()
+            && self.stranger_calls.fetch_add(1, Ordering::Relaxed) >= MAX_STRANGER_CALLS
+        {
+            self.control.cut("too many calls of an unknown peer");
+        }
+        peer
+    }
+
+    /// Who makes the call, if it has one of the roles that `what` needs.
+    ///
+    /// # Errors
+    /// The refusal, which is counted and logged.
+    pub fn authorize(&self, headers: &HeaderMap, roles: &[Role], what: &str) -> Result<Peer, Denied> {
+        let peer = self
+            .identify(headers)
+            .and_then(|peer| peer.require(roles, what).map(|()| peer));
+        peer.map_err(|denied| denied.noted(Some(self.remote)))
+    }
+
+    fn bearer(&self, hash: String) -> Result<Peer, Denied> {
+        let mut tokens = lock(&self.tokens);
+        if let Some(peer) = tokens.get(&hash) {
+            return Ok(peer.clone());
+        }
+        let (peer, _) = self.gate.credentials().trust().access.bearer(&hash)?;
+        tokens.insert(hash, peer.clone());
+        self.control.admit();
+        self.control.changed.notify_one();
+        Ok(peer)
+    }
+
+    /// Checks that all it has proved still holds, and returns until when.
+    pub(crate) fn recheck(&self, trust: &Trust) -> Result<i64, Denied> {
+        let mut until = i64::MAX;
+        match (&self.peer, &self.chain) {
+            (Ok(_), Some(chain)) => until = trust.verify(chain, None)?.not_after,
+            (Ok(_), None) => self.gate.check_clear_text()?,
+            // The files have changed in its favour, so it should connect again.
+            (Err(denied), Some(chain)) if trust.verify(chain, None).is_ok() => self.control.cut(denied),
+            (Err(denied), None) if self.gate.is_open() => self.control.cut(denied),
+            (Err(_), _) => {}
+        }
+        for (hash, was) in &*lock(&self.tokens) {
+            let (peer, expires) = trust.access.bearer(hash)?;
+            if peer.identities() != was.identities() {
+                return Err(Denied::new(
+                    "TOKEN_REFUSED",
+                    "the roles of a token have changed",
+                    "connect again",
+                ));
+            }
+            until = until.min(expires);
+        }
+        Ok(until)
+    }
+}

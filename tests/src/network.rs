@@ -1,0 +1,43 @@
+//! Makes three named hosts for tests that follow a guide, and reads the guide's commands.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use crate::chaos::hosts::Hosts;
+use crate::chaos::plan::Who;
+use crate::prelude::*;
+
+/// Three network namespaces on a bridge. Make it only after [`crate::chaos::private::ran_in_child`].
+pub struct Network {
+    hosts: Hosts,
+    names: [&'static str; 3],
+}
+
+const HOSTS: [Who; 3] = [Who::Coordinator, Who::Participant(0), Who::Participant(1)];
+
+impl Network {
+    /// Makes the hosts, and gives them these names in this process's private `/etc/hosts`.
+    pub fn new(directory: &Path, names: [&'static str; 3]) -> Result<Self> {
+        let (hosts, file) = (Hosts::join(directory, 2)?, directory.join("hosts"));
+        let line = |(who, name)| format!("{} {name}\n", hosts.address(who).ip());
+        std::fs::write(&file, String::from_iter(HOSTS.into_iter().zip(names).map(line)))?;
+        program("mount --bind").arg(file).arg("/etc/hosts").output()?;
+        Ok(Self { hosts, names })
+    }
+
+    /// The words that start a program on this host.
+    pub fn inside(&self, name: &str) -> Result<Vec<OsString>> {
+        let index = self.names.iter().position(|one| *one == name);
+        Ok(self.hosts.inside(HOSTS[index.context("no such host")?]))
+    }
+}
+
+/// The `sh` blocks under a `##` heading of a document in deploy/.
+pub fn commands(document: &str, heading: &str) -> Result<Vec<String>> {
+    let text = std::fs::read_to_string(repository().join("deploy").join(document))?;
+    let section = text.split("\n## ").find(|section| section.starts_with(heading));
+    let parts = section.context("no such heading")?.split("```");
+    Ok(parts
+        .filter_map(|part| Some(part.strip_prefix("sh\n")?.into()))
+        .collect())
+}

@@ -1,0 +1,15 @@
+//! TLS, identities and roles, on real processes.
+
+mod bounds;
+mod common;
+mod external;
+mod files;
+mod guide;
+mod moving;
+mod orders;
+mod pki;
+mod python;
+mod refusals;
+mod roles;
+mod secrets;
+mod tokens;
