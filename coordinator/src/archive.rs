@@ -15,7 +15,7 @@ use covenant_codec::Error as CodecError;
 use covenant_codec::outcome::{decode_outcome, encode_outcome, summarize_with_abort};
 use covenant_journal::{ArchiveReader, Error as JournalError, Filling, IdIndex, Tag, Tags};
 use covenant_rules::coordinator::Archived;
-use covenant_rules::{Outcome, TransactionId, UnixMillis, Xid};
+use covenant_rules::{AbortReason, Outcome, TransactionId, UnixMillis, Xid};
 
 use crate::Error;
 use crate::damage::{Damage, DamagedItem, shown};
@@ -106,6 +106,39 @@ impl OutcomeArchive {
         reader.read_all(see, |item| archive.take_in(item, &mut ids, &mut archived))?;
         archive.ids = ids.finish();
         Ok((archive, archived))
+    }
+
+    /// For a standby: goes on with the archive of a later checkpoint, as if it had been opened there.
+    pub(crate) fn follow(&mut self, next: ArchiveReader, archived: &mut Archived) -> Result<(), Error> {
+        let read = |reader: &ArchiveReader, index| {
+            let outcome = reader.get(index)?.and_then(|bytes| decode_outcome(&bytes).ok());
+            outcome.ok_or(JournalError::ArchiveDamaged {
+                first: index,
+                last: index,
+                why: "an outcome does not decode",
+            })
+        };
+        for index in self.start..next.start().min(self.written) {
+            let outcome = read(&self.reader, index)?;
+            self.forget(index, &outcome);
+            archived.remove(&outcome);
+        }
+        self.ids.raise_base(next.start());
+        for index in self.written.max(next.start())..next.end() {
+            let outcome = read(&next, index)?;
+            self.ids.insert(outcome.transaction_id.as_str().as_bytes(), index);
+            self.attempts.insert(outcome.xid, index);
+            archived.add(
+                outcome.retained_by(),
+                outcome.decided,
+                outcome.aborted == Some(AbortReason::Fence),
+            );
+            if outcome.aborted.is_some() {
+                self.aborts_at_start.track_archived(&outcome);
+            }
+        }
+        (self.start, self.written, self.reader) = (next.start(), next.end(), next);
+        Ok(())
     }
 
     /// One item of the first scan. What does not decode is quarantined.

@@ -45,6 +45,8 @@ pub struct Config {
     pub sagas: Sagas,
     /// The forced log.
     pub log: Log,
+    /// The log on etcd; `data_dir` then holds a replica.
+    pub etcd: covenant_cluster::Settings,
     /// Connections and sessions.
     pub sessions: Sessions,
 }
@@ -177,6 +179,7 @@ impl Default for Config {
             events: Events::default(),
             sagas: Sagas::default(),
             log: Log::default(),
+            etcd: covenant_cluster::Settings::default(),
             sessions: Sessions::default(),
         }
     }
@@ -295,6 +298,16 @@ impl Config {
         within!(log.open_timeout_ms, 100, 3_600_000);
         within!(log.force_timeout_ms, 100, 3_600_000);
         within!(log.checkpoint_records, 1, 10_000_000);
+        within!(etcd.lease_ms, 1_000, 600_000);
+        within!(etcd.keep_bytes, 64 << 10, 512 << 20);
+        within!(etcd.copies, 1, 9);
+        if self.etcd.is_on() && self.etcd.place().is_none() {
+            // What stands before an @ is a password.
+            let shown = self.etcd.url.rsplit('@').next().unwrap_or_default();
+            let form =
+                "etcd://HOST:PORT,HOST:PORT/PREFIX without a user (see etcd.user and etcd.tls_dir), or off";
+            return Err(invalid("etcd.url", shown, form));
+        }
         within!(sessions.keep_alive_interval_ms, 100, 600_000);
         within!(sessions.keep_alive_timeout_ms, 100, 600_000);
         within!(sessions.max_participants, 1, 1_000_000);

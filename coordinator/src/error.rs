@@ -49,3 +49,21 @@ pub enum Error {
     #[error("a task of the server panicked")]
     Panicked(#[from] tokio::task::JoinError),
 }
+
+impl Error {
+    /// What went wrong with the log on etcd, if that is the cause.
+    #[must_use]
+    pub fn of_cluster(&self) -> Option<&covenant_cluster::Error> {
+        match self {
+            Self::Journal(covenant_journal::Error::Image(error)) => error.source.as_ref()?.downcast_ref(),
+            _ => None,
+        }
+    }
+}
+
+/// No variant of its own: programs match this enum exhaustively.
+impl From<covenant_cluster::Error> for Error {
+    fn from(error: covenant_cluster::Error) -> Self {
+        Self::Journal(covenant_journal::ImageError::caused("following the log on etcd", error).into())
+    }
+}

@@ -2,7 +2,8 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `server` | starts and stops everything; begin here |
+//! | `server`, `life` | start and stop the process; one time of serving in it. Begin here |
+//! | `standby`, `grpc::cluster` | wait for the log on etcd; serve ClusterService, and refuse calls meanwhile |
 //! | `config`, `error` | the settings with their bounds; why the server ended |
 //! | `recovery` | replays the log into the machine and quarantines damaged records; also encodes every record that is appended |
 //! | `restore` | gives a log that was restored from a backup a new lineage, and marks it SUSPECT |
@@ -45,6 +46,7 @@ mod error;
 mod etag;
 mod feed;
 mod grpc;
+mod life;
 mod monitor;
 mod needs;
 mod outbox;
@@ -53,11 +55,13 @@ mod refusal;
 mod restore;
 mod sagas;
 mod server;
+mod standby;
 mod tally;
 mod unconfirmed;
 
 pub use config::Config;
 pub use driver::Unfinished;
 pub use error::Error;
+pub use life::{Listeners, Ready};
 pub use restore::renew_lineage;
-pub use server::{Listeners, Ready, Setup, serve, serve_reporting, serve_retaining, serve_with};
+pub use server::{Setup, serve, serve_reporting, serve_retaining, serve_with};

@@ -30,6 +30,9 @@ impl Monitored for Monitor {
         let new = || {
             let mut report = Report::new(env!("CARGO_PKG_VERSION"));
             report.store(&self.store);
+            if let Some(member) = &self.handle.member {
+                cluster(&mut report, member);
+            }
             report
         };
         let phase = *self.handle.phase.borrow();
@@ -47,12 +50,61 @@ impl Monitored for Monitor {
                 "disk_has_room",
                 "the disk is full, and the start waits until it has room; make room",
             ),
+            // It is ready if it follows the log: it tells clients where the owner is.
+            Phase::Standby => return new(),
             Phase::Recovering => ("replayed", "the log is being replayed; wait"),
             _ => ("running", "the loop has ended; the process is about to"),
         };
         let mut report = new();
         report.check(check, Err(why.to_owned()));
         report
+    }
+}
+
+fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
+    let (cluster, (can_take_over, behind)) = (member.cluster(), member.progress());
+    let catching_up = (!can_take_over).then(|| format!("its replica lacks {behind} bytes of the log; wait"));
+    report.check(
+        "follows_log",
+        member
+            .problem()
+            .map(|(_, why)| why)
+            .or(catching_up)
+            .map_or(Ok(()), Err),
+    );
+    for (name, help, value) in [
+        (
+            "covenant_cluster_owner",
+            "1 while this coordinator owns the log.",
+            u64::from(member.tenure().is_some()),
+        ),
+        (
+            "covenant_cluster_term",
+            "Rises with each take-over.",
+            cluster.term,
+        ),
+        (
+            "covenant_cluster_standbys",
+            "Other coordinators that can take over.",
+            member.standbys().len() as u64,
+        ),
+        (
+            "covenant_cluster_behind_bytes",
+            "What this replica lacked at its last look.",
+            behind,
+        ),
+        (
+            "covenant_etcd_kept_bytes",
+            "How much of the log etcd holds.",
+            cluster.kept_bytes,
+        ),
+        (
+            "covenant_etcd_max_kept_bytes",
+            "Above this, new work is refused.",
+            cluster.max_kept_bytes,
+        ),
+    ] {
+        report.gauge(name, help, value as f64);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::refusal::disk_full_text;
 const MAX_NEEDS: usize = 100;
 
 /// The stable codes; each has an entry in the runbook.
-const CODES: [&str; 21] = [
+const CODES: [&str; 23] = [
     "SUSPECT",
     "SUSPECT_CLEARED",
     "DISK_FULL",
@@ -36,6 +36,8 @@ const CODES: [&str; 21] = [
     "SAGA_STUCK",
     "CERTIFICATE_EXPIRING",
     "TLS_FILES",
+    "NO_STANDBY",
+    "ETCD_FULL",
 ];
 
 pub(crate) struct Need {
@@ -50,6 +52,13 @@ pub(crate) struct Needs {
     pub(crate) listed: Vec<Need>,
     /// How many there are of each code, 0 included.
     pub(crate) by_code: BTreeMap<&'static str, usize>,
+}
+
+fn branches(count: impl std::fmt::Display) -> String {
+    match &*count.to_string() {
+        "1" => "1 branch".to_owned(),
+        count => format!("{count} branches"),
+    }
 }
 
 impl Needs {
@@ -113,6 +122,14 @@ impl Needs {
         if let Err(detail) = runs_new_ids(&driver.machine) {
             add("SUSPECT_CLEARED", &detail);
         }
+        if let Some(tenure) = &driver.tenure {
+            if tenure.member().standbys().is_empty() {
+                add("NO_STANDBY", "no other coordinator can take over; start one");
+            }
+            if tenure.is_full() {
+                add("ETCD_FULL", crate::refusal::ETCD_FULL_TEXT);
+            }
+        }
         if driver.room.is_full() {
             add("DISK_FULL", &disk_full_text(driver.room.path()));
         }
@@ -163,15 +180,15 @@ impl Needs {
         let is_old = |since: UnixMillis| now.saturating_sub(since) > long_ms;
         let presence = view.session.map_or("away", |_| "joined, and does not answer");
         if view.oldest_in_doubt.is_some_and(is_old) {
-            let count = view.in_doubt;
-            let detail = format!("{count} branches are in doubt; the participant is {presence}");
+            let count = branches(view.in_doubt);
+            let detail = format!("it has {count} in doubt; the participant is {presence}");
             add("IN_DOUBT_TOO_LONG", &detail);
         }
         // A start forgets the last confirmations, so participants get time to repeat them.
         if driver.now() > long_ms && driver.unconfirmed.oldest(name).is_some_and(is_old) {
             let detail = format!(
-                "abort decided, not confirmed: {} branches may still hold what they reserved; the participant is {presence}",
-                driver.unconfirmed.count(name)
+                "abort decided, not confirmed: {} may still hold what was reserved; the participant is {presence}",
+                branches(driver.unconfirmed.count(name))
             );
             add("ABORT_UNCONFIRMED", &detail);
         }
@@ -188,14 +205,16 @@ impl Needs {
             add("LINEAGE_CHANGED", detail);
         }
         if let count @ 1.. = view.undecidable {
+            let count = branches(count);
             let detail = format!(
-                "it holds {count} branches that this coordinator's log does not know: decide them there, by `covenant branch`"
+                "it holds {count} that this coordinator's log does not know: decide there, by `covenant branch`"
             );
             add("UNDECIDABLE", &detail);
         }
         if let Some(since) = driver.away.get(name).filter(|since| is_old(**since)) {
             let detail = format!(
-                "away for {} s: a transaction with it holds what the others prepared until its deadline, and aborts; start it",
+                "away for {} s: see whether it is stopped, frozen or cut off. Committed transactions finish when it is back; \
+                 those that lack its vote abort at their deadline",
                 now.saturating_sub(*since) / 1_000
             );
             add("PARTICIPANT_AWAY", &detail);

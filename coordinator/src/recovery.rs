@@ -4,15 +4,16 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use covenant_cluster::Tenure;
 use covenant_codec::record;
 use covenant_journal::{
-    Damaged, Envelope, Force, Head, HeadRef, Journal, Options, Records, Replay, Replayed, StartReport,
+    ArchiveReader, Damaged, Envelope, Force, Head, HeadRef, Journal, Opened, Options, Records, Replay,
+    Replayed, StartReport,
 };
-use covenant_rules::coordinator::{Effect, Identity};
+use covenant_rules::coordinator::{Archived, Effect, Identity};
 use covenant_rules::{Coordinator, Lineage, Quarantined, Record, TransactionId, Xid};
 use prost::Message;
 use tokio::time::Instant;
@@ -22,7 +23,7 @@ use crate::clock::unix_millis;
 use crate::crash::Crash;
 use crate::damage::MAX_QUARANTINED;
 use crate::feed::{CONSUMER_KIND, CommitEvents, Feed};
-use crate::sagas::{SAGA_KIND, Sagas};
+use crate::sagas::{Ended, SAGA_KIND, Sagas};
 use crate::{Config, Error};
 
 /// Quarantined bytes are carried on in pieces of this size.
@@ -31,6 +32,7 @@ const QUARANTINE_PIECE_BYTES: usize = 32 * 1024;
 /// A recovered coordinator, not serving yet.
 pub(crate) struct Recovered {
     pub(crate) journal: Journal,
+    pub(crate) tenure: Option<Arc<Tenure>>,
     pub(crate) machine: Coordinator,
     /// What the machine asked for at its start.
     pub(crate) effects: Vec<Effect>,
@@ -45,17 +47,73 @@ pub(crate) struct Recovered {
     pub(crate) report: StartReport,
 }
 
-/// Opens the journal and replays it. Blocks.
-pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error> {
-    let options = Options {
+/// What is built by reading the archives, which is most of a start.
+pub(crate) struct Indexes {
+    archive: OutcomeArchive,
+    archived: Archived,
+    sagas: Ended,
+}
+
+impl Indexes {
+    pub(crate) fn open((outcomes, sagas): (ArchiveReader, ArchiveReader)) -> Result<Self, Error> {
+        let (archive, archived) = OutcomeArchive::open(outcomes)?;
+        Ok(Self {
+            archive,
+            archived,
+            sagas: Ended::open(sagas)?,
+        })
+    }
+
+    /// Goes on with the archives of a later checkpoint. Fails at any damage.
+    pub(crate) fn follow(mut self, (outcomes, sagas): (ArchiveReader, ArchiveReader)) -> Result<Self, Error> {
+        self.archive.follow(outcomes, &mut self.archived)?;
+        self.sagas.follow(sagas)?;
+        Ok(self)
+    }
+}
+
+pub(crate) fn options(config: &Config, crash: &Crash) -> Options {
+    Options {
         force_timeout: Duration::from_millis(config.log.force_timeout_ms),
         open_timeout: Duration::from_millis(config.log.open_timeout_ms),
         probe: crash.probe(),
         ..Options::new("coordinator")
+    }
+}
+
+fn open(config: &Config, crash: &Crash, tenure: Option<Arc<Tenure>>) -> Result<Opened, Error> {
+    let mut options = options(config, crash);
+    let Some(tenure) = tenure else {
+        return Ok(Journal::open(&config.data_dir, options)?);
     };
-    let opened = Journal::open(Path::new(&config.data_dir), options)?;
+    // A force may wait for etcd until the lease ends.
+    options.force_timeout += Duration::from_millis(config.etcd.lease_ms);
+    let (end_process, held) = (options.on_fatal, Arc::clone(&tenure));
+    // Losing the log ends only this life: the next owner decides, as the next start would.
+    options.on_fatal = Arc::new(move |cause| {
+        if held.lasts() {
+            end_process(cause);
+        }
+    });
+    Ok(Journal::open_image(tenure, options)?)
+}
+
+/// Opens the journal and replays it. Blocks. `warm` is what a standby has kept.
+pub(crate) fn recover(
+    config: &Config,
+    crash: &Crash,
+    tenure: Option<Arc<Tenure>>,
+    warm: Option<Indexes>,
+) -> Result<Recovered, Error> {
+    let opened = open(config, crash, tenure.clone())?;
     let last = opened.journal.next_lsn() - 1;
-    let (mut archive, archived) = OutcomeArchive::open(opened.archive)?;
+    let readers = (opened.archive, opened.journal.sagas());
+    let warm = warm.and_then(|warm| warm.follow(readers.clone()).ok());
+    let Indexes {
+        mut archive,
+        archived,
+        sagas,
+    } = warm.map_or_else(|| Indexes::open(readers), Ok)?;
     let checkpoint = opened.replay.checkpoint_lsn();
     // The two clocks are read together: every later time of the machine is one plus what the other has moved on.
     let started = Instant::now();
@@ -68,7 +126,7 @@ pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error
         quarantined: archive.damage().shown().cloned().collect(),
     };
     // One record at a time: a log of millions must not stand in memory as a whole.
-    let mut reader = Reader::new(opened.replay, &opened.journal)?;
+    let mut reader = Reader::with_sagas(opened.replay, &opened.journal, sagas);
     reader.sagas.config = config.sagas.clone();
     let (machine, effects) = Coordinator::recover(config.limits(), identity, &mut reader, last);
     if let Some(failed) = reader.failed {
@@ -84,6 +142,7 @@ pub(crate) fn recover(config: &Config, crash: &Crash) -> Result<Recovered, Error
     archive.expire_before(machine.fold().retained_since);
     Ok(Recovered {
         journal: opened.journal,
+        tenure,
         machine,
         effects,
         started,
@@ -111,8 +170,12 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(replay: Replay, journal: &Journal) -> Result<Self, Error> {
-        Ok(Self {
-            sagas: Sagas::new(journal)?,
+        Ok(Self::with_sagas(replay, journal, Ended::open(journal.sagas())?))
+    }
+
+    fn with_sagas(replay: Replay, journal: &Journal, ended: Ended) -> Self {
+        Self {
+            sagas: Sagas::new(ended),
             feed: Feed::new(journal),
             replay,
             pieces: VecDeque::new(),
@@ -120,7 +183,7 @@ impl Reader {
             quarantined: 0,
             has_lineage: false,
             failed: None,
-        })
+        }
     }
 
     fn quarantine(

@@ -2,13 +2,17 @@
 //!
 //! One hook sees every event and every effect of the machine, which stays as it is: nothing here can change a decision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use covenant_monitor::Spread;
 use covenant_rules::coordinator::{AlarmCode, Effect, Refusal, Reply};
 use covenant_rules::participant::RESOURCE_EXHAUSTED;
-use covenant_rules::{AbortReason, Coordinator, Name, Record, ToParticipant, UnixMillis};
+use covenant_rules::{AbortReason, Coordinator, Millis, Name, Record, ToParticipant, UnixMillis};
+
+/// The length of a period of [`Tally::recent`].
+const PERIOD_MS: Millis = 10_000;
+const MAX_PERIODS: usize = 90;
 
 #[derive(Default)]
 pub(crate) struct Tally {
@@ -37,9 +41,45 @@ pub(crate) struct Tally {
     pub(crate) held_ms: Spread,
     /// How many ended transactions of the machine are in these.
     ended: u64,
+    /// The start of each recent period, and the totals then.
+    periods: VecDeque<(Millis, [u64; 4])>,
+    next_period: Millis,
 }
 
 impl Tally {
+    fn totals(&self) -> [u64; 4] {
+        let decided = self.committed + self.aborted.iter().sum::<u64>();
+        [
+            decided,
+            self.held_ms.counts.iter().sum(),
+            self.held_ms.sum,
+            self.retries,
+        ]
+    }
+
+    /// Begins the periods that are due.
+    pub(crate) fn advance(&mut self, now: Millis) {
+        while self.next_period <= now {
+            if self.periods.len() == MAX_PERIODS {
+                self.periods.pop_front();
+            }
+            self.periods.push_back((self.next_period, self.totals()));
+            self.next_period += PERIOD_MS;
+        }
+    }
+
+    /// Of each period: its start, and the decisions, ended holds, their milliseconds and the retries in it.
+    pub(crate) fn recent(&self) -> impl Iterator<Item = (Millis, [u64; 4])> {
+        let ends = self
+            .periods
+            .iter()
+            .skip(1)
+            .map(|next| next.1)
+            .chain([self.totals()]);
+        let periods = self.periods.iter().zip(ends);
+        periods.map(|((start, from), to)| (*start, std::array::from_fn(|at| to[at] - from[at])))
+    }
+
     /// Counts one step of the machine. What a tick of the clock sends is a retry.
     pub(crate) fn step(&mut self, is_tick: bool, effects: &[Effect], machine: &Coordinator) {
         for effect in effects {

@@ -300,3 +300,42 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
             exp_annotations: { summary: "c1 cannot use its changed TLS files, and would not start again" }
+
+  - name: an owner and a standby that are healthy for 20 minutes
+    interval: 1m
+    input_series:
+      - { series: 'covenant_cluster_owner{job="covenant", instance="c1"}', values: "1x30 0x9" }
+      - { series: 'covenant_cluster_owner{job="covenant", instance="c2"}', values: "0x40" }
+      - { series: 'covenant_cluster_standbys{job="covenant", instance="c1"}', values: "1x20 0x19" }
+      - { series: 'covenant_cluster_standbys{job="covenant", instance="c2"}', values: "0x40" }
+      - { series: 'covenant_cluster_term{job="covenant", instance="c1"}', values: "0x5 50x14 55 56x18" }
+      - { series: 'covenant_etcd_kept_bytes{job="covenant", instance="c1"}', values: "50x20 70x19" }
+      - { series: 'covenant_etcd_max_kept_bytes{job="covenant", instance="c1"}', values: "100x40" }
+      - { series: 'covenant_ready{job="covenant", instance="c2", check="follows_log"}', values: "1x40" }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 20m }
+    alert_rule_test:
+      - { alertname: CovenantNoOwner, eval_time: 31m }
+      - alertname: CovenantNoOwner
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: { severity: page, job: covenant }
+            exp_annotations: { summary: "No coordinator of covenant owns the log: nothing is decided" }
+      - { alertname: CovenantNoStandby, eval_time: 25m }
+      - alertname: CovenantNoStandby
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1, job: covenant }
+            exp_annotations: { summary: "No coordinator can take over from c1" }
+      - { alertname: CovenantEtcdFilling, eval_time: 20m }
+      - alertname: CovenantEtcdFilling
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: c1, job: covenant }
+            exp_annotations: { summary: "The log on etcd is at 70% of the size at which new work is refused" }
+      - { alertname: CovenantTakeOvers, eval_time: 21m }
+      - alertname: CovenantTakeOvers
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: covenant }
+            exp_annotations: { summary: "The log of covenant changed its owner 6 times within 15 minutes" }

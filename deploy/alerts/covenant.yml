@@ -1,5 +1,6 @@
 # Alerts for Prometheus. Each has a heading of its name in ../RUNBOOK.md, and its unit tests in covenant.test.yml.
 # The jobs that scrape coordinators and participants have names that begin with "covenant".
+# The coordinators of one log on etcd share a job that no other log uses.
 groups:
   - name: covenant
     rules:
@@ -184,3 +185,29 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot use its changed TLS files, and would not start again"
+
+      - alert: CovenantNoOwner
+        expr: max by (job) (covenant_cluster_owner) == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "No coordinator of {{ $labels.job }} owns the log: nothing is decided"
+
+      - alert: CovenantNoStandby
+        expr: covenant_cluster_standbys == 0 and covenant_cluster_owner == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No coordinator can take over from {{ $labels.instance }}"
+
+      - alert: CovenantEtcdFilling
+        expr: covenant_etcd_kept_bytes / covenant_etcd_max_kept_bytes > 0.6 and covenant_cluster_owner == 1
+        labels: { severity: page }
+        annotations:
+          summary: "The log on etcd is at {{ $value | humanizePercentage }} of the size at which new work is refused"
+
+      - alert: CovenantTakeOvers
+        expr: max by (job) (covenant_cluster_term) - max by (job) (covenant_cluster_term offset 15m > 0) > 5
+        labels: { severity: warning }
+        annotations:
+          summary: "The log of {{ $labels.job }} changed its owner {{ $value }} times within 15 minutes"

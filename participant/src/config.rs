@@ -5,7 +5,7 @@ use std::time::Duration;
 use covenant_fault::CrashPlan;
 use covenant_rules::{Limits, Name};
 use covenant_trace::Spans;
-use tonic::transport::Endpoint;
+use tonic::transport::{Endpoint, Uri};
 
 use crate::Error;
 
@@ -63,7 +63,7 @@ pub const DEFAULT_LEAVE_MS: u64 = 5_000;
 pub struct Config {
     /// The name under which it joins; the same for the life of its data.
     pub name: Name,
-    /// The coordinator, as `http://HOST:PORT` or `https://HOST:PORT`.
+    /// The coordinator, as `http://HOST:PORT` or `https://HOST:PORT`; for a cluster, several with commas between them.
     pub coordinator: String,
     /// The bounds of its machine.
     pub limits: Limits,
@@ -87,21 +87,17 @@ impl Config {
         }
     }
 
-    /// The coordinator's address with the time-outs of a session.
-    pub(crate) fn endpoint(&self) -> Result<Endpoint, Error> {
-        let refused = |source| Error::Address {
+    /// The time-outs of a session, and the coordinator's addresses.
+    pub(crate) fn endpoint(&self) -> Result<(Endpoint, Vec<Uri>), Error> {
+        let addresses = covenant_net::addresses(&self.coordinator).map_err(|_| Error::Address {
             value: self.coordinator.clone(),
-            source,
-        };
-        if !matches!(self.coordinator.split_once("://"), Some(("http" | "https", _))) {
-            return Err(refused(None));
-        }
-        let endpoint =
-            Endpoint::from_shared(self.coordinator.clone()).map_err(|source| refused(Some(source)))?;
-        Ok(endpoint
+            source: Endpoint::from_shared(self.coordinator.clone()).err(),
+        })?;
+        let endpoint = Endpoint::from(addresses[0].clone())
             .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
             .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_INTERVAL_MS))
             .keep_alive_timeout(Duration::from_millis(KEEP_ALIVE_TIMEOUT_MS))
-            .keep_alive_while_idle(true))
+            .keep_alive_while_idle(true);
+        Ok((endpoint, addresses))
     }
 }

@@ -19,7 +19,9 @@ pub enum Error {
     #[error("somebody ended the branch by hand: it is {0:?}")]
     EndedByHand(Decision),
     /// The coordinator's address cannot be used.
-    #[error("the coordinator address {value:?} cannot be used; give http://HOST:PORT or https://HOST:PORT")]
+    #[error(
+        "the coordinator address {value:?} cannot be used; give http://HOST:PORT or https://HOST:PORT, or a list with one scheme"
+    )]
     Address {
         /// What was given.
         value: String,

@@ -1,6 +1,6 @@
 //! Connects to the coordinator, and again whenever the session is lost (PROTOCOL.md, section 8).
 //!
-//! The pauses grow to [`DIAL_CAP_MS`] with jitter; a session that lasted resets them. A reason that repeats is told
+//! The pauses grow to [`DIAL_CAP_MS`] with jitter, in a cluster only to 100 ms; a session that lasted resets them. A reason that repeats is told
 //! once: a coordinator that refuses for an hour is one line, not thousands.
 
 use std::future::Future;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use covenant_net::Dialer;
+use covenant_net::{Denied, Dialer};
 use covenant_proto::v1::JoinResponse;
 use covenant_rules::participant::Identity;
 use covenant_rules::{Backoff, Hello, Incarnation, Lineage, Name, Xid};
@@ -148,7 +148,15 @@ impl Link {
         };
         let pause_ms = DIAL_BACKOFF.pause(about, self.name.as_str(), self.failures);
         self.failures = self.failures.saturating_add(1);
-        self.state = State::Pausing(Box::pin(tokio::time::sleep(Duration::from_millis(pause_ms))));
+        let usual = Duration::from_millis(pause_ms);
+        let pause = match error {
+            Error::Status(status) => self.dialer.failed(status, usual),
+            _ if Denied::among(error).is_some() => usual,
+            _ => self
+                .dialer
+                .failed(&tonic::Status::unavailable("no session"), usual),
+        };
+        self.state = State::Pausing(Box::pin(tokio::time::sleep(pause)));
         let reason: Arc<str> = Arc::from(error.report());
         // gRPC servers say it in their GOAWAY frame, or in the status of the call.
         if reason.contains("too_many_pings") || reason.contains("Too many pings") {

@@ -36,8 +36,10 @@ impl Participant {
         resource: Arc<R>,
         credentials: Option<&Credentials>,
     ) -> Result<Handle, Error> {
-        let endpoint = config.endpoint()?;
-        let dialer = Dialer::new(endpoint.uri(), credentials)?.expecting(Role::Coordinator);
+        let (endpoint, addresses) = config.endpoint()?;
+        let dialer = Dialer::new(endpoint.uri(), credentials)?
+            .expecting(Role::Coordinator)
+            .following(addresses);
         let recovered = resource.start().await?;
         check_holds(&recovered, resource.in_doubt().await?)?;
         let link = Link::new(endpoint, dialer, config.name.clone(), recovered.identity);

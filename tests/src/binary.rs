@@ -15,9 +15,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
+static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+
+/// Makes [`binary`] return this program and build nothing.
+pub fn use_binary(path: &Path) -> Result<()> {
+    let found = path.canonicalize().with_context(|| path.display().to_string())?;
+    BINARY.set(Ok(found)).ok().context("another binary is in use")
+}
+
 /// The binary of the command, built if it has to be.
 pub fn binary() -> Result<&'static Path> {
-    static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     match BINARY.get_or_init(|| build("--bin", "covenant").map_err(|error| format!("{error:#}"))) {
         Ok(path) => Ok(path),
         Err(why) => bail!("the covenant binary was not built: {why}"),

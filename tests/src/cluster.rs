@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use covenant_client::{Client, Outcome, Transaction};
 use covenant_proto::v1::StateFilter;
+use futures_util::future::try_join_all;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -59,6 +60,8 @@ impl Who {
 pub struct Plan {
     /// The coordinator.
     pub coordinator: Launch,
+    /// The other coordinators, on etcd.
+    pub others: Vec<Launch>,
     /// The ledger with alice.
     pub ledger_a: Launch,
     /// The ledger with bob.
@@ -76,6 +79,7 @@ impl Plan {
         let ledger_b = ledger(LEDGER_B)?.open("bob=0:THB");
         Ok(Self {
             coordinator,
+            others: Vec::new(),
             ledger_a,
             ledger_b,
             directory,
@@ -116,9 +120,11 @@ impl Plan {
     }
 
     /// Sets a key of the coordinator's configuration, such as `log.checkpoint_records`.
-    pub fn set(self, key: &str, value: impl ToString) -> Self {
+    pub fn set(mut self, key: &str, value: impl ToString) -> Self {
         let name = format!("COVENANT_{}", key.replace('.', "__").to_uppercase());
-        self.with(Who::Coordinator, |launch| launch.variable(&name, value))
+        let set = |launch: Launch| launch.variable(&name, value.to_string());
+        self.others = self.others.into_iter().map(set).collect();
+        self.with(Who::Coordinator, set)
     }
 
     /// Lets one process die at a crash point: `NAME[:TRANSACTION_ID]`.
@@ -132,10 +138,13 @@ impl Plan {
         let mut ledger_a = self.ledger_a.spawn()?;
         let mut ledger_b = self.ledger_b.spawn()?;
         coordinator.wait_ready().await?;
+        let others = try_join_all(self.others.iter().map(Launch::start)).await?;
+        let urls = (others.iter()).fold(coordinator.url(), |urls, other| urls + "," + &other.url());
         ledger_a.wait_ready().await?;
         ledger_b.wait_ready().await?;
         let cluster = Cluster {
-            client: Client::with_link(self.coordinator.link()?),
+            client: Client::with_link(self.coordinator.link_at(&urls)?),
+            others,
             readers: [
                 LedgerReader::of(LEDGER_A, &self.ledger_a)?,
                 LedgerReader::of(LEDGER_B, &self.ledger_b)?,
@@ -145,6 +154,9 @@ impl Plan {
             ledger_b,
             directory: self.directory,
         };
+        if !cluster.others.is_empty() {
+            cluster.complete().await?;
+        }
         cluster.wait_joined().await?;
         Ok(cluster)
     }
@@ -154,6 +166,8 @@ impl Plan {
 pub struct Cluster {
     /// The coordinator.
     pub coordinator: Server,
+    /// The other coordinators, on etcd.
+    pub others: Vec<Server>,
     /// The ledger with alice.
     pub ledger_a: Server,
     /// The ledger with bob.
@@ -246,17 +260,17 @@ impl Cluster {
 
     /// The command under test with the coordinator's address.
     pub fn covenant(&self, line: &str) -> Cmd {
-        self.coordinator.covenant(line)
+        self.coordinator.covenant_at(&self.endpoints(), line)
     }
 
     /// Runs [`Cluster::covenant`], which must exit with this code.
     pub async fn exits(&self, code: i32, line: &str) -> Result<Ran> {
-        self.coordinator.exits(code, line).await
+        self.covenant(line).exits(code).await
     }
 
     /// The same with `-o json`, parsed.
     pub async fn json(&self, code: i32, line: &str) -> Result<Value> {
-        self.coordinator.json(code, line).await
+        self.covenant(line).json(code).await
     }
 
     /// Runs commands in order; each must exit with its code.
@@ -345,6 +359,9 @@ impl Cluster {
 
     /// Stops the three by SIGTERM; each must exit with 0.
     pub async fn stop(&mut self) -> Result<()> {
+        for other in &mut self.others {
+            other.stop_cleanly().await?;
+        }
         // The coordinator first: it waits for acknowledgements, which a stopped ledger cannot send.
         for who in [Who::Coordinator, Who::LedgerA, Who::LedgerB] {
             self.server(who).stop_cleanly().await?;

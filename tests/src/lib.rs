@@ -7,12 +7,14 @@
 //! simulation shows a network that reorders.
 
 pub mod binary;
+pub mod browser;
 pub mod call_stream;
 pub mod chaos;
 pub mod checks;
 pub mod cluster;
 pub mod collector;
 pub mod command;
+pub mod etcd;
 pub mod expect;
 pub mod grpc_frames;
 pub mod load;

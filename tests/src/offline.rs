@@ -1,4 +1,4 @@
-//! Reads the log of a server that has ended.
+//! Reads or rewrites the log of a server that has ended.
 //!
 //! Opening a log counts as a start of the journal but appends nothing. What a checkpoint dropped is not seen.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
-use covenant_journal::{Journal, Options};
+use covenant_journal::{Checkpoint, Envelope, Force, HeadRef, Journal, Options, Records};
 use covenant_proto::log::v1::{CoordinatorRecordKind, LedgerRecordKind};
 
 use crate::Launch;
@@ -150,4 +150,39 @@ pub fn disk_bytes(directory: &Path) -> Result<u64> {
         };
     }
     Ok(bytes)
+}
+
+/// Writes all records of a stopped coordinator's log again, as `change` gives them. `more` adds an unreadable one of that kind.
+pub async fn rewrite(data: &Path, change: impl Fn(&mut Envelope), more: Option<u8>) -> Result<()> {
+    let opened = Journal::open(data, Options::new("coordinator"))?;
+    let mut records = Records::new();
+    for replayed in opened.replay {
+        let mut record = replayed?.record.map_err(|damaged| anyhow!("{}", damaged.why))?;
+        change(&mut record);
+        let head = HeadRef {
+            kind: record.head.kind,
+            xid: record.head.xid.as_ref(),
+            transaction_id: record.head.transaction_id.as_deref(),
+        };
+        records.push(head, Force::Lazy, &record.payload);
+    }
+    if let Some(kind) = more {
+        let (xid, transaction_id) = (None, None);
+        let head = HeadRef {
+            kind,
+            xid,
+            transaction_id,
+        };
+        records.push(head, Force::Lazy, b"nobody can read this");
+    }
+    let mut checkpoints = opened.journal.checkpoints();
+    let lsn = opened.journal.durable_lsn();
+    opened.journal.checkpoint(Checkpoint {
+        lsn,
+        records,
+        ..Checkpoint::default()
+    })?;
+    checkpoints.wait_for(|status| status.running.is_none()).await?;
+    drop(opened.archive);
+    Ok(opened.journal.close()?)
 }

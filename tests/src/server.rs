@@ -98,6 +98,24 @@ impl Launch {
         })
     }
 
+    /// A coordinator like this one, with its own name, ports and directory, and without crash points.
+    pub fn sibling(&self, name: &str) -> Result<Self> {
+        let mut other = self.plain().variable("COVENANT_NAME", name);
+        (other.listen, other._port) = free_port()?;
+        other.data_dir.set_file_name(name);
+        other.metrics = other.metrics.map(|_| free_port()).transpose()?;
+        Ok(other)
+    }
+
+    /// The same ledger, joining the coordinators at these URLs.
+    #[must_use]
+    pub fn joining(mut self, urls: &str) -> Self {
+        if let Role::Ledger { coordinator, .. } = &mut self.role {
+            urls.clone_into(coordinator);
+        }
+        self
+    }
+
     /// The same ledger in this PostgreSQL database, instead of its directory.
     #[must_use]
     pub fn in_database(mut self, url: &str) -> Self {
@@ -134,9 +152,13 @@ impl Launch {
 
     /// A link to it.
     pub fn link(&self) -> Result<Link> {
+        self.link_at(&self.url())
+    }
+
+    pub(crate) fn link_at(&self, urls: &str) -> Result<Link> {
         match &self.called_with {
-            Some(directory) => crate::tls::link(&self.url(), directory),
-            None => Ok(Link::new(&self.url())?),
+            Some(directory) => crate::tls::link(urls, directory),
+            None => Ok(Link::new(urls)?),
         }
     }
 
@@ -177,9 +199,8 @@ impl Launch {
 
     /// With an address for those who watch it, the same after a restart.
     pub fn watched(mut self) -> Result<Self> {
-        let (address, port) = free_port()?;
-        self.metrics = Some((address, port));
-        Ok(self.argument("--metrics-listen").argument(address.to_string()))
+        self.metrics = Some(free_port()?);
+        Ok(self)
     }
 
     /// Where it is watched.
@@ -254,6 +275,9 @@ impl Launch {
             None => ["--data-dir".into(), self.data_dir.clone().into_os_string()],
         });
         words.extend(["--listen".into(), self.listen.to_string().into()]);
+        if let Some((address, _)) = &self.metrics {
+            words.extend(["--metrics-listen".into(), address.to_string().into()]);
+        }
         words.extend(self.arguments.iter().cloned());
         for point in &self.crash_at {
             words.extend(["--crash-at".into(), point.into()]);
@@ -333,11 +357,15 @@ impl Server {
 
     /// The command under test with this server's address: `--endpoint`, or `--participant-endpoint` for a ledger.
     pub fn covenant(&self, line: &str) -> Cmd {
+        self.covenant_at(&self.url(), line)
+    }
+
+    pub(crate) fn covenant_at(&self, urls: &str, line: &str) -> Cmd {
         let flag = match self.launch.role {
             Role::Coordinator => "--endpoint",
             Role::Ledger { .. } => "--participant-endpoint",
         };
-        let command = covenant(line).arg(flag).arg(self.url());
+        let command = covenant(line).arg(flag).arg(urls);
         match &self.launch.called_with {
             Some(directory) => command.tls(directory),
             None => command,

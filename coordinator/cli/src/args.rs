@@ -1,7 +1,7 @@
 //! Options that several commands share: which server to call, and which page to show.
 
 use clap::Args;
-use covenant_client::{Client, Link, UnixMillis};
+use covenant_client::{Client, Link, Role, UnixMillis};
 pub(crate) use covenant_kit::READ_PATIENCE;
 
 use crate::exit::Failure;
@@ -25,7 +25,7 @@ const DEFAULT_LEDGER: &str = "http://127.0.0.1:7410";
 /// Which coordinator to talk to.
 #[derive(Args, Clone)]
 pub(crate) struct EndpointArgs {
-    /// The coordinator's address, as http://HOST:PORT or https://HOST:PORT.
+    /// The coordinator's address, as http://HOST:PORT or https://HOST:PORT; for a cluster, several with commas.
     #[arg(long, value_name = "URL", env = ENDPOINT_VARIABLE, default_value = DEFAULT_ENDPOINT, value_parser = masked)]
     pub(crate) endpoint: String,
 }
@@ -33,8 +33,9 @@ pub(crate) struct EndpointArgs {
 impl EndpointArgs {
     /// A client that says on stderr when it has to try again.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let link = talking(&self.endpoint).map_err(|mut failure| {
-            if std::env::var(ENDPOINT_VARIABLE).is_ok_and(|said| said == self.endpoint) {
+        let link = talking_to(Role::Coordinator, &self.endpoint).map_err(|mut failure| {
+            let is_variable = std::env::var(ENDPOINT_VARIABLE).is_ok_and(|said| said == self.endpoint);
+            if is_variable && failure.code == "ENDPOINT_INVALID" {
                 failure.message = format!("{ENDPOINT_VARIABLE}: {}", failure.message);
             }
             failure
@@ -121,9 +122,15 @@ pub(crate) fn tx_command(
     format!("covenant tx {verb}{created}{endpoint} {dashes}{}", quoted(id))
 }
 
-/// A link that says on stderr when it has to try again.
+/// [`talking_to`] a participant.
 pub(crate) fn talking(url: &str) -> Result<Link, Failure> {
-    let link = Link::new(url)?;
+    talking_to(Role::Participant, url)
+}
+
+/// A link that says on stderr when it has to try again.
+pub(crate) fn talking_to(role: Role, url: &str) -> Result<Link, Failure> {
+    let link = Link::new(url)?.expecting(role);
+    crate::tls::unused_for(url).inspect(|why| say(&format!("warning: {why}")));
     let endpoint = url.to_owned();
     Ok(link.on_retry(move |retry| {
         // The first try tells; the later ones would only repeat it.

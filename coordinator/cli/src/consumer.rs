@@ -80,6 +80,10 @@ impl ConsumerArgs {
         let crash = ConsumerPlan::parse(&self.crash_at, points)
             .map_err(|why| Failure::usage("CRASH_AT", format!("--crash-at: {why}")))?;
         self.log.start()?;
+        // With a metrics port, the flags may be meant for that.
+        if self.metrics_listen.is_none() {
+            crate::tls::unused_for(&self.endpoint.endpoint).inspect(|why| tracing::warn!("{why}"));
+        }
         let feed = Client::new(&self.endpoint.endpoint)?.feed();
         Ok(Consumer {
             options: Options {

@@ -11,9 +11,9 @@ use crate::exit::Failure;
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct InitArgs {
     /// Create a store if there is none, also in a directory that is only a default or whose name looks like a mistake. An
-    /// existing store is opened, never replaced.
+    /// existing store is opened, never replaced. A coordinator with --log needs it once, to create the log on etcd.
     #[arg(long)]
-    init: bool,
+    pub(crate) init: bool,
     /// Never create a store. Set it after the first start, so that a volume that is not mounted stops the start.
     #[arg(long, conflicts_with = "init")]
     no_init: bool,

@@ -9,18 +9,17 @@ mod consumer;
 mod init;
 mod logging;
 mod order;
-mod participant_client;
 mod server_kind;
 mod servers;
 mod settings;
 mod tls;
-mod view;
 
 use std::io;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use covenant_kit::{exit, ledger_client, output, parse, progress};
+use covenant_operator::{participant_client, view};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::exit::{Exit, Failure};

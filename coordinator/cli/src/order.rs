@@ -5,12 +5,13 @@
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
-use std::time::Duration;
 
 use covenant_client::Error;
-use covenant_client::v1::{Consequence, DrainOrder, OperateRequest, OperateResponse, operate_request::Order};
+use covenant_client::v1::{DrainOrder, OperateRequest, operate_request::Order};
 use covenant_kit::object::Object;
 use covenant_kit::table::column;
+use covenant_operator::orders::{self, Terms};
+pub(crate) use covenant_operator::orders::{PATIENCE, consequences};
 
 use crate::args::{EndpointArgs, READ_PATIENCE, tx_command};
 use crate::exit::{Exit, Failure};
@@ -18,9 +19,6 @@ use crate::output::{Output, say};
 use crate::parse::quoted;
 use crate::servers::Stop;
 use crate::view::text;
-
-/// How long an order is retried.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Who gives an order, and how it is confirmed.
 #[derive(clap::Args, Clone)]
@@ -47,6 +45,18 @@ pub(crate) struct OrderArgs {
     pub(crate) reason: String,
     #[command(flatten)]
     pub(crate) confirm: ConfirmArgs,
+}
+
+impl OrderArgs {
+    /// `seen` is the etag to use without `--etag`.
+    pub(crate) fn terms(&self, seen: String) -> Terms {
+        Terms {
+            actor: self.confirm.actor(),
+            reason: self.reason.clone(),
+            etag: self.confirm.etag.clone().unwrap_or(seen),
+            dry_run: self.confirm.dry_run,
+        }
+    }
 }
 
 impl ConfirmArgs {
@@ -157,27 +167,13 @@ pub(crate) struct CoordinatorOrder {
 impl CoordinatorOrder {
     /// The request for an order about the state that `etag` names.
     pub(crate) fn request(&self, order: Order, etag: String) -> OperateRequest {
-        OperateRequest {
-            actor: self.order.confirm.actor(),
-            reason: self.order.reason.clone(),
-            etag: self.order.confirm.etag.clone().unwrap_or(etag),
-            validate_only: false,
-            order: Some(order),
-        }
+        self.order.terms(etag).request(order)
     }
 
-    /// Gives an order about the coordinator as a whole.
-    pub(crate) async fn give_global(&self, order: Order) -> Result<Exit, Failure> {
-        let operators = self.endpoint.client()?.operators();
-        let status = operators.status(Duration::from_secs(60), READ_PATIENCE).await?;
-        self.give(order, status.etag).await
-    }
-
-    /// Gives an order about one transaction.
-    pub(crate) async fn give_about(&self, id: &str, order: fn(String) -> Order) -> Result<Exit, Failure> {
-        let operators = self.endpoint.client()?.operators();
-        let seen = operators.describe(id, READ_PATIENCE).await?;
-        self.give(order(id.to_owned()), seen.etag).await
+    /// Gives an order about the present state.
+    pub(crate) async fn give_now(&self, order: Order) -> Result<Exit, Failure> {
+        let etag = orders::etag(&self.endpoint.client()?, &order).await?;
+        self.give(order, etag).await
     }
 
     /// Gives an order about the state that `etag` names.
@@ -206,13 +202,4 @@ impl CoordinatorOrder {
         let columns = [column("PARTICIPANT", "participant"), column("WHAT", "what")];
         self.output.rows("consequences", &columns, rows, "")
     }
-}
-
-/// The consequences of an order, as sentences.
-pub(crate) fn consequences(answer: &OperateResponse) -> Vec<String> {
-    let sentence = |one: &Consequence| match &*one.participant {
-        "" => format!("the coordinator: {}", one.what),
-        name => format!("{name}: {}", one.what),
-    };
-    answer.consequences.iter().map(sentence).collect()
 }

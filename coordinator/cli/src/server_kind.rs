@@ -59,9 +59,9 @@ async fn lacks_feed(endpoint: &str) -> bool {
     matches!(asked.await, Err(Error::WrongServer { .. }))
 }
 
-/// A refusal is Covenant's own, and so an answer of that kind of server.
+/// A refusal is Covenant's own, and so an answer of that kind of server. WRONG_ROLE comes with either kind.
 fn is_answer<T>(answer: &Result<T, Error>) -> bool {
-    matches!(answer, Ok(_) | Err(Error::Refused(_)))
+    answer.is_ok() || matches!(answer, Err(Error::Refused(refusal)) if refusal.reason != "WRONG_ROLE")
 }
 
 /// Whether the command line has this option.

@@ -196,6 +196,18 @@ pub(crate) fn damaged_log(mut failure: Failure, directory: &Path) -> Failure {
     failure
 }
 
+/// Why the log on etcd cannot be used, with the exit code.
+pub(crate) fn cluster_failure(error: &covenant_cluster::Error) -> Failure {
+    use covenant_cluster::Error;
+    let exit = match error {
+        Error::Replica(error) => return journal_failure(error),
+        Error::Settings(_) => Exit::Usage,
+        Error::Unavailable(_) => Exit::NeverSent,
+        _ => Exit::WrongState,
+    };
+    Failure::new(exit, error.code(), error.to_string())
+}
+
 /// Lists the transactions that a coordinator's stop left unfinished, and fails if there are any.
 pub(crate) fn check_finished(
     left: &[covenant_coordinator::Unfinished],

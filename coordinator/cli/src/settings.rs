@@ -39,6 +39,13 @@ pub(crate) struct ConfigArgs {
     /// covenant-data in the current directory, where only `serve --init` creates one.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
+    /// Keep the log on etcd, as etcd://HOST:PORT,HOST:PORT/PREFIX; --data-dir then holds this coordinator's replica. Of several
+    /// coordinators with the same log, one owns it and the others stand by. The key is etcd.url.
+    #[arg(long = "log", value_name = "URL")]
+    etcd_url: Option<String>,
+    /// With --log: the URL at which others reach this coordinator. Default: that of --listen.
+    #[arg(long, value_name = "URL")]
+    advertise: Option<String>,
     /// The coordinator's name in logs. Default: c1.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -67,6 +74,18 @@ impl ConfigArgs {
         self.load_with(&variables.collect())
     }
 
+    /// The table `[etcd]` of this file and the environment, for the log at `url`.
+    pub(crate) fn etcd(config: Option<PathBuf>, url: &str) -> Result<covenant_cluster::Settings, Failure> {
+        let args = Self {
+            config,
+            ..Self::default()
+        };
+        let mut config = args.load()?.config;
+        url.clone_into(&mut config.etcd.url);
+        config.validate().map_err(refused)?;
+        Ok(config.etcd)
+    }
+
     fn load_with(&self, variables: &BTreeMap<String, String>) -> Result<Settings, Failure> {
         let mut settings = Settings::default();
         if let Some(text) = &self.default_metrics_listen {
@@ -84,7 +103,10 @@ impl ConfigArgs {
             }
             if let Some(name) = variable.strip_prefix(PREFIX).filter(|name| is_key(name)) {
                 let key = name.to_ascii_lowercase().replace("__", ".");
-                settings.set(&key, text, format!("environment {variable}"))?;
+                // As for clients, an empty one is not set. It must not turn off the TLS of the file.
+                if !(text.is_empty() && (key.starts_with("tls_") || key == "access_file")) {
+                    settings.set(&key, text, format!("environment {variable}"))?;
+                }
             }
         }
         let flags = [
@@ -103,6 +125,14 @@ impl ConfigArgs {
             .filter(|(key, _)| *key != "token_file")
         {
             settings.set(key, &text, format!("flag --{}", key.replace('_', "-")))?;
+        }
+        for (key, flag, given) in [
+            ("etcd.url", "log", &self.etcd_url),
+            ("etcd.advertise", "advertise", &self.advertise),
+        ] {
+            if let Some(text) = given {
+                settings.set(key, text, format!("flag --{flag}"))?;
+            }
         }
         match settings.config.validate() {
             Ok(()) => Ok(settings),
@@ -279,6 +309,12 @@ mod tests {
         let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
         args.load_with(&pairs.collect())
             .map_err(|failure| failure.message)
+    }
+
+    #[test]
+    fn an_empty_variable_does_not_turn_tls_off() {
+        let settings = load(b"tls_dir = 'tls'", "COVENANT_TLS_DIR=").unwrap();
+        assert_eq!(settings.config.tls_dir, "tls");
     }
 
     #[test]

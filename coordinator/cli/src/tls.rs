@@ -75,6 +75,13 @@ pub(crate) fn to_options() -> String {
     flags().into_iter().map(repeat).collect()
 }
 
+/// A warning if such flags were given, and `url` is clear text.
+pub(crate) fn unused_for(url: &str) -> Option<String> {
+    let (url, flags) = (covenant_kit::secrets::mask(url), to_options());
+    (url.starts_with("http://") && !flags.is_empty())
+        .then(|| format!("{url} is called in clear text, without{flags}; for TLS write https://"))
+}
+
 // The option of every server but the coordinator, for which it is a configuration key.
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct InsecureArgs {

@@ -56,11 +56,11 @@ impl Client {
         Link::new(endpoint).map(Self::with_link)
     }
 
-    /// A client over a link that was set up before.
+    /// A client over a link that was set up before. It refuses a server whose certificate has only other roles than coordinator.
     #[must_use]
     pub fn with_link(link: Link) -> Self {
         Self {
-            link,
+            link: link.expecting(crate::Role::Coordinator),
             calls: Arc::default(),
             has_feed: Arc::default(),
         }
@@ -290,7 +290,8 @@ impl Client {
         }
     }
 
-    pub(crate) fn link(&self) -> &Link {
+    /// Its connection, for calls of other services.
+    pub fn link(&self) -> &Link {
         &self.link
     }
 }

@@ -148,6 +148,12 @@ impl Refusal {
         })
     }
 
+    /// Whether one side did not accept the other's credentials. New files can change that without a restart.
+    #[must_use]
+    pub fn is_unauthenticated(&self) -> bool {
+        self.kind == RefusalKind::Other(Code::Unauthenticated)
+    }
+
     /// Whether the same call may be taken a moment later although nothing about it changes.
     #[must_use]
     pub fn is_transient(&self) -> bool {

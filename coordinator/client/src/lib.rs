@@ -49,7 +49,7 @@ mod transaction;
 
 pub use bounds::{MAX_BRANCHES, MAX_EXECUTE_BYTES, MAX_ID_BYTES, MAX_OPERATION_BYTES};
 pub use client::{Client, TransactionPage, Watch};
-pub use covenant_net::{Credentials, Files};
+pub use covenant_net::{Credentials, Files, Role};
 pub use covenant_proto::v1;
 pub use covenant_proto::v1::{Event, TraceContext};
 pub use error::{Error, Refusal, RefusalKind};

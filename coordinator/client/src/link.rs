@@ -1,4 +1,4 @@
-//! Connects to one server and retries calls.
+//! Connects to one server, or to the owner of a cluster, and retries calls.
 //!
 //! The loop knows three kinds of failure and nothing else: the request never left (no connection), the server refused
 //! (Covenant's ErrorInfo: ran nothing), and everything else, after which the request may have been run. Once the third
@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use covenant_net::{Credentials, Dialer};
-use tokio::time::{Instant, sleep, timeout_at};
-use tonic::transport::{Channel, Endpoint};
+use covenant_net::{Credentials, Dialer, Role};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
 use crate::error::{describe, is_wrong_server, never_left};
@@ -17,6 +17,9 @@ use crate::{
     CONNECT_TIMEOUT_MS, Error, KEEP_ALIVE_INTERVAL_MS, KEEP_ALIVE_TIMEOUT_MS, MAX_PATIENCE_MS, RETRY_BASE_MS,
     RETRY_CAP_MS, Refusal, RefusalKind, Why,
 };
+
+/// How long a call that a standby refused waits for the owner to be found, before it is sent again anyway.
+const OWNER_WAIT: Duration = Duration::from_millis(300);
 
 /// One try that brought no answer, told to whoever watches.
 #[derive(Clone, Debug)]
@@ -40,6 +43,7 @@ type OnRetry = Arc<dyn Fn(&Retry) + Send + Sync>;
 #[derive(Clone)]
 pub struct Link {
     endpoint: Arc<str>,
+    addresses: Arc<[Uri]>,
     channel: Channel,
     dialer: Dialer,
     on_retry: Option<OnRetry>,
@@ -54,6 +58,7 @@ pub(crate) enum Ended<T> {
 
 impl Link {
     /// A link to `http://HOST:PORT`, or to `https://HOST:PORT` with [`Credentials::of_process`]; nothing is sent.
+    /// For a cluster, give its addresses with commas between them, or a name that has them all.
     ///
     /// # Errors
     /// [`Error::Endpoint`] if the address is no such URL; [`Error::Refused`] if the credentials cannot be used.
@@ -74,32 +79,34 @@ impl Link {
             endpoint: endpoint.to_owned(),
             why: why.to_owned(),
         };
-        let address = Endpoint::from_shared(endpoint.to_owned()).map_err(|error| bad(&error.to_string()))?;
-        if !matches!(address.uri().scheme_str(), Some("http" | "https")) {
-            return Err(bad("it does not begin with http:// or https://"));
-        }
-        if address.uri().port().is_none() {
+        let addresses = covenant_net::addresses(endpoint).map_err(|why| bad(&why))?;
+        if addresses.iter().any(|uri| uri.port().is_none()) {
             return Err(bad("it names no port"));
         }
-        let dialer = Dialer::new(address.uri(), credentials).map_err(|why| Refusal {
+        let dialer = Dialer::new(&addresses[0], credentials).map_err(|why| Refusal {
             kind: RefusalKind::InvalidArgument,
             reason: "TLS_FILES".to_owned(),
             message: why.to_string(),
             metadata: Default::default(),
         })?;
-        let channel = address
-            .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
-            .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_INTERVAL_MS))
-            .keep_alive_timeout(Duration::from_millis(KEEP_ALIVE_TIMEOUT_MS))
-            // A gRPC server with default settings closes a connection that pings between calls.
-            .keep_alive_while_idle(false)
-            .connect_with_connector_lazy(dialer.clone());
+        let dialer = dialer.following(addresses.clone());
         Ok(Self {
             endpoint: Arc::from(endpoint),
-            channel,
+            channel: lazy_channel(&addresses[0], &dialer),
+            addresses: addresses.into(),
             dialer,
             on_retry: None,
         })
+    }
+
+    /// Refuses a server whose certificate has only other roles. With TLS it no longer shares the connection of earlier clones.
+    #[must_use]
+    pub fn expecting(mut self, role: Role) -> Self {
+        if self.addresses[0].scheme_str() == Some("https") {
+            self.dialer = self.dialer.expecting(role).following(self.addresses.to_vec());
+            self.channel = lazy_channel(&self.addresses[0], &self.dialer);
+        }
+        self
     }
 
     /// The address as given.
@@ -108,10 +115,17 @@ impl Link {
         &self.endpoint
     }
 
-    /// The connection, for a caller that retries by itself.
+    /// The connection, for a caller that retries by itself. After NOT_OWNER it moves to the owner.
     #[must_use]
     pub fn channel(&self) -> Channel {
+        self.dialer.expect_raw_calls();
         self.channel.clone()
+    }
+
+    /// How long such a caller should pause after `status`: `usual`, or less while a cluster changes its owner.
+    #[must_use]
+    pub fn pause_after(&self, status: &Status, usual: Duration) -> Duration {
+        self.dialer.failed(status, usual)
     }
 
     /// A request without a deadline, with this link's token if it has one.
@@ -212,13 +226,16 @@ impl Link {
             };
             let refusal = Refusal::from_status(&status);
             may_have_run |= refusal.is_none() && !never_left(&status);
-            let pause = pause(attempt);
+            let pause = self.pause_after(&status, pause(attempt));
             let retry = match &refusal {
                 Some(refusal) if may_have_run => refusal.is_transient(),
                 Some(refusal) => refusal.kind == RefusalKind::Unavailable,
                 None => !is_wrong_server(&status),
             };
-            if !retry || Instant::now() + pause >= until {
+            let is_standby = refusal.as_ref().is_some_and(|why| why.reason == "NOT_OWNER");
+            // A last try with no time for its answer would turn a clear refusal into UNKNOWN.
+            let margin = OWNER_WAIT.min(patience / 8) * u32::from(is_standby);
+            if !retry || Instant::now() + pause + margin >= until {
                 return match refusal {
                     Some(refusal) if may_have_run => Ok(Ended::Open(Why::RefusedLater(refusal))),
                     Some(refusal) => Err(Error::Refused(refusal)),
@@ -233,6 +250,14 @@ impl Link {
                     }),
                 };
             }
+            // A try that is in flight when the standby's connection is cut would have to count as "may have run".
+            if is_standby
+                && Instant::now() + OWNER_WAIT + pause + margin < until
+                && timeout(OWNER_WAIT, self.dialer.owner_found()).await.is_ok()
+            {
+                sleep(pause).await;
+                continue;
+            }
             if let Some(on_retry) = &self.on_retry {
                 let why = refusal.map_or_else(|| describe(&status), |refusal| refusal.to_string());
                 on_retry(&Retry { attempt, why, pause });
@@ -241,6 +266,16 @@ impl Link {
         }
         unreachable!("attempts are not counted to their end");
     }
+}
+
+fn lazy_channel(uri: &Uri, dialer: &Dialer) -> Channel {
+    Endpoint::from(uri.clone())
+        .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
+        .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_INTERVAL_MS))
+        .keep_alive_timeout(Duration::from_millis(KEEP_ALIVE_TIMEOUT_MS))
+        // A gRPC server with default settings closes a connection that pings between calls.
+        .keep_alive_while_idle(false)
+        .connect_with_connector_lazy(dialer.clone())
 }
 
 /// A request that tells the server how long its answer is awaited. Within a call of a [`Link`] it has the link's token.
@@ -273,7 +308,15 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_without_scheme_or_port_is_refused_with_the_way_out() {
-        for endpoint in ["127.0.0.1:7400", "ftp://a:1", "http://a", "", "http://a b:1"] {
+        for endpoint in [
+            "127.0.0.1:7400",
+            "ftp://a:1",
+            "http://a",
+            "",
+            "http://a b:1",
+            "http://a:1,b",
+            "https://a:1,http://b:1",
+        ] {
             let error = Link::new(endpoint).err().expect(endpoint);
             assert!(error.to_string().contains("http://HOST:PORT"), "{error}");
         }

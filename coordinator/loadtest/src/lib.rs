@@ -17,7 +17,7 @@ mod report;
 mod sagas;
 mod servers;
 mod tally;
-mod tls;
+mod two_clusters;
 mod workload;
 
 use covenant_kit::exit::Failure;
@@ -27,7 +27,7 @@ pub use events::measure_events;
 pub use options::Options;
 pub use report::{Report, measure};
 pub use sagas::measure_sagas;
-pub use tls::measure_tls;
+pub use two_clusters::{measure_etcd, measure_tls};
 
 /// Does the job of a child process, which the bench starts as `covenant bench-child --run NAME JOB`.
 pub async fn run_child(name: &str, job: &str) -> Result<(), Failure> {

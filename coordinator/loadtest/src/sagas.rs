@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use covenant_client::{Client, Link};
+use covenant_client::{Client, Link, Role};
 use covenant_kit::READ_PATIENCE;
 use covenant_kit::child::poll;
 use covenant_kit::exit::{Exit, Failure};
@@ -167,7 +167,8 @@ async fn accept_all(url: &str) -> Result<(), Failure> {
                 .into_inner(),
         ))
     };
-    let (sender, mut frames) = Link::new(url)?.ask(READ_PATIENCE, join).await?;
+    let link = Link::new(url)?.expecting(Role::Coordinator);
+    let (sender, mut frames) = link.ask(READ_PATIENCE, join).await?;
     let answer = Some(ActionAnswer {
         outcome: ActionOutcome::Accepted.into(),
         ..ActionAnswer::default()

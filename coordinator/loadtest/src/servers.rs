@@ -83,7 +83,7 @@ impl Servers {
                 .extend(token.map(|token| ("COVENANT_TOKEN", token)));
             return Ok(servers);
         }
-        servers.start_all(options).await
+        servers.start_all(options, &["serve"]).await
     }
 
     /// New servers that take only mutual TLS, from an authority of their own.
@@ -91,7 +91,19 @@ impl Servers {
         let mut servers = Self::empty()?;
         servers.operator = Some(Credentials::load(&servers.issue(Role::Operator, "bench")?)?);
         servers.for_callers = variables(&servers.issue(Role::Caller, "bench")?);
-        servers.start_all(options).await
+        servers.start_all(options, &["serve"]).await
+    }
+
+    /// New servers whose coordinator has this log and two standbys.
+    pub(crate) async fn on_etcd(options: &Options, log: &str) -> Result<Self, Failure> {
+        let serve = ["serve", "--init", "--log", log];
+        let mut servers = Self::empty()?.start_all(options, &serve).await?;
+        for name in ["standby-1", "standby-2"] {
+            servers.start(Role::Coordinator, name, &serve).await?;
+            // It runs, but is not asked for figures.
+            servers.all.pop();
+        }
+        Ok(servers)
     }
 
     fn issue(&self, role: Role, name: &str) -> Result<Files, Failure> {
@@ -100,20 +112,21 @@ impl Servers {
         Ok(Files::in_dir(issued.dir))
     }
 
-    fn link(&self, url: &str) -> Result<Link, covenant_client::Error> {
+    fn link(&self, role: Role, url: &str) -> Result<Link, covenant_client::Error> {
         match &self.operator {
             Some(credentials) => Link::with_credentials(url, credentials),
             None => Link::new(url),
         }
+        .map(|link| link.expecting(role))
     }
 
-    async fn start_all(mut self, options: &Options) -> Result<Self, Failure> {
-        let url = self.start(Role::Coordinator, "coordinator", &["serve"]).await?;
+    async fn start_all(mut self, options: &Options, serve: &[&str]) -> Result<Self, Failure> {
+        let url = self.start(Role::Coordinator, "coordinator", serve).await?;
         for name in (0..options.branches).map(|number| format!("ledger-{number}")) {
             let arguments = ["ledger", "--name", &name, "--coordinator", &url];
             self.start(Role::Participant, &name, &arguments).await?;
         }
-        let client = Client::with_link(self.link(&url)?);
+        let client = Client::with_link(self.link(Role::Coordinator, &url)?);
         let have_joined = async || {
             let page = client.participants(0, "", READ_PATIENCE).await?;
             let joined = page.participants.iter().filter(|one| one.joined).count();
@@ -173,7 +186,7 @@ impl Servers {
 
     pub(crate) async fn open_accounts(&self, accounts: u32) -> Result<(), Failure> {
         for ledger in self.ledgers() {
-            let link = self.link(&ledger.url)?;
+            let link = self.link(Role::Participant, &ledger.url)?;
             let open = |number| ledger_client::open_account(&link, account(number), CURRENCY, OPENING);
             let all = iter(0..accounts as usize).map(Ok);
             all.try_for_each_concurrent(OPENINGS_AT_A_TIME, open).await?;
@@ -182,12 +195,12 @@ impl Servers {
     }
 
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, Failure> {
-        let figures = Client::with_link(self.link(&self.all[0].url)?)
+        let figures = Client::with_link(self.link(Role::Coordinator, &self.all[0].url)?)
             .figures(READ_PATIENCE)
             .await?;
         let mut logs = vec![figures.log.unwrap_or_default()];
         for ledger in self.ledgers() {
-            logs.push(ledger_client::log_figures(&self.link(&ledger.url)?).await?);
+            logs.push(ledger_client::log_figures(&self.link(Role::Participant, &ledger.url)?).await?);
         }
         let process = |at: usize| ProcessFigures::of(self.children.get(at)?.id());
         Ok(Snapshot {
@@ -201,7 +214,7 @@ impl Servers {
     pub(crate) async fn money(&self) -> Result<Vec<Money>, Failure> {
         let mut sums = Vec::new();
         for NamedUrl { name, url } in self.ledgers() {
-            let link = self.link(url)?;
+            let link = self.link(Role::Participant, url)?;
             let quiet = async || {
                 let accounts = ledger_client::accounts(&link, true).await?.items;
                 let is_free = |one: &Account| one.pending_debit == 0 && one.pending_credit == 0;

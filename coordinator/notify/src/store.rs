@@ -40,6 +40,13 @@ pub enum State {
     SettledByHand,
 }
 
+impl State {
+    /// Whether a person may order this change.
+    pub fn may_become(self, to: Self) -> bool {
+        self != to && !matches!(self, Self::Sending | Self::Sent | Self::SentByHand)
+    }
+}
+
 /// One message for one event on one channel.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Notification {

@@ -43,6 +43,9 @@ pub enum Error {
     /// A file cannot be read or written.
     #[error("{0}: {1}; correct that and run the command again")]
     File(PathBuf, io::Error),
+    /// The operation is recorded, but these identities' directories are out of date.
+    #[error("the command took effect, and `access` is ready to copy, but some directories are out of date:{}", lines(.0))]
+    Incomplete(Vec<Error>),
     /// A key or a signature could not be made.
     #[error("signing failed: {0}; restore the directory `authority` from a backup")]
     Signing(#[from] rcgen::Error),
@@ -56,6 +59,7 @@ pub struct Request {
     /// 1 to 128 printable ASCII characters, without space and slash.
     pub name: String,
     /// DNS names and IP addresses that it serves. Coordinators, participants and consumers also get loopback.
+    /// If empty, those of its last certificate are kept.
     pub hosts: Vec<String>,
     /// More roles under the same name.
     pub also: Vec<Role>,
@@ -168,6 +172,9 @@ impl Authority {
         if *token && !request.hosts.is_empty() {
             return Err(invalid("a token cannot serve: leave out --host or --token"));
         }
+        if *token && also.iter().chain([role]).any(|role| *role == Role::Coordinator) {
+            return Err(invalid("a coordinator needs a certificate: leave out --token"));
+        }
         if request.lifetime.as_secs() == 0 {
             return Err(invalid(format!(
                 "the lifetime {:?} is too short: give at least 1s",
@@ -181,7 +188,7 @@ impl Authority {
             let loopback = ["localhost", "127.0.0.1", "::1"].map(String::from).into_iter();
             hosts.extend(loopback.filter(|host| !request.hosts.contains(host)));
         }
-        let wanted = Issued {
+        let mut wanted = Issued {
             dir: store::directory(&self.dir, role, name),
             role: role.to_string(),
             name: name.clone(),
@@ -191,7 +198,21 @@ impl Authority {
             lifetime_seconds: request.lifetime.as_secs(),
             ..Issued::default()
         };
-        self.change(|record| record.issue(wanted))
+        self.change(|record| {
+let mut earlier = record.issued.iter().filter(|one| one.dir == wanted.dir);
+let clashes = |one: &Issued| one.token != *token && one.is_current() && !one.is_expired();
+if earlier.clone().any(clashes) {
+let kind = if *token { "certificate" } else { "token" };
+return Err(Error::WrongState(format!(
+"{role} {name} has a valid {kind}, and a token would hide a certificate: use another name, or revoke it first"
+)));
+}
+if let Some(last) = earlier.rfind(|one| one.token == *token && request.hosts.is_empty()) {
+wanted.hosts.retain(|host| !last.hosts.contains(host));
+wanted.hosts.splice(..0, last.hosts.clone());
+}
+record.issue(wanted)
+})
     }
 
     /// Issues new keys and tokens to one identity, or to all that are not revoked. The old ones stay valid until they expire.
@@ -273,6 +294,10 @@ impl Authority {
     fn change<T>(&self, change: impl FnOnce(&mut Record) -> Result<T, Error>) -> Result<T, Error> {
         store::change(&self.dir, change)
     }
+}
+
+fn lines(errors: &[Error]) -> String {
+    errors.iter().map(|error| format!("\n{error}")).collect()
 }
 
 fn now() -> i64 {

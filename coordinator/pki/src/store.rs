@@ -44,7 +44,7 @@ impl Record {
     pub(crate) fn issue(&mut self, mut new: Issued) -> Result<Issued, Error> {
         let secret = self.signer.sign(&mut new)?;
         for old in &mut self.issued {
-            old.replaced |= old.dir == new.dir && (old.token == new.token || old.revoked);
+            old.replaced |= old.dir == new.dir && (old.token == new.token || old.revoked || old.is_expired());
         }
         self.undelivered.insert(new.serial.clone(), secret);
         self.issued.push(new.clone());
@@ -95,7 +95,8 @@ impl Record {
         Ok(text)
     }
 
-    fn publish(&mut self, root: &Path) -> Result<(), Error> {
+    /// Returns the errors of identities' directories, because one of them must not hold up a revocation.
+    fn publish(&mut self, root: &Path) -> Result<Vec<Error>, Error> {
         let path = root.join("access");
         let access = match fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => self.access("")?,
@@ -106,12 +107,10 @@ impl Record {
         write(root, &shared)?;
         // Servers learn of a token before its holder does. A directory that was moved away is left out.
         let directories: BTreeSet<_> = self.issued.iter().map(|one| &one.dir).collect();
-        for dir in directories.into_iter().filter(|dir| dir.is_dir()) {
-            write(dir, &shared)?;
-        }
+        let present = directories.into_iter().filter(|dir| dir.is_dir());
+        let mut failed = Vec::from_iter(present.filter_map(|dir| write(dir, &shared).err()));
         let current = || self.issued.iter().filter(|one| one.is_current());
-        for (dir, secret) in current().filter_map(|one| Some((&one.dir, self.undelivered.get(&one.serial)?)))
-        {
+        let deliver = |dir: &PathBuf, secret: &Secret| {
             make_private(dir).map_err(at(dir))?;
             // A revoked token must not stay beside a new certificate, nor the other way round.
             for (file, token) in [("token", true), ("tls.crt", false), ("tls.key", false)] {
@@ -125,10 +124,14 @@ impl Record {
                     &[("tls.key", key, PRIVATE), ("tls.crt", certificate, PUBLIC)]
                 }
             };
-            write(dir, &[&shared, own].concat())?;
-        }
-        self.undelivered.clear();
-        self.save(root)
+            write(dir, &[&shared, own].concat())
+        };
+        self.undelivered.retain(|serial, secret| {
+            let holder = current().find(|one| one.serial == *serial);
+            let delivered = holder.map_or(Ok(()), |one| deliver(&one.dir, secret));
+            delivered.map_err(|error| failed.push(error)).is_err()
+        });
+        self.save(root).map(|()| failed)
     }
 }
 
@@ -192,8 +195,12 @@ pub(crate) fn change<T>(
     record.publish(root)?;
     let result = change(&mut record)?;
     record.save(root)?;
-    record.publish(root)?;
-    Ok(result)
+    let failed = record.publish(root)?;
+    if failed.is_empty() {
+        Ok(result)
+    } else {
+        Err(Error::Incomplete(failed))
+    }
 }
 
 fn lock(root: &Path) -> Result<File, Error> {

@@ -37,6 +37,10 @@ pub(crate) fn effect(effect: &Effect, ledger: &str, home: Option<Lineage>, known
     match outcome {
         // A ledger does a transaction once (P2): whichever attempt it was there, this is what was decided.
         Outcome::Committed if is_named => return Verdict::Decided,
+        // An operator committed it over a quarantined record. Its branches are not listed, so only the ledgers can be compared.
+        Outcome::Committed if known.branches.is_empty() && known.heuristic() == Heuristic::Commit => {
+            return Verdict::Lost;
+        }
         // Committed by hand before the decision, which may agree.
         Outcome::InProgress => return Verdict::Untold,
         _ if is_same => return Verdict::NotDecided,

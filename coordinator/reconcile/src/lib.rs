@@ -14,4 +14,4 @@ pub use difference::Difference;
 pub use events::{EventScope, reconcile_events};
 pub use ledgers::Ledger;
 pub use sagas::reconcile_sagas;
-pub use scan::{Report, reconcile};
+pub use scan::{DIFFERENCES, Report, reconcile};

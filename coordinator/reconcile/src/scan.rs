@@ -24,7 +24,8 @@ pub(crate) const MAX_DIFFERENCES: usize = 1_000;
 /// A hold is looked at when it is so old, in milliseconds: its deadline has passed, and its participant was told since.
 const OLD_HOLD_MS: u64 = 2 * CLOCKS_MS;
 
-const DIFFERENCES: &[Column] = &[
+/// The columns of a [`Difference`].
+pub const DIFFERENCES: &[Column] = &[
     column("DIFFERENCE", "kind"),
     column("TRANSACTION", "transaction_id"),
     column("PARTICIPANT", "participant"),
@@ -45,7 +46,7 @@ pub struct Report {
     /// Old holds at ledgers whose transaction was looked for.
     holds: u64,
     /// Effects of which the coordinator cannot say anything, or not yet.
-    untold: u64,
+    pub untold: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) events: Option<EventCounts>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -36,6 +36,7 @@ impl From<covenant_client::Error> for Error {
             Refused(refusal) if refusal.is_transient() || refusal.reason == "SUBSCRIPTION_ENDED" => {
                 Self::Again(error.to_string())
             }
+            Refused(refusal) if refusal.is_unauthenticated() => Self::Again(error.to_string()),
             _ => Self::Coordinator(error),
         }
     }

@@ -214,3 +214,44 @@ async fn a_block_that_is_damaged_on_disk_is_quarantined_too() {
     let (_journal, archive, _) = open(&image);
     assert_eq!(archive.damage().len(), 2);
 }
+
+#[tokio::test]
+async fn followed_indexes_equal_new_ones_across_checkpoints_and_expiry() {
+    let image = MemoryImage::new();
+    let (journal, mut owner, _) = open(&image);
+    // A standby follows before expired items are deleted; here each reader has a copy for that.
+    let reader = || ArchiveReader::of_image(&(Arc::new(image.crash(0)) as _), Space::Archive).unwrap();
+    let (mut standby, mut counted) = OutcomeArchive::open(reader()).unwrap();
+    for (added, kept_from) in [
+        (0..700, 0),
+        (700..710, 302),
+        (710..710, 710),
+        (710..900, 710),
+        (900..901, 899),
+    ] {
+        for seq in added {
+            let mut one = Arc::unwrap_or_clone(outcome(seq, &format!("T{}", seq % 500), 300 * seq, true));
+            one.aborted =
+                [None, Some(AbortReason::Deadline), Some(AbortReason::Fence)][seq as usize % 3].take();
+            owner.add(&one);
+        }
+        owner.expire_before(300 * kept_from);
+        while owner.expire().unwrap() {}
+        checkpoint(&journal, &mut owner).await;
+        standby.follow(reader(), &mut counted).unwrap();
+        let (new, archived) = OutcomeArchive::open(reader()).unwrap();
+        assert_eq!(
+            (standby.bounds(), standby.ids.len()),
+            ((kept_from, new.end()), new.ids.len())
+        );
+        assert_eq!(counted.seconds, archived.seconds);
+        for seq in 0..=901 {
+            let name = id(&format!("T{seq}"));
+            assert_eq!(standby.by_id(&name).unwrap(), new.by_id(&name).unwrap());
+            assert_eq!(
+                standby.attempts.get(xid(seq), kept_from),
+                new.attempts.get(xid(seq), kept_from)
+            );
+        }
+    }
+}

@@ -90,6 +90,8 @@ pub(crate) enum Call {
 pub(crate) enum Phase {
     /// The disk has no room for a start, which waits for it.
     NoRoom,
+    /// In a cluster: it does not own the log, or still replays it.
+    Standby,
     /// Replay is not over.
     Recovering,
     /// Replay is over.
@@ -107,13 +109,15 @@ pub(crate) enum Phase {
 impl Phase {
     /// Whether there is no loop yet that answers.
     pub(crate) fn is_starting(self) -> bool {
-        matches!(self, Self::NoRoom | Self::Recovering)
+        matches!(self, Self::NoRoom | Self::Standby | Self::Recovering)
     }
 }
 
 /// The services' way to the loop.
 #[derive(Clone)]
 pub(crate) struct Handle {
+    /// Only in a cluster.
+    pub(crate) member: Option<Arc<covenant_cluster::Member>>,
     pub(crate) calls: mpsc::Sender<Call>,
     pub(crate) frames: mpsc::Sender<(SessionId, FromSession)>,
     pub(crate) phase: watch::Receiver<Phase>,
@@ -128,12 +132,13 @@ pub(crate) struct Inputs {
     pub(crate) changes: broadcast::Sender<Arc<Reported>>,
 }
 
-pub(crate) fn channel() -> (Handle, Inputs) {
+pub(crate) fn channel(member: Option<Arc<covenant_cluster::Member>>) -> (Handle, Inputs) {
     let (calls, calls_in) = mpsc::channel(MAX_QUEUED_CALLS);
     let (frames, frames_in) = mpsc::channel(MAX_QUEUED_FRAMES);
-    let (phase_out, phase) = watch::channel(Phase::Recovering);
+    let (phase_out, phase) = watch::channel(member.as_ref().map_or(Phase::Recovering, |_| Phase::Standby));
     let (changes, _) = broadcast::channel(MAX_WATCH_LAG);
     let handle = Handle {
+        member,
         calls,
         frames,
         phase,

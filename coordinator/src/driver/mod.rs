@@ -45,8 +45,8 @@ use crate::sagas::Sagas;
 use crate::tally::Tally;
 use crate::unconfirmed::UnconfirmedAborts;
 use crate::{Config, Error};
-use handle::{Call, Inputs};
-pub(crate) use handle::{Caller, ExecuteCall, Handle, MAX_WATCH_LAG, Pending, Phase, channel};
+use handle::Call;
+pub(crate) use handle::{Caller, ExecuteCall, Handle, Inputs, MAX_WATCH_LAG, Pending, Phase, channel};
 pub(crate) use sessions::{FromSession, Session};
 pub use stopping::Unfinished;
 use traced::Traced;
@@ -95,6 +95,10 @@ pub(crate) struct Driver {
     /// The absolute path of the data directory.
     pub(crate) store: String,
     pub(crate) gate: covenant_net::Gate,
+    /// Only in a cluster.
+    pub(crate) tenure: Option<std::sync::Arc<covenant_cluster::Tenure>>,
+    /// The standby that gets the log at the stop, and the audit entry if an operator asked for that.
+    successor: Option<(String, Option<Vec<u8>>)>,
     crash: Crash,
     /// A message of this round that ends the process once it has left its session; no effect is performed after it.
     crashing: Option<(SessionId, CrashPoint)>,
@@ -151,6 +155,8 @@ impl Driver {
             ),
             started_at: unix_millis().saturating_sub(recovered.started.elapsed().as_millis() as u64),
             journal: recovered.journal,
+            tenure: recovered.tenure,
+            successor: None,
             gate,
             crash,
             crashing: None,
@@ -199,6 +205,7 @@ impl Driver {
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut calls = Vec::with_capacity(MAX_ROUND);
         let mut frames = Vec::with_capacity(MAX_ROUND);
+        let mut deposed = std::pin::pin!(stopping::deposed(self.tenure.clone()));
         while self
             .stop_at
             .is_none_or(|at| self.machine.in_progress() > 0 && Instant::now() < at)
@@ -214,11 +221,11 @@ impl Driver {
                     self.step(Event::Durable(lsn));
                 }
                 taken = self.inputs.frames.recv_many(&mut frames, MAX_ROUND) => {
-                    if taken == 0 { break; }
+                    if taken == 0 || self.is_deposed() { break; }
                     for (session, input) in frames.drain(..) { self.session_input(session, input); }
                 }
                 taken = self.inputs.calls.recv_many(&mut calls, MAX_ROUND) => {
-                    if taken == 0 { break; }
+                    if taken == 0 || self.is_deposed() { break; }
                     for call in calls.drain(..) {
                         match call {
                             Call::Execute(call, caller) => self.execute(call, caller),
@@ -226,7 +233,11 @@ impl Driver {
                         }
                     }
                 }
-                () = tokio::time::sleep_until(wake) => self.step(Event::Tick),
+                () = tokio::time::sleep_until(wake) => {
+                    if self.is_deposed() { break; }
+                    self.step(Event::Tick);
+                }
+                () = &mut deposed => break,
                 _ = clock.tick() => self.every_second(),
                 _ = checkpoints.changed() => {
                     self.archive.checkpointed(checkpoints.borrow().archive_end);
@@ -273,6 +284,7 @@ impl Driver {
         self.settle_delivered_aborts(wall);
         if self.machine.is_serving() {
             self.update_phase();
+            self.hand_over_if_full();
         }
         self.step(Event::Clock(wall));
     }
@@ -308,6 +320,7 @@ impl Driver {
             traced.event(&event, &self.sessions);
         }
         let effects = self.machine.step(self.step_time, event);
+        self.tally.advance(self.step_time);
         self.tally.step(is_tick, &effects, &self.machine);
         if let Some(traced) = &mut self.traced {
             traced.effects(&effects, &self.sessions, &self.machine);

@@ -71,6 +71,13 @@ impl Driver {
             let what = "the log does not keep up";
             return Err(refusal::exhausted("MAX_BACKLOG_BYTES", bound, what));
         }
+        if self.tenure.as_ref().is_some_and(|tenure| tenure.is_full()) {
+            return Err(refusal::new(
+                tonic::Code::ResourceExhausted,
+                "ETCD_FULL",
+                refusal::ETCD_FULL_TEXT,
+            ));
+        }
         if self.room.is_full() {
             return Err(refusal::disk_full(self.room.path()));
         }

@@ -1,5 +1,9 @@
 //! Ends the loop: closes the sessions and the log, and lists the transactions that are left unfinished.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use covenant_cluster::Tenure;
 use covenant_rules::BranchState;
 use covenant_rules::coordinator::{BranchView, State, View};
 use serde::Serialize;
@@ -8,6 +12,9 @@ use tonic::Status;
 
 use super::{Driver, Phase};
 use crate::Error;
+
+/// How long running transactions get before a standby takes them over.
+const HAND_OVER_DRAIN: Duration = Duration::from_millis(100);
 
 /// A transaction that was not finished when the coordinator stopped. The next start on the same directory finishes it.
 #[derive(Clone, Debug, Serialize)]
@@ -20,9 +27,49 @@ pub struct Unfinished {
     pub participants: Vec<String>,
 }
 
+pub(super) async fn deposed(tenure: Option<Arc<Tenure>>) {
+    match tenure {
+        Some(tenure) => tenure.over().await,
+        None => std::future::pending().await,
+    }
+}
+
 impl Driver {
+    /// Asked after an input has arrived and before it is looked at (H5).
+    pub(super) fn is_deposed(&self) -> bool {
+        self.tenure.as_ref().is_some_and(|tenure| !tenure.lasts())
+    }
+
+    /// A standby with room can take the work that this one must refuse.
+    pub(super) fn hand_over_if_full(&mut self) {
+        let has_standby = |tenure: &Arc<Tenure>| !tenure.member().standbys().is_empty();
+        if self.stop_at.is_none() && self.room.is_full() && self.tenure.as_ref().is_some_and(has_standby) {
+            self.begin_stop();
+        }
+    }
+
+    pub(crate) fn hand_over(&mut self, address: String, audit: Vec<u8>) -> Result<(), Status> {
+        if self.stop_at.is_some() {
+            return Err(crate::refusal::stopping());
+        }
+        self.successor = Some((address, Some(audit)));
+        self.begin_stop();
+        Ok(())
+    }
+
     /// From here on Execute is refused. Participants may still join, vote and acknowledge.
     pub(super) fn begin_stop(&mut self) {
+        let standby = self
+            .tenure
+            .as_ref()
+            .and_then(|tenure| tenure.member().standbys().into_iter().next());
+        self.successor = self
+            .successor
+            .take()
+            .or(standby.map(|standby| (standby.address, None)));
+        if self.successor.is_some() {
+            self.drain = self.drain.min(HAND_OVER_DRAIN);
+        }
         self.stop_at = Some(Instant::now() + self.drain);
         self.inputs.phase.send_replace(Phase::Stopping);
         if let count @ 1.. = self.machine.in_progress() {
@@ -38,16 +85,35 @@ impl Driver {
         }
         self.services.end_all(&why);
         let branches = self.unconfirmed.total();
-        if branches > 0 {
+        if branches > 0 && self.tenure.is_none() {
             tracing::warn!(
                 branches,
                 "abort decided, not confirmed: they may hold until the next start"
             );
         }
         let left = self.machine.running_after(None).map(unfinished).collect();
-        let journal = self.journal.clone();
+        let (journal, tenure) = (self.journal.clone(), self.tenure.clone());
+        let (successor, audit) = self.successor.clone().unwrap_or_default();
+        let audit = tenure.clone().zip(audit);
+        self.inputs
+            .phase
+            .send_replace(tenure.as_ref().map_or(Phase::Stopping, |_| Phase::Standby));
         drop(self);
-        tokio::task::spawn_blocking(move || journal.close()).await??;
+        let close = move || {
+            journal.close()?;
+            audit.map_or(Ok(()), |(tenure, entry)| {
+                covenant_journal::add_to_chain(&*tenure, &entry)
+            })
+        };
+        let closed = tokio::task::spawn_blocking(close).await?;
+        // What it knew may be out of date.
+        if tenure.as_ref().is_some_and(|tenure| !tenure.lasts()) {
+            return Ok(Vec::new());
+        }
+        closed?;
+        if let Some(tenure) = tenure {
+            tenure.release(&successor).await;
+        }
         Ok(left)
     }
 }

@@ -30,6 +30,7 @@ pub(super) struct Filter {
     /// The code of its abort; empty: any.
     reason: String,
     id_prefix: String,
+    id_contains: String,
 }
 
 impl Filter {
@@ -48,6 +49,7 @@ impl Filter {
             state: StateFilter::try_from(request.state).map_err(unknown)?,
             reason: bounded("reason", &request.reason, MAX_REASON_CODE_BYTES)?,
             id_prefix: bounded("id_prefix", &request.id_prefix, MAX_ID_BYTES)?,
+            id_contains: bounded("id_contains", &request.id_contains, MAX_ID_BYTES)?,
         })
     }
 
@@ -75,6 +77,7 @@ impl Filter {
         let since = view.decided.or(view.created);
         has_state
             && view.transaction_id.as_str().starts_with(&self.id_prefix)
+            && view.transaction_id.as_str().contains(&self.id_contains)
             && (wanted.is_none() || branches().next().is_some())
             && since.map_or(0, |since| now.saturating_sub(since)) >= self.older_than_ms
             && (self.reason.is_empty() || view.aborted.as_ref().is_some_and(has_reason))

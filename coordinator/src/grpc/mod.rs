@@ -3,6 +3,7 @@
 //! Wire types end here and in `outbox`. A handler validates its request, hands it to the loop and waits.
 
 mod actions;
+mod cluster;
 mod consequences;
 mod convert;
 mod events;
@@ -21,18 +22,19 @@ mod subscription;
 mod transaction;
 mod unread_pages;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use covenant_codec::MAX_FRAME_BYTES;
-use covenant_net::Gate;
 use covenant_net::limits::{MAX_HEALTH_REQUEST_BYTES, MAX_UNFINISHED_HEALTH_BYTES};
+use covenant_net::{Gate, Visitor};
 use covenant_proto::v1::action_service_server::ActionServiceServer;
+use covenant_proto::v1::cluster_service_server::ClusterServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
 use covenant_proto::v1::saga_service_server::SagaServiceServer;
 use covenant_proto::v1::transaction_service_server::TransactionServiceServer;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryStreamExt};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::body::Body;
@@ -65,15 +67,7 @@ pub(crate) async fn serve(
     stopped: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
-    // Before the first connection is taken: the reporter itself begins with SERVING.
-    set_health(&reporter, Phase::Recovering).await;
-    let mut phase = handle.phase.clone();
-    tokio::spawn(async move {
-        while phase.changed().await.is_ok() {
-            let present = *phase.borrow_and_update();
-            set_health(&reporter, present).await;
-        }
-    });
+    report_health(reporter, &handle).await;
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(covenant_proto::FILE_DESCRIPTOR_SET)
@@ -96,8 +90,16 @@ pub(crate) async fn serve(
         handle: handle.clone(),
     };
     let sessions = &config.sessions;
+    let (member, mut open) = (handle.member.clone(), Open::default());
+    let connections = gate
+        .incoming(listener)
+        .inspect_ok(|connection| open.add(&connection.visitor()));
     let server = Server::builder()
         .layer(gate.clone())
+        .layer(tower::layer::layer_fn(move |services| cluster::OwnerOnly {
+            services,
+            member: member.clone(),
+        }))
         .layer(MapRequestLayer::new(bound_requests()))
         .layer(MapResponseLayer::new(move |response| unread.bound(response)))
         .http2_keepalive_interval(Some(Duration::from_millis(sessions.keep_alive_interval_ms)))
@@ -105,6 +107,9 @@ pub(crate) async fn serve(
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .add_service(health.max_decoding_message_size(MAX_HEALTH_REQUEST_BYTES))
         .add_service(backups)
+        .add_service(ClusterServiceServer::new(cluster::ClusterApi {
+            handle: handle.clone(),
+        }))
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
         .add_service(transactions.max_decoding_message_size(MAX_REQUEST_BYTES))
@@ -113,8 +118,31 @@ pub(crate) async fn serve(
         .add_service(ActionServiceServer::new(sagas).max_decoding_message_size(MAX_FRAME_BYTES))
         .add_service(events::service(handle.clone()))
         .add_service(OperatorServiceServer::new(operator::OperatorApi { handle }))
-        .serve_with_incoming_shutdown(gate.incoming(listener), stopped.map(drop));
+        .serve_with_incoming_shutdown(connections, stopped.map(drop));
     Ok(server.await?)
+}
+
+/// Cuts a server's connections when it is dropped. tonic leaves those with an open stream, whose clients would wait for ever.
+#[derive(Default)]
+struct Open(Vec<Weak<Visitor>>);
+
+impl Open {
+    fn add(&mut self, visitor: &Arc<Visitor>) {
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|visitor| visitor.strong_count() > 0);
+            self.0.reserve(self.0.len());
+        }
+        self.0.push(Arc::downgrade(visitor));
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|visitor| visitor.cut());
+    }
 }
 
 /// Anybody may call the health service, so it has a budget of its own.
@@ -128,7 +156,26 @@ fn bound_requests() -> impl Fn(http::Request<Body>) -> http::Request<Body> + Clo
     }
 }
 
+async fn report_health(reporter: HealthReporter, handle: &Handle) {
+    let mut phase = handle.phase.clone();
+    // Before the first connection is taken: the reporter itself begins with SERVING.
+    let first = *phase.borrow_and_update();
+    set_health(&reporter, first).await;
+    tokio::spawn(async move {
+        while phase.changed().await.is_ok() {
+            let present = *phase.borrow_and_update();
+            set_health(&reporter, present).await;
+        }
+    });
+}
+
 async fn set_health(reporter: &HealthReporter, phase: Phase) {
+    let owns = if phase == Phase::Standby {
+        ServingStatus::NotServing
+    } else {
+        ServingStatus::Serving
+    };
+    reporter.set_service_status("owner", owns).await;
     let status = match phase {
         Phase::Serving => ServingStatus::Serving,
         _ => ServingStatus::NotServing,

@@ -66,9 +66,25 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         consumers: driver.feed.view(crate::clock::unix_millis()).consumers,
         total_needs: needs.by_code.values().sum::<usize>() as u64,
         etag: etag::of_server(machine),
+        recent: recent(driver),
         store: driver.store.clone(),
+        cluster: driver.tenure.as_ref().map(|tenure| tenure.member().cluster()),
         security: Some(security(&driver.gate.overview())),
     })
+}
+
+fn recent(driver: &Driver) -> Vec<v1::Activity> {
+    let started = unix_millis().saturating_sub(driver.now());
+    let periods = driver
+        .tally
+        .recent()
+        .map(|(start, [decided, holds, held_ms, retries])| v1::Activity {
+            start: Some(timestamp(started + start)),
+            decided,
+            held_ms: held_ms / holds.max(1),
+            retries,
+        });
+    periods.collect()
 }
 
 fn security(gate: &covenant_net::Overview) -> v1::Security {

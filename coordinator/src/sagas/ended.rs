@@ -28,7 +28,7 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
-    pub(super) fn open(reader: ArchiveReader) -> Result<Self, Error> {
+    pub(crate) fn open(reader: ArchiveReader) -> Result<Self, Error> {
         let (start, written) = (reader.start(), reader.end());
         let mut ended = Self {
             reader,
@@ -53,6 +53,26 @@ impl Ended {
             ended.lost_before(crate::clock::unix_millis());
         }
         Ok(ended)
+    }
+
+    /// For a standby: goes on with the archive of a later checkpoint.
+    pub(crate) fn follow(&mut self, next: ArchiveReader) -> Result<(), Error> {
+        let id = |ended: &Self, index| {
+            ended
+                .get(index)?
+                .map(|record| record.saga_id)
+                .ok_or_else(|| damaged(index))
+        };
+        for index in self.start..next.start().min(self.written) {
+            self.ids.remove(id(self, index)?.as_bytes(), index);
+        }
+        let added = self.written.max(next.start())..next.end();
+        (self.start, self.written, self.reader) = (next.start(), next.end(), next);
+        self.ids.raise_base(self.start);
+        for index in added {
+            self.ids.insert(id(self, index)?.as_bytes(), index);
+        }
+        Ok(())
     }
 
     /// Damaged items count as expired, so that their ids are not run again.
@@ -100,12 +120,7 @@ impl Ended {
             .collect();
         candidates.sort_unstable();
         for index in candidates.into_iter().rev() {
-            let damaged = Error::ArchiveDamaged {
-                first: index,
-                last: index,
-                why: "an ended saga does not decode",
-            };
-            let record = self.get(index)?.ok_or(damaged)?;
+            let record = self.get(index)?.ok_or_else(|| damaged(index))?;
             if record.saga_id == id {
                 return Ok(Some((index, record)));
             }
@@ -147,5 +162,13 @@ impl Ended {
             items: self.waiting.iter().cloned().collect(),
             drop_before: self.start,
         }
+    }
+}
+
+fn damaged(index: u64) -> Error {
+    Error::ArchiveDamaged {
+        first: index,
+        last: index,
+        why: "an ended saga does not decode",
     }
 }

@@ -4,7 +4,7 @@ mod ended;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use covenant_journal::{FeedUpdate, Force, Head, HeadRef, Journal, Records};
+use covenant_journal::{FeedUpdate, Force, Head, HeadRef, Records};
 use covenant_proto::log::v1::CoordinatorRecordKind as Kind;
 use covenant_proto::v1::ServiceHello;
 use covenant_rules::Lsn;
@@ -15,7 +15,7 @@ use tokio::sync::{broadcast, oneshot};
 
 use crate::clock::unix_millis;
 use crate::{Error, config};
-use ended::Ended;
+pub(crate) use ended::Ended;
 
 pub(crate) const SAGA_KIND: u8 = Kind::Saga as u8;
 
@@ -51,12 +51,12 @@ pub(crate) struct Sagas {
 
 impl Sagas {
     /// The sagas as of the last checkpoint; the replay follows.
-    pub(crate) fn new(journal: &Journal) -> Result<Self, Error> {
-        Ok(Self {
+    pub(crate) fn new(ended: Ended) -> Self {
+        Self {
             machine: Machine::default(),
             replay: Some(Replay::default()),
             config: config::Sagas::default(),
-            ended: Ended::open(journal.sagas())?,
+            ended,
             barriers: BTreeMap::new(),
             events: VecDeque::new(),
             appended: VecDeque::new(),
@@ -65,7 +65,7 @@ impl Sagas {
             requests: HashMap::default(),
             waiters: HashMap::default(),
             changes: broadcast::Sender::new(MAX_WATCH_LAG),
-        })
+        }
     }
 
     pub(crate) fn replay(&mut self, payload: &[u8]) -> Result<(), DecodeError> {

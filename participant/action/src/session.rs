@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use covenant_client::{Link, RETRY_BASE_MS, RETRY_CAP_MS};
+use covenant_client::{Link, RETRY_BASE_MS, RETRY_CAP_MS, Role};
 use covenant_proto::v1::action_service_client::ActionServiceClient;
 use covenant_proto::v1::*;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -48,6 +48,7 @@ pub(crate) async fn serve(name: &str, coordinator: &str, store: impl Store) -> R
         )));
     }
     let link = Link::new(coordinator).map_err(|error| Error::Invalid(error.to_string()))?;
+    let link = link.expecting(Role::Coordinator);
     let mut failures = 0_u32;
     loop {
         let Err(error) = session(name, &link, &store, &mut failures).await;
@@ -58,7 +59,11 @@ pub(crate) async fn serve(name: &str, coordinator: &str, store: impl Store) -> R
             tracing::warn!(service = name, coordinator, %error, "not serving actions; trying again");
         }
         let pause = (RETRY_BASE_MS << failures.min(16)).min(RETRY_CAP_MS);
-        sleep(Duration::from_millis(fastrand::u64(pause / 2..=pause))).await;
+        let mut pause = Duration::from_millis(fastrand::u64(pause / 2..=pause));
+        if let Error::Coordinator(status) = &error {
+            pause = link.pause_after(status, pause);
+        }
+        sleep(pause).await;
         failures += 1;
     }
 }

@@ -181,6 +181,21 @@ impl ArchiveReader {
         }
     }
 
+    /// A reader of one archive of an image on which no journal is open, as of the checkpoint that counts now.
+    ///
+    /// # Errors
+    /// If the checkpoint's switch cannot be read.
+    pub fn of_image(image: &Arc<dyn Image>, space: Space) -> Result<Self, Error> {
+        let (archives, bounds) = (
+            crate::checkpoint::Manifest::load(&**image)?.archives(),
+            Bounds::default(),
+        );
+        if let Some((_, items)) = archives.iter().find(|(of, _)| *of == space) {
+            bounds.publish(items.start, items.end);
+        }
+        Ok(Self::new(Arc::clone(image), space, Arc::new(bounds)))
+    }
+
     /// Number of the first item that is kept.
     pub fn start(&self) -> u64 {
         self.bounds.start.load(Ordering::Acquire)

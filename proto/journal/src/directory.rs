@@ -306,8 +306,11 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
     serde_json::from_slice(&text).map(Some).map_err(damaged)
 }
 
-/// Gives a finished directory to another role, durably.
-pub(crate) fn set_role(path: &Path, role: &str) -> Result<(), Error> {
+/// Gives a finished directory to another role, durably. The caller holds its lock.
+///
+/// # Errors
+/// [`Error::Io`].
+pub fn set_role(path: &Path, role: &str) -> Result<(), Error> {
     let format = format_number(path)?;
     write_format(
         path,

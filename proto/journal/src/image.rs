@@ -3,7 +3,7 @@
 //! An image guarantees three things: a [`Batch`] is applied whole or not at all; what is durable is a
 //! prefix of the batches in the order they were applied; and after `flush` and then `sync` returned
 //! without error, every batch applied before is durable. Everything above (entries, checkpoints, archive)
-//! is written once, over this trait, so that disk and memory run the same code.
+//! is written once, over this trait, so that disk, memory and etcd run the same code.
 //! It leaves out transactions that read, merging and any knowledge of what is stored.
 
 use std::fmt;
@@ -31,7 +31,8 @@ pub enum Space {
 }
 
 impl Space {
-    pub(crate) const ALL: [Self; 7] = [
+    /// Every space.
+    pub const ALL: [Self; 7] = [
         Self::Log,
         Self::Checkpoint,
         Self::Archive,
@@ -214,7 +215,7 @@ pub type Scan = Box<dyn Iterator<Item = Item> + Send>;
 
 /// A tiny ordered key-value store with a live and a durable state; see the module's documentation.
 pub trait Image: Send + Sync + 'static {
-    /// Applies the batch to the live state, whole.
+    /// Applies the batch to the live state, whole. Reads see it at the latest after the next `sync`.
     fn apply(&self, batch: &Batch<'_>) -> Result<(), ImageError>;
 
     /// Applies the changes one after the other: a crash keeps a prefix of them. On a disk this is cheaper, because the file
@@ -225,20 +226,28 @@ pub trait Image: Send + Sync + 'static {
     }
 
     /// Hands every applied batch to the file; nothing is durable by this alone.
-    fn flush(&self) -> Result<(), ImageError>;
+    fn flush(&self) -> Result<(), ImageError> {
+        Ok(())
+    }
 
     /// Makes what was flushed durable.
     fn sync(&self) -> Result<(), ImageError>;
 
     /// Keeps beside the store that the record `lsn` is durable; the last call counts. What is kept survives the death
     /// of the process, and may be older after a loss of power.
-    fn note_end(&self, lsn: u64) -> Result<(), ImageError>;
+    fn note_end(&self, _lsn: u64) -> Result<(), ImageError> {
+        Ok(())
+    }
 
     /// Makes durable what `note_end` keeps.
-    fn force_end(&self) -> Result<(), ImageError>;
+    fn force_end(&self) -> Result<(), ImageError> {
+        Ok(())
+    }
 
     /// What `note_end` kept, maybe before the last crash; `None` if that is unknown.
-    fn noted_end(&self) -> Option<u64>;
+    fn noted_end(&self) -> Option<u64> {
+        None
+    }
 
     /// The live value of a key.
     fn get(&self, space: Space, key: &Key) -> Result<Option<Vec<u8>>, ImageError>;
@@ -278,5 +287,7 @@ pub trait Image: Send + Sync + 'static {
     }
 
     /// Checks what the image believes of itself: on disk, that `blobs/` is empty.
-    fn verify(&self) -> Result<(), ImageError>;
+    fn verify(&self) -> Result<(), ImageError> {
+        Ok(())
+    }
 }

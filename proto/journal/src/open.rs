@@ -85,6 +85,27 @@ impl Journal {
     }
 }
 
+/// Opens the store of a data directory, which it makes if there is none, without reading or changing its journal.
+///
+/// # Errors
+/// As [`Journal::open`].
+pub fn open_store(path: &Path, options: &Options) -> Result<Arc<dyn Image>, Error> {
+    store(directory::prepare(path, &options.role)?, options)
+}
+
+/// The same for a copy that `copy_stopped` made.
+///
+/// # Errors
+/// As `open_copy`.
+pub fn open_copied_store(path: &Path, options: &Options) -> Result<Arc<dyn Image>, Error> {
+    store(directory::prepare_copy(path, &options.role)?, options)
+}
+
+fn store(directory: Directory, options: &Options) -> Result<Arc<dyn Image>, Error> {
+    let what = directory.path.display().to_string();
+    Ok(Arc::new(watched(what, options, || SledImage::open(directory))?))
+}
+
 /// Opens the journal of a directory that is ready for it.
 pub(crate) fn open_directory(directory: Directory, options: Options) -> Result<Opened, Error> {
     let report = directory.report;

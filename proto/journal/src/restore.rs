@@ -214,18 +214,25 @@ impl Restore {
     /// # Errors
     /// [`Error::Io`], [`Error::Image`].
     pub fn finish(self, audit: &[u8]) -> Result<(), Error> {
-        let image = &*self.image;
-        let (key, link) = ChainEnd::of(image)?.link(audit);
-        let mut batch = Batch::new();
-        put_chunks(&mut batch, Space::Chain, &link, |part| key.key(part));
-        let force = || {
-            image.apply(&batch)?;
-            image.flush()?;
-            image.sync()?;
-            image.force_end()?;
-            image.verify()
-        };
-        force().map_err(|error| unwritten(&self.path, error))?;
+        add_to_chain(&*self.image, audit).map_err(|error| match error {
+            Error::Image(error) => unwritten(&self.path, error),
+            other => other,
+        })?;
         directory::set_role(&self.path, &self.role)
     }
+}
+
+/// Adds an item to the chain of an image whose journal is closed, and makes everything durable.
+///
+/// # Errors
+/// [`Error::Image`].
+pub fn add_to_chain(image: &dyn Image, item: &[u8]) -> Result<(), Error> {
+    let (key, link) = ChainEnd::of(image)?.link(item);
+    let mut batch = Batch::new();
+    put_chunks(&mut batch, Space::Chain, &link, |part| key.key(part));
+    image.apply(&batch)?;
+    image.flush()?;
+    image.sync()?;
+    image.force_end()?;
+    Ok(image.verify()?)
 }

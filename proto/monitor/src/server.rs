@@ -171,7 +171,7 @@ fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
 }
 
 fn security(report: &mut Report, gate: Overview) {
-    let help = "1 if --insecure lets anybody in over clear text.";
+    let help = "1 if --insecure, or a port off loopback without TLS, lets anybody in over clear text.";
     report.gauge("covenant_insecure", help, f64::from(gate.insecure));
     let help = "1 if a changed certificate, key or access file cannot be used.";
     report.gauge(

@@ -15,8 +15,9 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use crate::connection::{Control, Io, Socket};
+use crate::credentials::Trust;
 use crate::limits::{MAX_CONNECTIONS, MAX_HANDSHAKES_PER_SECOND, MAX_STRANGERS, STRANGER_TIMEOUT};
-use crate::verify::Chain;
+use crate::verify::{Chain, in_words};
 use crate::{Connection, Denied, Gate, Visitor};
 
 /// The first byte of every TLS handshake. HTTP begins with a letter.
@@ -45,6 +46,9 @@ impl Gate {
         protocol: &'static [u8],
         most: usize,
     ) -> impl Stream<Item = Connection> + Unpin + use<> {
+        if let Ok(listen) = listener.local_addr() {
+            self.note_listener(listen);
+        }
         // Bounded by the places.
         let (ready, mut connections) = mpsc::unbounded_channel();
         let port = Arc::new(Port {
@@ -165,9 +169,15 @@ impl Port {
                 std::future::pending::<()>().await;
             }
         };
+        let recheck = |trust: &Trust| {
+            if self.protocol == b"h2" && !visitor.has_tls() && trust.own.is_some() && self.gate.is_open() {
+                self.gate.note_clear_text(remote);
+            }
+            visitor.recheck(trust)
+        };
         let lasts = async {
             tokio::select! {
-                ended = control.supervise(self.gate.credentials(), |trust| visitor.recheck(trust)) => ended,
+                ended = control.supervise(self.gate.credentials(), recheck) => ended,
                 () = overdue => Ok(()),
             }
         };
@@ -265,5 +275,6 @@ fn explain(error: &io::Error) -> Option<Denied> {
 
 pub(crate) fn failed_handshake(error: &rustls::Error) -> Denied {
     let way = "check the port; both sides need TLS 1.2 or 1.3, and the key of their own certificate";
+    let error = in_words(error);
     Denied::new("TLS_HANDSHAKE", format!("the TLS handshake failed: {error}"), way)
 }

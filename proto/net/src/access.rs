@@ -20,6 +20,7 @@ pub fn token_hash(token: &str) -> String {
 pub(crate) struct Access {
     tokens: Vec<Token>,
     pub(crate) revoked: BTreeSet<String>,
+    pub(crate) has_file: bool,
 }
 
 struct Token {

@@ -21,8 +21,15 @@ use crate::{Credentials, Denied, Visitor};
 /// The preface of HTTP/2 (RFC 9113, section 3.4). After it, the server's keep-alive finds a silent peer.
 const PREFACE_BYTES: usize = 24;
 
+/// How many of a dialled connection's first bytes are searched for a refusal. A standby says little else.
+const SCANNED_BYTES: usize = 16 * 1024;
+
 /// The wall clock can jump, so no wait for an expiry is longer.
 const RECHECK_SECONDS: i64 = 60;
+
+/// Replaces rustls's text for a TLS connection that just ends. It is no refusal: what was sent may have run.
+const SERVER_CLOSED: &str = "the server closed the connection: it may have stopped, or this client's certificate or token \
+                             has expired or was revoked";
 
 /// Controls a socket from outside the task that uses it.
 #[derive(Default, Debug)]
@@ -34,6 +41,10 @@ pub(crate) struct Control {
     writer: AtomicWaker,
     /// Wakes the task that supervises the connection.
     pub(crate) changed: Notify,
+    /// For the task that follows the owner: the connection has ended, may be a standby's, or has brought bytes.
+    pub(crate) closed: Notify,
+    pub(crate) doubted: Notify,
+    pub(crate) was_heard: AtomicBool,
 }
 
 impl Control {
@@ -57,6 +68,7 @@ impl Control {
         self.reader.wake();
         self.writer.wake();
         self.changed.notify_one();
+        self.closed.notify_one();
     }
 
     /// The error is plain text, never a refusal: what was sent before the cut may have run.
@@ -148,6 +160,8 @@ pub struct Connection<T = Arc<Visitor>> {
     stream: MeteredStream<Box<dyn Io>>,
     control: Arc<Control>,
     preface_missing: usize,
+    left_to_scan: usize,
+    is_dialled: bool,
     about: T,
 }
 
@@ -157,12 +171,23 @@ impl<T> Connection<T> {
             stream,
             control: Arc::clone(control),
             preface_missing: PREFACE_BYTES,
+            left_to_scan: 0,
+            is_dialled: false,
             about,
         }
     }
 
     fn for_writing(&mut self, _: &Context<'_>) -> io::Result<Pin<&mut MeteredStream<Box<dyn Io>>>> {
         self.control.check().map(|()| Pin::new(&mut self.stream))
+    }
+}
+
+impl Connection<()> {
+    pub(crate) fn dialled(stream: MeteredStream<Box<dyn Io>>, control: &Arc<Control>) -> Self {
+        let mut connection = Self::new(stream, control, ());
+        connection.left_to_scan = SCANNED_BYTES;
+        connection.is_dialled = true;
+        connection
     }
 }
 
@@ -189,7 +214,17 @@ impl<T: Unpin> AsyncRead for Connection<T> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer)).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof if self.is_dialled => io::Error::new(error.kind(), SERVER_CLOSED),
+            _ => error,
+        })?;
+        self.control.was_heard.store(true, Ordering::Relaxed);
+        let read = &buffer.filled()[before..];
+        if self.left_to_scan > 0 && crate::follow::has_refusal(read) {
+            self.left_to_scan = 0;
+            self.control.doubted.notify_one();
+        }
+        self.left_to_scan = self.left_to_scan.saturating_sub(read.len());
         if self.preface_missing > 0 {
             self.preface_missing = self
                 .preface_missing

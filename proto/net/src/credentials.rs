@@ -42,11 +42,10 @@ impl Trust {
         let stamps = files.stamps();
         let (authorities, own, token) = (files.authorities(), files.own(self.own.is_some()), files.token());
         let mut access = Access::default();
-        let read = files.read_access(!self.access.revoked.is_empty(), &mut access);
-        if read.is_err() {
-            // A damaged or deleted file lets nobody back in.
-            access.revoked.extend(self.access.revoked.iter().cloned());
-        }
+        let is_needed = self.access.has_file && !self.access.revoked.is_empty();
+        let read = files.read_access(is_needed, &mut access);
+        // An emptied or cut-off file looks like a good one, so no file lifts a revocation.
+        access.revoked.extend(self.access.revoked.iter().cloned());
         let problems = [
             authorities.as_ref().err(),
             own.as_ref().err(),
@@ -160,7 +159,7 @@ impl Credentials {
         self.shared.trust.send_modify(|_| {});
     }
 
-    pub(crate) fn replace(&self, trust: Trust) -> Result<(), FilesError> {
+    pub(crate) fn replace(&self, mut trust: Trust) -> Result<(), FilesError> {
         let mut is_followed = lock(&self.shared.is_followed);
         if !*is_followed && trust.files != Files::default() {
             let shared = Arc::downgrade(&self.shared);
@@ -169,7 +168,10 @@ impl Credentials {
             started.map_err(|error| FilesError(format!("no thread to follow the TLS files: {error}")))?;
             *is_followed = true;
         }
-        self.shared.trust.send_replace(Arc::new(trust));
+        self.shared.trust.send_modify(|old| {
+            trust.access.revoked.extend(old.access.revoked.iter().cloned());
+            *old = Arc::new(trust);
+        });
         Ok(())
     }
 }

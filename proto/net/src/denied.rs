@@ -12,7 +12,7 @@ use tonic_types::{ErrorDetails, StatusExt};
 use crate::lock;
 
 /// Anybody can cause refusals, so each code gets at most this many lines in a period.
-const MAX_LINES: u32 = 20;
+pub(crate) const MAX_LINES: u32 = 20;
 const LINES_PERIOD: Duration = Duration::from_secs(60);
 
 /// A cause quotes what the peer wrote into its certificate.

@@ -1,5 +1,6 @@
 //! Opens connections: TLS for `https`, clear text for `http`.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 
@@ -14,6 +15,7 @@ use tower::BoxError;
 use crate::accept::{failed_handshake, not_tls};
 use crate::connection::{Control, Io, Socket};
 use crate::credentials::Trust;
+use crate::follow::Follower;
 use crate::limits::EXPIRY_WARNING_SECONDS;
 use crate::verify::{ServerCheck, Wanted};
 use crate::{Connection, Credentials, Denied, FilesError, Role, lock};
@@ -26,6 +28,14 @@ pub struct Dialer {
     credentials: Option<Credentials>,
     role: Option<Role>,
     latest: Arc<Mutex<Option<Arc<Meter>>>>,
+    pub(crate) follower: Option<Arc<Follower>>,
+}
+
+pub(crate) struct Opened {
+    pub(crate) io: TokioIo<Connection<()>>,
+    pub(crate) control: Arc<Control>,
+    pub(crate) address: SocketAddr,
+    meter: Arc<Meter>,
 }
 
 impl Dialer {
@@ -74,8 +84,19 @@ impl Dialer {
     }
 
     async fn dial(self, uri: Uri) -> Result<TokioIo<Connection<()>>, BoxError> {
-        let (host, port) = metered::host_and_port(&uri)?;
-        let tcp = TcpStream::connect((host, port)).await?;
+        let opened = match self.follower.clone() {
+            Some(follower) => follower.dial(self.clone(), uri).await?,
+            None => self.open(&uri, &resolve(&uri).await?).await?,
+        };
+        *lock(&self.latest) = Some(opened.meter);
+        Ok(opened.io)
+    }
+
+    /// Connects to the first of `addresses` that accepts. Its certificate must name the host of `uri`.
+    pub(crate) async fn open(&self, uri: &Uri, addresses: &[SocketAddr]) -> Result<Opened, BoxError> {
+        let (host, _) = metered::host_and_port(uri)?;
+        let tcp = TcpStream::connect(addresses).await?;
+        let address = tcp.peer_addr()?;
         tcp.set_nodelay(true)?;
         let control = Arc::<Control>::default();
         control.admit();
@@ -88,12 +109,22 @@ impl Dialer {
                 secure(tcp, Arc::clone(&control), credentials.clone(), wanted).await?
             }
             None if uri.scheme_str() == Some("https") => return Err("this dialer was made for http".into()),
-            None => Box::new(tcp),
+            None => Box::new(Socket::new(tcp, &control)),
         };
         let stream = MeteredStream::client(io).buffered(self.credentials.is_some());
-        *lock(&self.latest) = Some(stream.meter());
-        Ok(TokioIo::new(Connection::new(stream, &control, ())))
+        Ok(Opened {
+            meter: stream.meter(),
+            io: TokioIo::new(Connection::dialled(stream, &control)),
+            control,
+            address,
+        })
     }
+}
+
+pub(crate) async fn resolve(uri: &Uri) -> std::io::Result<Vec<SocketAddr>> {
+    Ok(tokio::net::lookup_host(metered::host_and_port(uri)?)
+        .await?
+        .collect())
 }
 
 async fn secure(

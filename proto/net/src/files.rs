@@ -14,7 +14,7 @@ use tonic::metadata::AsciiMetadataValue;
 use crate::Certificate;
 use crate::access::Access;
 use crate::limits::MAX_FILE_BYTES;
-use crate::verify::{Authorities, Own, PROVIDER};
+use crate::verify::{Authorities, Own, PROVIDER, in_words};
 
 /// Where a process's credentials are. The default is none: clear text only.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -142,6 +142,7 @@ impl Files {
                     cert.display()
                 ),
             ),
+            rustls::Error::InvalidCertificate(_) => bad(&cert, in_words(&error) + "; issue a new one"),
             other => bad(
                 &key,
                 format!(
@@ -156,6 +157,7 @@ impl Files {
         let Some(path) = self.optional(&self.access, "access", was_there) else {
             return Ok(());
         };
+        access.has_file = true;
         access.read(&read(&path)?).map_err(|why| bad(&path, why))
     }
 

@@ -1,8 +1,8 @@
 //! Guards a server's ports: says whether clear text is allowed, checks the role of each gRPC call, and reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Ready, ready};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -11,6 +11,7 @@ use futures_util::future::Either;
 use tonic::Status;
 
 use crate::credentials::Trust;
+use crate::denied::MAX_LINES;
 use crate::{Certificate, Credentials, Denied, Files, FilesError, Visitor, lock, roles};
 
 /// What all ports of a server share. The default has no TLS and believes everybody.
@@ -23,6 +24,9 @@ pub struct Gate(Arc<Shared>);
 struct Shared {
     credentials: Credentials,
     insecure: AtomicBool,
+    is_off_loopback: AtomicBool,
+    /// A minute, and the clear-text peers that were logged in it.
+    logged: Mutex<(i64, BTreeSet<IpAddr>)>,
     /// Clear text, then TLS.
     accepted: [AtomicU64; 2],
     /// The valid certificate of each open connection, by whether it has TLS and by its number.
@@ -52,7 +56,7 @@ impl std::fmt::Display for Holder {
 pub struct Overview {
     /// Whether it speaks TLS.
     pub tls: bool,
-    /// Whether `--insecure` is set.
+    /// Whether `--insecure` is set, or a port off loopback has no TLS.
     pub insecure: bool,
     /// Why a changed file is not in force.
     pub problem: Option<FilesError>,
@@ -73,6 +77,18 @@ impl Gate {
     /// If the credentials have an authority and no certificate: TLS was meant, and cannot be served.
     pub fn new(credentials: Credentials, insecure: bool) -> Result<Self, FilesError> {
         can_serve(&credentials.trust(), insecure)?;
+        if let Some(own) = credentials.certificate() {
+            if own.hosts.is_empty() {
+                tracing::warn!(
+                    "the certificate of {own} names no host, so clients refuse it; issue it with --host"
+                );
+            }
+            if !credentials.trust().access.has_file {
+                tracing::warn!(
+                    "there is no access file to revoke certificates; copy `access` into --tls-dir"
+                );
+            }
+        }
         let gate = Self(Arc::new(Shared {
             credentials,
             ..Shared::default()
@@ -104,6 +120,33 @@ impl Gate {
             tracing::warn!(
                 "--insecure: whoever reaches a port of this process in clear text may do everything"
             );
+        } else if self.is_insecure() {
+            tracing::warn!("insecure: a port off loopback has no TLS, so anybody there may do everything");
+        }
+    }
+
+    fn is_insecure(&self) -> bool {
+        self.0.insecure.load(Ordering::Acquire)
+            || (self.0.is_off_loopback.load(Ordering::Acquire) && !self.has_tls())
+    }
+
+    /// Warns a program that did not call [`Gate::check_address`].
+    pub(crate) fn note_listener(&self, listen: SocketAddr) {
+        let is_off = !listen.ip().to_canonical().is_loopback();
+        self.0.is_off_loopback.fetch_or(is_off, Ordering::AcqRel);
+        if let Err(denied) = self.check_address(listen) {
+            tracing::warn!("insecure: {}", denied.message);
+        }
+    }
+
+    /// Logs who has yet to move to TLS: each address once a minute.
+    pub(crate) fn note_clear_text(&self, peer: SocketAddr) {
+        let (mut logged, minute) = (lock(&self.0.logged), crate::now() / 60);
+        if logged.0 != minute {
+            *logged = (minute, BTreeSet::new());
+        }
+        if logged.1.len() < MAX_LINES as usize && logged.1.insert(peer.ip()) {
+            tracing::warn!(%peer, "this peer still uses clear text; give it https:// and --tls-dir");
         }
     }
 
@@ -192,7 +235,7 @@ impl Gate {
             .collect();
         Overview {
             tls: trust.own.is_some(),
-            insecure: self.0.insecure.load(Ordering::Acquire),
+            insecure: self.is_insecure(),
             problem: trust.problem.clone(),
             certificates: sorted
                 .into_iter()

@@ -254,7 +254,16 @@ impl Peer {
             return Ok(());
         }
         let (who, needed) = (list(self.identities(), " and "), list(roles, " or "));
-        let way = "use a certificate or token with that role (`covenant pki issue ROLE NAME`)";
+        let way = if self
+            .0
+            .as_ref()
+            .is_some_and(|known| known.proof.starts_with("token"))
+        {
+            "that identity came from a token (COVENANT_TOKEN, --token-file or `token` in --tls-dir), which wins over a \
+             certificate: remove it, or use one with that role (`covenant pki issue ROLE NAME --token`)"
+        } else {
+            "use a certificate or token with that role (`covenant pki issue ROLE NAME`)"
+        };
         Err(Denied::new(
             "WRONG_ROLE",
             format!("{who} may not call {what}, which needs the role {needed}"),

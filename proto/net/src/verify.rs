@@ -1,5 +1,6 @@
 //! Sets up rustls, verifies chains of certificates, and puts what is wrong with one into words.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use rustls::client::WebPkiServerVerifier;
@@ -29,6 +30,7 @@ pub(crate) type Chain = Vec<CertificateDer<'static>>;
 
 pub(crate) struct Authorities {
     pub(crate) certificates: Vec<Certificate>,
+    roots: Chain,
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
 }
@@ -42,15 +44,31 @@ impl Authorities {
             .filter(|one| one.not_after < crate::now())
     }
 
+    /// Whether `passes` fails without the revoked intermediates of ca.crt and those below them. A peer need not send these.
+    fn needs_revoked(&self, revoked: &BTreeSet<String>, passes: impl Fn(&Self) -> bool) -> bool {
+        let (mut kept, mut gone) = (
+            Vec::from_iter(self.certificates.iter().zip(&self.roots)),
+            Vec::new(),
+        );
+        while let Some(at) = kept.iter().position(|(one, _)| {
+            one.subject != one.issuer && (revoked.contains(&one.serial) || gone.contains(&&one.issuer))
+        }) {
+            gone.push(&kept.remove(at).0.subject);
+        }
+        let roots = kept.into_iter().map(|(_, root)| root.clone());
+        !gone.is_empty() && !Self::new(roots.collect(), Vec::new()).is_ok_and(|rest| passes(&rest))
+    }
+
     pub(crate) fn new(
         roots: Chain,
         certificates: Vec<Certificate>,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let mut store = RootCertStore::empty();
-        roots.into_iter().try_for_each(|root| store.add(root))?;
+        roots.iter().try_for_each(|root| store.add(root.clone()))?;
         let store = Arc::new(store);
         Ok(Self {
             certificates,
+            roots,
             clients: WebPkiClientVerifier::builder_with_provider(Arc::clone(&store), Arc::clone(&PROVIDER))
                 .build()?,
             servers: WebPkiServerVerifier::builder_with_provider(store, Arc::clone(&PROVIDER)).build()?,
@@ -101,7 +119,7 @@ impl Trust {
         server: Option<&Wanted>,
     ) -> Result<Certificate, Denied> {
         let (Some((first, rest)), Some(authorities)) = (chain.split_first(), &self.authorities) else {
-            let way = "give --tls-dir with a directory from `covenant pki issue ROLE NAME`, or --token-file";
+            let way = "give --tls-dir with tls.crt and tls.key (`covenant pki issue ROLE NAME`), or a token";
             return Err(Denied::new(
                 "NO_CREDENTIALS",
                 "the client showed no certificate and no token",
@@ -113,7 +131,7 @@ impl Trust {
         let parsed = parsed.map_err(|why| invalid(format!("the {side}'s certificate is damaged: {why}")))?;
         let mut shown = parsed[0].clone();
         let it = format!("the {side}'s certificate ({shown}, serial {})", shown.serial);
-        let verified = match server {
+        let check = |authorities: &Authorities| match server {
             Some(wanted) => authorities
                 .servers
                 .verify_server_cert(first, rest, &wanted.host, &[], UnixTime::now())
@@ -123,7 +141,7 @@ impl Trust {
                 .verify_client_cert(first, rest, UnixTime::now())
                 .map(drop),
         };
-        verified.map_err(|error| explain(&error, &it, &shown))?;
+        check(authorities).map_err(|error| explain(&error, &it, &shown))?;
         if let Some(authority) = parsed.iter().find_map(|one| authorities.expired(&one.issuer)) {
             let cause = format!(
                 "{it} is from an authority that has expired: {}",
@@ -132,28 +150,24 @@ impl Trust {
             let way = "run `covenant pki rotate` and `covenant pki renew` and copy the new files, or correct the clock";
             return Err(Denied::new("CERTIFICATE_EXPIRED", cause, way));
         }
-        if parsed.iter().any(|one| self.access.revoked.contains(&one.serial)) {
+        if parsed.iter().any(|one| self.access.revoked.contains(&one.serial))
+            || authorities.needs_revoked(&self.access.revoked, |rest| check(rest).is_ok())
+        {
             let way = "it needs a new one (`covenant pki issue ROLE NAME`)";
-            return Err(Denied::new(
-                "CERTIFICATE_REVOKED",
-                format!("{it} is revoked"),
-                way,
-            ));
+            let cause = format!("{it} is revoked, or its issuer is");
+            return Err(Denied::new("CERTIFICATE_REVOKED", cause, way));
         }
         if server.is_none() && shown.identities.is_empty() {
-            let way =
-                "issue it with the URI name covenant://ROLE/NAME, as `covenant pki issue ROLE NAME` does";
-            return Err(Denied::new("NO_ROLE", format!("{it} names no role"), way));
+            let roles = crate::identity::list(Role::ALL, ", ");
+            let way = format!("issue it with the URI name covenant://ROLE/NAME; the roles are {roles}");
+            return Err(Denied::new("NO_ROLE", format!("{it} names no role"), &way));
         }
         if let Some(role) = server
             .and_then(|wanted| wanted.role)
             .filter(|role| shown.is_other_than(*role))
         {
-            return Err(Denied::new(
-                "WRONG_ROLE",
-                format!("{it} is not a {role}'s"),
-                "correct the address",
-            ));
+            let way = format!("this is the wrong address: give that of the {role}");
+            return Err(Denied::new("WRONG_ROLE", format!("{it} is not a {role}'s"), &way));
         }
         // One that has expired was not needed for the path.
         let expiries = parsed
@@ -162,6 +176,19 @@ impl Trust {
             .filter(|at| *at >= crate::now());
         shown.not_after = expiries.fold(shown.not_after, i64::min);
         Ok(shown)
+    }
+}
+
+/// rustls passes these causes on only by their names.
+pub(crate) fn in_words(error: &Error) -> String {
+    match error.to_string() {
+        text if text.contains("CaUsedAsEndEntity") => {
+            "it is marked as an authority, and needs CA:FALSE".into()
+        }
+        text if text.contains("UnsupportedCertVersion") => {
+            "the certificate is X.509 version 1, which has no roles or hosts; it must be version 3".into()
+        }
+        text => text,
     }
 }
 
@@ -208,7 +235,7 @@ fn explain(error: &Error, it: &str, shown: &Certificate) -> Denied {
             ),
             "use one of those in the address, or run `covenant pki issue ROLE NAME --host HOST`",
         ),
-        other => invalid(format!("{it} cannot be used: {other}")),
+        other => invalid(format!("{it} cannot be used: {}", in_words(other))),
     }
 }
 

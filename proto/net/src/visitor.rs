@@ -61,6 +61,16 @@ impl Visitor {
         }
     }
 
+    /// Lifts the limits of a stranger, for a server that knows its peer by other means, such as a session.
+    pub fn admit(&self) {
+        self.control.admit();
+    }
+
+    /// Whether the connection has TLS.
+    pub fn has_tls(&self) -> bool {
+        self.chain.is_some()
+    }
+
     /// Who makes the call with these headers. A refusal is not logged.
     ///
     /// # Errors
@@ -97,6 +107,11 @@ impl Visitor {
             .identify(headers)
             .and_then(|peer| peer.require(roles, what).map(|()| peer));
         peer.map_err(|denied| denied.noted(Some(self.remote)))
+    }
+
+    /// Closes its connection at once.
+    pub fn cut(&self) {
+        self.control.cut("the server has stopped");
     }
 
     fn bearer(&self, hash: String) -> Result<Peer, Denied> {

@@ -25,6 +25,8 @@ mod sightings;
 mod site;
 mod snapshot;
 mod step;
+#[cfg(test)]
+mod take_over;
 mod truth;
 
 use anyhow::Result;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::checks::{Violation, invariants};
-use crate::sometimes::{ALL, Sometimes};
-use crate::{Report, run};
+use crate::sometimes::{ALL, Sometimes, TAKE_OVER};
+use crate::{Report, TAKE_OVER_SEEDS, run};
 
 /// Progress is reported after so many seeds.
 const STRIDE: u64 = 64;
@@ -89,10 +89,22 @@ impl Batch {
         self.seeds as f64 * 60.0 / self.busy.as_secs_f64().max(f64::EPSILON)
     }
 
+    fn expected(&self) -> &'static [&'static str] {
+        if self.from < TAKE_OVER_SEEDS {
+            &ALL
+        } else {
+            &TAKE_OVER
+        }
+    }
+
     /// The `sometimes` that were never seen.
     pub fn never(&self) -> Vec<&'static str> {
         let seen = |what: &&&str| self.sometimes.counts.get(**what).copied().unwrap_or(0) > 0;
-        ALL.iter().filter(|what| !seen(what)).copied().collect()
+        self.expected()
+            .iter()
+            .filter(|what| !seen(what))
+            .copied()
+            .collect()
     }
 
     /// A report for people; the last line is the verdict.
@@ -112,7 +124,7 @@ impl Batch {
         );
         line("seeds per minute and core", format!("{:.0}", self.per_minute()));
         line("invariants checked", invariants().join(" "));
-        for what in ALL {
+        for what in self.expected() {
             let count = self.sometimes.counts.get(what).copied().unwrap_or(0);
             line(&format!("sometimes: {what}"), count.to_string());
         }

@@ -22,6 +22,7 @@ use crate::seen::Seen;
 use crate::setup::{Death, Setup};
 use crate::sometimes::Sometimes;
 use crate::stops::Stop;
+use crate::take_over::{self, TakeOvers};
 use crate::trace::Trace;
 use crate::workload::Caller;
 
@@ -60,6 +61,8 @@ pub(crate) enum Happening {
     CallerImpatient(usize, u32),
     Fault(Fault),
     Restart(Node),
+    /// With the old owner's process.
+    TakeOver(u64, take_over::Step),
 }
 
 /// What a process has set a timer for. A number is that of its participant.
@@ -83,6 +86,7 @@ pub struct Cluster {
     queue: BTreeMap<(Micros, u64), Happening>,
     pub(crate) rng: fastrand::Rng,
     pub(crate) coordinator: CoordinatorNode,
+    pub(crate) take_overs: TakeOvers,
     pub(crate) participants: Vec<ParticipantNode>,
     pub(crate) links: BTreeMap<SessionId, Link>,
     pub(crate) next_session: SessionId,
@@ -170,7 +174,7 @@ impl Cluster {
         self.history.now = self.now;
         self.trace.now = self.now;
         self.steps += 1;
-        self.take(happening);
+        self.route(happening);
         true
     }
 
@@ -212,7 +216,7 @@ impl Cluster {
         self.next_process
     }
 
-    fn take(&mut self, happening: Happening) {
+    pub(crate) fn take(&mut self, happening: Happening) {
         match happening {
             Happening::Up(session, up) => self.up_arrives(session, up),
             Happening::Down(session, down) => self.down_arrives(session, down),
@@ -226,6 +230,7 @@ impl Cluster {
             Happening::CallerAborts(caller) => self.caller_aborts(caller),
             Happening::Fault(fault) => self.fault(fault),
             Happening::Restart(node) => self.restart(node),
+            Happening::TakeOver(id, step) => self.take_over_step(id, step),
         }
     }
 
@@ -268,6 +273,12 @@ impl Cluster {
 
     /// Shows an observation to the ground truth and to every checker.
     pub(crate) fn see(&mut self, seen: &Seen<'_>) {
+        // An old owner's records count only when etcd commits them.
+        if self.history.deposed.is_some()
+            && !matches!(seen, Seen::Sent(..) | Seen::FloorSent(..) | Seen::Told(_))
+        {
+            return;
+        }
         self.history.note(seen);
         self.sometimes.note(&self.history, seen);
         self.check(|check, cluster| check.see(&cluster.history, seen));

@@ -107,6 +107,7 @@ impl Cluster {
 
     /// Starts a coordinator process on what its disk holds.
     pub(crate) fn start_coordinator(&mut self) {
+        self.take_log();
         self.open_log(Node::Coordinator);
         if self.reach(Node::Coordinator, CrashPoint::CStartSynced) {
             return;

@@ -76,6 +76,10 @@ pub enum Fault {
     Resolve,
     /// A COMMITTED, ABORTED or FORGOTTEN record of a participant stops to decode; its envelope shows what it did.
     DamageBranch(usize, usize),
+    /// A standby takes the log, and the coordinator lives on for a while.
+    TakeOver,
+    /// The same during its next write.
+    TakeOverAtWrite,
 }
 
 impl Cluster {
@@ -139,6 +143,8 @@ impl Cluster {
             }
             Fault::Resolve => self.resolve_damage(),
             Fault::DamageBranch(who, which) => self.damage_branch(who, which),
+            Fault::TakeOver => self.begin_take_over(),
+            Fault::TakeOverAtWrite => self.take_overs.is_armed = true,
         }
     }
 

@@ -72,6 +72,8 @@ pub(crate) struct History {
     pub(crate) lineages: Vec<Lineage>,
     /// The present start of the coordinator.
     pub(crate) incarnation: Option<Incarnation>,
+    /// The start of an old owner, while that is the one that acts.
+    pub(crate) deposed: Option<Incarnation>,
     /// Starts of the coordinator that were durable.
     pub(crate) starts: BTreeSet<(Lineage, Incarnation)>,
     /// Whose attempt each is.
@@ -256,6 +258,7 @@ impl History {
                 self.faults += 1;
                 self.unnoted_loss = Some(*noted);
             }
+            Seen::Deposed => (self.incarnation, self.faults) = (None, self.faults + 1),
             Seen::DiskLost(Node::Coordinator) => self.faults += 1,
             Seen::DiskLost(Node::Participant(who)) => {
                 self.faults += 1;

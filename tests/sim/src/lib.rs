@@ -5,7 +5,7 @@
 //! records, holds, effects, replay and checkpoint fold. The cluster lets records be lost, forces fail, nodes die
 //! anywhere, messages be late, lost, repeated or of a replaced session, clocks jump, operators decide by hand, disks
 //! vanish or lose the end of a log, records stop to decode, and outcomes find no room; `checks` holds a checker for each invariant of section 10. The same seed
-//! gives the same run.
+//! gives the same run. From [`TAKE_OVER_SEEDS`] on, standbys also take the log from a coordinator that lives on.
 //!
 //! *What it cannot show.* The shells: the two drivers, gRPC, the codec of frames, the journal on sled and real disks
 //! are not here (durability is what `disk` says it is), nor threads. A participant's checkpoint is the fold of a
@@ -64,6 +64,7 @@ mod setup;
 mod show;
 pub mod sometimes;
 mod stops;
+mod take_over;
 mod workload;
 
 pub use checks::{Violation, invariants};
@@ -71,6 +72,7 @@ pub use cluster::{Cluster, Response};
 pub use faults::Fault;
 pub use node::{Clock, Node};
 pub use requests::{Ask, Does, Fate, Transaction};
-pub use scenario::{Report, run, run_traced};
+pub use scenario::{Report, TAKE_OVER_SEEDS, run, run_planted, run_traced};
 pub use setup::{Death, Setup, Timing};
 pub use sometimes::Sometimes;
+pub use take_over::Planted;

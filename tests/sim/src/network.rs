@@ -37,7 +37,7 @@ pub(crate) struct Link {
     process: u64,
     pub(crate) lineage: Lineage,
     /// The coordinator's process and log, once Hello has arrived.
-    coordinator: Option<(u64, Lineage)>,
+    pub(crate) coordinator: Option<(u64, Lineage)>,
     /// When the last item of a direction arrives: none overtakes it.
     up_last: Micros,
     down_last: Micros,

@@ -12,8 +12,11 @@ use crate::node::{Clock, Micros, Node};
 use crate::requests::{Does, Transaction};
 use crate::setup::{Death, Setup, Timing};
 use crate::sometimes::Sometimes;
+use crate::take_over::Planted;
 use crate::workload::Caller;
 
+/// Seeds from here on have take-overs, instead of lost disks and a damaged coordinator log.
+pub const TAKE_OVER_SEEDS: u64 = 1_000_000_000;
 /// How long callers come and things go wrong.
 const ACTIVE_US: Micros = 8_000_000;
 /// Where little is retained, callers come in two parts with so much time between them that the outcomes of the first one
@@ -49,19 +52,25 @@ pub struct Report {
 
 /// Runs a seed.
 pub fn run(seed: u64) -> Report {
-    play(seed, false)
+    play(seed, false, None)
 }
 
 /// Runs a seed and keeps a line for everything that happens.
 pub fn run_traced(seed: u64) -> Report {
-    play(seed, true)
+    play(seed, true, None)
 }
 
-fn play(seed: u64, trace: bool) -> Report {
+/// Runs a seed with a rule of take-over left out.
+pub fn run_planted(seed: u64, planted: Planted) -> Report {
+    play(seed, false, Some(planted))
+}
+
+fn play(seed: u64, trace: bool, planted: Option<Planted>) -> Report {
     let mut cluster = None;
     let played = catch_unwind(AssertUnwindSafe(|| {
         let (begun, active) = begin(seed, trace);
         let cluster = cluster.insert(begun);
+        cluster.take_overs.planted = planted;
         cluster.run_for(active / 1_000);
         fill_up(cluster);
         cluster.settle();
@@ -158,7 +167,11 @@ fn begin(seed: u64, trace: bool) -> (Cluster, Micros) {
         let fault = fault(&mut rng, participants);
         cluster.at(at, Happening::Fault(fault));
     }
-    if let Some(fault) = rare_fault(rare, &mut rng, participants) {
+    if seed >= TAKE_OVER_SEEDS {
+        for fault in [Fault::TakeOver, Fault::TakeOverAtWrite, Fault::TakeOverAtWrite] {
+            cluster.at(time(rng.u64(0..ACTIVE_US * 3 / 4)), Happening::Fault(fault));
+        }
+    } else if let Some(fault) = rare_fault(rare, &mut rng, participants) {
         let at = time(rng.u64(ACTIVE_US / 4..ACTIVE_US));
         if matches!(fault, Fault::Damage { .. } | Fault::LoseTail { .. }) && rng.bool() {
             let later = rng.u64(ACTIVE_US / 8..ACTIVE_US / 2);

@@ -53,6 +53,8 @@ pub(crate) enum Seen<'a> {
     /// An operator decided a branch.
     ByHand(Lineage, Xid),
     Died(Node),
+    /// The coordinator lives on, but nothing that it appends from now on will be durable.
+    Deposed,
     ForceFailed(Node),
     /// The node's disk is gone for good, and it will have another lineage.
     DiskLost(Node),

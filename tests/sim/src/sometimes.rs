@@ -35,6 +35,18 @@ pub const ALL: [&str; 20] = [
     "a caller was told EXPIRED",
 ];
 
+/// The same for seeds with take-overs.
+pub const TAKE_OVER: [&str; 8] = [
+    "a take-over",
+    "a standby had to catch up",
+    "a late write was committed",
+    "a late write was refused",
+    "a deposed owner sent PREPARE",
+    "a deposed owner sent COMMIT",
+    "a deposed owner sent ABORT",
+    "a deposed owner answered a caller",
+];
+
 /// How often each thing was seen.
 #[derive(Clone, Default, Debug)]
 pub struct Sometimes {
@@ -95,6 +107,14 @@ impl Sometimes {
     }
 
     pub(crate) fn note(&mut self, history: &History, seen: &Seen<'_>) {
+        match seen {
+            _ if history.deposed.is_none() || history.incarnation.is_none() => {}
+            Seen::Sent(.., ToParticipant::Prepare { .. }) => self.happened("a deposed owner sent PREPARE"),
+            Seen::Sent(.., ToParticipant::Commit(_)) => self.happened("a deposed owner sent COMMIT"),
+            Seen::Sent(.., ToParticipant::Abort(_)) => self.happened("a deposed owner sent ABORT"),
+            Seen::Told(_) => self.happened("a deposed owner answered a caller"),
+            _ => {}
+        }
         match seen {
             Seen::Died(node) => {
                 for crashed in self.crashed.values_mut() {

@@ -16,20 +16,21 @@ macro_rules! trace {
 pub struct Trace {
     lines: Option<Vec<String>>,
     pub(crate) now: Micros,
+    pub(crate) prefix: &'static str,
 }
 
 impl Trace {
     pub(crate) fn new(keep: bool) -> Self {
         Self {
             lines: keep.then(Vec::new),
-            now: 0,
+            ..Self::default()
         }
     }
 
     pub(crate) fn line(&mut self, who: impl fmt::Display, text: &dyn Fn() -> String) {
         if let Some(lines) = &mut self.lines {
             let (ms, us) = (self.now / 1_000, self.now % 1_000);
-            lines.push(format!("{ms:>7}.{us:03} {who:<3} {}", text()));
+            lines.push(format!("{ms:>7}.{us:03} {who:<3} {}{}", self.prefix, text()));
         }
     }
 

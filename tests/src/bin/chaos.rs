@@ -28,7 +28,10 @@ fn main() -> ExitCode {
 }
 
 fn carry_out(options: &Options) -> Result<Verdict> {
-    report::build()?;
+    match &options.covenant {
+        Some(path) => covenant_tests::binary::use_binary(path)?,
+        None => report::build()?,
+    }
     if options.namespaces || options.kinds().contains(&Kind::DiskFull) {
         // Before there is any other thread or child.
         private::enter(options.namespaces)?;

@@ -1,10 +1,10 @@
 //! The callers: each asks for one thing after the other, with the same id until it has a final answer.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use covenant_client::{Client, unix_now};
+use covenant_client::Client;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::dice::Dice;
@@ -33,9 +33,15 @@ pub struct Counts {
     pub open: AtomicU64,
     /// Ids whose callers are through with them.
     over: AtomicU64,
+    /// While this is set, the callers go on past their end.
+    pub is_extended: AtomicBool,
 }
 
 impl Counts {
+    fn has_ended(&self, until: Instant) -> bool {
+        Instant::now() >= until && !self.is_extended.load(Ordering::Relaxed)
+    }
+
     /// How many ids their callers are through with, as the beginning of a time that [`Counts::under_way_since`] ends.
     pub fn over(&self) -> u64 {
         self.over.load(Ordering::Relaxed)
@@ -62,7 +68,7 @@ pub async fn call(
     let mut history = Vec::new();
     for number in 0_u64.. {
         pace.tick().await;
-        if Instant::now() >= until {
+        if counts.has_ended(until) {
             break;
         }
         let mut asked = next(&mut dice, &load, format!("c{caller}-{number}"));
@@ -122,15 +128,7 @@ fn next(dice: &mut Dice, load: &Options, id: String) -> Asked {
         .collect();
     let looks_at =
         (!free.is_empty() && (moves.is_empty() || dice.chance(20))).then(|| free[dice.below(free.len())]);
-    Asked {
-        id,
-        created: unix_now(),
-        manner,
-        moves,
-        looks_at,
-        answers: Vec::new(),
-        to_other_content: Vec::new(),
-    }
+    Asked::new(id, manner, moves, looks_at)
 }
 
 async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant, counts: &Counts) {
@@ -182,7 +180,7 @@ async fn settle(client: &Client, asked: &mut Asked, until: Instant, counts: &Cou
             return;
         }
         counts.open.fetch_add(1, Ordering::Relaxed);
-        if Instant::now() >= until {
+        if counts.has_ended(until) {
             return;
         }
     }

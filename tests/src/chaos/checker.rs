@@ -52,6 +52,9 @@ const CLAIMS: &str = "
     money: all ledgers together add up (S14)
     quiet: nothing is in progress, in doubt or held (L1, L2, L3, S8)
     processes: no process panics or ends by itself; each starts again and stops with 0
+    faults: every kind of fault on etcd hit something
+    held: no ledger holds money for as long as the lease plus the margin
+    deposed: a deposed owner never denies a commit of its successor
     leaks: no process is left behind
     logs: a data directory is bounded by what it must keep, and a replay by checkpoints (L4)";
 
@@ -92,7 +95,7 @@ impl Check {
         check
     }
 
-    fn look(&mut self, holds: bool, say: impl FnOnce() -> String) {
+    pub(super) fn look(&mut self, holds: bool, say: impl FnOnce() -> String) {
         self.looked_at += 1;
         if !holds {
             self.violated += 1;

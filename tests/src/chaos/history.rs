@@ -129,6 +129,19 @@ pub struct Asked {
 }
 
 impl Asked {
+    /// One that is created now, and has no answers yet.
+    pub fn new(id: String, manner: Manner, moves: Vec<Move>, looks_at: Option<usize>) -> Self {
+        Self {
+            id,
+            created: covenant_client::unix_now(),
+            manner,
+            moves,
+            looks_at,
+            answers: Vec::new(),
+            to_other_content: Vec::new(),
+        }
+    }
+
     /// What is sent.
     pub fn transaction(&self) -> Transaction {
         self.with_amounts(1)

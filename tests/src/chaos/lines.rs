@@ -9,6 +9,7 @@ use anyhow::Result;
 use super::hosts::Hosts;
 use super::plan::{Cut, Line, Who};
 use super::proxy::Proxy;
+use super::replicas::Replicas;
 use crate::Launch;
 
 /// The lines that callers share.
@@ -19,6 +20,8 @@ pub const CALLER_LINES: usize = 2;
 pub struct Lines {
     hosts: Option<Hosts>,
     proxies: BTreeMap<Line, Proxy>,
+    /// On etcd, the proxies belong to the coordinators instead.
+    pub replicas: Option<Replicas>,
 }
 
 impl Lines {
@@ -51,6 +54,9 @@ impl Lines {
 
     /// The coordinator's address through this line.
     pub fn url(&self, line: Line) -> String {
+        if let Some(replicas) = &self.replicas {
+            return replicas.urls();
+        }
         match &self.hosts {
             Some(hosts) => format!("http://{}", hosts.address(Who::Coordinator)),
             None => self.proxies[&line].url(),

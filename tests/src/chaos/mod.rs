@@ -28,5 +28,7 @@ pub mod nodes;
 pub mod plan;
 pub mod private;
 pub mod proxy;
+pub mod replicas;
 pub mod run;
 pub mod summary;
+mod take_over;

@@ -16,6 +16,8 @@ use super::disk::Disk;
 use super::history::{ACCOUNTS, OPENING, account_name, ledger_name};
 use super::lines::Lines;
 use super::plan::{Line, Who};
+use super::replicas::Replicas;
+use super::run::Options;
 use crate::postgres::{Postgres, SETTINGS};
 use crate::python;
 use crate::transfer::CURRENCY;
@@ -79,6 +81,14 @@ pub struct Life {
     pub starved: bool,
     /// How often it ended by itself while its disk was full.
     pub starved_ends: usize,
+}
+
+impl Drop for Node {
+    /// Keeps the last words of a process, for a run that ends early.
+    fn drop(&mut self) {
+        let said = self.life.get_mut().server.process().stderr().join("\n");
+        let _ = std::fs::write(self.log.with_extension("last.log"), said);
+    }
 }
 
 impl Node {
@@ -164,19 +174,19 @@ fn wrong_end(name: &str, stderr: &[String], was_ended_by_us: bool, starved: bool
 
 /// All of them.
 pub struct Nodes {
-    /// The coordinator.
-    pub coordinator: Node,
+    /// The coordinator, or the three on etcd.
+    pub coordinators: Vec<Node>,
     /// The participants.
     pub participants: Vec<Node>,
     /// The lines of participants and callers to the coordinator.
     pub lines: Lines,
-    /// A caller that no proxy is before.
+    /// A caller that no proxy is before, except on etcd.
     pub client: Client,
 }
 
 impl Nodes {
     /// Starts them in a directory and waits until every participant has joined.
-    pub async fn start(directory: &Path, kept: &[Kept], with_disks: bool, as_hosts: bool) -> Result<Self> {
+    pub async fn start(directory: &Path, kept: &[Kept], with_disks: bool, options: &Options) -> Result<Self> {
         let library = clock::build(directory)?;
         let place = |name: &str| -> Result<(Clock, Option<Disk>, PathBuf)> {
             let clock = Clock::new(&library, &directory.join(format!("{name}.clock")))?;
@@ -188,12 +198,22 @@ impl Nodes {
         };
         let (clock, disk, data) = place("coordinator")?;
         let launch = Launch::coordinator(&data)?.checkpoint_after(CHECKPOINT_RECORDS);
-        let lines = Lines::start(directory, kept.len(), as_hosts, launch.address()).await?;
-        let launch = lines.place(Who::Coordinator, launch);
-        let coordinator = Node::new("coordinator", clock, disk, launch, directory)?;
+        let (mut lines, mut coordinators) = (Lines::default(), Vec::new());
+        if options.etcd {
+            let (replicas, launches) = Replicas::start(&launch, options.lease_ms).await?;
+            lines.replicas = Some(replicas);
+            for (launch, name) in launches.into_iter().zip(["c1", "c2", "c3"]) {
+                coordinators.push(Node::new(name, place(name)?.0, None, launch, directory)?);
+            }
+        } else {
+            lines = Lines::start(directory, kept.len(), options.namespaces, launch.address()).await?;
+            let launch = lines.place(Who::Coordinator, launch);
+            coordinators.push(Node::new("coordinator", clock, disk, launch, directory)?);
+        }
+        let urls = lines.replicas.as_ref().map(Replicas::urls);
         let mut nodes = Self {
-            client: Client::new(&coordinator.launch.url())?,
-            coordinator,
+            client: Client::new(&urls.unwrap_or(coordinators[0].launch.url()))?,
+            coordinators,
             participants: Vec::new(),
             lines,
         };
@@ -215,12 +235,9 @@ impl Nodes {
             for account in 0..ACCOUNTS {
                 launch = launch.open(&format!("{}={OPENING}:{CURRENCY}", account_name(account)));
             }
-            let node = Node::new(&name, clock, disk, launch, directory)?;
-            nodes.participants.push(Node {
-                kept,
-                database,
-                ..node
-            });
+            let mut node = Node::new(&name, clock, disk, launch, directory)?;
+            (node.kept, node.database) = (kept, database);
+            nodes.participants.push(node);
         }
         for node in nodes.all() {
             node.life.lock().await.server.wait_ready().await?;
@@ -231,13 +248,13 @@ impl Nodes {
 
     /// The coordinator, then the participants.
     pub fn all(&self) -> impl Iterator<Item = &Node> {
-        std::iter::once(&self.coordinator).chain(&self.participants)
+        self.coordinators.iter().chain(&self.participants)
     }
 
     /// One of them.
     pub fn node(&self, who: Who) -> &Node {
         match who {
-            Who::Coordinator => &self.coordinator,
+            Who::Coordinator => &self.coordinators[0],
             Who::Participant(number) => &self.participants[number],
         }
     }
@@ -275,7 +292,7 @@ impl Nodes {
 
     /// Stops all of them by SIGTERM, participants first; one that does not end with 0 is noted.
     pub async fn stop_all(&self) -> Result<()> {
-        for node in self.participants.iter().chain(std::iter::once(&self.coordinator)) {
+        for node in self.participants.iter().chain(&self.coordinators) {
             let mut life = node.life.lock().await;
             if let Err(error) = life.server.stop_cleanly().await {
                 life.wrong.push(format!("{} did not stop: {error:#}", node.name));

@@ -24,6 +24,7 @@ use super::lines::CALLER_LINES;
 use super::nodes::{ASK_TIMEOUT, Kept, Nodes};
 use super::plan::{self, Fault, Kind, Line, Scope};
 use super::summary::{self, Summary};
+use super::take_over::{self, Findings};
 use crate::binary::scratch;
 use crate::cluster::PATIENCE;
 use crate::offline::{Log, disk_bytes};
@@ -51,6 +52,10 @@ hosts from each other: one host from all (unplug), or what one host sends to ano
 (lose_up to the coordinator's host, lose_down from it); each for less than TCP repeats, and for longer than the keep-alive
 of a session. A cut met something if the kernel counted packets that it lost. All packets are lost or none, and none comes
 late, twice or in another order. Needs root and iproute2; nothing is left on the machine, however the run ends.
+
+With --etcd three coordinators share three etcd members, and faults come one at a time: the owner is killed, paused past its
+lease, cut from etcd or cut from everybody; etcd's leader is killed; a standby loses its directory. The run goes on until each
+has hit something, and reports the longest time that a ledger held money.
 
 Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
 but a kind of fault or a claim met nothing; 70 not carried through.")]
@@ -85,6 +90,18 @@ pub struct Options {
     /// Make each process a host of its own; cuts are between hosts then.
     #[arg(long)]
     pub namespaces: bool,
+    /// Run three coordinators on etcd, and make them take over from each other.
+    #[arg(long, conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces"])]
+    pub etcd: bool,
+    /// The owner's lease.
+    #[arg(long, requires = "etcd", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1_000..=30_000))]
+    pub lease_ms: u64,
+    /// The run fails if money is held for this much longer than the lease.
+    #[arg(long, requires = "etcd", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(..=600_000))]
+    pub margin_ms: u64,
+    /// Test this program instead of building one.
+    #[arg(long, value_name = "PATH")]
+    pub covenant: Option<PathBuf>,
     /// The callers.
     #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1_000))]
     pub callers: usize,
@@ -135,7 +152,7 @@ impl Options {
                 Kind::Clock => self.clock,
             })
             .collect();
-        if chosen.is_empty() {
+        if chosen.is_empty() && !self.etcd {
             return possible.collect();
         }
         chosen
@@ -179,7 +196,7 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     let (kinds, participants) = (options.kinds(), options.participants);
     let kept = Vec::from_iter(options.ledgers.iter().copied().cycle().take(participants));
     let with_disks = kinds.contains(&Kind::DiskFull);
-    let nodes = Nodes::start(directory, &kept, with_disks, options.namespaces).await?;
+    let nodes = Nodes::start(directory, &kept, with_disks, options).await?;
     let scope = Scope {
         seed: options.seed,
         duration_ms: u64::try_from(options.duration.as_millis())?,
@@ -190,7 +207,8 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
         kinds,
     };
     let faults = plan::plan(&scope);
-    let (met, mut history) = load_and_inject(options, &nodes, &faults).await?;
+    let ((met, on_etcd), mut history) = load_and_inject(options, &nodes, &faults).await?;
+    history.extend(on_etcd.history);
 
     progress("mending");
     let mended_ms = mend(&nodes).await?;
@@ -204,7 +222,7 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     progress("looking at what is left");
     let ends = ends(&nodes, directory, history.len()).await?;
     let mut summary = Summary {
-        checks: checker::check(&history, participants, &ends),
+        checks: [checker::check(&history, participants, &ends), on_etcd.checks].concat(),
         kinds: scope.kinds,
         figures: json!({
             "seed": options.seed,
@@ -220,6 +238,9 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
         }),
         faults: faults.into_iter().zip(met).collect(),
     };
+    if options.etcd {
+        summary.figures["injected"] = on_etcd.figures;
+    }
     if summary.verdict() == Verdict::Violated {
         std::fs::write(directory.join("history.json"), serde_json::to_vec(&history)?)?;
         summary.figures["kept"] = json!(directory);
@@ -232,7 +253,7 @@ async fn load_and_inject(
     options: &Options,
     nodes: &Nodes,
     faults: &[Fault],
-) -> Result<(Vec<bool>, Vec<Asked>)> {
+) -> Result<((Vec<bool>, Findings), Vec<Asked>)> {
     let (began, counts) = (Instant::now(), Arc::<Counts>::default());
     let clients = (0..CALLER_LINES).map(|line| Client::new(&nodes.lines.url(Line::Callers(line))));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
@@ -246,6 +267,15 @@ async fn load_and_inject(
         let met = inject(nodes, &counts, *fault).await;
         met.with_context(|| format!("injecting {fault:?}"))
     }));
+    let injecting = async {
+        if options.etcd {
+            return Ok((
+                Vec::new(),
+                take_over::inject(options, nodes, &counts, until).await?,
+            ));
+        }
+        anyhow::Ok((injecting.await?, Findings::default()))
+    };
     let mut all = std::pin::pin!(async { Ok((injecting.await?, callers.join_all().await.concat())) });
     loop {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
@@ -340,6 +370,10 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
             continue;
         }
         let entries = world.ledgers.iter().find(|ledger| ledger.name == node.name);
+        if entries.is_none() && nodes.lines.replicas.is_some() {
+            // A replica does not open as a plain log.
+            continue;
+        }
         let role = entries.map_or("coordinator", |_| "ledger");
         logs.push(LogSize {
             process: node.name.clone(),

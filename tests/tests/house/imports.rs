@@ -19,7 +19,8 @@ const CRATES: &str = "
     trace: net rules
     saga: proto rules
     codec: proto rules
-    coordinator: net backup codec fault journal monitor proto rules saga trace
+    cluster: journal net proto
+    coordinator: cluster net backup codec fault journal monitor proto rules saga trace
     participant: net codec fault monitor proto rules trace
     ledger: codec fault journal participant proto rules
     postgres: net codec fault participant rules
@@ -30,6 +31,8 @@ const CRATES: &str = "
     client: net proto
     kit: net client codec journal ledger postgres-server proto rules
     loadtest: net pki client codec fault journal kit monitor postgres-server proto
+    operator: client codec kit proto saga
+    page: client kit net notify operator reconcile
     reconcile: notify client codec kit proto rules
     conformance: client codec fault kit proto rules
     relay: client codec fault monitor outbox postgres proto
@@ -39,7 +42,7 @@ const CRATES: &str = "
     shop: action client kit outbox
     model: rules
     saga-sim: proto saga
-    covenant: net pki backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
+    covenant: operator page cluster net pki backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
         relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 
 const COORDINATOR: &str = "
@@ -63,7 +66,9 @@ const COORDINATOR: &str = "
     recovery: archive clock config crash damage error feed sagas
     refusal: clock
     sagas: clock config error
-    server: config crash driver error grpc monitor recovery
+    life: config crash driver error grpc monitor recovery standby
+    server: config crash driver error life recovery
+    standby: error recovery
     tally:
     unconfirmed:";
 

@@ -4,10 +4,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use covenant_journal::{Checkpoint, Envelope, Force, HeadRef, Journal, Options, Records};
+use covenant_journal::Envelope;
 use covenant_proto::log::v1::CoordinatorRecordKind;
 use covenant_tests::cluster::{PATIENCE, Plan, QUIET_TIMEOUT};
 use covenant_tests::metrics::page;
+use covenant_tests::offline::rewrite;
 use covenant_tests::{Cluster, Transfer, wait_until};
 use serde_json::Value;
 
@@ -87,43 +88,6 @@ async fn a_log_that_lost_its_end_serves_again_once_an_operator_says_so() -> Resu
         .exits(6)?;
     cluster.covenant("audit verify").await?.exits(0)?;
     Ok(())
-}
-
-/// Writes all records of a stopped coordinator's log again, as `change` gives them: kind, and payload.
-async fn rewrite(data: &Path, change: impl Fn(&mut Envelope), more: Option<u8>) -> Result<()> {
-    let opened = Journal::open(data, Options::new("coordinator"))?;
-    let mut records = Records::new();
-    for replayed in opened.replay {
-        let mut record = replayed?
-            .record
-            .map_err(|damaged| anyhow::anyhow!("{}", damaged.why))?;
-        change(&mut record);
-        let head = HeadRef {
-            kind: record.head.kind,
-            xid: record.head.xid.as_ref(),
-            transaction_id: record.head.transaction_id.as_deref(),
-        };
-        records.push(head, Force::Lazy, &record.payload);
-    }
-    if let Some(kind) = more {
-        let (xid, transaction_id) = (None, None);
-        let head = HeadRef {
-            kind,
-            xid,
-            transaction_id,
-        };
-        records.push(head, Force::Lazy, b"nobody can read this");
-    }
-    let mut checkpoints = opened.journal.checkpoints();
-    let lsn = opened.journal.durable_lsn();
-    opened.journal.checkpoint(Checkpoint {
-        lsn,
-        records,
-        ..Checkpoint::default()
-    })?;
-    checkpoints.wait_for(|status| status.running.is_none()).await?;
-    drop(opened.archive);
-    Ok(opened.journal.close()?)
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use time::OffsetDateTime;
 use tonic::Code;
 
+pub(crate) const AUTHORITY: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
 pub(crate) const DAY: i64 = 86_400;
 pub(crate) const STATUS: &str = "/covenant.v1.OperatorService/GetStatus";
 pub(crate) const WATCH: &str = "/covenant.v1.TransactionService/WatchTransactions";
@@ -26,12 +27,21 @@ impl Authority {
     pub(crate) fn new(name: &str, days: i64) -> Result<Self> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.is_ca = AUTHORITY;
         params.not_after = from_now(days * DAY);
         Ok(Self {
             issuer: CertifiedIssuer::self_signed(params, KeyPair::generate()?)?,
             directory: scratch()?,
         })
+    }
+
+    /// An intermediate below it, with the serial number 77 in hex.
+    pub(crate) fn intermediate(self) -> Result<Self> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "intermediate");
+        (params.is_ca, params.serial_number) = (AUTHORITY, Some(0x77.into()));
+        let issuer = CertifiedIssuer::signed_by(params, KeyPair::generate()?, &self.issuer)?;
+        Ok(Self { issuer, ..self })
     }
 
     /// A new credentials directory for `ROLE/NAME` at 127.0.0.1.

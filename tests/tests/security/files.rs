@@ -58,7 +58,12 @@ async fn a_symlink_swap_counts_and_half_replaced_files_leave_the_old_ones_in_for
 async fn a_client_takes_up_a_new_role_and_a_damaged_access_file_lets_nobody_back_in() -> Result<()> {
     let authority = Authority::new("ours", 99)?;
     let (own, client) = (authority.issue("coordinator/c1")?, authority.issue("caller/v")?);
-    let server = authority.coordinator(&own)?.start().await?;
+    let (config, moved) = (own.join("toml"), own.join("moved"));
+    fs::write(&config, "")?;
+    fs::write(&moved, "")?;
+    let launch = authority.coordinator(&own)?;
+    let mut server = launch.argument("--config").argument(&config).start().await?;
+    server.says(&["no access file"]).await?;
     let link = link(&server.url(), &client)?;
     let gets = async |expected| {
         eventually(async || contains(&code(call(&link, STATUS, ()).await), &[expected])).await
@@ -71,7 +76,14 @@ async fn a_client_takes_up_a_new_role_and_a_damaged_access_file_lets_nobody_back
     gets("CERTIFICATE_REVOKED").await?;
     fs::remove_file(own.join("access"))?;
     server.says(&["No such file"]).await?;
-    server.covenant("status").tls(&client).exits(5).await.map(drop)
+    fs::write(own.join("access"), "")?;
+    measures(&server, UNUSABLE, 0.0).await?;
+    fs::write(&config, format!("access_file = {moved:?}"))?;
+    covenant_tests::process::signal(server.process().id(), rustix::process::Signal::HUP)?;
+    server.says(&["reloaded the TLS"]).await?;
+    server.covenant("status").tls(&client).exits(5).await?;
+    assert!(!server.process().tail().contains("retention is as it was"));
+    Ok(())
 }
 
 #[tokio::test]

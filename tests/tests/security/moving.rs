@@ -60,6 +60,18 @@ async fn off_loopback_a_server_starts_only_with_tls_or_insecure_as_root() -> Res
     try_join_all(servers.map(start)).await.map(drop)
 }
 
+#[tokio::test]
+async fn an_open_gate_off_loopback_reports_that_it_is_insecure_as_root() -> Result<()> {
+    if !covenant_tests::chaos::private::ran_in_child(true)? {
+        for (address, insecure) in [("127.0.0.1:0", false), ("0.0.0.0:0", true)] {
+            let gate = covenant_net::Gate::default();
+            let _port = gate.incoming(tokio::net::TcpListener::bind(address).await?);
+            assert_eq!(gate.overview().insecure, insecure);
+        }
+    }
+    Ok(())
+}
+
 fn callers(at: &Launch, prefix: &'static str) -> Result<Load> {
     let (client, pause) = (Client::with_link(at.link()?), Duration::from_millis(20));
     Ok(Load::through(&client, prefix, 4, PATIENCE, pause))
@@ -95,6 +107,7 @@ async fn a_cluster_moves_to_tls_and_back_under_load_and_every_transfer_commits()
         configure(&format!("{tls}insecure = true"))?;
         answers(0, &new[0]).await?;
         measures(&cluster.coordinator, "covenant_insecure", 1.0).await?;
+        cluster.coordinator.says(&["still uses clear text"]).await?;
         cluster
             .covenant("status -o json")
             .await?

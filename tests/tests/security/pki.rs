@@ -43,14 +43,14 @@ async fn openssl_accepts_certificates_only_for_their_purpose_host_and_time() -> 
 
 #[tokio::test]
 async fn revoking_covers_all_that_was_issued_and_renewing_revives_nothing() -> Result<()> {
-    play(r#"0 covenant pki init; for more in 'viewer v' 'viewer v --token' 'caller v --also viewer'; do covenant pki issue $more; done
+    play(r#"0 covenant pki init; for more in 'viewer v' 'monitor v --also viewer --token' 'caller v --also viewer'; do covenant pki issue $more; done
         0 covenant pki issue viewer w --token; cp -r pki old; covenant pki renew viewer v; printf 'revoked AB:CD\r\noops' >> pki/access
         0 [ $(grep -c '^token .* viewer v ' pki/viewer-w/access) = 2 ]
         0 covenant pki revoke viewer v; covenant pki renew; cat pki/viewer-w/access => revoked AB:CD => viewer w => access: line
         0 for f in */*-v/tls.crt; do grep -i "^revoked $(openssl x509 -in $f -noout -serial | cut -d= -f2) " pki/viewer-w/access; done
         1 grep '^token .* viewer v ' pki/access pki/*/access
         6 covenant pki renew viewer v => was revoked
-        0 covenant pki issue viewer v; [ ! -e pki/viewer-v/token ]; [ $(grep -c ^revoked pki/access) = 5 ]"#).await
+        0 covenant pki issue monitor v; [ ! -e pki/monitor-v/token ]; [ $(grep -c ^revoked pki/access) = 5 ]"#).await
 }
 
 #[tokio::test]
@@ -76,6 +76,13 @@ async fn mistakes_are_refused_with_the_way_out() -> Result<()> {
         2 covenant pki issue caller a --host a.test --token => leave out
         2 covenant pki issue caller a --lifetime 0d => at least 1s
         3 covenant pki revoke caller a => nothing was issued
+        2 covenant pki issue caller a --lifetime 99999999999d => 3650d
+        2 covenant pki issue coordinator c --token => needs a certificate
+        6 covenant pki issue viewer t --token; covenant pki issue viewer t => valid token
+        6 covenant pki issue caller a --host a.test --also viewer; covenant pki issue caller a --token => valid certificate
+        0 covenant pki issue caller a => a.test => --also viewer
+        6 mkdir pki/caller-a/.access.new; covenant pki revoke viewer t => took effect => caller-a/access
+        0 covenant pki revoke caller a || grep ^revoked pki/viewer-t/access
         6 truncate -s 99 pki/authority/*; covenant pki init => damaged => backup"#,
     )
     .await
@@ -83,7 +90,7 @@ async fn mistakes_are_refused_with_the_way_out() -> Result<()> {
 
 #[tokio::test]
 async fn the_next_command_completes_one_that_was_killed_at_any_rename() -> Result<()> {
-    let issued = "covenant pki init; covenant pki issue caller a --token; covenant pki issue caller a";
+    let issued = "covenant pki init; covenant pki issue caller b --token; covenant pki issue caller a";
     let rotating = format!("{issued}; covenant pki rotate");
     for (before, killed, after) in [(":", "init", issued), (&rotating, "renew", "covenant pki list")] {
         for rename in 1.. {
@@ -103,7 +110,7 @@ async fn the_next_command_completes_one_that_was_killed_at_any_rename() -> Resul
             let held = Credentials::load(&Files::in_dir(&own))?
                 .certificate()
                 .context("no certificate")?;
-            let hash = token_hash(read_to_string(own.join("token"))?.trim());
+            let hash = token_hash(read_to_string(own.join("../caller-b/token"))?.trim());
             contains(&read_to_string(own.join("access"))?, &[&hash])?;
             let list = covenant("pki list").dir(&home).json(0).await?;
             for serial in [&held.serial, &hash[..12]] {
@@ -124,14 +131,14 @@ async fn the_shell_lines_in_the_help_admit_a_token_and_revoke_a_certificate() ->
     let lines = "cp tls.crt lost.crt; covenant pki --help | tail -3 | sh -e; mv token ..; cp access";
     shell(format!("{lines} '{}'", server.display()))
         .dir(&lost)
-        .output()?;
+        .output()?
+        .exits(0)?;
     wait_until("the revocation", PATIENCE, async || {
-        Ok(cluster
+        cluster
             .covenant("tx list")
             .tls(&lost)
             .await?
-            .stderr
-            .contains("CERTIFICATE_REVOKED"))
+            .says(&["CERTIFICATE_REVOKED"])
     })
     .await?;
     cluster.covenant("tx list").tls(&cluster.pki().0).exits(0).await?;

@@ -11,6 +11,8 @@ use covenant_tests::python::{self, python};
 use covenant_tests::server::free_port;
 use covenant_tests::tls::{Pki, link};
 
+use crate::common::Authority;
+
 const OWN: &str = "participant ledger-b";
 
 /// A cluster with mutual TLS, whose ledger B is the one in Python.
@@ -95,6 +97,9 @@ async fn the_admin_port_checks_roles_tokens_and_revocations() -> Result<()> {
     refused("viewer ci", &tokens, "TOKEN_REFUSED").await?;
     fs::write(pki.of(OWN).join("access"), "\u{feff}# note\r\ntypo\r\n")?;
     cluster.ledger_b.says(&["access: line 2"]).await?;
+    fs::write(pki.of(OWN).join("access"), "")?;
+    fs::write(pki.of(OWN).join("token"), "two words")?;
+    cluster.ledger_b.says(&["one ASCII word"]).await?;
     refused("viewer vera", &main, "CERTIFICATE_REVOKED").await
 }
 
@@ -119,14 +124,30 @@ async fn a_refused_start_or_dial_names_its_cause() -> Result<()> {
         command.arg(files).spawn()?.says(&[code]).await?;
     }
     let bare = plan.ledger_b.variable("COVENANT_TLS_DIR", "");
+    let only_ca = format!("--tls-ca {}/ca.crt", own.display());
     for (flags, said) in [
         ("--listen 0.0.0.0:0", ["TLS_REQUIRED", "--insecure"]),
         ("--tls-dir nowhere", ["TLS_FILES", "nowhere/ca.crt"]),
+        (&only_ca, ["TLS_FILES", "needs a certificate"]),
         ("--insecure", ["may do everything", "https needs"]),
     ] {
         bare.command()?.words(flags).exits(2).await?.says(&said)?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn an_intermediate_alone_is_trusted_until_it_is_revoked() -> Result<()> {
+    let (plan, middle) = (plan().await?, Authority::new("root", 99)?.intermediate()?);
+    let own = middle.issue("coordinator/c1")?;
+    let _coordinator = plan.coordinator.clone().tls(&own, &own).start().await?;
+    let (own, viewer) = (middle.issue("participant/ledger-b")?, middle.issue("viewer/v")?);
+    let ledger = plan.ledger_b.clone().tls(&own, &viewer).start().await?;
+    ledger.exits(0, "in-doubt").await?;
+    fs::write(own.join("access"), "revoked 77")?;
+    ledger
+        .says(&["no access file", "takes us: CERTIFICATE_REVOKED"])
+        .await
 }
 
 #[tokio::test]

@@ -69,9 +69,9 @@ async fn a_refused_client_and_its_server_both_say_why() -> Result<()> {
         ["CERTIFICATE_REVOKED", "serial bad", "covenant pki issue"],
         ["CERTIFICATE_INVALID", "usage", "clientAuth"],
         ["UNKNOWN_AUTHORITY", "does not trust", "ca.crt"],
-        ["NO_ROLE", "no role", "covenant://ROLE/NAME"],
+        ["NO_ROLE", "viewer, operator", "covenant://ROLE/NAME"],
         ["WRONG_ROLE", "participant a", "caller or operator"],
-        ["NO_CREDENTIALS", "no certificate", "--tls-dir"],
+        ["NO_CREDENTIALS", "no certificate", "--tls-dir with tls.crt"],
         ["TLS_REQUIRED", "clear text", "https://"],
     ] {
         let scheme = if code == "TLS_REQUIRED" { "http" } else { "https" };
@@ -88,6 +88,16 @@ async fn a_refused_client_and_its_server_both_say_why() -> Result<()> {
             1.0,
         )
         .await?;
+    }
+    let marked = ours.issue_with("viewer/v", |it| it.is_ca = AUTHORITY)?;
+    for (flags, exit, text) in [
+        (format!("--tls-dir {}", marked.display()), 5, "CA:FALSE"),
+        ("--tls-dir none".into(), 2, "TLS_FILES: none/ca.crt"),
+        ("--tls-dir none".into(), 5, "called in clear text"),
+    ] {
+        let scheme = if text.contains("clear") { "http" } else { "https" };
+        let status = covenant("status").env("COVENANT_ENDPOINT", server.url().replace("https", scheme));
+        status.words(flags).exits(exit).await?.says(&[text])?;
     }
     let orphan = lapsed.issue("viewer/v")?;
     copy("ca.crt", &own, &orphan)?;

@@ -29,25 +29,27 @@ fn every_rpc() -> Result<BTreeSet<String>> {
     Ok(paths)
 }
 
-/// Who may call it. Only for reads does this ask the product's table; any other new RPC is taken for an order.
+/// Who may call it. A new RPC is taken for an order.
 fn expected(path: &str) -> &'static [Role] {
-    let reads = [
-        "Get",
-        "List",
-        "Watch",
-        "Describe",
-        "Find",
-        "Subscribe",
-        "ServerReflection",
-    ];
+    use Role::{Caller, Consumer, Monitor, Operator, Viewer};
     match path.rsplit('/').next().unwrap_or(path) {
         "Execute" | "ExecuteMany" | "ExecuteOnePhase" | "AbortTransaction" | "StartSaga" | "CancelSaga" => {
-            &[Role::Caller, Role::Operator]
+            &[Caller, Operator]
         }
         "Join" | "ServeActions" | "CompleteAction" => &[Role::Participant],
-        "Acknowledge" | "UpdateDeadLetters" => &[Role::Consumer, Role::Operator],
-        name if reads.iter().any(|verb| name.starts_with(verb)) => roles::allowed(path).unwrap_or_default(),
-        _ => &[Role::Operator],
+        "Acknowledge" | "UpdateDeadLetters" => &[Consumer, Operator],
+        "CopyReplica" => &[Role::Coordinator],
+        "GetTransaction" | "ListTransactions" | "WatchTransactions" | "GetSaga" | "ListSagas"
+        | "WatchSagas" | "GetAccount" | "ListAccounts" | "ListEntries" => &[Caller, Viewer, Operator],
+        "DescribeTransaction" | "FindTransactions" | "ListParticipants" => &[Viewer, Operator],
+        "ListHeuristics" | "ListQuarantined" | "ListAudit" | "ListBranches" | "ListHolds" | "ListEffects" => {
+            &[Viewer, Operator]
+        }
+        "Subscribe" | "ListDeadLetters" => &[Consumer, Viewer, Operator],
+        "GetStatus" | "GetFigures" | "GetCluster" => &[Monitor, Viewer, Operator],
+        "GetFeed" => &[Caller, Consumer, Viewer, Monitor, Operator],
+        "ServerReflectionInfo" => Role::ALL,
+        _ => &[Operator],
     }
 }
 
@@ -127,6 +129,15 @@ async fn nobody_joins_under_the_name_of_another() -> Result<()> {
     for side in [&ledger, &cluster.coordinator] {
         side.says(&["participant third", "participant other", "covenant pki issue"])
             .await?;
+    }
+    let (a, c1) = (cluster.ledger_a.url(), &url);
+    for (line, url, role) in [
+        ("status --endpoint", &a, "coordinator"),
+        ("relay --consumer a --to - --endpoint", &a, "coordinator"),
+        ("accounts --ledger", c1, "participant"),
+    ] {
+        let command = covenant(line).arg(url).tls(&pki.of("operator admin"));
+        command.exits(5).await?.says(&["wrong address", role])?;
     }
     cluster.commits(&Transfer::new("T", 1)).await.map(drop)
 }

@@ -18,6 +18,7 @@ async fn every_kind_of_client_works_with_a_token_until_it_is_revoked() -> Result
     let mut plan = Plan::new()?.with_tls()?;
     plan.ledger_a = plan.ledger_a.watched()?;
     let token = plan.pki().issue("operator ci --token")?;
+    let weak = plan.pki().issue("viewer weak --token")?;
     let mut cluster = plan.start().await?;
     publish(&cluster, "first", &[event("first", 1)]).await?;
     fs::write(cluster.directory().join("saga"), SAGA)?;
@@ -27,10 +28,8 @@ async fn every_kind_of_client_works_with_a_token_until_it_is_revoked() -> Result
             .tls(&token)
             .dir(cluster.directory())
     };
-    let (ledger, metrics) = (
-        cluster.ledger_a.url(),
-        format!("https://{}/metrics", cluster.ledger_a.launch().metrics()?),
-    );
+    let ledger = cluster.ledger_a.url();
+    let metrics = format!("https://{}/metrics", cluster.ledger_a.launch().metrics()?);
     let commands = [
         &format!("{TRANSFER} --amount 1 --wait completed"),
         "saga start saga --wait",
@@ -56,6 +55,7 @@ async fn every_kind_of_client_works_with_a_token_until_it_is_revoked() -> Result
         contains(&stream.first_line(PATIENCE).await?, &["first"])?;
         streams.push(stream);
     }
+    run(commands[0]).tls(&weak).await?.says(&["came from a token"])?;
     // The token wins over a certificate.
     let secret = fs::read_to_string(token.join("token"))?;
     let viewer = cluster.pki().issue("viewer vera")?;
@@ -70,6 +70,9 @@ async fn every_kind_of_client_works_with_a_token_until_it_is_revoked() -> Result
     copy("token", &token, &kept)?;
     cluster.pki().run("revoke operator ci")?;
     streams[0].exited(PATIENCE).await?;
+    streams[0]
+        .says(&["UNANSWERED", "server closed", "revoked"])
+        .await?;
     streams[2].says(&["TOKEN_REFUSED"]).await?;
     eventually(async || contains(&page(&metrics, &kept, "").await?.text, &["TOKEN_REFUSED"])).await?;
     for line in commands {
@@ -77,22 +80,25 @@ async fn every_kind_of_client_works_with_a_token_until_it_is_revoked() -> Result
         refused.says(&["TOKEN_REFUSED"])?;
         assert!(!refused.stderr.contains(secret.trim()));
     }
-    assert!(
-        !cluster
-            .coordinator
-            .process()
-            .stderr()
-            .concat()
-            .contains(secret.trim())
-    );
-    cluster.ends_with(4).await
+    let log = cluster.coordinator.process().stderr().concat();
+    assert!(!log.contains(secret.trim()));
+    cluster.pki().issue("operator ci --token")?;
+    publish(&cluster, "second", &[event("second", 1)]).await?;
+    eventually(async || contains(&streams[2].stdout().concat(), &["second"])).await?;
+    cluster.ends_with(5).await
 }
 
 #[tokio::test]
 async fn expiry_revocation_and_a_removed_authority_end_the_streams_of_that_peer_only() -> Result<()> {
     let (ours, former) = (Authority::new("ours", 99)?, Authority::new("former", 99)?);
     let own = ours.issue("coordinator/c1")?;
-    fs::write(own.join("ca.crt"), ours.issuer.pem() + &former.issuer.pem())?;
+    let middle = Authority::new("root", 99)?.intermediate()?;
+    let (below, kept) = (
+        middle.issue("viewer/v")?,
+        ours.issuer.pem() + &middle.issuer.pem(),
+    );
+    copy("ca.crt", &own, &below)?;
+    fs::write(own.join("ca.crt"), former.issuer.pem() + &kept)?;
     let server = ours.coordinator(&own)?.start().await?;
     let (stranger, token) = (former.issue("viewer/former")?, anonymous(&own)?);
     copy("ca.crt", &own, &stranger)?;
@@ -105,6 +111,7 @@ async fn expiry_revocation_and_a_removed_authority_end_the_streams_of_that_peer_
     let mut streams = Vec::new();
     for (credentials, expected) in [
         (stranger, "UNKNOWN_AUTHORITY"),
+        (below, "CERTIFICATE_REVOKED"),
         (
             ours.issue_with("viewer/lost", |it| it.serial_number = Some(0xab01.into()))?,
             "CERTIFICATE_REVOKED",
@@ -120,8 +127,8 @@ async fn expiry_revocation_and_a_removed_authority_end_the_streams_of_that_peer_
         streams.push((link, stream, expected));
     }
     let mut bystander = call(&server.launch().link()?, WATCH, ()).await?;
-    fs::write(own.join("ca.crt"), ours.issuer.pem())?;
-    fs::write(own.join("next"), access + "revoked 00:AB:01 # a lost laptop\n")?;
+    fs::write(own.join("ca.crt"), kept)?;
+    fs::write(own.join("next"), access + "revoked 00:AB:01 # lost\nrevoked 77")?;
     fs::rename(own.join("next"), own.join("access"))?;
     for (link, mut stream, expected) in streams {
         final_status(&mut stream).await.context(expected)?;

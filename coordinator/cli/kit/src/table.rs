@@ -10,11 +10,15 @@ const GAP: u16 = 2;
 /// How a table shows one field.
 #[derive(Clone, Copy)]
 pub struct Column {
-    title: &'static str,
-    key: &'static str,
+    /// Its heading, in capitals.
+    pub title: &'static str,
+    /// The field that it shows.
+    pub key: &'static str,
     is_right: bool,
-    is_wide: bool,
-    format: fn(&Value) -> String,
+    /// Whether only `-o wide` shows it.
+    pub is_wide: bool,
+    /// Makes the text of a value other than null.
+    pub format: fn(&Value) -> String,
 }
 
 /// A left-aligned column with the field `key` of each row.

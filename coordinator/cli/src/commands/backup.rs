@@ -14,8 +14,8 @@ use serde::Serialize;
 use tempfile::NamedTempFile;
 use tonic::{Code, Status};
 
-use super::log::{DirectoryArgs, interrupted};
-use crate::args::{EndpointArgs, talking};
+use super::offline::{DirectoryArgs, interrupted};
+use crate::args::{EndpointArgs, talking_to};
 use crate::exit::{Exit, Failure};
 use crate::order::unless_stopped;
 use crate::output::{Output, Table};
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
 /// A backup under a temporary name; it is removed unless it is published.
 pub(super) struct NewFile<'a> {
     path: &'a Path,
-    folder: &'a Path,
+    pub(super) folder: &'a Path,
     temporary: NamedTempFile,
     _claim: Option<File>,
 }
@@ -133,8 +133,9 @@ impl<'a> NewFile<'a> {
         self.check()
     }
 
-    async fn download(&self, url: &str, role: &str) -> Result<BackupFile, Failure> {
-        let (link, mut write) = (&talking(url)?, self.writer()?);
+    pub(super) async fn download(&self, url: &str, role: &str) -> Result<BackupFile, Failure> {
+        let server = role.parse().unwrap_or(covenant_net::Role::Participant);
+        let (link, mut write) = (&talking_to(server, url)?, self.writer()?);
         // No deadline on the request: it would end the stream, too.
         let call = |channel, _| async move {
             match BackupServiceClient::new(channel)

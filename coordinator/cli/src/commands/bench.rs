@@ -49,6 +49,10 @@ pub(crate) struct Args {
     /// Measure transfers in clear text and with mutual TLS, in eight turns of --duration. It makes its own certificates.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas"])]
     tls: bool,
+    /// Measure a log on disk beside one on this etcd (etcd://HOST:PORT,...), in eight turns of --duration. Use an etcd that you can
+    /// throw away: keys stay, and its history is compacted.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls"])]
+    etcd: Option<String>,
     /// How many sagas wait for a completion.
     #[arg(long, value_name = "N", requires = "sagas", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     waiting: u32,
@@ -80,7 +84,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     args.options.check()?;
     let ended = if args.compare {
         unless_stopped(Stop::on_signal()?, compare(args)).await
-    } else if args.events || args.sagas || args.tls {
+    } else if args.events || args.sagas || args.tls || args.etcd.is_some() {
         unless_stopped(Stop::on_signal()?, in_turns(args)).await
     } else {
         unless_stopped(Stop::on_signal()?, measure(args)).await
@@ -94,7 +98,8 @@ async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
         Client::new(endpoint)?.figures(READ_PATIENCE).await?;
     }
     for ledger in &options.ledger {
-        check_name(&Link::new(&ledger.url)?, &ledger.name, &ledger.url).await?;
+        let link = Link::new(&ledger.url)?.expecting(covenant_net::Role::Participant);
+        check_name(&link, &ledger.name, &ledger.url).await?;
     }
     let report = covenant_loadtest::measure(&options).await?;
     output.one(&report, |_| report.tables())?;
@@ -109,6 +114,8 @@ async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
 async fn in_turns(args: Args) -> Result<Exit, Failure> {
     let (report, table) = if args.sagas {
         covenant_loadtest::measure_sagas(&args.options, args.waiting).await?
+    } else if let Some(url) = &args.etcd {
+        covenant_loadtest::measure_etcd(&args.options, url).await?
     } else if args.tls {
         covenant_loadtest::measure_tls(&args.options).await?
     } else {

@@ -27,8 +27,8 @@ pub(crate) enum Verb {
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
-        Verb::Drain(args) => args.give_global(Order::Drain(DrainOrder::default())).await,
-        Verb::Undrain(args) => args.give_global(Order::Undrain(DrainOrder::default())).await,
-        Verb::ClearSuspect(args) => args.give_global(Order::ClearSuspect(ClearSuspectOrder {})).await,
+        Verb::Drain(args) => args.give_now(Order::Drain(DrainOrder::default())).await,
+        Verb::Undrain(args) => args.give_now(Order::Undrain(DrainOrder::default())).await,
+        Verb::ClearSuspect(args) => args.give_now(Order::ClearSuspect(ClearSuspectOrder {})).await,
     }
 }

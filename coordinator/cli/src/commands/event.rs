@@ -1,41 +1,20 @@
 //! `covenant event`: shows the feed, and lets an operator look after its consumers and dead letters.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use covenant_client::v1::feed_place::Place;
 use covenant_client::v1::operate_feed_request::Order;
-use covenant_client::v1::{self, DeadLetterState, EventIds, FeedPlace};
-use covenant_client::{to_timestamp, unix_now};
+use covenant_client::v1::{self, EventIds, FeedPlace};
 use covenant_kit::object::Object;
-use covenant_kit::table::{Column, Table, column};
+use covenant_kit::table::{Table, column};
+use covenant_operator::orders;
+use covenant_operator::search;
 
 use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered, unless_stopped};
 use crate::output::{Output, Reader, say};
-use crate::parse;
 use crate::servers::Stop;
+use crate::view::event::{EVENTS, LETTERS, event};
 use crate::view::status::{CONSUMERS, consumer};
-use crate::view::{strip, text, time};
-
-const EVENTS: &[Column] = &[
-    column("POSITION", "position"),
-    column("TIME", "time"),
-    column("ID", "id"),
-    column("TYPE", "type"),
-    column("SUBJECT", "subject"),
-    column("PARTICIPANT", "participant").wide(),
-    column("DATA", "data"),
-];
-
-const LETTERS: &[Column] = &[
-    column("CONSUMER", "consumer"),
-    column("ID", "id"),
-    column("SUBJECT", "subject"),
-    column("STATE", "state"),
-    column("SINCE", "since"),
-    column("REASON", "reason"),
-    column("DATA", "data").wide(),
-];
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -52,7 +31,7 @@ pub(crate) enum Verb {
 #[derive(clap::Args)]
 pub(crate) struct TailArgs {
     /// Where to begin: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position [default: ten before the end].
-    #[arg(long, value_name = "PLACE", value_parser = place)]
+    #[arg(long, value_name = "PLACE", value_parser = orders::place)]
     from: Option<FeedPlace>,
     /// Wait for more events, until interrupted.
     #[arg(long, short)]
@@ -82,7 +61,7 @@ pub(crate) enum ConsumerVerb {
     /// Move a consumer back, to get events again under the same ids, or forward, to skip them.
     Reset {
         /// Where it goes on: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position.
-        #[arg(long, value_name = "PLACE", value_parser = place)]
+        #[arg(long, value_name = "PLACE", value_parser = orders::place)]
         to: FeedPlace,
         #[command(flatten)]
         about: ConsumerOrder,
@@ -127,22 +106,6 @@ pub(crate) struct LetterArgs {
     all: bool,
 }
 
-fn place(text: &str) -> Result<FeedPlace, String> {
-    let ago = |_| parse::duration(text).map(|age| unix_now().saturating_sub(age.as_millis() as u64));
-    let place = match (text, text.parse(), parse::time(text).or_else(ago)) {
-        ("oldest", ..) => None,
-        ("newest", ..) => Some(Place::After(u64::MAX)),
-        (_, Ok(position), _) => Some(Place::After(position)),
-        (_, _, Ok(time)) => Some(Place::Time(to_timestamp(time))),
-        _ => {
-            return Err(
-                "give oldest, newest, a time (2026-11-30T12:00:00Z), an age (10m) or a position".into(),
-            );
-        }
-    };
-    Ok(FeedPlace { place })
-}
-
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
         Verb::Tail(args) if args.follow => unless_stopped(Stop::on_signal()?, tail(args))
@@ -164,25 +127,6 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     }
 }
 
-fn shown(one: v1::CommittedEvent) -> Object {
-    let event = one.event.unwrap_or_default();
-    let data = str::from_utf8(&event.data).ok();
-    Object::default()
-        .with("id", one.id)
-        .with("position", one.position)
-        .with("time", time(one.time))
-        .with("type", event.r#type)
-        .with("subject", event.subject)
-        .with("participant", text(&one.participant))
-        .with("attributes", event.attributes)
-        .with("content_type", text(&event.content_type))
-        .with("data", data)
-        .with(
-            "data_base64",
-            data.is_none().then(|| BASE64_STANDARD.encode(&event.data)),
-        )
-}
-
 async fn tail(args: TailArgs) -> Result<Exit, Failure> {
     let (feed, output) = (args.read.endpoint.client()?.feed(), args.read.output);
     let kept = feed.get(READ_PATIENCE).await?;
@@ -200,7 +144,7 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
     let (mut list, mut is_first) = (Vec::new(), true);
     loop {
         let frame = subscription.next().await?;
-        for event in frame.events.into_iter().map(shown) {
+        for event in frame.events.into_iter().map(event) {
             let table = |wide| Table::of(EVENTS, [&event], wide).at_least(&[8, 24, 38, 17, 16]);
             if is_one_list {
                 list.push(event);
@@ -219,25 +163,7 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
 }
 
 async fn list_letters(only: Option<String>, args: ReadArgs) -> Result<Exit, Failure> {
-    let feed = args.endpoint.client()?.feed();
-    let mut rows = Vec::new();
-    for one in feed.get(READ_PATIENCE).await?.consumers {
-        if one.dead_letters > 0 && only.as_ref().is_none_or(|name| *name == one.name) {
-            rows.extend(
-                feed.dead_letters(&one.name, READ_PATIENCE)
-                    .await?
-                    .into_iter()
-                    .map(|letter| {
-                        let state = strip(letter.state().as_str_name(), "DEAD_LETTER_STATE_");
-                        shown(letter.event.unwrap_or_default())
-                            .with("consumer", &one.name)
-                            .with("state", state)
-                            .with("since", time(letter.since))
-                            .with("reason", letter.reason)
-                    }),
-            );
-        }
-    }
+    let rows = search::letters(&args.endpoint.client()?, only.as_deref()).await?;
     args.output.rows("letters", LETTERS, rows, "")
 }
 
@@ -245,20 +171,7 @@ impl LetterArgs {
     async fn give(self, order: fn(EventIds) -> Order) -> Result<Exit, Failure> {
         let (about, mut ids) = (self.about, self.ids);
         if self.all {
-            let feed = about.options.endpoint.client()?.feed();
-            let letters = feed
-                .dead_letters(&about.consumer, READ_PATIENCE)
-                .await?
-                .into_iter();
-            let dead = letters.filter(|letter| letter.state() == DeadLetterState::Dead);
-            ids.extend(dead.filter_map(|letter| Some(letter.event?.id)));
-        }
-        if ids.is_empty() {
-            return Err(Failure::new(
-                Exit::NotFound,
-                "NOT_FOUND",
-                format!("{} has no DEAD letter", about.consumer),
-            ));
+            ids = search::dead_ids(&about.options.endpoint.client()?, &about.consumer).await?;
         }
         about.give(order(EventIds { ids }), "dead").await
     }
@@ -283,11 +196,7 @@ impl ConsumerOrder {
         };
         let feed = endpoint.client()?.feed();
         let mut changes = feed.operate(&request, READ_PATIENCE).await?;
-        let lines = Vec::from_iter(
-            changes
-                .iter()
-                .map(|one| format!("{}; then {}", one.before, one.after)),
-        );
+        let lines = orders::changes(&changes);
         if confirm.dry_run {
             say("nothing was done; these would be the changes");
         } else if confirm.agrees(&lines.join("\n"))? {

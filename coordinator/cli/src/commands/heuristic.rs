@@ -2,25 +2,15 @@
 
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{ForgetOrder, HeuristicStatus, ListHeuristicsRequest};
-use covenant_kit::object::Object;
-use covenant_kit::table::{Column, column};
+use covenant_operator::orders::is_unjudged;
+use covenant_operator::view::lists;
 
 use crate::args::{ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE};
 use crate::output::say;
 use crate::progress::Progress;
-use crate::view::{heuristic, text, xid};
-
-const COLUMNS: &[Column] = &[
-    column("TRANSACTION", "transaction_id"),
-    column("PARTICIPANT", "participant"),
-    column("WHAT", "what"),
-    column("DAMAGE", "damage"),
-    column("FORGETTING", "forgetting"),
-    column("XID", "xid"),
-    column("ETAG", "etag").wide(),
-];
+use crate::view::xid;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -75,9 +65,9 @@ async fn list(args: ListArgs) -> Result<Exit, Failure> {
     };
     let operators = args.endpoint.client()?.operators();
     let page = operators.heuristics(&request, READ_PATIENCE).await?;
-    let rows = page.heuristics.iter().map(row);
+    let rows = page.heuristics.iter().map(lists::heuristic);
     args.output
-        .rows("heuristics", COLUMNS, rows, &page.next_page_token)
+        .rows("heuristics", lists::HEURISTICS, rows, &page.next_page_token)
 }
 
 async fn forget(id: &str, participant: String, args: CoordinatorOrder) -> Result<Exit, Failure> {
@@ -102,9 +92,7 @@ async fn forget(id: &str, participant: String, args: CoordinatorOrder) -> Result
 async fn forget_unjudged(only: Option<String>, args: CoordinatorOrder) -> Result<Exit, Failure> {
     let (operators, confirm) = (args.endpoint.client()?.operators(), &args.order.confirm);
     let mut all = operators.all_heuristics(READ_PATIENCE).await?;
-    all.retain(|one| {
-        one.damage.is_none() && !one.forgetting && only.iter().all(|only| *only == one.participant)
-    });
+    all.retain(|one| is_unjudged(one) && only.iter().all(|only| *only == one.participant));
     let count = all.len();
     if confirm.dry_run || count == 0 {
         say(&format!("nothing was done; {count} would be forgotten"));
@@ -120,16 +108,10 @@ async fn forget_unjudged(only: Option<String>, args: CoordinatorOrder) -> Result
     } else {
         return Ok(Exit::Negative);
     }
-    args.output.rows("heuristics", COLUMNS, all.iter().map(row), "")
-}
-
-fn row(one: &HeuristicStatus) -> Object {
-    Object::default()
-        .with("participant", &one.participant)
-        .with("transaction_id", text(&one.transaction_id))
-        .with("what", heuristic(one.what))
-        .with("damage", one.damage)
-        .with("forgetting", one.forgetting)
-        .with("xid", xid(one.xid))
-        .with("etag", &one.etag)
+    args.output.rows(
+        "heuristics",
+        lists::HEURISTICS,
+        all.iter().map(lists::heuristic),
+        "",
+    )
 }

@@ -76,7 +76,7 @@ pub(crate) struct Args {
     init: InitArgs,
     #[command(flatten)]
     insecure: crate::tls::InsecureArgs,
-    /// The coordinator to join, as http://HOST:PORT or https://HOST:PORT.
+    /// The coordinator to join, as http://HOST:PORT or https://HOST:PORT; for a cluster, several with commas.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:7400")]
     coordinator: String,
     /// The address to listen on; port 0 takes a free one and says which in the ready line.

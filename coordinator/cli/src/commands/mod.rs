@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod branch;
+pub(crate) mod cluster;
 pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod conformance;
@@ -12,12 +13,15 @@ pub(crate) mod coordinator;
 pub(crate) mod demo;
 pub(crate) mod entries;
 pub(crate) mod event;
+pub(crate) mod explain;
 pub(crate) mod heuristic;
 pub(crate) mod in_doubt;
 pub(crate) mod ledger;
 pub(crate) mod log;
 pub(crate) mod notification;
 pub(crate) mod notify;
+mod offline;
+pub(crate) mod page;
 pub(crate) mod participant;
 pub(crate) mod pki;
 pub(crate) mod quarantine;
@@ -75,6 +79,10 @@ pub(crate) enum Command {
     Transfer(transfer::Args),
     /// Show the coordinator's state, and whether anything needs an operator.
     Status(status::Args),
+    /// Serve the operators' web page.
+    Page(page::Args),
+    /// Say what a state means.
+    Explain(explain::Args),
     /// List the branches in doubt.
     InDoubt(in_doubt::Args),
     /// Inspect, abort or retry transactions.
@@ -104,7 +112,7 @@ pub(crate) enum Command {
     Notification(notification::Verb),
     /// Compare ledgers, events and notifications with what their coordinator decided.
     Reconcile(reconcile::Args),
-    /// Look at the log of a server that has stopped, or check it.
+    /// Look at the log of a server that has stopped, check it, or move it to etcd and back.
     #[command(subcommand, arg_required_else_help = true)]
     Log(log::Verb),
     Backup(backup::Args),
@@ -117,6 +125,9 @@ pub(crate) enum Command {
     /// Drain a coordinator, or let it serve on a log that lost its end.
     #[command(subcommand, arg_required_else_help = true)]
     Coordinator(coordinator::Verb),
+    /// List the coordinators that share a log on etcd, or hand the log to a standby.
+    #[command(subcommand, arg_required_else_help = true)]
+    Cluster(cluster::Verb),
     /// Show the accounts of a ledger.
     Accounts(accounts::Args),
     /// Show the entries of an account, newest first.
@@ -180,6 +191,8 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Tx(verb) => tx::run(verb).await,
         Command::Saga(verb) => saga::run(verb).await,
         Command::Status(args) => status::run(args).await,
+        Command::Page(args) => page::run(args).await,
+        Command::Explain(args) => explain::run(&args),
         Command::Event(verb) => event::run(verb).await,
         Command::InDoubt(args) => in_doubt::run(args).await,
         Command::Participant(verb) => participant::run(verb).await,
@@ -196,6 +209,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Retire(args) => restore::retire(args).await,
         Command::Audit(verb) => audit::run(verb).await,
         Command::Coordinator(verb) => coordinator::run(verb).await,
+        Command::Cluster(verb) => cluster::run(verb).await,
         Command::Accounts(args) => accounts::run(args).await,
         Command::Entries(args) => entries::run(args).await,
         Command::Config(verb) => config::run(verb),

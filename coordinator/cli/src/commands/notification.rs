@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::builder::NonEmptyStringValueParser;
 use covenant_kit::table::{Column, column};
 use covenant_notify::{CHANNELS, Recipients, State, Store};
+use covenant_operator::view::event::NOTIFICATIONS as COLUMNS;
 
 use crate::args::PageArgs;
 use crate::consumer::misconfigured;
@@ -12,16 +13,6 @@ use crate::exit::{Exit, Failure};
 use crate::order::{agrees, default_actor};
 use crate::output::{Output, say};
 use crate::parse::time_text;
-
-const COLUMNS: &[Column] = &[
-    column("EVENT", "event_id"),
-    column("CHANNEL", "channel"),
-    column("ACCOUNT", "account"),
-    column("STATE", "state"),
-    column("ATTEMPTS", "attempts"),
-    column("DETAIL", "detail"),
-    column("BY-HAND", "by_hand"),
-];
 
 const RECIPIENTS: &[Column] = &[
     column("ACCOUNT", "account"),
@@ -136,7 +127,7 @@ async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> 
         let row = found.into_iter().find(|row| row.channel == *channel);
         let row =
             row.ok_or_else(|| refuse(Exit::NotFound, id, "does not exist; an event id looks like T1/1"))?;
-        if row.state == to || matches!(row.state, State::Sending | State::Sent | State::SentByHand) {
+        if !row.state.may_become(to) {
             let why = format!("is {}; nothing was changed", serde_json::json!(row.state));
             return Err(refuse(Exit::WrongState, id, &why));
         }

@@ -31,8 +31,8 @@ enum OnUnknown {
 A repeated event sends nothing again. But after a crash or a time-out nobody knows whether the server took a message: it is then sent
 again under the same id, or held for `covenant notification`. When the service runs it prints one line on stdout: {\"ready\":true,...}.
 
-Exit codes: 0 stopped; 2 a wrong argument, file or database; 4 PostgreSQL was not reached; 6 another process has the database or the
-consumer's name, or the next events have expired.
+Exit codes: 0 stopped; 2 a wrong argument, file or database; 4 PostgreSQL was not reached; 5 a wrong role or name (other refused
+credentials are tried again); 6 another process has the database or the consumer's name, or the next events have expired.
 
 Example:
   covenant notify --recipients people.csv --smtp smtp+plain://127.0.0.1:8025 --mail-from bank@example.com")]

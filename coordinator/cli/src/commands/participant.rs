@@ -1,37 +1,14 @@
 //! `covenant participant`: lists, drains and retires a coordinator's participants.
 
-use covenant_client::Client;
+use covenant_client::v1::DrainOrder;
 use covenant_client::v1::operate_request::Order;
-use covenant_client::v1::{DrainOrder, Participant};
-use covenant_kit::object::Object;
-use covenant_kit::table::{Column, column};
+use covenant_operator::search;
+use covenant_operator::view::lists;
 
 use crate::args::{EndpointArgs, ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::CoordinatorOrder;
 use crate::output::{Output, Table};
-use crate::view::{lineage, millis, time};
-
-const COLUMNS: &[Column] = &[
-    column("PARTICIPANT", "name"),
-    column("JOINED", "joined"),
-    column("SINCE", "joined_since"),
-    column("IN-PROGRESS", "in_progress").right(),
-    column("IN-DOUBT", "in_doubt").right(),
-    column("UNCONFIRMED-ABORTS", "unconfirmed_aborts").right(),
-    column("INCARNATION", "incarnation").wide(),
-    column("VERSION", "protocol_version").wide(),
-    column("FLOOR", "floor").wide(),
-    column("LINEAGE", "lineage").wide(),
-];
-
-const DETAILS: &[Column] = &[
-    column("OLDEST-IN-DOUBT", "oldest_in_doubt"),
-    column("RETRIES", "retries_pending").right(),
-    column("ROUND-TRIP-MS", "round_trip_ms").right(),
-    column("DRAINED", "drained"),
-    column("LAST-ERROR", "last_error"),
-];
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -85,18 +62,20 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         Verb::List(args) => {
             let (client, size, token) = (args.endpoint.client()?, args.page.page_size, args.page.page_token);
             let page = client.participants(size, &token, READ_PATIENCE).await?;
-            let rows = page.participants.iter().map(view);
+            let rows = page.participants.iter().map(lists::participant);
             args.output
-                .rows("participants", COLUMNS, rows, &page.next_page_token)
+                .rows("participants", lists::PARTICIPANTS, rows, &page.next_page_token)
         }
         Verb::Show {
             name,
             endpoint,
             output,
         } => {
-            let shown = view(&find(&endpoint.client()?, &name).await?);
+            let shown = lists::participant(&search::participant(&endpoint.client()?, &name).await?);
             let table = |columns| Table::of(columns, [&shown], output.is_wide());
-            output.one(&shown, |_| vec![table(COLUMNS), table(DETAILS)])?;
+            output.one(&shown, |_| {
+                vec![table(lists::PARTICIPANTS), table(lists::DETAILS)]
+            })?;
             Ok(Exit::Done)
         }
         Verb::Drain(args) => give(args, |participant| Order::Drain(DrainOrder { participant })).await,
@@ -106,35 +85,6 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
 }
 
 async fn give(args: Args, order: fn(String) -> Order) -> Result<Exit, Failure> {
-    let seen = find(&args.order.endpoint.client()?, &args.name).await?;
+    let seen = search::participant(&args.order.endpoint.client()?, &args.name).await?;
     args.order.give(order(seen.name), seen.etag).await
-}
-
-pub(crate) async fn find(client: &Client, name: &str) -> Result<Participant, Failure> {
-    let found = client.operators().participant(name, READ_PATIENCE).await?;
-    let why = format!("no participant named {name} ever joined");
-    found.ok_or_else(|| Failure::new(Exit::NotFound, "PARTICIPANT_UNKNOWN", why))
-}
-
-fn view(one: &Participant) -> Object {
-    let version = Some(one.protocol_version).filter(|version| *version != 0);
-    let error = one.last_error.as_ref();
-    let error = error.map(|error| format!("{}: {}", error.code, error.message));
-    Object::default()
-        .with("name", &one.name)
-        .with("joined", one.joined)
-        .with("joined_since", time(one.joined_since))
-        .with("in_progress", one.in_progress)
-        .with("in_doubt", one.in_doubt)
-        .with("unconfirmed_aborts", one.unconfirmed_aborts)
-        .with("lineage", lineage(one.lineage))
-        .with("incarnation", one.incarnation.map(|start| start.counter))
-        .with("protocol_version", version)
-        .with("floor", one.floor.map(|at| format!("{}/{}", at.counter, at.seq)))
-        .with("oldest_in_doubt", time(one.oldest_in_doubt))
-        .with("retries_pending", one.retries_pending)
-        .with("round_trip_ms", one.round_trip.as_ref().map(millis))
-        .with("last_error", error)
-        .with("drained", one.drained)
-        .with("etag", &one.etag)
 }

@@ -58,6 +58,8 @@ enum Verb {
     /// Issue a certificate or a token.
     Issue(IssueArgs),
     /// Issue new certificates and tokens to one identity, or to all that are not revoked.
+    ///
+    /// Hosts, roles and lifetime stay. To change the lifetime, run `covenant pki issue ROLE NAME --lifetime DURATION`.
     Renew {
         /// The identity's role.
         #[arg(requires = "name")]
@@ -90,6 +92,7 @@ struct IssueArgs {
     #[command(flatten)]
     who: Who,
     /// A DNS name or IP address at which clients reach it; repeatable. Coordinators, participants and consumers also get loopback.
+    /// Without it, the hosts of the identity's last certificate are kept.
     #[arg(long, value_delimiter = ',')]
     host: Vec<String>,
     /// A further role under the same name; repeatable.
@@ -107,7 +110,7 @@ fn lifetime(text: &str) -> Result<Duration, &'static str> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     let days = days.map(|days| Duration::from_hours(24) * days);
     days.or(parse::duration(text).ok())
-        .ok_or("give at least 1s, with its unit, for example 90d or 12h")
+        .ok_or("give 1s to 3650d, with its unit, for example 90d or 12h")
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
@@ -116,7 +119,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             Error::Invalid(_) => Exit::Usage,
             Error::NotFound(_) => Exit::NotFound,
             Error::File(_, why) if why.kind() == ErrorKind::PermissionDenied => Exit::NotAllowed,
-            Error::File(..) | Error::WrongState(_) => Exit::WrongState,
+            Error::File(..) | Error::Incomplete(_) | Error::WrongState(_) => Exit::WrongState,
             Error::Signing(_) => Exit::Internal,
         };
         Failure::new(exit, "PKI", error.to_string())
@@ -140,7 +143,8 @@ fn carry_out(Args { dir, verb, .. }: &Args) -> Result<(Vec<Issued>, String), Err
     let dir = dir.display().to_string();
     let pki = format!("covenant pki {}", parse::option("--dir", &dir));
     let copy = format!("Copy each {dir}/ROLE-NAME to its machine, servers first. Nothing needs a restart.");
-    let is_rotating = authority.authorities()?.len() > 1;
+    // An error comes again below, after the command has done what it can.
+    let is_rotating = authority.authorities().is_ok_and(|all| all.len() > 1);
     Ok(match verb {
         Verb::Init => (
             authority.authorities()?,
@@ -189,6 +193,7 @@ fn issue(
     dir: &str,
     is_rotating: bool,
 ) -> Result<(Vec<Issued>, String), Error> {
+    let earlier = authority.list().unwrap_or_default();
     let issued = authority.issue(&Request {
         hosts: args.host.clone(),
         also: args.also.clone(),
@@ -205,11 +210,14 @@ fn issue(
     } else if is_rotating {
         advice += &format!("\nThe new authority signed it: its peers need the current {dir}/ca.crt.");
     }
-    if args.host.is_empty() && !issued.hosts.is_empty() {
+    if issued.hosts == ["localhost", "127.0.0.1", "::1"] {
         advice += "\nIt can serve only on loopback. If other machines call it, issue it again with --host.";
     }
-    if issued.dir.join("token").exists() && issued.dir.join("tls.crt").exists() {
-        advice += "\nThe directory holds both a token and a certificate: servers go by the token.";
+    let last = earlier.iter().rfind(|one| one.dir == issued.dir);
+    for role in last.iter().flat_map(|one| &one.also) {
+        if !issued.also.contains(role) {
+            advice += &format!("\nwarning: the role {role} was dropped. To keep it, add --also {role}.");
+        }
     }
     Ok((vec![issued], advice))
 }

@@ -2,21 +2,12 @@
 
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{DecideOrder, Decision, DismissOrder, ListQuarantinedRequest, Xid};
-use covenant_kit::object::Object;
-use covenant_kit::table::{Column, column};
+use covenant_operator::view::lists;
 
 use crate::args::{ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::CoordinatorOrder;
 use crate::parse;
-use crate::view::{strip, text, xid};
-
-const COLUMNS: &[Column] = &[
-    column("XID", "xid"),
-    column("TRANSACTION", "transaction_id"),
-    column("RESOLVED", "resolved"),
-    column("WAITING", "waiting"),
-];
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -68,7 +59,7 @@ pub(crate) struct ResolveArgs {
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
         Verb::List(args) => list(args).await,
-        Verb::Dismiss(args) => args.give_global(Order::Dismiss(DismissOrder {})).await,
+        Verb::Dismiss(args) => args.give_now(Order::Dismiss(DismissOrder {})).await,
         Verb::Resolve(args) => {
             let decision = if args.abort {
                 Decision::Abort
@@ -80,7 +71,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
                 decision: decision.into(),
                 participants: args.commit,
             };
-            args.order.give_global(Order::Decide(order)).await
+            args.order.give_now(Order::Decide(order)).await
         }
     }
 }
@@ -92,14 +83,7 @@ async fn list(args: ListArgs) -> Result<Exit, Failure> {
     };
     let operators = args.endpoint.client()?.operators();
     let page = operators.quarantined(&request, READ_PATIENCE).await?;
-    let rows = page.records.iter().map(|one| {
-        let word = strip(one.resolved().as_str_name(), "DECISION_");
-        let is_resolved = one.resolved() != Decision::Unspecified;
-        Object::default()
-            .with("xid", xid(one.xid))
-            .with("transaction_id", text(&one.transaction_id))
-            .with("resolved", is_resolved.then_some(word))
-            .with("waiting", one.waiting)
-    });
-    args.output.rows("records", COLUMNS, rows, &page.next_page_token)
+    let rows = page.records.iter().map(lists::quarantined);
+    args.output
+        .rows("records", lists::QUARANTINED, rows, &page.next_page_token)
 }

@@ -20,8 +20,8 @@ Each event is delivered at least once, in order within its subject. One that the
 `covenant event dead --help`. The relay waits for a source or receiver that is down. When it runs it prints one line on stdout
 (with --to - on stderr): {\"ready\":true,...}. SIGTERM and SIGINT stop it.
 
-Exit codes: 0 stopped; 2 a wrong argument; 6 a newer relay took the consumer's name, the next events have expired or are damaged,
-or stdout was closed.
+Exit codes: 0 stopped; 2 a wrong argument; 5 a wrong role or name (other refused credentials are tried again); 6 a newer relay
+took the consumer's name, the next events have expired or are damaged, or stdout was closed.
 
 Examples:
   covenant relay --consumer warehouse --to kafka://localhost:9092/transfers

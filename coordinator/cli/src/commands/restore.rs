@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use covenant_codec::Audited;
+use covenant_cluster::{REPLICA_ROLE, is_replica};
+use covenant_codec::{Audited, MAX_OPERATOR_WHO_BYTES, MAX_OPERATOR_WHY_BYTES};
 use covenant_journal::{BackupFile, Stopped};
 use covenant_rules::Operator;
 use serde_json::json;
 
 use super::backup::{NewFile, Summary, mebibytes};
-use super::log::DirectoryArgs;
+use super::offline::DirectoryArgs;
 use crate::exit::{Exit, Failure};
 use crate::order::{agrees, default_actor};
 use crate::output::{Output, Table, say};
@@ -103,8 +104,8 @@ pub(crate) struct RetireArgs {
     output: Output,
 }
 
-#[derive(clap::Args)]
-struct AuditArgs {
+#[derive(clap::Args, Clone)]
+pub(super) struct AuditArgs {
     /// Why; it is recorded in the new directory's audit.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -115,11 +116,29 @@ struct AuditArgs {
 
 impl AuditArgs {
     fn entry(self, order: &str, backup: &BackupFile, after: &str) -> Vec<u8> {
+        let taken = time_text(backup.header.taken_unix_ms);
+        let before = format!("file of {taken}, SHA-256 {}", backup.sha256);
+        self.encode(order, &before, after)
+    }
+
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        for (flag, text, max) in [
+            ("--actor", &self.actor, MAX_OPERATOR_WHO_BYTES),
+            ("--reason", &self.reason, MAX_OPERATOR_WHY_BYTES),
+        ] {
+            if let Some(bytes) = text.as_ref().map(String::len).filter(|bytes| *bytes > max) {
+                let why = format!("{flag} has {bytes} bytes; give at most {max}");
+                return Err(Failure::usage("INVALID_ARGUMENT", why));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn encode(self, order: &str, before: &str, after: &str) -> Vec<u8> {
         let (who, why) = (
             self.actor.unwrap_or_else(default_actor),
             self.reason.unwrap_or_default(),
         );
-        let taken = time_text(backup.header.taken_unix_ms);
         Audited {
             at: covenant_client::unix_now(),
             by: &Operator {
@@ -130,7 +149,7 @@ impl AuditArgs {
             transaction_id: None,
             xid: None,
             participants: &[],
-            before: &format!("file of {taken}, SHA-256 {}", backup.sha256),
+            before,
             after,
         }
         .encode()
@@ -179,6 +198,14 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
         // Its successor may have run since, so a second file would not be final.
         if stopped.is_retired() {
             return Err(covenant_journal::Error::Retired { path: args.data_dir }.into());
+        }
+        if is_replica(directory) {
+            let why = format!(
+                "{} is a replica of a log on etcd, and may lack decisions. Start a standby on the new host, or leave etcd with \
+                 `covenant log copy`",
+                directory.display()
+            );
+            return Err(Failure::new(Exit::WrongState, "DATA_DIRECTORY", why));
         }
         if !confirm(args.yes, directory)? {
             return Ok(Exit::Negative);
@@ -244,7 +271,8 @@ pub(crate) async fn retire(args: RetireArgs) -> Result<Exit, Failure> {
         }
     }
     if !args.dry_run {
-        stopped.retire(role.name())?;
+        let replica = is_replica(directory).then_some(REPLICA_ROLE);
+        stopped.retire(replica.unwrap_or(role.name()))?;
     }
     let mut table = Table::new(&["DIRECTORY", "ROLE", "RETIRED"]);
     let retired = if args.dry_run { "would be" } else { "yes" };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use covenant_coordinator::config::Retention;
 use covenant_coordinator::{Config, Error, Listeners, Setup, serve_with};
 use covenant_net::Gate;
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -37,6 +38,8 @@ pub(crate) struct Args {
     config: ConfigArgs,
     #[command(flatten)]
     init: InitArgs,
+    #[command(flatten)]
+    page: super::page::BesideArgs,
     /// For tests: abort the process at a crash point of PROTOCOL.md, section 9.
     #[arg(long, value_name = "NAME[:TRANSACTION_ID]", hide = true)]
     crash_at: Vec<String>,
@@ -52,7 +55,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let settings = args.config.load()?;
     args.init
         .check(&settings.config.data_dir, settings.names_data_dir())?;
-    let config = settings.config;
+    let mut config = settings.config;
     let mut setup = Setup::default();
     setup.crash = servers::crash_plan(&args.crash_at, config.listen)?;
     let gate = crate::tls::coordinator_gate(&config)?;
@@ -64,19 +67,42 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         metrics: servers::bind_metrics(metrics).await?,
     };
     let drain = Duration::from_millis(config.sessions.drain_ms);
-    let ready = |ready: covenant_coordinator::Ready| {
-        if let Err(failure) = servers::print_ready(ready) {
-            tracing::error!(code = failure.code, "{}", failure.message);
-        }
-    };
+    let about = json!({
+        "listen": listeners.grpc.local_addr().ok(),
+        "metrics_listen": listeners.metrics.as_ref().and_then(|metrics| metrics.local_addr().ok()),
+        "name": config.name,
+    });
+    let page = args.page.start(&listeners.grpc, &gate).await?;
+    let standby_page = page.clone();
+    setup.standing_by = Some(Box::new(|| print_ready(about, "standby", standby_page)));
+    let ready = |about| print_ready(about, "owner", page.clone());
     let stopped = stop.clone().wait();
     setup.retention = Some(reread_on_hangup(args.config, config.clone(), gate)?);
+    config.etcd.create |= args.init.init;
     let data_dir = config.data_dir.clone();
     let server = async {
         let left = serve_with(config, listeners, setup, ready, stopped).await;
         servers::check_finished(&left.map_err(|error| failure(&error, &data_dir))?, drain)
     };
     stop.bounded(drain, server).await
+}
+
+/// Only the first call prints: a standby that takes over has said that it is ready.
+fn print_ready(about: impl serde::Serialize, role: &str, page: Option<String>) {
+    #[derive(serde::Serialize)]
+    struct Line<'a, T> {
+        #[serde(flatten)]
+        about: T,
+        role: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        page: Option<String>,
+    }
+    static PRINTED: std::sync::Once = std::sync::Once::new();
+    PRINTED.call_once(|| {
+        if let Err(failure) = servers::print_ready(Line { about, role, page }) {
+            tracing::error!(code = failure.code, "{}", failure.message);
+        }
+    });
 }
 
 /// Reloads the configuration whenever SIGHUP comes, and passes on its retention.
@@ -124,6 +150,8 @@ fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retentio
     // The checks of a start, against the addresses that are really bound.
     crate::tls::coordinator_gate(&config)?;
     gate.reconfigure(&config.tls_files(), insecure)?;
+    let (tls, clear_text) = (gate.has_tls(), gate.is_open());
+    tracing::info!(tls, clear_text, config.tls_dir, "reloaded the TLS settings");
     if read != config {
         tracing::warn!(
             "only retention.* is reloaded, and the keys for TLS; the other changed keys need a restart"
@@ -132,7 +160,45 @@ fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retentio
     Ok(config.retention)
 }
 
+/// What to do with a plain directory that was started with `--log`, or a replica that was started without.
+fn wrong_kind(error: &Error, data_dir: &Path) -> Option<String> {
+    use covenant_journal::Error::OtherRole;
+    let path = data_dir.display();
+    match (error, error.of_cluster()) {
+        (_, Some(covenant_cluster::Error::Replica(OtherRole { found, .. }))) if found == "coordinator" => {
+            Some(format!(
+                "{path} has a log of its own. Move it first with `covenant log copy --from {path} --to etcd://HOST:PORT/PREFIX`, \
+             or start without --log"
+            ))
+        }
+        (Error::Journal(OtherRole { .. }), _) if covenant_cluster::is_replica(data_dir) => Some(format!(
+            "{path} is a replica of a log on etcd, and may lack decisions. Give --log, or leave etcd with `covenant log copy \
+             --from etcd://HOST:PORT/PREFIX --to {path}`. If etcd is lost: RUNBOOK.md, LOG_CLOSED"
+        )),
+        _ => None,
+    }
+}
+
 fn failure(error: &Error, data_dir: &Path) -> Failure {
+    if let Some(why) = wrong_kind(error, data_dir) {
+        return Failure::usage("DATA_DIRECTORY", why);
+    }
+    let is_damage = match (error.of_cluster(), error) {
+        (Some(covenant_cluster::Error::Replica(cause)), _) | (None, Error::Journal(cause)) => {
+            cause.is_damage()
+        }
+        _ => false,
+    };
+    if is_damage && covenant_cluster::is_replica(data_dir) {
+        let way = "Move its directory away and start again, to copy another coordinator's. Restore only if none has one";
+        return Failure::internal(
+            "DATA_DIRECTORY",
+            format!("the replica is damaged. {way}. ({error})"),
+        );
+    }
+    if let Some(error) = error.of_cluster() {
+        return servers::cluster_failure(error);
+    }
     match error {
         Error::Config(error) => refused(error),
         Error::CrashPlan(error) => Failure::usage("CRASH_AT", format!("--crash-at: {error}")),

@@ -20,6 +20,9 @@ pub(crate) struct Args {
     /// A branch that is in doubt, or a participant that is away, for longer needs a person.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse::duration)]
     in_doubt_after: Duration,
+    /// Instead, list decisions, time held and retries for each 10 s of the last 15 minutes.
+    #[arg(long)]
+    recent: bool,
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
@@ -29,6 +32,10 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let operators = args.endpoint.client()?.operators();
     let answer = operators.status(args.in_doubt_after, READ_PATIENCE).await?;
+    if args.recent {
+        let rows = answer.recent.iter().map(view::lists::activity);
+        return args.output.rows("periods", view::lists::ACTIVITY, rows, "");
+    }
     let (shown, tables) = view::status::of(&answer, &args.endpoint.to_option());
     args.output.one(&shown, |_| tables)?;
     let (listed, total) = (answer.needs.len() as u64, answer.total_needs);

@@ -193,15 +193,7 @@ fn say_incomplete(outcome: &Outcome) {
 
 /// One branch per ledger.
 fn branches(args: &Args) -> Vec<Branch> {
-    let (from, to, currency) = (&args.from, &args.to, args.currency.as_str());
-    let branch = |at: &AccountPath, legs: &[_]| Branch::new(&at.participant, operation::post(legs, currency));
-    let mut legs = vec![(&*from.account, -args.amount), (&*to.account, args.amount)];
-    if from.participant != to.participant {
-        return vec![branch(from, &legs[..1]), branch(to, &legs[1..])];
-    }
-    // A ledger balances the remaining leg against its clearing account by itself.
-    legs.retain(|(account, _)| *account != CLEARING);
-    vec![branch(from, &legs)]
+    covenant_operator::orders::transfer(&args.from, &args.to, args.amount, args.currency.as_str())
 }
 
 /// The same transfer with its id and its time.

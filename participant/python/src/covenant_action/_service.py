@@ -79,7 +79,7 @@ class Service:
             if (why != logged or self._failures % 30 == 0) and not self._stopped.is_set():
                 logged = why
                 log.warning("%s is not serving actions for %s, and tries again: %s", self._name, self._dialer, why)
-            self._stopped.wait(min(0.025 * 2 ** min(self._failures, 16), 1) * random.uniform(0.5, 1))
+            self._stopped.wait(self._dialer.pause_s(min(0.025 * 2 ** min(self._failures, 16), 1) * random.uniform(0.5, 1)))
             self._failures += 1
 
     def stop(self) -> None:

@@ -59,6 +59,7 @@ class Snapshot:
     def __init__(self, paths: dict[str, Path]) -> None:
         self.ca = self.chain = self.key = b""
         self.token = ""
+        self.has_access_file = False
         self.authorities: set[x509.Certificate] = set()
         self._paths = paths
         self._texts: dict[str, bytes | str] = {}
@@ -68,7 +69,7 @@ class Snapshot:
     def updated(self, texts: dict[str, bytes | str]) -> tuple[Snapshot, list[SecurityError]]:
         """A copy with these files. Each unusable part stays as it was, so a half-copied key holds up no revocation."""
         new, problems = copy.copy(self), []
-        new._texts = texts
+        new._texts, new.has_access_file = texts, "access_file" in texts
         for load in (new._load_authorities, new._load_own, new._load_access, new._load_token):
             try:
                 load()
@@ -80,8 +81,9 @@ class Snapshot:
         """The owner of a certificate that passed a handshake, unless it is revoked or has expired since."""
         serial, until = certificate.serial_number, certificate.not_valid_after_utc
         proof = f"certificate {serial:x}"
-        if serial in self._revoked:
-            raise SecurityError("CERTIFICATE_REVOKED", f"{proof} is revoked; replace it with `covenant pki issue`")
+        issuers = {one for one in self.authorities if one.serial_number in self._revoked and one.subject != one.issuer}
+        if serial in self._revoked or is_issued_by(certificate, issuers):
+            raise SecurityError("CERTIFICATE_REVOKED", f"{proof} or its issuer is revoked; run `covenant pki issue`")
         if until < datetime.now(timezone.utc):
             raise SecurityError("CERTIFICATE_EXPIRED", f"{proof} expired at {until}; run `covenant pki renew`")
         names: dict[str, str] = {}
@@ -134,9 +136,9 @@ class Snapshot:
             self.token = ""
 
     def _load_access(self) -> None:
-        """Every good line counts, and a damaged or deleted file lets nobody back in."""
+        """Every good line counts, and no file lifts a revocation: an emptied or cut-off one looks like a good one."""
         self._tokens, revoked, bad = [], set(), []
-        if not self._revoked and "access_file" not in self._texts:
+        if not self._revoked and not self.has_access_file:
             return
         _, lines = self._parse("access_file", lambda text: text.decode().split("\n"), "text")
         for number, text in enumerate(lines, 1):
@@ -151,7 +153,7 @@ class Snapshot:
                     bad.append(number)
             except ValueError:
                 bad.append(number)
-        self._revoked = revoked | self._revoked if bad else revoked
+        self._revoked = revoked | self._revoked
         if bad:
             wanted = "`token SHA256 ROLE NAME 2030-01-31T00:00:00Z` or `revoked SERIAL`"
             raise ValueError(f"{self._paths['access_file']}: line {bad[0]}: give {wanted}")

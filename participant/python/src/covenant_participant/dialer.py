@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 import socket
 import ssl
@@ -14,6 +15,7 @@ import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from . import search
 from .credentials import POLL_S, Credentials, SecurityError, Snapshot, is_issued_by, log
 from .wire import MAX_FRAME_BYTES
 
@@ -30,6 +32,8 @@ EXPIRY_WARNING_S = 14 * 86_400
 
 _OPTIONS = [
     ("grpc.keepalive_timeout_ms", KEEP_ALIVE_TIMEOUT_MS),
+    # Newer versions of grpcio wait for this one instead, which is a minute by default.
+    ("grpc.http2.ping_timeout_ms", KEEP_ALIVE_TIMEOUT_MS),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.max_receive_message_length", MAX_FRAME_BYTES),
     # A session is one connection: another one must not share it, nor outlive it.
@@ -47,32 +51,70 @@ _CAUSES = {
 
 
 class Dialer:
-    """Dials the coordinator at https://HOST:PORT or http://HOST:PORT. The default credentials are the environment's."""
+    """Dials the coordinator at https://HOST:PORT or http://HOST:PORT. The default credentials are the environment's.
+
+    For a cluster, give its addresses with commas between them, or a name that has them all; it then dials the owner.
+    """
 
     def __init__(self, coordinator: str, credentials: Credentials | None = None) -> None:
-        if not (address := re.fullmatch(r"(https?)://([^/\s]+:\d+)/?", coordinator)):
-            raise ValueError(f"the coordinator {coordinator!r} is not http://HOST:PORT or https://HOST:PORT")
-        self._target = address[2]
-        self._credentials = (credentials or Credentials()) if address[1] == "https" else None
+        scheme = coordinator.strip().partition("://")[0]
+        urls = filter(None, map(str.strip, coordinator.split(",")))
+        self._targets = [url.removeprefix(f"{scheme}://").removesuffix("/") for url in urls]
+        if scheme not in ("http", "https") or not all(re.fullmatch(r"[^/\s]+:\d+", one) for one in self._targets):
+            forms = "http://HOST:PORT or https://HOST:PORT, or a list with one scheme"
+            raise ValueError(f"the coordinator {coordinator!r} is not {forms}")
+        self._is_cluster, self._last_target, self._was_refused = len(self._targets) > 1, "", False
+        self._credentials = (credentials or Credentials()) if scheme == "https" else None
         if self._credentials and not self._credentials.current.ca:
             way_out = "set --tls-dir (COVENANT_TLS_DIR) to a directory from `covenant pki issue ROLE NAME`"
             raise SecurityError("TLS_FILES", f"https needs the server's authority; {way_out}")
 
     def __str__(self) -> str:
-        return self._target
+        return ",".join(self._targets)
+
+    def pause_s(self, usual_s: float) -> float:
+        """The pause before the next `connect`: `usual_s`, or at most 0.1 s if a take-over may help."""
+        return min(usual_s, search.POLL_S * random.uniform(1, 2)) if self._is_cluster and not self._was_refused else usual_s
 
     @contextmanager
     def connect(self, keep_alive_ms: int = KEEP_ALIVE_MS) -> Iterator[grpc.Channel]:
-        """A channel, which closes when the server is no longer trusted. Raises `SecurityError` or `ConnectionError`."""
-        options = [*_OPTIONS, ("grpc.keepalive_time_ms", keep_alive_ms)]
+        """A channel, which closes when the server is no longer trusted. Raises `SecurityError` or `ConnectionError`.
+
+        Let a failed call's error leave the `with` block: after NOT_OWNER, the next channel goes to the owner.
+        """
+        if not self._is_cluster:
+            # One address of each family is one machine, such as localhost.
+            families = [":" in ip for ip in search.resolve(self._targets[0])]
+            self._is_cluster = len(families) > len(set(families))
+        member = (self._targets[0], "")
+        if self._is_cluster:
+            member = search.Search(self._targets, self._open).run(self._last_target)
+        self._last_target, self._was_refused = member[0], False
+        try:
+            with self._open(member, keep_alive_ms) as channel:
+                yield channel
+        except grpc.RpcError as error:
+            if (hint := search.named_owner(error)) is not None:
+                self._is_cluster, self._last_target = True, hint or self._last_target
+            self._was_refused = error.code() != grpc.StatusCode.UNAVAILABLE
+            raise
+
+    @contextmanager
+    def _open(self, member: search.Member, keep_alive_ms: int = KEEP_ALIVE_MS) -> Iterator[grpc.Channel]:
+        options: list[tuple[str, int | str]] = [*_OPTIONS, ("grpc.keepalive_time_ms", keep_alive_ms)]
+        name, ip = member
+        address = name
+        if ip:
+            options += [("grpc.default_authority", name), ("grpc.ssl_target_name_override", name)]
+            address = (f"[{ip}]:" if ":" in ip else f"{ip}:") + address.rpartition(":")[2]
         if self._credentials is None:
-            with grpc.insecure_channel(self._target, options) as channel:
+            with grpc.insecure_channel(address, options) as channel:
                 yield channel
             return
         files = self._credentials.current
-        server = _fetch_certificate(self._target, files)
+        server = _fetch_certificate(name, files, ip)
         if (roles := files.identify(server).names) and "coordinator" not in roles:
-            why = f"{self} has the role {', '.join(roles)}, not coordinator; check the address, and that server's --tls-dir"
+            why = f"{name} has the role {', '.join(roles)}, not coordinator; check the address, and that server's --tls-dir"
             raise SecurityError("WRONG_ROLE", why)
         # The channel trusts only the certificate that was just checked.
         tls = grpc.ssl_channel_credentials(server.public_bytes(Encoding.PEM), files.key or None, files.chain or None)
@@ -80,7 +122,7 @@ class Dialer:
             tls = grpc.composite_channel_credentials(tls, grpc.access_token_call_credentials(files.token))
         ended = threading.Event()
         # No proxy: the channel must take the same way as the handshake above.
-        with grpc.secure_channel(self._target, tls, [*options, ("grpc.enable_http_proxy", 0)]) as channel:
+        with grpc.secure_channel(address, tls, [*options, ("grpc.enable_http_proxy", 0)]) as channel:
             threading.Thread(target=self._watch, args=(channel, server, files, ended), daemon=True).start()
             try:
                 yield channel
@@ -110,15 +152,16 @@ class Dialer:
             channel.close()
 
 
-def _fetch_certificate(target: str, files: Snapshot) -> x509.Certificate:
+def _fetch_certificate(target: str, files: Snapshot, ip: str = "") -> x509.Certificate:
     """Makes a handshake of its own, because grpcio never shows a client the server's certificate."""
     host, _, port = target.rpartition(":")
     host = host.strip("[]")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca.crt may hold only an intermediate.
     context.load_verify_locations(cadata=files.ca.decode("ascii", "ignore"))
     try:
         with (
-            socket.create_connection((host, int(port)), HANDSHAKE_TIMEOUT_S) as plain,
+            socket.create_connection((ip or host, int(port)), HANDSHAKE_TIMEOUT_S) as plain,
             context.wrap_socket(plain, server_hostname=host) as tls,
         ):
             return x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"")

@@ -53,7 +53,12 @@ class Gate(grpc.ServerInterceptor):
         self._insecure = insecure or variable in ("true", "1")
         self._credentials = credentials or Credentials()
         self._roles = {**ROLES, **(roles or {})}
-        self._has_tls = bool(self._credentials.current.chain) and not self._insecure
+        files = self._credentials.current
+        if files.ca and not files.chain and not self._insecure:
+            raise SecurityError("TLS_FILES", "a server needs a certificate: give --tls-dir with tls.crt and tls.key in it")
+        self._has_tls = bool(files.chain) and not self._insecure
+        if self._has_tls and not files.has_access_file:
+            log.warning("there is no access file to revoke certificates; copy `access` into --tls-dir")
         self._ever_trusted: set[x509.Certificate] = set()
         self._logged_in_second: dict[str, int] = {}
         options = [*SERVER_OPTIONS, ("grpc.so_reuseport", 0)]
@@ -104,7 +109,7 @@ class Gate(grpc.ServerInterceptor):
             if not (names := [name for role, name in peer.names.items() if role in allowed]):
                 who = ", ".join(map(" ".join, peer.names.items()))
                 way_out = f"use credentials of the role {' or '.join(allowed)}" if allowed else "add it to the Gate's roles"
-                raise SecurityError("WRONG_ROLE", f"{who} may not call {method}; {way_out}")
+                raise SecurityError("WRONG_ROLE", f"{who} (from {peer.proof}) may not call {method}; {way_out}")
             CALLER.set((names[0], peer.proof))
         except SecurityError as error:
             if self._logged_in_second.get(error.code) != (second := int(time.monotonic())):

@@ -309,7 +309,8 @@ class Participant:
         if self._joined.is_set() and now - self._session_since >= DIAL_CAP_MS:
             self._failures = 0
         about = self.name.encode() + self.recovered.incarnation.bits.to_bytes(8, "big")
-        self._dial_at = now + pause_ms(about, self._failures, DIAL_BASE_MS, DIAL_CAP_MS)
+        usual_ms = pause_ms(about, self._failures, DIAL_BASE_MS, DIAL_CAP_MS)
+        self._dial_at = now + round(1000 * self._dialer.pause_s(usual_ms / 1000))
         self._failures += 1
         self._session = None
         self._joined.clear()

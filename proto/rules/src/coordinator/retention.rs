@@ -27,6 +27,15 @@ impl Archived {
         *fences += u32::from(fence);
         self.last_decided = self.last_decided.max(decided);
     }
+
+    /// Takes back an outcome that was counted.
+    pub fn remove(&mut self, outcome: &Outcome) {
+        let second = outcome.retained_by() / 1_000;
+        if let Some((outcomes @ 2.., fences)) = self.seconds.remove(&second) {
+            let fence = u32::from(outcome.aborted == Some(AbortReason::Fence));
+            self.seconds.insert(second, (outcomes - 1, fences - fence));
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

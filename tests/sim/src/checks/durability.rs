@@ -73,7 +73,10 @@ impl Check for Identity {
                     operation,
                     ..
                 } => {
-                    ensure!(history.is_current(*xid), "PREPARE of {xid}, of another start");
+                    let is_own = history
+                        .deposed
+                        .map_or(history.is_current(*xid), |old| old == xid.incarnation);
+                    ensure!(is_own, "PREPARE of {xid}, of another start");
                     let first = self.operations.entry((*xid, who)).or_insert(operation.clone());
                     let same = history.minted[xid] == *transaction_id && first == operation;
                     ensure!(same, "{xid} is also {transaction_id}");
@@ -98,8 +101,10 @@ pub(super) struct ForceFailure {
 }
 
 impl Check for ForceFailure {
-    fn see(&mut self, _: &History, seen: &Seen<'_>) -> Result<()> {
+    fn see(&mut self, history: &History, seen: &Seen<'_>) -> Result<()> {
         let node = match *seen {
+            // It is another process than the one whose force failed.
+            _ if history.deposed.is_some() => return Ok(()),
             Seen::Replayed(who, _) | Seen::Said(who, ..) | Seen::Wrote(who, ..) => Node::Participant(who),
             _ => Node::Coordinator,
         };

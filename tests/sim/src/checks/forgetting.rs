@@ -5,8 +5,8 @@ use super::*;
 /// S6: floors only rise and stay below all that may still come; END waits for every YES voter, the archive for END.
 #[derive(Default)]
 pub(super) struct ForgetRule {
-    /// The highest floor that this start sent to each participant log.
-    sent: BTreeMap<Lineage, Floor>,
+    /// The highest floor that this start, or an old owner, sent to each participant log.
+    sent: BTreeMap<(Lineage, Option<covenant_rules::Incarnation>), Floor>,
     retention: retention::Retention,
 }
 
@@ -18,7 +18,7 @@ impl Check for ForgetRule {
             // After a crash, what was acknowledged and not ended is sent again below the floor (P8).
             Seen::CoordinatorStarted(..) => self.sent.clear(),
             Seen::FloorSent(who, log, floor) => {
-                let before = self.sent.insert(log, floor);
+                let before = self.sent.insert((log, history.deposed), floor);
                 ensure!(before <= Some(floor), "{before:?} falls to {floor:?}");
                 for (&xid, outcome) in &history.commits {
                     let passed =
@@ -30,7 +30,9 @@ impl Check for ForgetRule {
                     }
                 }
             }
-            Seen::Sent(_, log, &ToParticipant::Prepare { xid, .. }) if below(xid, self.sent.get(&log)) => {
+            Seen::Sent(_, log, &ToParticipant::Prepare { xid, .. })
+                if below(xid, self.sent.get(&(log, history.deposed))) =>
+            {
                 bail!("PREPARE of {xid} below the floor")
             }
             Seen::Wrote(_, log, Shown::Prepared(xid, ..)) => {

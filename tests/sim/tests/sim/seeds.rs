@@ -4,7 +4,7 @@
 //! it; put its number into `seeds.txt` with a word on what it found.
 
 use covenant_sim::batch::{Batch, replay, sentence};
-use covenant_sim::{Violation, run, run_traced};
+use covenant_sim::{Planted, TAKE_OVER_SEEDS, Violation, run, run_planted, run_traced};
 
 /// The seeds of the fresh batch.
 const FRESH: (u64, u64) = (0, 3_000);
@@ -40,8 +40,29 @@ fn a_fresh_batch_breaks_no_invariant_and_sees_everything_that_must_happen_someti
 }
 
 #[test]
+fn take_overs_break_no_invariant() {
+    let batch = Batch::run(TAKE_OVER_SEEDS, 1_000, JOBS, &|_| ());
+    assert!(batch.violations.is_empty(), "{}", all(&batch.violations));
+    assert_eq!(batch.never(), Vec::<&str>::new());
+}
+
+#[test]
+fn the_checkers_find_each_fault_planted_in_take_overs() {
+    for (planted, invariant) in [
+        (Planted::WriteWithoutComparing, "S4"),
+        (Planted::TakeWhileBehind, "S11"),
+        (Planted::AnswerBeforeRead, "S11"),
+    ] {
+        let mut found = (0..1_000).filter_map(|at| run_planted(TAKE_OVER_SEEDS + at, planted).violation);
+        let found = found.find(|one| one.invariant == invariant);
+        eprintln!("{planted:?}: {found:?}");
+        assert!(found.is_some(), "{planted:?} is not found");
+    }
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in 0..50 {
+    for seed in (0..50).chain(TAKE_OVER_SEEDS..TAKE_OVER_SEEDS + 10) {
         let once = run_traced(seed).trace;
         assert!(once.len() > 100, "seed {seed} has {} lines", once.len());
         assert!(once == run_traced(seed).trace, "differs: {}", replay(seed));

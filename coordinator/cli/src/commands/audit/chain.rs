@@ -5,7 +5,7 @@ use covenant_kit::table::{Column, column};
 use prost::Message;
 use serde::Serialize;
 
-use super::entry::{EntryView, hex};
+use crate::view::audit::{EntryView, hex};
 
 /// The `previous` hash of the first entry.
 pub(super) const BEGINNING: &str = "0000000000000000000000000000000000000000000000000000000000000000";

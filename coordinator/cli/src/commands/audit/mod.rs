@@ -1,7 +1,6 @@
 //! `covenant audit`: lists and verifies the hash-chained record of operators' orders.
 
 mod chain;
-mod entry;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, stdin};
@@ -15,8 +14,8 @@ use crate::args::{EndpointArgs, READ_PATIENCE, talking};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
 use crate::output::{self, Output, Reader, Table, say};
+use crate::view::audit::{self as entry, EntryView};
 use chain::{Chain, Head};
-use entry::EntryView;
 
 /// How many entries a call brings.
 const PAGE_SIZE: u32 = 500;
@@ -102,7 +101,7 @@ impl Source {
         mut visit: impl FnMut(EntryView) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
         let ledger = self.participant_endpoint.as_deref().map(talking).transpose()?;
-        let operators = self.endpoint.client().map(|client| client.operators());
+        let operators = std::sync::LazyLock::new(|| self.endpoint.client().map(|client| client.operators()));
         // One entry earlier, for its hash.
         let mut request = ListAuditRequest {
             from: first.saturating_sub(1),

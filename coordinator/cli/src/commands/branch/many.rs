@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use covenant_client::{Error, Link};
+use covenant_client::Link;
 use covenant_kit::table::{Column, cell, column};
-use covenant_proto::v1::{BranchState, LocalBranch};
+use covenant_operator::branches::{Action, Row, plan, to_send, waits_for};
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use super::peers::{self, AtPeer};
-use super::request::{self, Action, Target};
+use super::request::{self, Target};
 use super::select::{Index, Selection};
 use crate::args::talking;
 use crate::exit::{Exit, Failure};
@@ -27,26 +26,6 @@ const COLUMNS: &[Column] = &[
     column("XID", "xid").wide(),
 ];
 
-#[derive(Default)]
-struct Row {
-    branch: LocalBranch,
-    peers: BTreeMap<String, AtPeer>,
-    action: Option<Action>,
-    /// `None` while it is still to be sent.
-    result: Option<Result<&'static str, Failure>>,
-}
-
-impl Row {
-    fn code(&self) -> &str {
-        match &self.result {
-            None => "NOT_SENT",
-            Some(Ok(word)) => word,
-            Some(Err(failure)) if failure.exit == Exit::Unknown => "UNKNOWN",
-            Some(Err(failure)) => &failure.code,
-        }
-    }
-}
-
 /// Without `wanted`, each branch ends as it did at the peers.
 pub(super) async fn run(
     target: &Target,
@@ -60,23 +39,8 @@ pub(super) async fn run(
     }
     let link = target.participant.link()?;
     let mut rows = select(&link, selection, wanted).await?;
-    ask_peers(&link, peers, &mut rows).await?;
-    let self_contained = peers::self_contained(&link).await?;
-    for row in to_send(&mut rows) {
-        let needs_peers = !self_contained.contains(&row.branch.xid);
-        let telling = row
-            .peers
-            .values()
-            .filter(|seen| needs_peers || **seen != AtPeer::NoTrace);
-        let decided = peers::decide(&Vec::from_iter(telling.copied()), wanted);
-        row.action = decided.ok();
-        row.result = match (decided, row.branch.state()) {
-            (Ok(Action::Commit), BranchState::HeuristicCommit)
-            | (Ok(Action::Abort), BranchState::HeuristicAbort) => Some(Ok("ALREADY_DONE")),
-            (Ok(_), _) => None,
-            (Err((code, why)), _) => Some(Err(Failure::new(Exit::WrongState, code, why))),
-        };
-    }
+    let peers: Result<Vec<_>, _> = peers.iter().map(|url| talking(url)).collect();
+    plan(&link, &peers?, &mut rows, wanted).await?;
     if to_send(&mut rows).next().is_some() {
         let plan = counted(to_send(&mut rows).filter_map(|row| row.action.map(Action::word)));
         if !target.confirm(&format!("of {} branches, by hand: {plan}", rows.len()), wanted)? {
@@ -88,10 +52,6 @@ pub(super) async fn run(
     show(target, &rows)
 }
 
-fn to_send(rows: &mut [Row]) -> impl Iterator<Item = &mut Row> {
-    rows.iter_mut().filter(|row| row.result.is_none())
-}
-
 async fn select(link: &Link, selection: &Selection, wanted: Option<Action>) -> Result<Vec<Row>, Failure> {
     let open = participant_client::find(link, |one| selection.matches(one)).await?;
     let row = |branch| Row {
@@ -99,9 +59,8 @@ async fn select(link: &Link, selection: &Selection, wanted: Option<Action>) -> R
         ..Row::default()
     };
     let Some(names) = selection.names()? else {
-        let waits =
-            |one: &LocalBranch| (one.state() == BranchState::Prepared) != (wanted == Some(Action::Forget));
-        return Ok(open.into_iter().filter(waits).map(row).collect());
+        let waiting = open.into_iter().filter(|one| waits_for(one, wanted));
+        return Ok(waiting.map(row).collect());
     };
     let (index, mut seen) = (Index::of(&open), HashSet::new());
     let rows = names.into_iter().filter_map(|name| match index.find(&name) {
@@ -113,30 +72,6 @@ async fn select(link: &Link, selection: &Selection, wanted: Option<Action>) -> R
         }
     });
     Ok(rows.collect())
-}
-
-/// Fails unless every peer answers: one that is silent may have committed.
-async fn ask_peers(link: &Link, urls: &[String], rows: &mut [Row]) -> Result<(), Failure> {
-    let mut names = HashSet::from([participant_client::branches(link, 1, "").await?.participant]);
-    for url in urls {
-        let unasked = |error: Error| {
-            let why = format!("--peer {url} does not answer as a ledger, so nothing was done: {error}");
-            Failure::new(Exit::NeverSent, "PEERS", why)
-        };
-        let peer = talking(url)?;
-        let page = participant_client::branches(&peer, 1, "").await;
-        let name = page.map_err(unasked)?.participant;
-        if !names.insert(name.clone()) {
-            let why = format!("--peer {url} is {name} again; name each of the other ledgers once");
-            return Err(Failure::usage("PEERS", why));
-        }
-        let branches: Vec<_> = to_send(rows).map(|row| &row.branch).collect();
-        let found = peers::ask(&peer, &branches).await.map_err(unasked)?;
-        for (row, found) in to_send(rows).zip(found) {
-            row.peers.insert(name.clone(), found);
-        }
-    }
-    Ok(())
 }
 
 /// Sends in rounds. All branches of a round wait for the coordinator at the same time.

@@ -1,17 +1,17 @@
 //! `covenant branch`: decides branches by hand at their participant, and forgets such decisions there.
 
 mod many;
-mod peers;
 mod request;
 mod select;
 
 use clap::{ArgGroup, Subcommand};
 use covenant_kit::table::{Column, Table, column};
+use covenant_operator::branches::Action;
 
 use crate::exit::{Exit, Failure};
 use crate::output::say;
 use crate::{order, participant_client};
-use request::{Action, Target};
+use request::Target;
 use select::Selection;
 
 const COLUMNS: &[Column] = &[

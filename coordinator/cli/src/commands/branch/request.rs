@@ -2,27 +2,14 @@
 
 use covenant_client::{Error, Link};
 use covenant_kit::object::Object;
-use covenant_proto::v1::{Decision, ForgetBranchRequest, LocalBranch, ResolveBranchRequest};
+use covenant_operator::branches::{self, Action};
+use covenant_proto::v1::LocalBranch;
 
 use crate::args::ParticipantArgs;
 use crate::exit::Failure;
 use crate::order::OrderArgs;
 use crate::output::{Output, say};
 use crate::parse::option;
-use crate::participant_client;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Action {
-    Commit,
-    Abort,
-    Forget,
-}
-
-impl Action {
-    pub(super) fn word(self) -> String {
-        format!("{self:?}").to_uppercase()
-    }
-}
 
 #[derive(clap::Args)]
 pub(crate) struct Target {
@@ -54,28 +41,7 @@ impl Target {
         branch: &LocalBranch,
         action: Action,
     ) -> Result<String, Error> {
-        let confirm = &self.order.confirm;
-        let common = ForgetBranchRequest {
-            actor: confirm.actor(),
-            reason: self.order.reason.clone(),
-            etag: confirm.etag.as_ref().unwrap_or(&branch.etag).clone(),
-            validate_only: confirm.dry_run,
-            xid: branch.xid,
-        };
-        let decision = match action {
-            Action::Forget => return Ok(participant_client::forget(link, &common).await?.what),
-            Action::Commit => Decision::Commit,
-            Action::Abort => Decision::Abort,
-        };
-        let request = ResolveBranchRequest {
-            actor: common.actor,
-            reason: common.reason,
-            etag: common.etag,
-            validate_only: common.validate_only,
-            xid: common.xid,
-            decision: decision.into(),
-        };
-        Ok(participant_client::resolve(link, &request).await?.what)
+        branches::send(link, branch, action, self.order.terms(branch.etag.clone())).await
     }
 
     /// The command that shows whether an unanswered order was carried out.

@@ -1,17 +1,12 @@
-//! `covenant log`: the log of a server that has stopped, without a write to its directory.
+//! `covenant log` reads the log of a stopped server, or copies a log to and from etcd.
 
-mod record;
-mod report;
-mod scratch;
-mod stopped;
+mod copy;
 
 use clap::Subcommand;
 
+use crate::commands::offline::{DirectoryArgs, INTERRUPTED, Report, StoppedLog};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Reader, Table, say};
-use report::Report;
-pub(crate) use stopped::{DirectoryArgs, interrupted};
-use stopped::{INTERRUPTED, StoppedLog};
 
 /// What can be done with a log.
 #[derive(Subcommand)]
@@ -20,6 +15,7 @@ pub(crate) enum Verb {
     Dump(DumpArgs),
     /// Check a log as a start would, and name what is damaged.
     Verify(VerifyArgs),
+    Copy(copy::Args),
 }
 
 const ABOUT_COPY: &str = "\
@@ -60,7 +56,7 @@ pub(crate) struct DumpArgs {
 {ABOUT_COPY}
 
 It reads all records, the archive, and the chain of what operators ordered. If the log does not open, WHY says what its server would say, and
-RECORDS how many records `log dump` still finds.
+RECORDS how many records `log dump` still finds. Of the replicas of one log on etcd, that with the highest REPLICA-OFFSET has the most.
 
 Exit codes: 0 nothing is damaged; 1 something is, and it is named; 2 it is no log; 6 a process has the directory; 7 it was
 interrupted.
@@ -75,15 +71,12 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
-    let (output, which) = match &verb {
-        Verb::Dump(args) => (args.output, args.which.clone()),
-        Verb::Verify(args) => (args.output, args.which.clone()),
+    let is_whole = match verb {
+        Verb::Copy(args) => return copy::run(args).await,
+        Verb::Dump(args) => args.which.clone().read(move |log| dump(&args, log)).await,
+        Verb::Verify(VerifyArgs { which, output }) => which.read(move |log| verify(output, log)).await,
     };
-    let is_whole = which.read(move |log| match verb {
-        Verb::Dump(args) => dump(&args, log),
-        Verb::Verify(_) => verify(output, log),
-    });
-    match is_whole.await {
+    match is_whole {
         // Only to stderr: the interrupted dump may still be blocked on stdout.
         Err(failure) if failure.code == INTERRUPTED => Ok(Output::default().fail(&failure)),
         is_whole => Ok(if is_whole? { Exit::Done } else { Exit::Negative }),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use covenant_client::v1::{ListSagasRequest, Saga, SagaState};
 use covenant_client::{Error, Sagas};
+use covenant_operator::search;
 
 use super::view::{self, COLUMNS};
 use super::{command, saga_id};
@@ -74,23 +75,17 @@ pub(crate) struct ListArgs {
 
 pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
     let sagas = args.list.endpoint.client()?.sagas();
-    let mut request = ListSagasRequest {
+    let request = ListSagasRequest {
         states: args.state.iter().map(|state| *state as i32).collect(),
         id_prefix: args.id_prefix.unwrap_or_default(),
         page_size: args.list.page.page_size,
         page_token: args.list.page.page_token,
     };
-    let mut rows = Vec::new();
-    // One call looks at a bounded number of sagas, so its page may be empty although more fit.
-    loop {
-        let page = sagas.list(&request, READ_PATIENCE).await?;
-        rows.extend(page.sagas.iter().map(view::object));
-        request.page_size = request.page_size.saturating_sub(page.sagas.len() as u32);
-        request.page_token = page.next_page_token;
-        if request.page_size == 0 || request.page_token.is_empty() {
-            return args.list.output.rows("sagas", COLUMNS, rows, &request.page_token);
-        }
-    }
+    let page = search::sagas(&sagas, request, Duration::MAX).await?;
+    let rows = page.sagas.iter().map(view::object);
+    args.list
+        .output
+        .rows("sagas", COLUMNS, rows, &page.next_page_token)
 }
 
 #[derive(clap::Args)]

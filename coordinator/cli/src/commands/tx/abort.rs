@@ -57,7 +57,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             endpoint: args.endpoint,
             output: args.output,
         };
-        return order.give_about(&args.id, Order::Abort).await;
+        return order.give_now(Order::Abort(args.id)).await;
     }
     if args.confirm.dry_run {
         return Err(Failure::usage(

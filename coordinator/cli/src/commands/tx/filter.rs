@@ -6,10 +6,9 @@ use clap::ValueEnum;
 use clap::builder::NonEmptyStringValueParser;
 use covenant_client::v1::{ListTransactionsRequest, StateFilter};
 use covenant_client::{Client, Error, TransactionPage};
-use tokio::time::Instant;
+use covenant_operator::search;
 
 use crate::args::{PageArgs, READ_PATIENCE};
-use crate::commands::participant;
 use crate::exit::Failure;
 use crate::parse;
 
@@ -42,12 +41,18 @@ pub(crate) struct FilterArgs {
     /// Only those whose id begins with this.
     #[arg(long, value_name = "PREFIX", value_parser = NonEmptyStringValueParser::new())]
     id_prefix: Option<String>,
+    /// Only those whose id contains this.
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    id_contains: Option<String>,
 }
 
 impl FilterArgs {
     /// Whether none is given.
     pub(crate) fn is_empty(&self) -> bool {
-        self.participant.is_none() && self.older_than.is_none() && self.id_prefix.is_none()
+        self.participant.is_none()
+            && self.older_than.is_none()
+            && self.id_prefix.is_none()
+            && self.id_contains.is_none()
     }
 
     /// Refuses a participant that never joined, which would look as if all were well with it. One that was retired may have
@@ -56,7 +61,7 @@ impl FilterArgs {
         let Some(name) = self.participant.as_deref().filter(|_| is_nothing_found) else {
             return Ok(());
         };
-        participant::find(client, name).await.map(drop)
+        search::participant(client, name).await.map(drop)
     }
 
     pub(crate) fn request(&self, state: Option<State>) -> ListTransactionsRequest {
@@ -75,31 +80,18 @@ impl FilterArgs {
                 .older_than
                 .and_then(|age| prost_types::Duration::try_from(age).ok()),
             id_prefix: self.id_prefix.clone().unwrap_or_default(),
+            id_contains: self.id_contains.clone().unwrap_or_default(),
             ..ListTransactionsRequest::default()
         }
     }
 }
 
-/// One page of what fits: a call of the coordinator looks at a part only, so it is asked until the page is full, there is
-/// no more, or the patience for reading ends.
+/// One page of what fits.
 pub(crate) async fn page(
     client: &Client,
     mut request: ListTransactionsRequest,
     page: &PageArgs,
 ) -> Result<TransactionPage, Error> {
-    let until = Instant::now() + READ_PATIENCE;
-    request.page_token.clone_from(&page.page_token);
-    let mut found = TransactionPage::default();
-    loop {
-        request.page_size =
-            page.page_size - u32::try_from(found.transactions.len()).unwrap_or(page.page_size);
-        let more = client.search(&request, READ_PATIENCE).await?;
-        found.transactions.extend(more.transactions);
-        found.next_page_token = more.next_page_token;
-        let is_full = found.transactions.len() >= page.page_size as usize;
-        if is_full || found.next_page_token.is_empty() || Instant::now() >= until {
-            return Ok(found);
-        }
-        request.page_token.clone_from(&found.next_page_token);
-    }
+    (request.page_size, request.page_token) = (page.page_size, page.page_token.clone());
+    search::transactions(client, request, READ_PATIENCE).await
 }

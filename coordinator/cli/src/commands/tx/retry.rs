@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use covenant_client::v1::ListTransactionsRequest;
+use covenant_client::Error;
 use covenant_client::v1::operate_request::Order;
-use covenant_client::{Client, Error};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
+use covenant_operator::search;
 
 use super::filter::{FilterArgs, State};
 use crate::args::READ_PATIENCE;
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     filter: FilterArgs,
     /// How many transactions a second.
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(long, value_name = "N", default_value_t = covenant_operator::orders::PACE, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pace: u32,
     #[command(flatten)]
     common: CoordinatorOrder,
@@ -54,14 +54,14 @@ pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, 
             let why = "an id and filters were given: give the id alone, or filters alone for all that fit";
             return Err(Failure::usage("FILTER", why));
         }
-        return args.common.give_about(id, order).await;
+        return args.common.give_now(order(id.clone())).await;
     }
     let confirm = &args.common.order.confirm;
     if confirm.etag.is_some() {
         let why = "--etag names the state of one transaction: give its id, too";
         return Err(Failure::usage("ETAG", why));
     }
-    let ids = all(&client, args.filter.request(Some(State::Committing))).await?;
+    let ids = search::ids(&client, args.filter.request(Some(State::Committing))).await?;
     args.filter.check(&client, ids.is_empty()).await?;
     if ids.is_empty() {
         say("no transaction in COMMITTING fits, and nothing was done");
@@ -116,18 +116,4 @@ fn row(id: &str, result: &str, what: &str) -> Object {
         .with("transaction_id", id)
         .with("result", result)
         .with("what", what)
-}
-
-/// The ids of all that fit; there are at most as many as a coordinator has in progress.
-async fn all(client: &Client, mut request: ListTransactionsRequest) -> Result<Vec<String>, Failure> {
-    let mut ids = Vec::new();
-    request.page_size = 1_000;
-    loop {
-        let page = client.search(&request, READ_PATIENCE).await?;
-        ids.extend(page.transactions.into_iter().map(|one| one.transaction_id));
-        if page.next_page_token.is_empty() {
-            return Ok(ids);
-        }
-        request.page_token = page.next_page_token;
-    }
 }

@@ -1,0 +1,147 @@
+//! `covenant cluster` lists the coordinators that share a log on etcd, and hands the log from one to another.
+
+use std::time::{Duration, Instant};
+
+use covenant_client::{Error, Link, bounded};
+use covenant_kit::object::Object;
+use covenant_kit::table::column;
+use covenant_operator::orders::next_owner;
+use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
+use covenant_proto::v1::{ClusterMember, ClusterView, GetClusterRequest, HandOverRequest, MemberRole};
+
+use crate::args::{EndpointArgs, READ_PATIENCE, talking};
+use crate::exit::{Exit, Failure};
+use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
+use crate::output::{Output, Table, say};
+use crate::view::status::{MEMBERS, cluster};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Show who owns the log, who follows it, and how far behind. Works without an owner, too.
+    #[command(
+        after_help = "Exit codes: 0 there is an owner; 1 there is none; 4 not reached; 6 the log is not on etcd."
+    )]
+    List {
+        #[command(flatten)]
+        endpoint: EndpointArgs,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Give the log to a standby, and wait until that serves. The old owner becomes a standby.
+    #[command(after_help = "\
+The etag is the term that `covenant cluster list` shows.
+
+Exit codes: 0 done; 1 not confirmed, or another coordinator took the log; 6 no such standby can take over; 7 it may have been done.")]
+    HandOver {
+        /// The standby's name or address. By default the one that is least behind.
+        #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        to: Option<String>,
+        #[command(flatten)]
+        args: CoordinatorOrder,
+    },
+}
+
+pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    let (endpoint, output) = match verb {
+        Verb::HandOver { to, args } => return hand_over(to, &args).await,
+        Verb::List { endpoint, output } => (endpoint, output),
+    };
+    let seen = view(&talking(&endpoint.endpoint)?).await?;
+    let shown = cluster(&seen);
+    let summary = [
+        column("LOG", "log"),
+        column("TERM", "term").right(),
+        column("KEPT-BYTES", "kept_bytes").right(),
+        column("MAX-KEPT-BYTES", "max_kept_bytes").right(),
+        column("ANSWERED-BY", "answered_by"),
+        column("PROBLEM", "problem"),
+    ];
+    output.one(&shown, |wide| {
+        vec![
+            Table::of(MEMBERS, shown.list("members"), wide),
+            Table::of(&summary, [&shown], wide),
+        ]
+    })?;
+    let has_owner = seen.members.iter().any(|one| one.role() == MemberRole::Owner);
+    if !has_owner {
+        say("no owner is known; if that lasts, see RUNBOOK.md, CovenantNoOwner");
+    }
+    Ok(Exit::done_if(has_owner))
+}
+
+async fn view(link: &Link) -> Result<ClusterView, Error> {
+    let call = |channel, until| async move {
+        ClusterServiceClient::new(channel)
+            .get_cluster(bounded(GetClusterRequest {}, until))
+            .await
+    };
+    let answer = link.ask(READ_PATIENCE, call).await?;
+    Ok(answer.into_inner().cluster.unwrap_or_default())
+}
+
+async fn hand_over(to: Option<String>, args: &CoordinatorOrder) -> Result<Exit, Failure> {
+    let (link, confirm) = (talking(&args.endpoint.endpoint)?, &args.order.confirm);
+    let look = format!("covenant cluster list{}", args.endpoint.to_option());
+    let term = match &confirm.etag {
+        Some(etag) => etag.parse().map_err(|_| {
+            Failure::usage(
+                "INVALID_ARGUMENT",
+                format!("--etag is {etag:?}; give the TERM of `{look}`"),
+            )
+        })?,
+        None => view(&link).await?.term,
+    };
+    let call = |to: String, validate_only| {
+        let request = HandOverRequest {
+            actor: confirm.actor(),
+            reason: args.order.reason.clone(),
+            to,
+            term,
+            validate_only,
+        };
+        move |channel, until| {
+            let request = bounded(request.clone(), until);
+            async move { ClusterServiceClient::new(channel).hand_over(request).await }
+        }
+    };
+    let planned = link.ask(READ_PATIENCE, call(to.unwrap_or_default(), true)).await;
+    let planned = planned.map_err(|error| pointing(error.into(), &look))?;
+    let successor = planned.into_inner().successor.unwrap_or_default();
+    if confirm.dry_run {
+        say("nothing was done; this would be the owner");
+        return show(args.output, &successor, term + 1, None).map(|()| Exit::Done);
+    }
+    let ClusterMember { name, address, .. } = &successor;
+    if !confirm.agrees(&format!("{name} at {address} takes over, and clients reconnect"))? {
+        say("nothing was done");
+        return Ok(Exit::Negative);
+    }
+    let began = Instant::now();
+    let order = link.order(PATIENCE, call(successor.address.clone(), false));
+    let now = answered(&look, next_owner(&link, term, order))
+        .await?
+        .map_err(|failure| pointing(failure, &look))?;
+    if now.answered_by != successor.address {
+        say(&format!("{address} did not take the log in time; see its log"));
+    }
+    let owner = now.members.into_iter().find(|one| one.address == now.answered_by);
+    let took = Some(began.elapsed());
+    show(args.output, &owner.unwrap_or_default(), now.term, took)?;
+    Ok(Exit::done_if(now.answered_by == successor.address))
+}
+
+fn show(output: Output, owner: &ClusterMember, term: u64, took: Option<Duration>) -> Result<(), Failure> {
+    let shown = Object::default()
+        .with("owner", &owner.name)
+        .with("address", &owner.address)
+        .with("term", term)
+        .with("took_ms", took.map(|took| took.as_millis() as u64))
+        .with("dry_run", took.is_none());
+    let columns = [
+        column("OWNER", "owner"),
+        column("ADDRESS", "address"),
+        column("TERM", "term").right(),
+        column("TOOK-MS", "took_ms").right(),
+    ];
+    output.one(&shown, |wide| vec![Table::of(&columns, [&shown], wide)])
+}

@@ -1,0 +1,225 @@
+//! `covenant log copy` moves a coordinator's log to etcd or back, or writes it to a backup.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use covenant_cluster::{Copier, Error};
+use covenant_kit::table::column;
+use serde_json::json;
+
+use crate::commands::backup::{NewFile, Summary, mebibytes};
+use crate::commands::offline::{DirectoryArgs, INTERRUPTED, Report, Scratch};
+use crate::commands::restore::AuditArgs;
+use crate::exit::{Exit, Failure};
+use crate::order::{agrees, unless_stopped};
+use crate::output::{Output, Table, say};
+use crate::parse::option;
+use crate::servers::{Stop, cluster_failure};
+use crate::settings::ConfigArgs;
+
+/// Move a coordinator's log from a directory to etcd or back, or copy it from etcd to a backup.
+#[derive(clap::Args)]
+#[command(after_help = "\
+Stop all coordinators before a move. It verifies the log, keeps its lineage and unfinished work, and is recorded in the audit. If it is
+cut short, run it again: coordinators never start on both sides.
+
+To etcd: the directory becomes the first replica. To a directory: name a coordinator's replica, or a new directory while etcd still
+has the whole log; the log on etcd is closed for good. A backup changes nothing, and coordinators may run meanwhile.
+
+Exit codes: 0 done; 1 not confirmed, or the log is damaged; 2 a wrong place; 4 etcd was not reached; 6 the log is in use, closed or
+another one; 7 cut short.
+
+Examples:
+  covenant log copy --from data/c1 --to etcd://a,b,c/bank
+  covenant log copy --from etcd://a,b,c/bank --to data/c1
+  covenant log copy --from etcd://a,b,c/bank --to c1.backup")]
+pub(crate) struct Args {
+    /// A data directory, or etcd://HOST:PORT,HOST:PORT/PREFIX.
+    #[arg(long, value_name = "PLACE")]
+    from: String,
+    /// The other of the two, or a new file whose name ends in .backup.
+    #[arg(long, value_name = "PLACE")]
+    to: String,
+    /// The coordinator's configuration, for the keys etcd.*. Its variables count too.
+    #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
+    config: Option<PathBuf>,
+    /// Where to put temporary copies of the log; by default the directory for temporary files, or that of the backup.
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+    /// Only check that etcd answers, and say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask.
+    #[arg(long, short = 'y')]
+    yes: bool,
+    #[command(flatten)]
+    by: AuditArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
+    let (from, to, is_inward) = (&args.from, &args.to, args.to.contains("://"));
+    let (url, local) = if is_inward { (to, from) } else { (from, to) };
+    if !url.starts_with("etcd://") || local.contains("://") || local.is_empty() {
+        let why = "one of --from and --to must be etcd://HOST:PORT/PREFIX, and the other a path; without etcd, use `covenant move` or `covenant backup`";
+        return Err(Failure::usage("INVALID_ARGUMENT", why));
+    }
+    args.by.check()?;
+    let copier = Copier::new(ConfigArgs::etcd(args.config.clone(), url)?);
+    let copier = Arc::new(copier.map_err(|error| cluster_failure(&error))?);
+    let (serve, is_backup) = (
+        format!("covenant serve {}", option("--data-dir", local)),
+        !is_inward && to.ends_with(".backup"),
+    );
+    if !is_inward && !is_backup {
+        check_is_directory(to.as_ref())?;
+    }
+    let (what, next) = match (is_inward, is_backup) {
+        (true, _) => (
+            format!("{local} becomes a replica of {url}"),
+            Some(format!("{serve} {}", option("--log", url))),
+        ),
+        (_, true) => (format!("{local} becomes a backup of {url}"), None),
+        _ => (
+            format!("{url} is closed for good, and {local} takes its place"),
+            Some(serve),
+        ),
+    };
+    if !(args.dry_run || args.yes || is_backup || agrees(&what)?) {
+        return Ok(Exit::Negative);
+    }
+    let owner = step(&copier, Copier::last_owner)
+        .await?
+        .map_err(|error| cluster_failure(&error))?;
+    if args.dry_run {
+        say(&format!(
+            "nothing was done, and only etcd was reached; if the checks of a real run pass: {what}"
+        ));
+    } else if is_backup {
+        return back_up(&args, &copier, owner).await;
+    } else {
+        relocate(&args, &copier, local.into(), is_inward).await?;
+        say(&format!("done: {what}"));
+    }
+    let shown =
+        json!({"from": from, "to": to, "dry_run": args.dry_run, "next": next.filter(|_| !args.dry_run)});
+    let columns = [column("FROM", "from"), column("TO", "to"), column("NEXT", "next")];
+    args.output
+        .one(&shown, |wide| vec![Table::of(&columns, [&shown], wide)])?;
+    Ok(Exit::Done)
+}
+
+/// A mistyped name of a backup must not close the log.
+fn check_is_directory(to: &Path) -> Result<(), Failure> {
+    if to.extension().is_some() && !to.is_dir() {
+        let why = "--to looks like a file. A backup's name must end in .backup; to move the log, make that directory first";
+        return Err(Failure::usage("INVALID_ARGUMENT", why));
+    }
+    Ok(())
+}
+
+async fn relocate(
+    args: &Args,
+    copier: &Arc<Copier>,
+    directory: PathBuf,
+    is_inward: bool,
+) -> Result<(), Failure> {
+    if !is_inward {
+        catch_up(copier, &directory).await?.map_err(failure)?;
+    }
+    let stopped = DirectoryArgs {
+        data_dir: directory.clone(),
+        scratch: args.scratch.clone(),
+        role: None,
+    };
+    if !stopped.read(Report::of).await?.is_whole() {
+        let mut failure = Failure::new(
+            Exit::Negative,
+            "DATA_DIRECTORY",
+            "the log is damaged, and was not moved",
+        );
+        failure.next = vec![format!(
+            "covenant log verify {}",
+            option("--data-dir", &directory.to_string_lossy())
+        )];
+        return Err(failure);
+    }
+    let (by, from, to) = (args.by.clone(), args.from.clone(), args.to.clone());
+    let audit = move |id: &str| by.clone().encode("CopyLog", &from, &format!("{to} {id}"));
+    let moved = step(copier, move |copier| {
+        if !is_inward {
+            copier.move_out(&directory, audit)?;
+        } else if !copier.move_in(&directory, audit, mebibytes("uploaded"))? {
+            say(
+                "the log is larger than etcd.keep_bytes, so only this directory has its history: start its coordinator first, and the others copy it",
+            );
+        }
+        Ok(())
+    });
+    moved.await?.map_err(failure)
+}
+
+async fn back_up(args: &Args, copier: &Arc<Copier>, owner: Option<String>) -> Result<Exit, Failure> {
+    let file = NewFile::create(args.to.as_ref())?;
+    let replica = Scratch::within(args.scratch.as_deref().unwrap_or(file.folder))?;
+    let directory = replica.path().join("replica");
+    let backup = match (catch_up(copier, &directory).await?, owner) {
+        (Ok(()), _) => file.copy_stopped(&directory, false).await?,
+        (Err(Error::NoPeer(_)), Some(owner)) => {
+            say(&format!(
+                "only replicas have the log's history, so {owner} is asked; if it has stopped, use `covenant backup --data-dir`"
+            ));
+            file.download(&owner, "coordinator").await?
+        }
+        (Err(error), _) => return Err(failure(error)),
+    };
+    file.publish()?;
+    Summary::of(args.to.as_ref(), &backup).show(args.output)
+}
+
+async fn catch_up(copier: &Arc<Copier>, directory: &Path) -> Result<Result<(), Error>, Failure> {
+    let directory = directory.to_owned();
+    step(copier, move |copier| {
+        copier.catch_up(&directory, mebibytes("read"))
+    })
+    .await
+}
+
+/// Runs blocking work, unless a signal comes.
+async fn step<T: Send + 'static>(
+    copier: &Arc<Copier>,
+    work: impl FnOnce(&Copier) -> T + Send + 'static,
+) -> Result<T, Failure> {
+    let copier = Arc::clone(copier);
+    let ended = unless_stopped(
+        Stop::on_signal()?,
+        tokio::task::spawn_blocking(move || work(&copier)),
+    )
+    .await;
+    ended.and_then(Result::ok).ok_or_else(|| {
+        Failure::new(
+            Exit::Unknown,
+            INTERRUPTED,
+            "the copy was cut short; run the same command again",
+        )
+    })
+}
+
+fn failure(error: Error) -> Failure {
+    let mut failure = cluster_failure(&error);
+    match error {
+        // A write may have happened.
+        Error::Unavailable(_) | Error::Quota => {
+            failure.exit = Exit::Unknown;
+            failure.message += ". Then run the same command again";
+        }
+        Error::NoPeer(why) => {
+            failure.message = format!(
+                "etcd has only the end of the log ({why}); give the last owner's data directory as --to, or to `covenant backup --data-dir`"
+            );
+        }
+        _ => {}
+    }
+    failure
+}

@@ -1,0 +1,171 @@
+//! What a verification of a log found.
+
+use std::collections::BTreeMap;
+
+use covenant_journal::{ArchiveReader, ChainHash, ChainReader, Error, Journal, chain_hash};
+use covenant_kit::table::column;
+use serde::Serialize;
+
+use super::record::{RecordView, Role};
+use super::stopped::StoppedLog;
+use crate::exit::Failure;
+use crate::output::Table;
+use crate::servers::journal_failure;
+
+/// The most faults that are named; with more, the log is lost in any case.
+const MAX_FAULTS: usize = 1_000;
+
+/// Links of the chain that are read at a time.
+const CHAIN_PAGE: usize = 500;
+
+/// What was found.
+#[derive(Default, Serialize)]
+pub(crate) struct Report {
+    role: Option<Role>,
+    /// Whether its server would open it.
+    opens: bool,
+    /// Why not, or which records are gone from its end.
+    why: Option<String>,
+    /// The number of its last record; null if it does not open.
+    last: Option<u64>,
+    /// How much of a log on etcd it has; null unless it is a replica that opens.
+    replica_offset: Option<u64>,
+    /// Readable records by kind; in a log that does not open, those that can be saved.
+    records: BTreeMap<String, u64>,
+    /// Items of the archive.
+    archived: u64,
+    /// Entries of the audit.
+    audit: u64,
+    /// What is damaged, by its place.
+    faults: Vec<Fault>,
+}
+
+/// Something that cannot be read.
+#[derive(Serialize)]
+struct Fault {
+    /// `record N`, `archive N to M`, `feed N to M`, `audit N` or `byte N`.
+    place: String,
+    transaction_id: Option<String>,
+    why: String,
+}
+
+impl Report {
+    pub(crate) fn of(log: StoppedLog) -> Result<Self, Failure> {
+        let journal = log.opened.as_ref().ok().map(|opened| opened.journal.clone());
+        let knows_its_end = log.knows_its_end;
+        let mut report = Self {
+            role: Some(log.role),
+            opens: journal.is_some(),
+            why: log.damage(),
+            replica_offset: log.replica_offset,
+            last: journal.as_ref().map(Journal::durable_lsn),
+            ..Self::default()
+        };
+        for record in log.records(!report.opens)? {
+            match record {
+                Ok(record) => report.take(&record, if report.opens { "record" } else { "byte" }),
+                Err(failure) => report.fault("the file `db`".to_owned(), None, failure.message),
+            }
+        }
+        if let Some(journal) = journal {
+            report.archived = report.archive("archive", &journal.archive())?;
+            report.archive("feed", &journal.feed())?;
+            report.archive("sagas", &journal.sagas())?;
+            report.chain(&journal.chain())?;
+        }
+        if !knows_its_end {
+            let why = "it is missing or damaged, so nobody can tell whether the log's last records are there; the next \
+                       start of the server writes it anew";
+            report.fault("the file `end`".to_owned(), None, why.to_owned());
+        }
+        Ok(report)
+    }
+
+    pub(crate) fn is_whole(&self) -> bool {
+        self.opens && self.why.is_none() && self.faults.is_empty()
+    }
+
+    fn take(&mut self, record: &RecordView, what: &str) {
+        match &record.damage {
+            None => *self.records.entry(record.kind().to_owned()).or_default() += 1,
+            Some(why) => {
+                let place = format!("{what} {}", record.place().trim_start_matches('@'));
+                let why = format!("{}: {why}", record.kind());
+                self.fault(place, record.transaction_id.clone(), why);
+            }
+        }
+    }
+
+    fn fault(&mut self, place: String, transaction_id: Option<String>, why: String) {
+        if self.faults.len() < MAX_FAULTS {
+            self.faults.push(Fault {
+                place,
+                transaction_id,
+                why,
+            });
+        }
+    }
+
+    /// Returns how many items are whole.
+    fn archive(&mut self, name: &str, archive: &ArchiveReader) -> Result<u64, Failure> {
+        let mut whole = 0;
+        for item in archive.scan(archive.start()) {
+            match item {
+                Ok(_) => whole += 1,
+                Err(Error::ArchiveDamaged { first, last, why }) => {
+                    self.fault(format!("{name} {first} to {last}"), None, why.to_owned());
+                }
+                Err(error) => return Err(journal_failure(&error)),
+            }
+        }
+        Ok(whole)
+    }
+
+    fn chain(&mut self, chain: &ChainReader) -> Result<(), Failure> {
+        let (mut next, mut hash) = (0, ChainHash::default());
+        loop {
+            let page = chain
+                .read(next, CHAIN_PAGE)
+                .map_err(|error| journal_failure(&error))?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            for link in page {
+                if link.number != next || link.hash != chain_hash(&hash, &link.item) {
+                    let why = "it does not follow from the one before it".to_owned();
+                    self.fault(format!("audit {}", link.number), None, why);
+                }
+                (next, hash) = (link.number + 1, link.hash);
+                self.audit += 1;
+            }
+        }
+    }
+
+    pub(crate) fn tables(&self) -> Vec<Table> {
+        let mut table = Table::new(&["OPENS", "LAST", "RECORDS", "ARCHIVED", "AUDIT", "FAULTS", "WHY"]);
+        let records: u64 = self.records.values().sum();
+        table.row(vec![
+            if self.opens { "yes" } else { "no" }.to_owned(),
+            self.last.map(|last| last.to_string()).unwrap_or_default(),
+            records.to_string(),
+            self.archived.to_string(),
+            self.audit.to_string(),
+            self.faults.len().to_string(),
+            self.why.clone().unwrap_or_default(),
+        ]);
+        let mut tables = vec![table.right(&[1, 2, 3, 4, 5])];
+        if self.replica_offset.is_some() {
+            let columns = [column("REPLICA-OFFSET", "replica_offset")];
+            tables.push(Table::of(&columns, [self], false));
+        }
+        if !self.faults.is_empty() {
+            let mut faults = Table::new(&["DAMAGED", "TRANSACTION", "WHY"]);
+            for fault in &self.faults {
+                let transaction_id = fault.transaction_id.clone().unwrap_or_default();
+                faults.row(vec![fault.place.clone(), transaction_id, fault.why.clone()]);
+            }
+            tables.push(faults);
+        }
+        tables
+    }
+}

@@ -1,0 +1,116 @@
+//! The directory to which a log is copied, and which goes when the command ends.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::time::Duration;
+
+use covenant_kit::temp_dir::{COPY_PREFIX, claim_copy};
+use tempfile::TempDir;
+
+use crate::exit::Failure;
+
+/// How often its removal is tried while something still writes there, and how long each try waits.
+const MAX_REMOVALS: usize = 100;
+const BETWEEN_REMOVALS: Duration = Duration::from_millis(10);
+
+/// See the module's documentation.
+pub(crate) struct Scratch {
+    directory: TempDir,
+    opening: Opening,
+    _claim: Option<std::fs::File>,
+}
+
+/// Held while a log is opened there: sled makes a directory that is gone anew.
+#[derive(Clone, Default)]
+pub(crate) struct Opening(Arc<Mutex<()>>);
+
+impl Opening {
+    /// What `open` gives, unless the directory is gone.
+    pub(crate) fn within<T>(&self, directory: &Path, open: impl FnOnce() -> T) -> Option<T> {
+        let _held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        directory.is_dir().then(open)
+    }
+
+    fn is_under_way(&self) -> bool {
+        matches!(self.0.try_lock(), Err(TryLockError::WouldBlock))
+    }
+}
+
+impl Scratch {
+    /// In this directory, or in that for temporary files; not within `data_dir`, whose copy would then hold itself.
+    pub(crate) fn new(within: Option<&Path>, data_dir: &Path) -> Result<Self, Failure> {
+        let within = within.map_or_else(std::env::temp_dir, Path::to_path_buf);
+        let refused = |why| refused(&within, why);
+        let found = |path: &Path| path.canonicalize().map_err(|error| refused(error.to_string()));
+        if found(&within)?.starts_with(found(data_dir)?) {
+            let why = format!("it lies in --data-dir {}; give another", data_dir.display());
+            return Err(refused(why));
+        }
+        Self::within(&within)
+    }
+
+    pub(crate) fn within(within: &Path) -> Result<Self, Failure> {
+        let made = tempfile::Builder::new()
+            .prefix(COPY_PREFIX)
+            .permissions(PermissionsExt::from_mode(0o700))
+            .tempdir_in(within);
+        let directory = made.map_err(|error| refused(within, error.to_string()))?;
+        Ok(Self {
+            _claim: claim_copy(directory.path()),
+            directory,
+            opening: Opening::default(),
+        })
+    }
+
+    pub(crate) fn opening(&self) -> Opening {
+        self.opening.clone()
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.directory.path()
+    }
+}
+
+fn refused(within: &Path, why: String) -> Failure {
+    let why = format!("no temporary copy can be made in {}: {why}", within.display());
+    Failure::usage("SCRATCH", why)
+}
+
+impl Drop for Scratch {
+    /// After a signal the copy is still being made, which ends at the first file whose directory is gone, or opened.
+    fn drop(&mut self) {
+        let path: PathBuf = self.path().to_path_buf();
+        for _ in 0..MAX_REMOVALS {
+            // Whether it worked is seen below.
+            let _ = std::fs::remove_dir_all(&path);
+            // In this order: an opening that begins later finds no directory, and one that has ended has left what it made.
+            if !path.exists() && !self.opening.is_under_way() && !path.exists() {
+                return;
+            }
+            std::thread::sleep(BETWEEN_REMOVALS);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_never_copied_into_itself() {
+        let data = tempfile::tempdir().unwrap();
+        let within = data.path().join("a/b");
+        std::fs::create_dir_all(&within).unwrap();
+        for scratch in [data.path(), &within, &data.path().join("a/../a")] {
+            let refused = Scratch::new(Some(scratch), data.path()).err().unwrap();
+            assert_eq!(refused.exit, crate::exit::Exit::Usage);
+        }
+        let beside = tempfile::tempdir().unwrap();
+        let path = Scratch::new(Some(beside.path()), data.path())
+            .unwrap()
+            .path()
+            .to_path_buf();
+        assert!(!path.exists(), "it goes with its value");
+    }
+}

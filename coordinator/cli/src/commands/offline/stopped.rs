@@ -1,0 +1,191 @@
+//! Opens the log of a stopped server in a scratch copy, and reads its records even if it is damaged.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::{Path, PathBuf};
+
+use covenant_cluster::{REPLICA_ROLE, Replica, is_replica};
+use covenant_journal::{
+    Journal, Opened, Options, Salvage, Stopped, copy_stopped, knows_its_end, open_copied_store, open_copy,
+    owner,
+};
+
+use super::record::{Place, RecordView, Role};
+use super::scratch::Scratch;
+use crate::exit::{Exit, Failure};
+use crate::order::unless_stopped;
+use crate::servers::{Stop, journal_failure, one_line};
+
+/// The code of a command that a signal ended.
+pub(crate) const INTERRUPTED: &str = "INTERRUPTED";
+
+/// Which log.
+#[derive(clap::Args, Clone)]
+pub(crate) struct DirectoryArgs {
+    /// The data directory of a coordinator or of a ledger.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: PathBuf,
+    /// Where to put a temporary copy of it; by default the directory for temporary files.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) scratch: Option<PathBuf>,
+    /// Whose log it is, if its `format` file is lost.
+    #[arg(long, value_enum)]
+    pub(crate) role: Option<Role>,
+}
+
+impl DirectoryArgs {
+    /// Whose log it is, as the directory or the caller says.
+    pub(crate) fn role(&self) -> Result<Role, Failure> {
+        // Before anything is copied: what is no log may be all that a disk holds.
+        let records = self.data_dir.join("db");
+        if self.data_dir.is_dir() && !records.is_file() {
+            let why = format!("this is no log: there is no file {}", records.display());
+            return Err(Failure::usage("NO_LOG", why));
+        }
+        let said = owner(&self.data_dir)?.as_deref().and_then(Role::named);
+        self.role.or(said).ok_or_else(|| {
+            let place = self.data_dir.display();
+            Failure::usage(
+                "ROLE",
+                format!("{place} does not say whose it is (its `format` file); give --role"),
+            )
+        })
+    }
+
+    /// Runs `work` on the log, on a thread that may block. No server starts on the directory meanwhile.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(StoppedLog) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (role, stop) = (self.role()?, Stop::on_signal()?);
+        let scratch = Scratch::new(self.scratch.as_deref(), &self.data_dir)?;
+        let _stopped = Stopped::hold(&self.data_dir)?;
+        let (original, copy, opening) = (
+            self.data_dir.clone(),
+            scratch.path().to_path_buf(),
+            scratch.opening(),
+        );
+        let running = tokio::task::spawn_blocking(move || {
+            copy_stopped(&original, &copy)?;
+            // etcd knows where the log of a replica ends.
+            let knows_its_end = is_replica(&copy) || knows_its_end(&copy)?;
+            let opened = opening.within(&copy, || open(&copy, role));
+            // What an error says of the copy holds for the original.
+            let reword = |error: Box<dyn std::error::Error>| {
+                one_line(&*error).replace(&*copy.to_string_lossy(), &original.to_string_lossy())
+            };
+            let opened = opened.ok_or_else(interrupted)?.map_err(reword);
+            work(StoppedLog {
+                role,
+                original,
+                knows_its_end,
+                replica_offset: opened.as_ref().ok().and_then(|(_, offset)| *offset),
+                opened: opened.map(|(opened, _)| opened),
+            })
+        });
+        let ran = unless_stopped(stop, running).await.ok_or_else(interrupted)?;
+        ran.map_err(unreadable)?
+    }
+}
+
+/// Opens a scratch copy. For a replica it also returns its offset.
+fn open(copy: &Path, role: Role) -> Result<(Opened, Option<u64>), Box<dyn std::error::Error>> {
+    let options = Options::new(role.name());
+    if role != Role::Coordinator || !is_replica(copy) {
+        return Ok((open_copy(copy, options)?, None));
+    }
+    let image = open_copied_store(copy, &Options::new(REPLICA_ROLE))?;
+    let offset = Replica::on(image.clone())?.offset();
+    let offset = offset.ok_or("this replica has not received a whole copy of the log; use another one")?;
+    Ok((Journal::open_image(image, options)?, Some(offset)))
+}
+
+pub(crate) fn interrupted() -> Failure {
+    let why = "the command was interrupted before it had read all";
+    Failure::new(Exit::Unknown, INTERRUPTED, why)
+}
+
+fn unreadable(error: impl ToString) -> Failure {
+    Failure::internal("LOG", error.to_string())
+}
+
+/// The log of a stopped server.
+pub(crate) struct StoppedLog {
+    pub(crate) role: Role,
+    /// Searches for records read this: opening the copy overwrites what follows a damaged byte.
+    pub(crate) original: PathBuf,
+    /// False if its end could be missing without a trace.
+    pub(crate) knows_its_end: bool,
+    /// How much of a log on etcd it has, if it is a replica.
+    pub(crate) replica_offset: Option<u64>,
+    /// The copy, or why its server would not start on it.
+    pub(crate) opened: Result<Opened, String>,
+}
+
+impl StoppedLog {
+    /// Why the log does not open, or which of its last records are gone.
+    pub(crate) fn damage(&self) -> Option<String> {
+        match &self.opened {
+            Ok(opened) => opened.lost_tail.map(|lost| lost.to_string()),
+            Err(why) => Some(why.clone()),
+        }
+    }
+
+    /// The records that a start would replay. With `search`, then the others that are found in the file's bytes.
+    pub(crate) fn records(
+        self,
+        search: bool,
+    ) -> Result<impl Iterator<Item = Result<RecordView, Failure>>, Failure> {
+        let role = self.role;
+        let replayed = self
+            .opened
+            .into_iter()
+            .flat_map(|opened| opened.replay)
+            .map(move |replayed| {
+                let replayed = replayed.map_err(|error| journal_failure(&error))?;
+                let place = replayed
+                    .lsns
+                    .map_or(Place::Checkpoint, |lsns| Place::Log(*lsns.start()));
+                Ok(RecordView::of(role, place, &replayed.record))
+            });
+        let salvage = search.then(|| Salvage::of(&self.original)).transpose()?;
+        let found = salvage.into_iter().flatten().map(move |found| {
+            let found = found.map_err(unreadable)?;
+            Ok(RecordView::of(role, Place::File(found.position), &found.record))
+        });
+        let mut seen = HashSet::new();
+        Ok(replayed.chain(found).filter(move |record| match record {
+            Ok(record) if record.is_salvaged() => !seen.contains(&record.content()),
+            Ok(record) if search => {
+                seen.insert(record.content());
+                true
+            }
+            _ => true,
+        }))
+    }
+
+    /// The records that begin something whose end is not found, and whether any record is damaged.
+    pub(crate) fn unfinished(self, search: bool) -> Result<(Vec<RecordView>, bool), Failure> {
+        let (mut open, mut ended, mut is_damaged) = (BTreeMap::new(), HashSet::new(), false);
+        let (role, original) = (self.role, self.original.clone());
+        for record in self.records(search)? {
+            let record = record?;
+            is_damaged |= record.is_damaged();
+            if let Some(what) = record.ends() {
+                open.remove(&what);
+                // A search finds records in any order.
+                ended.extend(search.then_some(what));
+            } else if let Some(what) = record.begins()
+                && !(record.is_salvaged() && ended.contains(&what))
+                && open.get(&what).is_none_or(RecordView::is_damaged)
+            {
+                open.insert(what, record);
+            }
+        }
+        if search {
+            // The record that ended an old transaction may be overwritten while the one that began it is not.
+            let finish = |item: &[u8]| drop(role.archived(item).map(|what| open.remove(&what)));
+            Salvage::of(&original)?.archive(finish).map_err(unreadable)?;
+        }
+        Ok((open.into_values().collect(), is_damaged))
+    }
+}

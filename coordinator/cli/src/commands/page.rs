@@ -1,0 +1,136 @@
+//! `covenant page` serves the operators' web page, and `covenant serve --page` starts the same beside a coordinator.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use covenant_kit::secrets::mask;
+use covenant_net::{Credentials, Gate};
+use covenant_notify::Store;
+use covenant_page::Site;
+
+use crate::exit::{Exit, Failure};
+use crate::logging::LogArgs;
+use crate::parse::{self, NamedUrl};
+use crate::servers::{self, StopArgs};
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+It prints one line on stdout: {\"ready\":true,\"page\":\"http://127.0.0.1:7480\"}, and keeps working while the coordinator is down.
+With TLS, people sign in with their own tokens; for --tls-dir use `covenant pki issue monitor page --host HOST`.
+
+Examples:
+  covenant page --participant ledger-a=http://127.0.0.1:7410 --participant ledger-b=http://127.0.0.1:7411")]
+pub(crate) struct Args {
+    /// The coordinator, as http://HOST:PORT or https://HOST:PORT; several with commas.
+    #[arg(
+        long,
+        alias = "endpoint",
+        value_name = "URL",
+        env = "COVENANT_ENDPOINT",
+        default_value = "http://127.0.0.1:7400"
+    )]
+    server: String,
+    /// Where to serve the page.
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7480")]
+    listen: SocketAddr,
+    /// A participant's own address, for decisions by hand and the books. Give it for every ledger.
+    #[arg(long, value_name = "NAME=URL", value_parser = participant)]
+    participant: Vec<NamedUrl>,
+    /// A host name under which people open the page without TLS; may be repeated.
+    #[arg(long, value_name = "NAME")]
+    host: Vec<String>,
+    /// The database of `covenant notify`, to resend and settle on the page: an SQLite file or a postgresql:// URL.
+    #[arg(long, value_name = "DATABASE")]
+    notifications: Option<String>,
+    /// Let anybody sign in off loopback, if the coordinator has no TLS.
+    #[arg(long, env = "COVENANT_INSECURE", help_heading = "TLS")]
+    insecure: bool,
+    #[command(flatten)]
+    log: LogArgs,
+    #[command(flatten)]
+    stop: StopArgs,
+}
+
+/// The page shows addresses in its messages, so they must hold no password.
+fn participant(text: &str) -> Result<NamedUrl, String> {
+    parse::named_url(&mask(text))
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    args.log.start()?;
+    let stop = args.stop.start()?;
+    let site = Site {
+        server: mask(&args.server),
+        participants: args.participant,
+        hosts: args.host,
+        notifications: args.notifications.map(|at| Store::new(&at).into()),
+        credentials: Credentials::of_process()?,
+        insecure: args.insecure,
+    };
+    let page = covenant_page::start(site, servers::bind("--listen", args.listen).await?)?;
+    servers::print_ready(serde_json::json!({ "page": page }))?;
+    stop.wait().await;
+    Ok(Exit::Done)
+}
+
+// The options of `covenant serve`.
+#[derive(clap::Args)]
+pub(crate) struct BesideArgs {
+    /// Also serve the operators' web page here, such as 127.0.0.1:7480.
+    #[arg(long, value_name = "ADDRESS")]
+    page: Option<SocketAddr>,
+    /// A participant's own address, for the page's decisions by hand and books. Give it for every ledger.
+    #[arg(long, value_name = "NAME=URL", requires = "page", value_parser = participant)]
+    page_participant: Vec<NamedUrl>,
+    /// A host name under which people open the page without TLS; may be repeated.
+    #[arg(long, value_name = "NAME", requires = "page")]
+    page_host: Vec<String>,
+    /// The database of `covenant notify`, to resend and settle on the page: an SQLite file or a postgresql:// URL.
+    #[arg(long, value_name = "DATABASE", requires = "page")]
+    page_notifications: Option<String>,
+}
+
+impl BesideArgs {
+    /// Starts the page, if one is wanted, as a client of the coordinator at `grpc`. Returns its URL.
+    pub(crate) async fn start(
+        self,
+        grpc: &tokio::net::TcpListener,
+        gate: &Gate,
+    ) -> Result<Option<String>, Failure> {
+        let Some(listen) = self.page else { return Ok(None) };
+        let mut own = grpc
+            .local_addr()
+            .map_err(|error| Failure::internal("LISTEN", error.to_string()))?;
+        if own.ip().is_unspecified() {
+            own.set_ip(if own.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
+        }
+        let credentials = gate.credentials().clone();
+        let server = match credentials.certificate().map(|certificate| certificate.hosts) {
+            None => format!("http://{own}"),
+            Some(hosts) if hosts.contains(&own.ip().to_string()) => format!("https://{own}"),
+            // The page checks the certificate like any client, so it must dial a name in it.
+            Some(hosts) => {
+                let is_name = |host: &&String| {
+                    !host.contains(['*', ':']) && !["localhost", "127.0.0.1"].contains(&host.as_str())
+                };
+                format!(
+                    "https://{}:{}",
+                    hosts.iter().find(is_name).map_or("localhost", String::as_str),
+                    own.port()
+                )
+            }
+        };
+        let site = Site {
+            server,
+            participants: self.page_participant,
+            hosts: self.page_host,
+            notifications: self.page_notifications.map(|at| Store::new(&at).into()),
+            credentials,
+            insecure: gate.overview().insecure,
+        };
+        covenant_page::start(site, servers::bind("--page", listen).await?).map(Some)
+    }
+}

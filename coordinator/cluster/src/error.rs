@@ -1,0 +1,79 @@
+//! Why a member cannot go on, for now or for good.
+
+use covenant_journal::ImageError;
+
+/// Why a member cannot go on. Each message has the way out.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A setting or a file that it names cannot be used.
+    #[error("{0}")]
+    Settings(String),
+    /// etcd did not answer, or refused; a write may have happened. Worth trying again.
+    #[error("etcd cannot be used: {0}")]
+    Unavailable(String),
+    /// etcd has reached its quota. Worth trying again.
+    #[error(
+        "etcd has reached its quota; run `etcdctl compact REVISION`, `etcdctl defrag` and `etcdctl alarm disarm`, or raise --quota-backend-bytes"
+    )]
+    Quota,
+    /// No member gave its replica. Worth trying again.
+    #[error(
+        "etcd no longer has the beginning of the log, and no member gave its replica ({0}); start a coordinator that has one"
+    )]
+    NoPeer(String),
+    /// etcd has no log, and this member may not create one. Worth trying again.
+    #[error(
+        "{0} has no log; waiting for one. For a new cluster start one coordinator with --init; otherwise correct --log"
+    )]
+    NoLog(String),
+    /// etcd has another log than the replica, or one that this version cannot read.
+    #[error("{0}")]
+    OtherLog(String),
+    /// Nobody may serve this log again: it lost its end, or was moved.
+    #[error("the log on etcd is closed: {0}")]
+    Closed(String),
+    /// The log cannot be moved, because a coordinator serves it.
+    #[error("a coordinator still uses the log on etcd; stop all of them, and run the command again")]
+    InUse,
+    /// The replica cannot be read or written.
+    #[error(transparent)]
+    Replica(#[from] covenant_journal::Error),
+}
+
+impl Error {
+    /// A stable code, which has an entry in the runbook.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Settings(_) => "CONFIG",
+            Self::Unavailable(_) => "ETCD_UNAVAILABLE",
+            Self::Quota => "ETCD_FULL",
+            Self::NoPeer(_) => "NO_REPLICA",
+            Self::NoLog(_) => "NO_LOG",
+            Self::OtherLog(_) => "OTHER_LOG",
+            Self::Closed(_) => "LOG_CLOSED",
+            Self::InUse => "LOG_IN_USE",
+            Self::Replica(_) => "DATA_DIRECTORY",
+        }
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Unavailable(_) | Self::Quota | Self::NoPeer(_) | Self::NoLog(_)
+        )
+    }
+
+    pub(crate) fn unreadable(what: impl std::fmt::Display) -> Self {
+        Self::OtherLog(format!(
+            "{what} cannot be read: a newer version or another program wrote it; upgrade, or correct --log"
+        ))
+    }
+}
+
+impl From<ImageError> for Error {
+    fn from(error: ImageError) -> Self {
+        Self::Replica(error.into())
+    }
+}

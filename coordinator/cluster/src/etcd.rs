@@ -1,0 +1,260 @@
+//! Calls etcd: chooses a member, signs in, and asks another member when one is slow. So every request must be safe to repeat.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{LazyLock, Mutex};
+use std::time::Duration;
+
+use covenant_net::{Credentials, Dialer, Files};
+use covenant_proto::codec::WholeMessages;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Status};
+
+use crate::settings::given;
+use crate::wire::{Compaction, LoggedIn, Login, Transacted, Transaction};
+use crate::{Error, Settings, lock};
+
+/// After this long without an answer, the next member is asked too. A request that etcd lost in an election hangs for seconds.
+const HEDGE_AFTER: Duration = Duration::from_millis(300);
+
+/// Each so many bytes of a request get that time once more, or its copies would choke a slow line.
+const HEDGE_BYTES: usize = 32 << 10;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// etcd closes a connection that pings more often than every five seconds.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// What etcd says of a request above its limits.
+const TOO_LARGE: [&str; 3] = ["request is too large", "larger than max", "too many operations"];
+
+/// A thread of its own: the journal's thread blocks on it, and a busy server must not delay the owner's signs of life.
+static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("etcd")
+        .enable_all()
+        .build()
+});
+
+pub(crate) struct Etcd {
+    pub(crate) runtime: &'static Handle,
+    members: Vec<Server>,
+    /// The member that answered last.
+    preferred: AtomicUsize,
+    /// The user, and the file of its password.
+    login: Option<(String, String)>,
+}
+
+struct Server {
+    uri: http::Uri,
+    channel: Channel,
+    token: Mutex<Option<AsciiMetadataValue>>,
+    /// etcd hashes a password slowly on purpose, so calls do not all sign in at once.
+    signing_in: tokio::sync::Mutex<()>,
+}
+
+pub(crate) fn channel(uri: http::Uri, dialer: Dialer) -> Channel {
+    let endpoint = Endpoint::from(uri).connect_timeout(CONNECT_TIMEOUT);
+    endpoint
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(CALL_TIMEOUT)
+        .connect_with_connector_lazy(dialer)
+}
+
+impl Etcd {
+    pub(crate) fn new(settings: &Settings, uris: Vec<http::Uri>) -> Result<Self, Error> {
+        let runtime = RUNTIME
+            .as_ref()
+            .map_err(|error| Error::Settings(format!("no thread for etcd: {error}")))?;
+        let _entered = runtime.enter();
+        let unusable = |why| Error::Settings(format!("etcd.tls_dir: {why}"));
+        let credentials = Credentials::load(&given(&settings.tls_dir).map(Files::in_dir).unwrap_or_default())
+            .map_err(unusable)?;
+        let member = |uri: http::Uri| {
+            let channel = channel(
+                uri.clone(),
+                Dialer::new(&uri, Some(&credentials)).map_err(unusable)?,
+            );
+            Ok(Server {
+                uri,
+                channel,
+                token: Mutex::default(),
+                signing_in: Default::default(),
+            })
+        };
+        let login = match (given(&settings.user), given(&settings.password_file)) {
+            (Some(user), Some(file)) => password(file).map(|_| Some((user.to_owned(), file.to_owned())))?,
+            (None, None) => None,
+            _ => {
+                return Err(Error::Settings(
+                    "give both etcd.user and etcd.password_file".to_owned(),
+                ));
+            }
+        };
+        let members = uris.into_iter().map(member).collect::<Result<_, Error>>()?;
+        Ok(Self {
+            runtime: runtime.handle(),
+            members,
+            preferred: AtomicUsize::new(0),
+            login,
+        })
+    }
+
+    /// Its reads are linearizable. It may be run more than once, also after this has returned.
+    pub(crate) async fn transact(&self, transaction: &Transaction) -> Result<Transacted, Error> {
+        self.call("/etcdserverpb.KV/Txn", transaction).await
+    }
+
+    pub(crate) async fn compact(&self, revision: i64) -> Result<(), Error> {
+        self.call("/etcdserverpb.KV/Compact", &Compaction { revision })
+            .await
+    }
+
+    async fn call<Q: Message + Clone + 'static, A: Message + Default + 'static>(
+        &self,
+        path: &'static str,
+        request: &Q,
+    ) -> Result<A, Error> {
+        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.members.len());
+        let (mut tries, mut failures) = (FuturesUnordered::new(), std::collections::BTreeMap::new());
+        let until = tokio::time::Instant::now() + CALL_TIMEOUT;
+        let hedge_after = HEDGE_AFTER * (1 + request.encoded_len() / HEDGE_BYTES) as u32;
+        let mut resting = std::collections::BTreeSet::new();
+        for at in (first..).map(|turn| turn % count) {
+            if resting.contains(&at) {
+                continue;
+            }
+            tries.push(async move { (at, self.signed_in(&self.members[at], path, request).await) });
+            match tokio::time::timeout(hedge_after, tries.next()).await {
+                Ok(Some((at, Ok(answer)))) => {
+                    self.preferred.store(at, Ordering::Relaxed);
+                    return Ok(answer);
+                }
+                Ok(Some((_, Err(status)))) if status.message().contains("database space exceeded") => {
+                    return Err(Error::Quota);
+                }
+                Ok(Some((_, Err(status))))
+                    if TOO_LARGE.iter().any(|text| status.message().contains(text)) =>
+                {
+                    return Err(Error::Settings(format!(
+                        "etcd's limits are too low ({}); start every member with --max-request-bytes of at least 1048576 and \
+                         --max-txn-ops of at least 3, as its defaults are",
+                        status.message()
+                    )));
+                }
+                Ok(Some((at, Err(status)))) => {
+                    failures.insert(at, describe(&status));
+                    resting.insert(at);
+                }
+                // Those that refused during an election may have a leader by now, while the old leader stays silent.
+                Ok(None) | Err(_) => resting.clear(),
+            }
+            if resting.len() == count || tokio::time::Instant::now() >= until {
+                break;
+            }
+        }
+        let said = |(at, member): (usize, &Server)| {
+            format!(
+                "{} {}",
+                member.uri,
+                failures.get(&at).map_or("gave no answer", |why| why)
+            )
+        };
+        let said: Vec<_> = self.members.iter().enumerate().map(said).collect();
+        Err(Error::Unavailable(format!(
+            "{}; check `etcdctl endpoint health`, --log, etcd.user, etcd.password_file and etcd.tls_dir",
+            said.join(", ")
+        )))
+    }
+
+    async fn signed_in<Q: Message + Clone + 'static, A: Message + Default + 'static>(
+        &self,
+        member: &Server,
+        path: &'static str,
+        request: &Q,
+    ) -> Result<A, Status> {
+        let token = lock(&member.token).clone();
+        let Some((name, file)) = &self.login else {
+            return member.unary(path, request.clone(), None).await;
+        };
+        if token.is_some() {
+            match member.unary(path, request.clone(), token.clone()).await {
+                // The token has expired, or etcd's users have changed.
+                Err(status)
+                    if status.code() == Code::Unauthenticated || status.message().contains("revision") => {}
+                answer => return answer,
+            }
+        }
+        let signing_in = member.signing_in.lock().await;
+        if *lock(&member.token) == token {
+            let password = password(file).map_err(|why| Status::unauthenticated(why.to_string()))?;
+            let login = Login {
+                name: name.clone(),
+                password,
+            };
+            let answer: LoggedIn = member
+                .unary("/etcdserverpb.Auth/Authenticate", login, None)
+                .await?;
+            let mut token = answer.token.parse::<AsciiMetadataValue>().ok();
+            token.iter_mut().for_each(|token| token.set_sensitive(true));
+            *lock(&member.token) = token;
+        }
+        drop(signing_in);
+        let token = lock(&member.token).clone();
+        member.unary(path, request.clone(), token).await
+    }
+}
+
+impl Server {
+    async fn unary<Q: Message + 'static, A: Message + Default + 'static>(
+        &self,
+        path: &'static str,
+        message: Q,
+        token: Option<AsciiMetadataValue>,
+    ) -> Result<A, Status> {
+        let mut request = Request::new(message);
+        // A member without a leader then refuses at once.
+        request
+            .metadata_mut()
+            .insert("hasleader", AsciiMetadataValue::from_static("true"));
+        if let Some(token) = token {
+            request.metadata_mut().insert("token", token);
+        }
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+        grpc.ready()
+            .await
+            .map_err(|error| Status::from_error(error.into()))?;
+        Ok(grpc
+            .unary(request, PathAndQuery::from_static(path), WholeMessages::default())
+            .await?
+            .into_inner())
+    }
+}
+
+fn password(file: &str) -> Result<String, Error> {
+    let unusable = |why: String| Error::Settings(format!("etcd.password_file {file}: {why}"));
+    let text = String::from_utf8(std::fs::read(file).map_err(|error| unusable(error.to_string()))?);
+    let text = text
+        .ok()
+        .filter(|text| !text.contains('\0'))
+        .ok_or_else(|| unusable("it is not UTF-8; save it so".to_owned()))?;
+    Ok(text
+        .trim_start_matches('\u{feff}')
+        .trim_matches(['\r', '\n'])
+        .to_owned())
+}
+
+/// The deepest cause, which is what people can act on.
+pub(crate) fn describe(status: &Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.last().map_or_else(
+        || format!("{:?}: {}", status.code(), status.message()),
+        ToString::to_string,
+    )
+}

@@ -1,0 +1,36 @@
+//! Keeps the coordinator's log on etcd, and decides which coordinator owns it. PROTOCOL.md, section 14, has the argument.
+//!
+//! etcd is the commit point and holds the recent batches. History would not fit there, so each [`Member`] applies the
+//! committed batches to a [`Replica`] on its own disk. The owner has a [`Tenure`], which is the journal's `Image`.
+//!
+//! It uses neither leases nor watches of etcd. A lease grows whenever etcd elects a leader, and a watch breaks at a
+//! compaction; plain transactions have neither trap.
+
+mod copy;
+mod error;
+mod etcd;
+mod log;
+mod member;
+mod replica;
+mod settings;
+mod standby;
+mod tenure;
+mod upkeep;
+mod view;
+mod wire;
+
+pub use copy::Copier;
+pub use error::Error;
+pub use member::{About, Member};
+pub use replica::{REPLICA_ROLE, Replica, is_replica};
+pub use settings::Settings;
+pub use standby::Follower;
+pub use tenure::Tenure;
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+fn random() -> Result<u64, Error> {
+    getrandom::u64().map_err(|error| Error::Settings(format!("the system gave no random numbers: {error}")))
+}

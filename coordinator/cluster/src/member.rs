@@ -1,0 +1,261 @@
+//! One coordinator of a cluster, for the life of its process: what it says of itself, and what it knows of the others.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use covenant_net::Credentials;
+use covenant_proto::v1::{ClusterMember, ClusterView, MemberRole};
+
+use crate::log::{Log, Owner, Presence};
+use crate::settings::given;
+use crate::view::{ANNOUNCE_PERIOD, AWAY_AFTER, Seen, View};
+use crate::{Error, Replica, Settings, Tenure, lock};
+
+/// How long a member that stops waits for etcd.
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Who a member is.
+#[derive(Clone, Debug)]
+pub struct About {
+    /// Its configured name.
+    pub name: String,
+    /// Where it listens.
+    pub listen: SocketAddr,
+    /// For its calls to other members.
+    pub credentials: Credentials,
+}
+
+/// What a member does at the same time. Each can fail while the others work: a full etcd still reads.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Task {
+    Log,
+    Announce,
+    CheckAddress,
+}
+
+/// One coordinator of a cluster.
+pub struct Member {
+    pub(crate) settings: Settings,
+    pub(crate) address: String,
+    pub(crate) credentials: Credentials,
+    pub(crate) log: Log,
+    /// Its copy of the journal.
+    pub replica: Replica,
+    pub(crate) view: Mutex<View>,
+    pub(crate) presence: Mutex<Presence>,
+    /// Wakes the task that announces it.
+    pub(crate) changed: tokio::sync::Notify,
+    /// Its latest attempt to take the log: the token, and the tenure if it succeeded.
+    pub(crate) attempt: Mutex<(Option<u64>, Weak<Tenure>)>,
+    problems: Mutex<BTreeMap<Task, (&'static str, String)>>,
+    pub(crate) has_left: AtomicBool,
+    /// It began without a replica and has not yet reached the log's end, so it knows nothing that etcd may have lost.
+    pub(crate) is_new: AtomicBool,
+    /// Whether etcd is known to take the largest transaction.
+    pub(crate) limits_fit: AtomicBool,
+}
+
+impl Member {
+    /// Checks the settings, and only then opens the replica. [`Member::stand_by`] comes next.
+    ///
+    /// # Errors
+    /// [`Error::Settings`], and what `replica` returns.
+    pub fn new(
+        settings: &Settings,
+        about: About,
+        replica: impl FnOnce() -> Result<Replica, Error>,
+    ) -> Result<Arc<Self>, Error> {
+        let address = address(settings, &about)?;
+        let presence = Presence {
+            name: about.name,
+            process: crate::random()?,
+            address: address.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..Presence::default()
+        };
+        let (log, replica) = (Log::new(settings)?, replica()?);
+        let member = Arc::new(Self {
+            is_new: replica.mark().is_none().into(),
+            log,
+            replica,
+            settings: settings.clone(),
+            address,
+            credentials: about.credentials,
+            view: Mutex::default(),
+            presence: presence.into(),
+            changed: tokio::sync::Notify::new(),
+            attempt: Mutex::default(),
+            problems: Mutex::default(),
+            has_left: AtomicBool::new(false),
+            limits_fit: AtomicBool::new(false),
+        });
+        member.log.etcd.runtime.spawn(announce(Arc::downgrade(&member)));
+        Ok(member)
+    }
+
+    /// Its tenure, while that lasts by its own clock.
+    pub fn tenure(&self) -> Option<Arc<Tenure>> {
+        let tenure = lock(&self.attempt).1.upgrade();
+        tenure.filter(|tenure| tenure.lasts())
+    }
+
+    /// The address of the owner, if that is another member.
+    pub fn other_owner(&self) -> Option<String> {
+        let view = lock(&self.view);
+        let named = || view.state.owner.as_ref()?.released_to.clone();
+        let owner = view.owner().map(|owner| owner.address.clone()).or_else(named);
+        owner.filter(|address| *address != self.address && !address.is_empty())
+    }
+
+    /// The cluster, as it last saw it.
+    pub fn cluster(&self) -> ClusterView {
+        let view = lock(&self.view);
+        ClusterView {
+            log: self.settings.url.clone(),
+            term: view.state.owner.as_ref().map_or(0, |owner| owner.term),
+            members: view.members.values().map(|seen| view.show(seen)).collect(),
+            kept_bytes: view.kept_bytes(),
+            max_kept_bytes: self.settings.max_kept_bytes(),
+            problem: self
+                .problem()
+                .map(|(code, why)| format!("{code}: {why}"))
+                .unwrap_or_default(),
+            answered_by: self.address.clone(),
+        }
+    }
+
+    /// The other members that can take over, the least behind first.
+    pub fn standbys(&self) -> Vec<ClusterMember> {
+        let mut members = self.cluster().members;
+        members.retain(|one| one.role() == MemberRole::Standby && one.address != self.address);
+        members.sort_by_key(|one| one.behind_bytes);
+        members
+    }
+
+    /// Whether its replica is at the log's end or close to it, and by how many bytes it is behind.
+    pub fn progress(&self) -> (bool, u64) {
+        let presence = lock(&self.presence);
+        (presence.can_take_over, presence.behind_bytes)
+    }
+
+    /// The code and the text of what keeps it from working now.
+    pub fn problem(&self) -> Option<(&'static str, String)> {
+        let noted = lock(&self.problems).values().next().cloned();
+        noted.or_else(|| self.disk_problem().map(|(code, why)| (code, why.to_owned())))
+    }
+
+    fn disk_problem(&self) -> Option<(&'static str, &'static str)> {
+        if self.replica.hangs(self.settings.lease()) {
+            return Some(("DATA_DIRECTORY", "a write to its disk hangs; look at the disk"));
+        }
+        self.replica
+            .is_full()
+            .then_some(("DISK_FULL", "its disk is full; make room"))
+    }
+
+    /// After a release: whether another member takes the log in time.
+    pub async fn is_taken_over(&self) -> bool {
+        let is_other = |owner: Owner| owner.address != self.address;
+        let taken = async {
+            while !self
+                .log
+                .read(None)
+                .await
+                .is_ok_and(|state| state.owner.is_some_and(is_other))
+            {
+                tokio::time::sleep(LEAVE_TIMEOUT / 20).await;
+            }
+        };
+        tokio::time::timeout(2 * LEAVE_TIMEOUT, taken).await.is_ok()
+    }
+
+    /// Keeps a task's last result for the status, and logs when its kind changes.
+    pub(crate) fn note(&self, task: Task, error: Option<&Error>) {
+        let mut problems = lock(&self.problems);
+        match error {
+            Some(error) => {
+                if problems.values().all(|(code, _)| *code != error.code()) {
+                    tracing::error!(code = error.code(), "{error}");
+                }
+                problems.insert(task, (error.code(), error.to_string()));
+            }
+            None if problems.remove(&task).is_some() && problems.is_empty() => {
+                tracing::info!("the log can be used again")
+            }
+            None => {}
+        }
+    }
+
+    /// Ends [`Member::stand_by`], and takes it off the list of members.
+    pub async fn leave(&self) {
+        self.has_left.store(true, Ordering::Release);
+        // If this fails, the others see it as away.
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, self.log.forget(&self.address)).await;
+    }
+}
+
+fn address(settings: &Settings, about: &About) -> Result<String, Error> {
+    let scheme = about.credentials.certificate().map_or("http", |_| "https");
+    let way = format!("give --advertise {scheme}://HOST:PORT, as other machines reach this coordinator");
+    let Some(address) = given(&settings.advertise) else {
+        if about.listen.ip().is_unspecified() {
+            return Err(Error::Settings(format!(
+                "nobody can dial {}; {way}",
+                about.listen
+            )));
+        }
+        return Ok(format!("{scheme}://{}", about.listen));
+    };
+    let is_url = |uri: http::Uri| {
+        matches!(uri.scheme_str(), Some("http" | "https")) && uri.port().is_some() && uri.path() == "/"
+    };
+    if address.contains([',', '@']) || !address.parse().is_ok_and(is_url) {
+        return Err(Error::Settings(format!(
+            "etcd.advertise is not one URL with a port; {way}"
+        )));
+    }
+    Ok(address.trim_end_matches('/').to_owned())
+}
+
+async fn announce(member: Weak<Member>) {
+    let mut clashed: Option<Instant> = None;
+    while let Some(member) = member
+        .upgrade()
+        .filter(|member| !member.has_left.load(Ordering::Acquire))
+    {
+        // Nothing is written to an etcd before it is known to hold this log.
+        if lock(&member.view).state.head.is_some() {
+            let presence = Presence {
+                durable: member.replica.durable(),
+                can_take_over: member.progress().0 && member.disk_problem().is_none(),
+                ..lock(&member.presence).clone()
+            };
+            let is_other = |seen: &Seen| seen.is_live() && seen.presence.process != presence.process;
+            if lock(&member.view)
+                .members
+                .get(&member.address)
+                .is_some_and(is_other)
+            {
+                clashed = Some(Instant::now());
+            }
+            let clash = |_| {
+                Error::Settings(format!(
+                    "another coordinator advertises {} too; give each its own --advertise",
+                    member.address
+                ))
+            };
+            member.note(
+                Task::CheckAddress,
+                clashed.filter(|at| at.elapsed() < AWAY_AFTER).map(clash).as_ref(),
+            );
+            member.note(
+                Task::Announce,
+                member.log.announce(&presence).await.err().as_ref(),
+            );
+        }
+        let _ = tokio::time::timeout(ANNOUNCE_PERIOD, member.changed.notified()).await;
+    }
+}

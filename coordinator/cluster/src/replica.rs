@@ -1,0 +1,289 @@
+//! A member's copy of the journal on its own disk. It gets only what etcd has committed (H2).
+//!
+//! Changes only put and delete, so applying the log again from an earlier mark ends in the same values. That is why a crash
+//! in the middle of a batch does no harm, and why a replica can be copied while it changes.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use covenant_journal::limits::CHUNK_BYTES;
+use covenant_journal::{Batch, Change, FORMAT_WITH_SAGAS, Image, Key, Options, Room, Scan, Space};
+use covenant_proto::log::v1::{ImageChange, ImageChanges};
+use covenant_proto::v1::CopyReplicaResponse;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use crate::log::{Mark, json};
+use crate::{Error, lock};
+
+/// The role of a replica's directory. No coordinator starts on it without etcd, because it may lack the last decisions.
+pub const REPLICA_ROLE: &str = "coordinator on etcd";
+
+/// Whether a directory says that it is a replica, or a retired one.
+#[must_use]
+pub fn is_replica(directory: &Path) -> bool {
+    matches!(covenant_journal::owner(directory), Ok(Some(role)) if role == REPLICA_ROLE)
+}
+
+/// The values of one piece of a copy: at most a megabyte.
+const PIECE_VALUES: usize = 256;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// The log is applied from here.
+    pub(crate) mark: Mark,
+    /// Until the mark has reached this offset, the values are of different moments.
+    pub(crate) whole_at: u64,
+}
+
+/// Above every key that a backup reads.
+fn position_key() -> Key {
+    Key::new(&[0xff; 9]).expect("it is short")
+}
+
+/// A member's copy of the journal.
+pub struct Replica {
+    pub(crate) image: Arc<dyn Image>,
+    position: Mutex<Option<Position>>,
+    durable: Mutex<Option<Mark>>,
+    /// Held while writing. Counts how often the replica was emptied.
+    writing: Mutex<u64>,
+    forcing_since: Mutex<Option<Instant>>,
+    room: Option<Room>,
+}
+
+impl Replica {
+    /// Opens a directory, which it makes if there is none. Blocks.
+    ///
+    /// # Errors
+    /// As `Journal::open`.
+    pub fn open(directory: &Path, options: &Options) -> Result<Self, Error> {
+        let options = Options {
+            role: REPLICA_ROLE.to_owned(),
+            ..options.clone()
+        };
+        let replica = Self::on(covenant_journal::open_store(directory, &options)?)?;
+        Ok(Self {
+            room: Some(Room::of(directory)),
+            ..replica
+        })
+    }
+
+    /// The replica that an image holds.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    pub fn on(image: Arc<dyn Image>) -> Result<Self, Error> {
+        let position = image
+            .get(Space::Meta, &position_key())?
+            .map(|bytes| read_position(&bytes))
+            .transpose()?;
+        Ok(Self {
+            image,
+            position: position.into(),
+            durable: position.map(|at| at.mark).into(),
+            writing: Mutex::default(),
+            forcing_since: Mutex::default(),
+            room: None,
+        })
+    }
+
+    /// `None` if it is new, or a copy into it was cut short.
+    pub(crate) fn position(&self) -> Option<Position> {
+        *lock(&self.position)
+    }
+
+    /// The offset up to which it has the whole log; `None` while it is being copied from another.
+    pub fn offset(&self) -> Option<u64> {
+        let position = self.position()?;
+        Some(position.mark.offset).filter(|offset| *offset >= position.whole_at)
+    }
+
+    pub(crate) fn mark(&self) -> Option<Mark> {
+        Some(self.position()?.mark)
+    }
+
+    pub(crate) fn durable(&self) -> Option<Mark> {
+        *lock(&self.durable)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.room.as_ref().is_some_and(Room::is_full)
+    }
+
+    pub(crate) fn hangs(&self, limit: Duration) -> bool {
+        lock(&self.forcing_since).is_some_and(|since| since.elapsed() > limit)
+    }
+
+    /// Applies the batch between two marks, unless that has been done.
+    pub(crate) fn advance(&self, [from, to]: [Mark; 2], changes: &ImageChanges) -> Result<(), Error> {
+        let _writing = lock(&self.writing);
+        let Some(position) = self.position().filter(|position| position.mark == from) else {
+            return Ok(());
+        };
+        self.write(changes)?;
+        self.set_position(Some(Position { mark: to, ..position }))
+    }
+
+    pub(crate) fn force(&self) -> Result<(), Error> {
+        let _writing = lock(&self.writing);
+        let mark = self.mark();
+        if mark.is_none() || mark != self.durable() {
+            *lock(&self.forcing_since) = Some(Instant::now());
+            self.image.flush()?;
+            self.image.sync()?;
+            *lock(&self.forcing_since) = None;
+            *lock(&self.durable) = mark;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_position(&self, position: Option<Position>) -> Result<(), Error> {
+        let value = position.as_ref().map(json);
+        self.image.apply(
+            &Change {
+                space: Space::Meta,
+                key: position_key(),
+                value: value.as_deref(),
+            }
+            .into(),
+        )?;
+        *lock(&self.position) = position;
+        Ok(())
+    }
+
+    fn write(&self, changes: &ImageChanges) -> Result<(), Error> {
+        if changes.format > FORMAT_WITH_SAGAS {
+            return Err(Error::unreadable(format!("a batch of format {}", changes.format)));
+        }
+        self.image.raise_format(changes.format)?;
+        for together in changes.changes.chunk_by(|_, next| next.with_previous) {
+            let mut batch = Batch::new();
+            for change in together {
+                let space = Space::ALL.into_iter().find(|space| *space as u32 == change.space);
+                match (space.zip(Key::new(&change.key)), &change.value) {
+                    (Some((space, key)), Some(value)) if value.len() <= CHUNK_BYTES => {
+                        batch.put(space, key, value)
+                    }
+                    (Some((space, key)), None) => batch.delete(space, key),
+                    _ => return Err(Error::unreadable("a change of the log")),
+                }
+            }
+            self.image.apply(&batch)?;
+        }
+        Ok(())
+    }
+
+    /// Every value of the journal, in pieces.
+    pub(crate) fn each_piece(
+        &self,
+        mut take: impl FnMut(ImageChanges) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        for space in Space::ALL {
+            let first = Key::new(&[]).expect("it is short");
+            let values = without_position(space, self.image.scan(space, &first));
+            let mut values = values
+                .map(|item| item.map(|(key, value)| stored(space, key, Some(value), false)))
+                .peekable();
+            while values.peek().is_some() {
+                let changes = values.by_ref().take(PIECE_VALUES).collect::<Result<_, _>>()?;
+                take(ImageChanges {
+                    format: self.image.format(),
+                    changes,
+                    previous_digest: 0,
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn clear(&self) -> Result<(), Error> {
+        let mut cleared = lock(&self.writing);
+        *cleared += 1;
+        self.set_position(None)?;
+        drop(cleared);
+        self.each_piece(|mut piece| {
+            piece.changes.iter_mut().for_each(|change| change.value = None);
+            self.write(&piece).and_then(|()| self.force())
+        })
+    }
+
+    /// Sends a copy of itself until `send` returns false. Blocks.
+    ///
+    /// # Errors
+    /// If it cannot be read, is itself being replaced, or the receiver has left.
+    pub fn send_copy(&self, mut send: impl FnMut(CopyReplicaResponse) -> bool) -> Result<(), Error> {
+        // Under the lock, no batch is half applied.
+        let now = || {
+            let cleared = lock(&self.writing);
+            self.position().map(|position| (*cleared, position))
+        };
+        let replaced = || Error::NoPeer("it is getting one itself".to_owned());
+        let mut send = |piece| {
+            send(piece)
+                .then_some(())
+                .ok_or_else(|| Error::NoPeer("the receiver has left".to_owned()))
+        };
+        let (cleared, began) = now().ok_or_else(replaced)?;
+        // The receiver checks the log's identity before it gives up its own replica.
+        let first = ImageChanges {
+            previous_digest: began.mark.log,
+            ..Default::default()
+        };
+        send(CopyReplicaResponse {
+            changes: first.encode_to_vec().into(),
+            ..Default::default()
+        })?;
+        self.each_piece(|piece| {
+            send(CopyReplicaResponse {
+                changes: piece.encode_to_vec().into(),
+                ..Default::default()
+            })
+        })?;
+        let (_, ended) = now().filter(|(now, _)| *now == cleared).ok_or_else(replaced)?;
+        let position = json(&Position {
+            mark: began.mark,
+            whole_at: ended.whole_at.max(ended.mark.offset),
+        });
+        send(CopyReplicaResponse {
+            position,
+            ..Default::default()
+        })
+    }
+
+    /// Takes a piece of a copy, after [`Replica::clear`].
+    pub(crate) fn receive(&self, piece: &CopyReplicaResponse) -> Result<(), Error> {
+        self.write(&decode(&piece.changes)?)?;
+        if !piece.position.is_empty() {
+            let position = read_position(&piece.position)?;
+            self.set_position(Some(position))?;
+        }
+        self.force()
+    }
+}
+
+fn read_position(bytes: &[u8]) -> Result<Position, Error> {
+    serde_json::from_slice(bytes).map_err(|_| Error::unreadable("the position of a replica"))
+}
+
+pub(crate) fn decode(batch: &[u8]) -> Result<ImageChanges, Error> {
+    ImageChanges::decode(batch).map_err(|_| Error::unreadable("a batch of the log"))
+}
+
+pub(crate) fn stored(space: Space, key: Key, value: Option<Vec<u8>>, with_previous: bool) -> ImageChange {
+    ImageChange {
+        space: space as u32,
+        key: key.as_bytes().to_vec(),
+        value,
+        with_previous,
+    }
+}
+
+pub(crate) fn without_position(space: Space, scan: Scan) -> Scan {
+    Box::new(
+        scan.filter(
+            move |item| !matches!(item, Ok((key, _)) if space == Space::Meta && *key == position_key()),
+        ),
+    )
+}

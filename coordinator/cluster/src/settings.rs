@@ -1,0 +1,106 @@
+//! The table `[etcd]` of the coordinator's configuration.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+const OFF: &str = "off";
+
+/// Where the log is on etcd, and how it is kept. A text is `off` when it is not set.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// `etcd://HOST:PORT,HOST:PORT/PREFIX`; the port is 2379 and the prefix `covenant` by default.
+    pub url: String,
+    /// Whether to create the log if etcd has none.
+    pub create: bool,
+    /// The URL at which clients and other coordinators reach this one; by default the address that it listens on.
+    pub advertise: String,
+    /// A standby takes over when the owner has been silent for this long.
+    pub lease_ms: u64,
+    /// How much of the log etcd keeps at least. At eight times as much, new work is refused.
+    pub keep_bytes: u64,
+    /// How many coordinators must have a batch on their disks before etcd lets it go.
+    pub copies: usize,
+    /// Whether the owner compacts etcd's history. That affects every user of the etcd cluster.
+    pub compact: bool,
+    /// The user, if etcd has authentication.
+    pub user: String,
+    /// A file with that user's password.
+    pub password_file: String,
+    /// A directory with etcd's ca.crt, and tls.crt and tls.key if it asks for them. Turns on TLS.
+    pub tls_dir: String,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            url: OFF.into(),
+            create: false,
+            advertise: OFF.into(),
+            lease_ms: 5_000,
+            keep_bytes: 64 << 20,
+            copies: 2,
+            compact: true,
+            user: OFF.into(),
+            password_file: OFF.into(),
+            tls_dir: OFF.into(),
+        }
+    }
+}
+
+pub(crate) fn given(text: &str) -> Option<&str> {
+    (text != OFF && !text.is_empty()).then_some(text)
+}
+
+impl Settings {
+    /// Whether the log is on etcd. An empty URL counts, and is refused: an unset variable must not start a second coordinator.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.url != OFF
+    }
+
+    /// The members of etcd and the prefix of the keys; `None` if the URL has another form.
+    #[must_use]
+    pub fn place(&self) -> Option<(Vec<http::Uri>, String)> {
+        let rest = self
+            .url
+            .strip_prefix("etcd://")
+            .filter(|rest| !rest.contains("://"))?;
+        let (hosts, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let prefix = Some(prefix.trim_matches('/'))
+            .filter(|prefix| !prefix.is_empty())
+            .unwrap_or("covenant");
+        let scheme = given(&self.tls_dir).map_or("http", |_| "https");
+        let member = |host: &str| {
+            let parsed: http::uri::Authority = host.parse().ok().filter(|_| !host.contains('@'))?;
+            let port = if parsed.host() == host {
+                2379
+            } else {
+                parsed.port_u16()?
+            };
+            format!("{scheme}://{}:{port}", parsed.host())
+                .parse()
+                .ok()
+                .filter(|_| !parsed.host().is_empty())
+        };
+        let members = hosts
+            .split(',')
+            .map(str::trim)
+            .map(member)
+            .collect::<Option<_>>()?;
+        let is_plain = prefix
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
+        (is_plain && prefix.len() <= 128).then(|| (members, format!("/{prefix}/")))
+    }
+
+    pub(crate) fn lease(&self) -> Duration {
+        Duration::from_millis(self.lease_ms)
+    }
+
+    pub(crate) fn max_kept_bytes(&self) -> u64 {
+        8 * self.keep_bytes
+    }
+}

@@ -1,0 +1,311 @@
+//! Follows the log, copies a replica when etcd has let go of too much, and takes the log when its owner is gone.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use covenant_journal::{Image, Space};
+use covenant_net::{Dialer, Role};
+use covenant_proto::v1::CopyReplicaRequest;
+use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
+
+use crate::log::{Mark, Owner, READ_BYTES, State};
+use crate::member::Task;
+use crate::replica::{Position, decode};
+use crate::{Error, Member, Tenure, etcd, lock};
+
+/// How often a standby that has everything looks for more.
+const POLL_PERIOD: Duration = Duration::from_millis(50);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long the others leave the log to the member that it was handed to.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A copy logs its progress after this many pieces.
+const PROGRESS_PIECES: u64 = 64;
+
+/// What a standby keeps in memory beside its replica, so that a take-over need not read history.
+pub trait Follower {
+    /// The replica is whole and at the log's end. Called after every look.
+    fn caught_up(&mut self, _image: &Arc<dyn Image>) {}
+
+    /// A new checkpoint counts. What it makes stale is still there.
+    fn checkpointed(&mut self, _image: &Arc<dyn Image>) {}
+
+    /// The replica is about to be replaced.
+    fn reset(&mut self) {}
+
+    /// It could take over, and the log is not free. Called after every look.
+    fn waiting(&mut self) {}
+}
+
+impl Follower for () {}
+
+impl Member {
+    /// Blocks until it owns the log; `None` after [`Member::leave`].
+    ///
+    /// # Errors
+    /// Only those that waiting cannot mend.
+    pub fn stand_by(self: &Arc<Self>, follower: &mut dyn Follower) -> Result<Option<Arc<Tenure>>, Error> {
+        assert!(self.tenure().is_none(), "the owner does not stand by");
+        while !self.has_left.load(Ordering::Acquire) {
+            let looked = self.look(follower);
+            match looked {
+                Err(error) if error.is_transient() => {
+                    self.note(Task::Log, Some(&error));
+                    std::thread::sleep(RETRY_PAUSE);
+                }
+                Ok(None) => self.note(Task::Log, None),
+                _ => return looked,
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn wait<T>(&self, call: impl Future<Output = T>) -> T {
+        self.log.etcd.runtime.block_on(call)
+    }
+
+    fn look(self: &Arc<Self>, follower: &mut dyn Follower) -> Result<Option<Arc<Tenure>>, Error> {
+        let mark = self.replica.mark();
+        let state = self.wait(self.log.read(mark.map(|mark| mark.offset)))?;
+        if !self.limits_fit.load(Ordering::Relaxed) {
+            self.wait(self.log.check_limits())?;
+            self.limits_fit.store(true, Ordering::Relaxed);
+        }
+        // H8 is for good, so one stale read must not cause it.
+        let known = self.replica.position().map(|at| at.whole_at.max(at.mark.offset));
+        let is_short = |state: &State| state.head.map(|head| head.offset) < known;
+        if is_short(&state) && !is_short(&self.wait(self.log.read_by_writing())?) {
+            return Ok(None);
+        }
+        let Some(head) = self.check(&state, mark)? else {
+            if !self.settings.create {
+                return Err(Error::NoLog(self.settings.url.clone()));
+            }
+            return self
+                .wait(self.log.create(Mark::beginning(crate::random()?)))
+                .map(|_| None);
+        };
+        lock(&self.view).update(&state);
+        let Some(mark) = mark.filter(|mark| mark.offset >= state.start) else {
+            self.set_progress(false, head.offset);
+            follower.reset();
+            return self.replace_replica(&state, head).map(|()| None);
+        };
+        let (was_ready, behind) = (self.progress().0, head.offset.saturating_sub(mark.offset));
+        self.set_progress(was_ready && behind < 8 * READ_BYTES, behind);
+        if self.follow(&state, mark, follower)? != head {
+            return Ok(None);
+        }
+        self.is_new.store(false, Ordering::Relaxed);
+        follower.caught_up(&self.replica.image);
+        self.set_progress(true, behind);
+        if self.is_free(&state) && !self.has_left.load(Ordering::Acquire) {
+            return self.take(&state, head);
+        }
+        follower.waiting();
+        std::thread::sleep(POLL_PERIOD);
+        Ok(None)
+    }
+
+    fn set_progress(&self, can_take_over: bool, behind_bytes: u64) {
+        let mut presence = lock(&self.presence);
+        presence.behind_bytes = behind_bytes;
+        if std::mem::replace(&mut presence.can_take_over, can_take_over) != can_take_over {
+            self.changed.notify_one();
+        }
+    }
+
+    /// The log's end, if it is the replica's log.
+    fn check(&self, state: &State, mark: Option<Mark>) -> Result<Option<Mark>, Error> {
+        if let Some(why) = &state.closed {
+            return Err(Error::Closed(why.clone()));
+        }
+        if mark.is_some_and(|mark| state.head.is_none_or(|head| head.log != mark.log)) {
+            let (url, found) = (&self.settings.url, state.head.map_or("no log", |_| "another log"));
+            return Err(Error::OtherLog(format!(
+                "the data directory is a replica, and {url} has {found}; correct --log or --data-dir. If etcd has lost its data, keep \
+                 this directory and follow RUNBOOK.md, LOG_CLOSED"
+            )));
+        }
+        Ok(state.head)
+    }
+
+    /// Applies the batches that were read, and returns the replica's new end.
+    pub(crate) fn follow(
+        &self,
+        state: &State,
+        mut mark: Mark,
+        follower: &mut dyn Follower,
+    ) -> Result<Mark, Error> {
+        let whole_at = self.replica.position().map_or(0, |position| position.whole_at);
+        if whole_at > state.end() || (state.batches.is_empty() && state.head != Some(mark)) {
+            return self.not_continued(state, mark);
+        }
+        for batch in &state.batches {
+            let (changes, next) = (decode(batch)?, mark.after(batch));
+            if changes.previous_digest != mark.digest {
+                return self.not_continued(state, mark);
+            }
+            self.replica.advance([mark, next], &changes)?;
+            if changes
+                .changes
+                .iter()
+                .any(|change| change.space == Space::Meta as u32)
+            {
+                follower.checkpointed(&self.replica.image);
+            }
+            mark = next;
+        }
+        self.replica.force().map(|()| mark)
+    }
+
+    fn not_continued(&self, state: &State, mark: Mark) -> Result<Mark, Error> {
+        if self.is_new.load(Ordering::Relaxed) && mark.offset < state.end() {
+            // Somebody has deleted a batch. The others have applied it, and need not stop.
+            return self.copy_replica(mark.offset + 1, mark.log).map(|()| mark);
+        }
+        Err(self.close_lost(state, mark))
+    }
+
+    /// H8: the replica has what etcd committed and no longer has. Members that are further behind cannot know that.
+    fn close_lost(&self, state: &State, mark: Mark) -> Error {
+        let why = format!(
+            "etcd's log, which ends at offset {}, does not continue the replica of {}, which ends at {}: an old copy of etcd was put \
+             back, or keys were changed. Decisions may be missing there; keep every data directory, and follow RUNBOOK.md, LOG_CLOSED",
+            state.end(),
+            self.address,
+            mark.offset
+        );
+        self.wait(self.log.close(&why))
+            .err()
+            .unwrap_or(Error::Closed(why))
+    }
+
+    fn is_free(&self, state: &State) -> bool {
+        let Some(owner) = &state.owner else { return true };
+        let silence = lock(&self.view).owner_silence();
+        // It can still deliver decisions, so it takes the log if nobody else does.
+        if self.replica.is_full() {
+            return silence > 2 * Duration::from_millis(owner.lease_ms);
+        }
+        match &owner.released_to {
+            Some(successor) => {
+                successor.is_empty() || *successor == self.address || silence > SUCCESSOR_TIMEOUT
+            }
+            // It knows that it has stopped serving under its own token.
+            None => {
+                Some(owner.token) == lock(&self.attempt).0 || silence > Duration::from_millis(owner.lease_ms)
+            }
+        }
+    }
+
+    fn take(self: &Arc<Self>, seen: &State, end: Mark) -> Result<Option<Arc<Tenure>>, Error> {
+        let owner = Owner {
+            address: self.address.clone(),
+            term: seen.owner.as_ref().map_or(0, |owner| owner.term) + 1,
+            token: crate::random()?,
+            lease_ms: self.settings.lease_ms,
+            released_to: None,
+        };
+        lock(&self.attempt).0 = Some(owner.token);
+        let sent = Instant::now();
+        let state = self.wait(self.log.take(seen, end, &owner))?;
+        if !state.is_owned_by(&owner) {
+            return Ok(None);
+        }
+        tracing::info!(
+            term = owner.term,
+            from = seen.owner.as_ref().map(|last| &last.address),
+            "this coordinator owns the log"
+        );
+        lock(&self.view).update(&State {
+            members: seen.members.clone(),
+            ..state
+        });
+        self.set_progress(true, 0);
+        let tenure = Tenure::begin(self, owner, end, sent);
+        lock(&self.attempt).1 = Arc::downgrade(&tenure);
+        Ok(Some(tenure))
+    }
+
+    fn replace_replica(&self, state: &State, head: Mark) -> Result<(), Error> {
+        if state.start == 0 {
+            self.replica.clear()?;
+            self.replica.set_position(Some(Position {
+                mark: Mark::beginning(head.log),
+                whole_at: 0,
+            }))?;
+            return self.replica.force();
+        }
+        self.copy_replica(state.start, head.log)
+    }
+
+    /// Copies the replica of a member that has this log at least up to `offset`.
+    fn copy_replica(&self, offset: u64, log: u64) -> Result<(), Error> {
+        let view = lock(&self.view);
+        let has_it = view
+            .members
+            .values()
+            .filter(|seen| view.durable(seen) >= offset && seen.presence.address != self.address);
+        // A standby has more time than the owner.
+        let is_owner = |address: &String| view.owner().is_some_and(|owner| owner.address == *address);
+        let mut peers: Vec<_> = has_it
+            .filter(|seen| seen.is_live())
+            .map(|seen| seen.presence.address.clone())
+            .collect();
+        peers.sort_by_key(is_owner);
+        drop(view);
+        let mut last = "none has been heard from yet".to_owned();
+        for peer in peers {
+            match self.copy_from(&peer, log) {
+                Err(Error::NoPeer(why)) => last = format!("{peer}: {why}"),
+                done => return done,
+            }
+        }
+        Err(Error::NoPeer(last))
+    }
+
+    fn copy_from(&self, peer: &str, log: u64) -> Result<(), Error> {
+        let failed = |status: tonic::Status| Error::NoPeer(etcd::describe(&status));
+        let uri: http::Uri = peer
+            .parse()
+            .map_err(|_| Error::NoPeer("it is no URL".to_owned()))?;
+        let dialer =
+            Dialer::new(&uri, Some(&self.credentials)).map_err(|why| Error::NoPeer(why.to_string()))?;
+        let asked = async {
+            let channel = etcd::channel(uri, dialer.expecting(Role::Coordinator));
+            ClusterServiceClient::new(channel)
+                .copy_replica(CopyReplicaRequest {})
+                .await
+        };
+        let (mut pieces, mut bytes) = (self.wait(asked).map_err(failed)?.into_inner(), 0);
+        for count in 0_u64.. {
+            let Some(piece) = self.wait(pieces.message()).map_err(failed)? else {
+                break;
+            };
+            // An old replica is better than none, so it goes only once a newer one arrives.
+            if count == 0 {
+                if decode(&piece.changes)?.previous_digest != log {
+                    return Err(Error::NoPeer(
+                        "it has another log; check its --advertise".to_owned(),
+                    ));
+                }
+                if self.replica.mark().is_some() {
+                    tracing::warn!(
+                        "etcd has let go of what this replica lacks; if this repeats, raise etcd.keep_bytes"
+                    );
+                }
+                self.replica.clear()?;
+            }
+            if count.is_multiple_of(PROGRESS_PIECES) {
+                tracing::info!(peer, bytes, "copying a replica");
+            }
+            self.replica.receive(&piece)?;
+            bytes += piece.changes.len();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,262 @@
+//! One time of owning the log: writes the journal's batches to etcd, and knows when it is over.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use covenant_journal::{Batch, Image, ImageError, Key, Scan, Space};
+use covenant_proto::log::v1::{ImageChange, ImageChanges};
+use prost::Message;
+use tokio::sync::watch;
+
+use crate::log::{Mark, Owner, State};
+use crate::member::{LEAVE_TIMEOUT, Task};
+use crate::replica::{stored, without_position};
+use crate::{Error, Member, lock, upkeep};
+
+/// More than this is written without waiting for a force. etcd takes 1.5 MiB in a request, and a round of the journal has far less.
+const MAX_PENDING_BYTES: usize = 512 * 1024;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// One time of owning the log. Once it is over, it never lasts again.
+///
+/// As an image, it shows a change only after `sync`: the replica must not get what etcd may never commit.
+pub struct Tenure {
+    pub(crate) member: Arc<Member>,
+    pub(crate) owner: Owner,
+    this: Weak<Self>,
+    until: Mutex<Instant>,
+    is_over: watch::Sender<bool>,
+    pub(crate) is_full: AtomicBool,
+    format: AtomicU32,
+    pending: Mutex<Pending>,
+}
+
+struct Pending {
+    after: Mark,
+    changes: Vec<ImageChange>,
+    bytes: usize,
+}
+
+impl Tenure {
+    pub(crate) fn begin(member: &Arc<Member>, owner: Owner, end: Mark, sent: Instant) -> Arc<Self> {
+        let tenure = Arc::new_cyclic(|this| Self {
+            member: Arc::clone(member),
+            owner,
+            this: Weak::clone(this),
+            until: Mutex::new(sent),
+            is_over: watch::Sender::new(false),
+            is_full: AtomicBool::new(false),
+            format: member.replica.image.format().into(),
+            pending: Mutex::new(Pending {
+                after: end,
+                changes: Vec::new(),
+                bytes: 0,
+            }),
+        });
+        tenure.extend(sent);
+        upkeep::start(&tenure);
+        tenure
+    }
+
+    /// H5: no standby can have seen a sign of life before it was `sent`. A tenth is left for clocks that run differently.
+    pub(crate) fn extend(&self, sent: Instant) {
+        *lock(&self.until) = sent + self.member.settings.lease() * 9 / 10;
+    }
+
+    /// Whether it lasts, by this process's clock.
+    pub fn lasts(&self) -> bool {
+        if Instant::now() >= *lock(&self.until) {
+            self.end("etcd did not confirm it within the lease");
+        }
+        !*self.is_over.borrow()
+    }
+
+    /// H6: whether it still lasted at some moment after this call began. Asks etcd, so it holds whatever the clocks do.
+    pub async fn confirm(&self) -> bool {
+        self.insist(|| self.member.log.read(None)).await.is_some()
+    }
+
+    /// Resolves when it is over.
+    pub async fn over(&self) {
+        let mut changes = self.is_over.subscribe();
+        while self.lasts() {
+            let until = *lock(&self.until);
+            let _ = tokio::time::timeout_at(until.into(), changes.changed()).await;
+        }
+    }
+
+    /// Whose it is.
+    pub fn member(&self) -> &Arc<Member> {
+        &self.member
+    }
+
+    /// Whether etcd holds so much of the log that new work must wait.
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Lets go, so that nobody waits for the lease. `successor` is an address, or empty for anybody.
+    pub async fn release(&self, successor: &str) {
+        // Before anybody else can begin.
+        if !self.is_over.send_replace(true) {
+            let released = Owner {
+                released_to: Some(successor.to_owned()),
+                ..self.owner.clone()
+            };
+            match tokio::time::timeout(LEAVE_TIMEOUT, self.member.log.renew(&self.owner, &released)).await {
+                Ok(Ok(_)) => tracing::info!(successor, "this coordinator has released the log"),
+                _ => tracing::warn!(
+                    "etcd did not confirm the release; a standby may have to wait for the lease"
+                ),
+            }
+        }
+    }
+
+    fn end(&self, why: &str) {
+        if self
+            .is_over
+            .send_if_modified(|is_over| !std::mem::replace(is_over, true))
+        {
+            tracing::error!(
+                code = "DEPOSED",
+                term = self.owner.term,
+                "this coordinator no longer owns the log: {why}"
+            );
+        }
+    }
+
+    /// H4: repeats a transaction until etcd answers. `None` if the tenure is over, and then a write may still happen.
+    pub(crate) async fn insist<F: Future<Output = Result<State, Error>>>(
+        &self,
+        transaction: impl Fn() -> F,
+    ) -> Option<State> {
+        let known = self.member.replica.mark().map_or(0, |mark| mark.offset);
+        let answered = async {
+            loop {
+                let answer = transaction().await;
+                self.member.note(Task::Log, answer.as_ref().err());
+                if let Err(Error::Settings(_)) = answer {
+                    // Its signs of life may still pass, and it would keep the log without being able to write.
+                    self.member.limits_fit.store(false, Ordering::Relaxed);
+                    self.end("etcd refuses its writes");
+                }
+                match answer {
+                    Ok(state) => return state,
+                    Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                }
+            }
+        };
+        let state = tokio::select! {
+            biased;
+            () = self.over() => return None,
+            state = answered => state,
+        };
+        if !state.is_owned_by(&self.owner) {
+            self.end("another has taken it, or it was closed");
+        } else if state.end() < known {
+            self.end("etcd has lost what it committed");
+        }
+        self.lasts().then_some(state)
+    }
+
+    fn commit(&self, pending: &mut Pending) -> Result<(), ImageError> {
+        let over = || ImageError::new("writing to etcd", "this coordinator no longer owns the log");
+        let this = self.this.upgrade().filter(|this| this.lasts()).ok_or_else(over)?;
+        let replica = &self.member.replica;
+        if pending.changes.is_empty() && self.format() <= replica.image.format() {
+            return Ok(());
+        }
+        let changes = ImageChanges {
+            previous_digest: pending.after.digest,
+            format: self.format(),
+            changes: std::mem::take(&mut pending.changes),
+        };
+        let batch = Bytes::from(changes.encode_to_vec());
+        let marks = [pending.after, pending.after.after(&batch)];
+        let append = async move {
+            this.insist(|| this.member.log.append(&this.owner, marks, batch.clone()))
+                .await
+        };
+        let appended = self.member.log.etcd.runtime.spawn(append);
+        // The batch before reaches the disk while etcd works on this one.
+        replica.force().map_err(on_disk)?;
+        if self
+            .member
+            .wait(appended)
+            .ok()
+            .flatten()
+            .and_then(|state| state.head)
+            != Some(marks[1])
+        {
+            self.end("the log does not end with its batch");
+            return Err(over());
+        }
+        (pending.after, pending.bytes) = (marks[1], 0);
+        replica.advance(marks, &changes).map_err(on_disk)
+    }
+}
+
+fn on_disk(error: Error) -> ImageError {
+    ImageError::caused("writing the replica", error)
+}
+
+impl Image for Tenure {
+    fn apply(&self, batch: &Batch<'_>) -> Result<(), ImageError> {
+        let mut pending = lock(&self.pending);
+        for (at, change) in batch.changes().iter().enumerate() {
+            let change = stored(change.space, change.key, change.value.map(<[u8]>::to_vec), at > 0);
+            pending.bytes += change.encoded_len();
+            pending.changes.push(change);
+        }
+        if pending.bytes > MAX_PENDING_BYTES {
+            self.commit(&mut pending)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn sync(&self) -> Result<(), ImageError> {
+        self.commit(&mut lock(&self.pending))
+    }
+
+    fn force_end(&self) -> Result<(), ImageError> {
+        self.member.replica.force().map_err(on_disk)
+    }
+
+    fn get(&self, space: Space, key: &Key) -> Result<Option<Vec<u8>>, ImageError> {
+        self.member.replica.image.get(space, key)
+    }
+
+    fn scan(&self, space: Space, from: &Key) -> Scan {
+        without_position(space, self.member.replica.image.scan(space, from))
+    }
+
+    fn scan_back(&self, space: Space, to: &Key) -> Scan {
+        without_position(space, self.member.replica.image.scan_back(space, to))
+    }
+
+    fn has_feed(&self) -> bool {
+        self.format() >= covenant_journal::FORMAT_WITH_FEED
+    }
+
+    fn mark_feed(&self) -> Result<(), ImageError> {
+        self.raise_format(covenant_journal::FORMAT_WITH_FEED)
+    }
+
+    fn format(&self) -> u32 {
+        self.format.load(Ordering::Acquire)
+    }
+
+    /// It travels with the next batch, so no replica has the values without it.
+    fn raise_format(&self, format: u32) -> Result<(), ImageError> {
+        self.format.fetch_max(format, Ordering::AcqRel);
+        Ok(())
+    }
+
+    fn verify(&self) -> Result<(), ImageError> {
+        self.member.replica.image.verify()
+    }
+}

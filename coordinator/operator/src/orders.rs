@@ -1,0 +1,152 @@
+//! Builds orders for the coordinator, and words their consequences.
+
+use std::time::Duration;
+
+use covenant_client::v1::feed_place::Place;
+use covenant_client::v1::operate_request::Order;
+use covenant_client::v1::{
+    ClusterView, Consequence, DrainOrder, FeedChange, FeedPlace, HeuristicStatus, OperateRequest,
+    OperateResponse,
+};
+use covenant_client::{Branch, Client, Error, Link, to_timestamp, unix_now};
+use covenant_kit::exit::{Exit, Failure};
+use covenant_kit::parse::{self, AccountPath, CLEARING};
+use covenant_kit::{READ_PATIENCE, operation};
+
+use crate::search;
+
+/// How long an order is retried.
+pub const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How many retries a second an order for many transactions starts, unless told otherwise.
+pub const PACE: u32 = 100;
+
+/// How long a hand-over waits for the next owner.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_PERIOD: Duration = Duration::from_millis(20);
+
+/// What every order carries.
+#[derive(Clone)]
+pub struct Terms {
+    /// Who gives it.
+    pub actor: String,
+    /// Why.
+    pub reason: String,
+    /// The state that the person saw; the server refuses the order in any other.
+    pub etag: String,
+    /// Only ask for the consequences.
+    pub dry_run: bool,
+}
+
+impl Terms {
+    /// The request for an order to the coordinator.
+    pub fn request(self, order: Order) -> OperateRequest {
+        OperateRequest {
+            actor: self.actor,
+            reason: self.reason,
+            etag: self.etag,
+            validate_only: self.dry_run,
+            order: Some(order),
+        }
+    }
+}
+
+/// The present etag of the transaction, participant or coordinator that an order is about. A heuristic's is in its list.
+pub async fn etag(client: &Client, order: &Order) -> Result<String, Failure> {
+    let operators = client.operators();
+    Ok(match order {
+        Order::Abort(id) | Order::Retry(id) | Order::Pause(id) | Order::Resume(id) => {
+            operators.describe(id, READ_PATIENCE).await?.etag
+        }
+        Order::Drain(DrainOrder { participant })
+        | Order::Undrain(DrainOrder { participant })
+        | Order::Retire(participant)
+            if !participant.is_empty() =>
+        {
+            search::participant(client, participant).await?.etag
+        }
+        _ => {
+            operators
+                .status(Duration::from_secs(60), READ_PATIENCE)
+                .await?
+                .etag
+        }
+    })
+}
+
+/// Whether a heuristic is still open, and the coordinator does not know the decision to compare it with.
+pub fn is_unjudged(one: &HeuristicStatus) -> bool {
+    one.damage.is_none() && !one.forgetting
+}
+
+/// The consequences of an order, as sentences.
+pub fn consequences(answer: &OperateResponse) -> Vec<String> {
+    let sentence = |one: &Consequence| match &*one.participant {
+        "" => format!("the coordinator: {}", one.what),
+        name => format!("{name}: {}", one.what),
+    };
+    answer.consequences.iter().map(sentence).collect()
+}
+
+/// The same for an order about a consumer.
+pub fn changes(changes: &[FeedChange]) -> Vec<String> {
+    let sentence = |one: &FeedChange| format!("{}; then {}", one.before, one.after);
+    changes.iter().map(sentence).collect()
+}
+
+/// Reads a place in the feed.
+pub fn place(text: &str) -> Result<FeedPlace, String> {
+    let ago = |_| parse::duration(text).map(|age| unix_now().saturating_sub(age.as_millis() as u64));
+    let place = match (text, text.parse(), parse::time(text).or_else(ago)) {
+        ("oldest", ..) => None,
+        ("newest", ..) => Some(Place::After(u64::MAX)),
+        (_, Ok(position), _) => Some(Place::After(position)),
+        (_, _, Ok(time)) => Some(Place::Time(to_timestamp(time))),
+        _ => {
+            return Err(
+                "give oldest, newest, a time (2026-11-30T12:00:00Z), an age (10m) or a position".into(),
+            );
+        }
+    };
+    Ok(FeedPlace { place })
+}
+
+/// The branches of a transfer of `amount` minor units.
+pub fn transfer(from: &AccountPath, to: &AccountPath, amount: i64, currency: &str) -> Vec<Branch> {
+    let branch = |at: &AccountPath, legs: &[_]| Branch::new(&at.participant, operation::post(legs, currency));
+    let mut legs = vec![(&*from.account, -amount), (&*to.account, amount)];
+    if from.participant != to.participant {
+        return vec![branch(from, &legs[..1]), branch(to, &legs[1..])];
+    }
+    // A ledger balances the remaining leg against its clearing account by itself.
+    legs.retain(|(account, _)| *account != CLEARING);
+    vec![branch(from, &legs)]
+}
+
+/// Gives the `order` to hand over, and returns the view of the first owner after `term`. The inner failure means that none answered.
+pub async fn next_owner<T>(
+    link: &Link,
+    term: u64,
+    order: impl Future<Output = Result<T, Error>>,
+) -> Result<Result<ClusterView, Failure>, Error> {
+    match order.await {
+        // The owner may close its connections before the answer has left.
+        Ok(_) | Err(Error::Unanswered { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    // Only an owner that has recovered gives a status. Refusals are expected meanwhile, so they are not shown.
+    let operators = Client::with_link(link.clone().on_retry(|_| ())).operators();
+    let next = async {
+        loop {
+            let status = operators.status(Duration::from_secs(60), READ_PATIENCE).await;
+            match status.ok().and_then(|status| status.cluster) {
+                Some(now) if now.term > term => return now,
+                _ => tokio::time::sleep(POLL_PERIOD).await,
+            }
+        }
+    };
+    let why = format!("the order was sent, and no new owner answered within {TAKE_OVER_TIMEOUT:?}");
+    let next = tokio::time::timeout(TAKE_OVER_TIMEOUT, next).await;
+    Ok(next.map_err(|_| Failure::new(Exit::Unknown, "UNANSWERED", why)))
+}

@@ -1,0 +1,84 @@
+//! Calls a participant's own service for operators, which works without a coordinator.
+
+use std::time::Duration;
+
+use covenant_client::{Error, Link, bounded};
+use covenant_proto::v1::participant_admin_service_client::ParticipantAdminServiceClient;
+use covenant_proto::v1::{
+    ForgetBranchRequest, ForgetBranchResponse, ListBranchesRequest, ListBranchesResponse, LocalBranch,
+    ResolveBranchRequest, ResolveBranchResponse,
+};
+
+use covenant_kit::READ_PATIENCE;
+use covenant_kit::exit::Failure;
+
+/// How long a decision by hand may take: the coordinator is given time to answer, and the record is forced.
+const RESOLVE_PATIENCE: Duration = Duration::from_secs(20);
+
+/// One page of the branches that wait for a decision or for FORGET.
+pub async fn branches(link: &Link, page_size: u32, page_token: &str) -> Result<ListBranchesResponse, Error> {
+    let request = ListBranchesRequest {
+        page_size,
+        page_token: page_token.to_owned(),
+    };
+    let call = |channel, until| {
+        let request = bounded(request.clone(), until);
+        async move {
+            ParticipantAdminServiceClient::new(channel)
+                .list_branches(request)
+                .await
+        }
+    };
+    Ok(link.ask(READ_PATIENCE, call).await?.into_inner())
+}
+
+/// Refuses a --ledger whose address is another's. A participant without the door for operators cannot tell.
+pub async fn check_name(link: &Link, name: &str, url: &str) -> Result<(), Failure> {
+    match branches(link, 1, "").await {
+        Ok(page) if page.participant != name => {
+            let why = format!("{url} is {}, not {name}; correct --ledger", page.participant);
+            Err(Failure::usage("OTHER_LEDGER", why))
+        }
+        Ok(_) | Err(Error::WrongServer { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// All of them that `is_it` takes.
+pub async fn find(link: &Link, is_it: impl Fn(&LocalBranch) -> bool) -> Result<Vec<LocalBranch>, Error> {
+    let (mut found, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let page = branches(link, 1_000, &page_token).await?;
+        found.extend(page.branches.into_iter().filter(&is_it));
+        if page.next_page_token.is_empty() {
+            return Ok(found);
+        }
+        page_token = page.next_page_token;
+    }
+}
+
+/// Decides a branch by hand, or asks whether that may be done.
+pub async fn resolve(link: &Link, request: &ResolveBranchRequest) -> Result<ResolveBranchResponse, Error> {
+    let call = |channel, until| {
+        let request = bounded(request.clone(), until);
+        async move {
+            ParticipantAdminServiceClient::new(channel)
+                .resolve_branch(request)
+                .await
+        }
+    };
+    Ok(link.order(RESOLVE_PATIENCE, call).await?.into_inner())
+}
+
+/// Forgets what was decided by hand, or asks whether that may be done.
+pub async fn forget(link: &Link, request: &ForgetBranchRequest) -> Result<ForgetBranchResponse, Error> {
+    let call = |channel, until| {
+        let request = bounded(request.clone(), until);
+        async move {
+            ParticipantAdminServiceClient::new(channel)
+                .forget_branch(request)
+                .await
+        }
+    };
+    Ok(link.order(RESOLVE_PATIENCE, call).await?.into_inner())
+}

@@ -1,0 +1,91 @@
+//! An entry of the audit as it is shown and exported, and read back.
+
+use covenant_client::v1::{AuditEntry, AuditedOrder};
+use covenant_kit::table::{Column, column};
+use serde::{Deserialize, Serialize};
+
+use crate::view::text;
+use covenant_kit::parse;
+
+/// The columns of [`EntryView`].
+pub const COLUMNS: &[Column] = &[
+    column("NUMBER", "number").right(),
+    column("TIME", "time"),
+    column("ACTOR", "actor"),
+    column("ORDER", "order"),
+    column("TRANSACTION", "transaction_id"),
+    column("PARTICIPANTS", "participants"),
+    column("BEFORE", "before"),
+    column("AFTER", "after"),
+    column("REASON", "reason"),
+    column("AUTHENTICATED-BY", "authenticated_by"),
+    column("XID", "xid").wide(),
+    column("HASH", "hash").wide(),
+];
+
+/// One entry. Its hash is SHA-256 over `previous` and the order as protobuf (`covenant.v1.AuditedOrder`).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EntryView {
+    /// Its place, from 0.
+    pub number: u64,
+    time: String,
+    actor: String,
+    order: String,
+    /// Null if the order is about none.
+    transaction_id: Option<String>,
+    participants: Vec<String>,
+    before: String,
+    after: String,
+    reason: String,
+    xid: Option<String>,
+    /// How the server knew the actor; null: it took the caller's word.
+    authenticated_by: Option<String>,
+    /// The hash of the entry before it.
+    pub previous: String,
+    /// Its own hash.
+    pub hash: String,
+}
+
+/// Bytes as they are written in an export.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl EntryView {
+    /// The entry that stands behind the one with the hash `previous`.
+    pub fn of(entry: &AuditEntry, previous: &str) -> Self {
+        let order = entry.order.clone().unwrap_or_default();
+        Self {
+            number: entry.number,
+            time: parse::time_text(order.time_unix_ms),
+            actor: order.actor,
+            order: order.order,
+            transaction_id: text(&order.transaction_id),
+            participants: order.participants,
+            before: order.before,
+            after: order.after,
+            reason: order.reason,
+            xid: text(&order.xid),
+            authenticated_by: text(&order.authenticated_by),
+            previous: previous.to_owned(),
+            hash: hex(&entry.hash),
+        }
+    }
+
+    /// What its hash is made over.
+    pub fn hashed(&self) -> Result<AuditedOrder, String> {
+        Ok(AuditedOrder {
+            time_unix_ms: parse::time(&self.time)?,
+            actor: self.actor.clone(),
+            reason: self.reason.clone(),
+            order: self.order.clone(),
+            transaction_id: self.transaction_id.clone().unwrap_or_default(),
+            xid: self.xid.clone().unwrap_or_default(),
+            participants: self.participants.clone(),
+            before: self.before.clone(),
+            after: self.after.clone(),
+            authenticated_by: self.authenticated_by.clone().unwrap_or_default(),
+        })
+    }
+}

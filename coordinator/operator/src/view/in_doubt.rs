@@ -1,0 +1,119 @@
+//! Shows branches in doubt, as the coordinator or as their participant sees them.
+
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, cell, column, joined};
+use covenant_proto::ledger::v1::{Direction, Hold, Leg, Operation};
+use covenant_proto::v1;
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::{age, age_ms, branch_state, branch_state_text, time, xid};
+
+pub(super) const HOLDS: Column = column("HOLDS", "holds").format(holds_text);
+
+/// The columns of [`at_coordinator`].
+pub const AT_COORDINATOR: &[Column] = &[
+    column("PARTICIPANT", "participant"),
+    column("TRANSACTION", "transaction_id"),
+    column("STATE", "state_text"),
+    column("AGE", "age_ms").right().format(age),
+    column("ATTEMPTS", "attempts").right(),
+    column("SINCE", "since").wide(),
+    column("XID", "xid").wide(),
+    HOLDS,
+];
+
+/// The columns of [`at_participant`].
+pub const AT_PARTICIPANT: &[Column] = &[
+    column("TRANSACTION", "transaction_id"),
+    column("STATE", "state"),
+    column("AGE", "age_ms").right().format(age),
+    column("ATTEMPTS", "attempts").right(),
+    HOLDS,
+    column("XID", "xid"),
+    column("SINCE", "since").wide(),
+    column("ETAG", "etag").wide(),
+];
+
+/// The branches in doubt of a transaction; only that of `participant` if one is named.
+pub fn at_coordinator(
+    transaction: &v1::Transaction,
+    waits: &[v1::BranchWait],
+    participant: Option<&str>,
+) -> Vec<Object> {
+    let since = transaction.decided.or(transaction.created);
+    let is_wanted = |branch: &&v1::BranchStatus| {
+        let in_doubt = [v1::BranchState::Prepared, v1::BranchState::Committing];
+        (branch.abort_unconfirmed || in_doubt.contains(&branch.state()))
+            && participant.is_none_or(|name| name == branch.participant)
+    };
+    let view = |one: &v1::BranchStatus| {
+        let wait = waits.iter().find(|wait| wait.participant == one.participant);
+        Object::default()
+            .with("participant", &one.participant)
+            .with("transaction_id", &transaction.transaction_id)
+            .with("state", branch_state(one.state))
+            .with("state_text", branch_state_text(one))
+            .with("abort_unconfirmed", one.abort_unconfirmed)
+            .with("since", time(since))
+            .with("age_ms", age_ms(since))
+            .with("attempts", one.deliveries)
+            .with("holds", wait.and_then(held))
+            .with("xid", xid(transaction.xid))
+    };
+    transaction.branches.iter().filter(is_wanted).map(view).collect()
+}
+
+/// A branch that is prepared or was decided by hand, with what it holds in a ledger if that is known.
+pub fn at_participant(one: &v1::LocalBranch, holds: Option<&[Hold]>) -> Object {
+    let shown = Object::default()
+        .with("transaction_id", &one.transaction_id)
+        .with("state", branch_state(one.state))
+        .with("since", time(one.since))
+        .with("age_ms", age_ms(one.since))
+        .with("attempts", one.attempts)
+        .with("holds", Value::Null)
+        .with("xid", xid(one.xid))
+        .with("etag", &one.etag);
+    let Some(holds) = holds else { return shown };
+    // The ledger's own accounts only mirror the customers'.
+    let holds = holds.iter().filter(|hold| !hold.account.starts_with('@'));
+    shown.with_list(
+        "holds",
+        holds.map(|one| hold(&one.account, &one.currency, one.direction(), one.amount)),
+    )
+}
+
+/// What a branch holds, if the coordinator still has its operation and that is a ledger's.
+pub fn held(wait: &v1::BranchWait) -> Option<Value> {
+    let operation = Operation::decode(&*wait.operation).ok()?;
+    // Another participant's bytes may decode by chance.
+    let is_leg =
+        |leg: &Leg| leg.amount >= 0 && leg.currency.len() == 3 && leg.direction() != Direction::Unspecified;
+    let legs = Some(operation.legs).filter(|legs| !legs.is_empty() && legs.iter().all(is_leg))?;
+    Some(
+        legs.iter()
+            .map(|leg| json!(hold(&leg.account, &leg.currency, leg.direction(), leg.amount)))
+            .collect(),
+    )
+}
+
+fn hold(account: &str, currency: &str, direction: Direction, amount: i64) -> Object {
+    let is_debit = matches!(direction, Direction::Debit | Direction::Reserve | Direction::Post);
+    Object::default()
+        .with("account", account)
+        .with("currency", currency)
+        .with("amount", if is_debit { -amount } else { amount })
+}
+
+/// What [`held`] found, in minor units.
+pub fn holds_text(holds: &Value) -> String {
+    joined(holds, ", ", |hold| {
+        let amount = hold["amount"].as_i64().unwrap_or_default();
+        format!(
+            "{} {amount:+} {}",
+            cell(&hold["account"]),
+            cell(&hold["currency"])
+        )
+    })
+}

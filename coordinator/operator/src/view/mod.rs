@@ -1,0 +1,97 @@
+//! Turns servers' answers into output.
+//!
+//! A view is a function that builds the JSON object, and a list of the fields that tables show as columns. Scripts depend on
+//! the keys, so keys are only ever added. This file converts single wire values.
+
+pub mod audit;
+pub mod event;
+pub mod in_doubt;
+pub mod lists;
+pub mod saga;
+pub mod status;
+pub mod transaction;
+
+use covenant_client::{from_timestamp, unix_now, v1};
+use covenant_codec::ids;
+use prost_types::Timestamp;
+use serde_json::Value;
+
+use covenant_kit::parse::{age_text, time_text};
+
+/// A duration of the wire in whole milliseconds; a negative one counts as 0.
+pub fn millis(duration: &prost_types::Duration) -> u64 {
+    let seconds = u64::try_from(duration.seconds).unwrap_or_default();
+    seconds.saturating_mul(1_000) + u64::try_from(duration.nanos).unwrap_or_default() / 1_000_000
+}
+
+/// The word for the state of a branch.
+pub fn branch_state(state: i32) -> String {
+    v1::BranchState::try_from(state)
+        .map_or("UNKNOWN", |word| strip(word.as_str_name(), "BRANCH_STATE_"))
+        .to_owned()
+}
+
+/// What tables show in place of the state ABORTED while a participant may still hold its branch.
+pub const NOT_CONFIRMED: &str = "abort decided, not confirmed";
+
+/// The state of a branch for people.
+fn branch_state_text(branch: &v1::BranchStatus) -> String {
+    if branch.abort_unconfirmed {
+        return NOT_CONFIRMED.to_owned();
+    }
+    branch_state(branch.state)
+}
+
+/// The word for what was decided by hand.
+pub fn heuristic(heuristic: i32) -> String {
+    match v1::Heuristic::try_from(heuristic) {
+        Ok(v1::Heuristic::Unspecified) | Err(_) => "NONE".to_owned(),
+        Ok(word) => strip(word.as_str_name(), "HEURISTIC_").to_owned(),
+    }
+}
+
+/// The word for the state of a transaction.
+pub fn state(state: i32) -> Option<String> {
+    match v1::TransactionState::try_from(state) {
+        Ok(v1::TransactionState::Unspecified) | Err(_) => None,
+        Ok(word) => Some(strip(word.as_str_name(), "TRANSACTION_STATE_").to_owned()),
+    }
+}
+
+/// An enumeration's name without its prefix.
+pub fn strip(word: &'static str, prefix: &str) -> &'static str {
+    word.strip_prefix(prefix).unwrap_or(word)
+}
+
+/// An empty text is null.
+pub fn text(text: &str) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty()).map(ToOwned::to_owned)
+}
+
+/// A time in RFC 3339.
+pub fn time(timestamp: Option<Timestamp>) -> Option<String> {
+    from_timestamp(&timestamp?).map(time_text)
+}
+
+/// An attempt as lists show it.
+pub fn xid(xid: Option<v1::Xid>) -> Option<String> {
+    Some(ids::from_xid(xid?).to_string())
+}
+
+/// A lineage as a UUID.
+pub fn lineage(lineage: Option<v1::Lineage>) -> Option<String> {
+    Some(ids::from_lineage(lineage?).to_string())
+}
+
+/// How long ago that was, by this machine's clock.
+pub fn age_ms(timestamp: Option<Timestamp>) -> Option<u64> {
+    from_timestamp(&timestamp?).map(|at| unix_now().saturating_sub(at))
+}
+
+/// Formats a column of milliseconds.
+fn age(millis: &Value) -> String {
+    age_text(millis.as_u64().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests;

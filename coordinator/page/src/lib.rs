@@ -1,0 +1,22 @@
+//! The operators' web page; `README.md` is its manual.
+//!
+//! `server` answers HTTP and `session` knows who is signed in. Each of `pages` asks the API with that person's rights and returns
+//! the parts of `html`, which the templates escape. `orders` shows a dry run, and then gives exactly that order.
+
+// The futures of a page nest deeply.
+#![recursion_limit = "256"]
+
+mod cells;
+mod drawing;
+mod html;
+mod orders;
+mod pages;
+mod runbook;
+mod server;
+mod session;
+mod site;
+
+pub use server::start;
+pub use site::Site;
+
+type Result<T, E = covenant_kit::exit::Failure> = std::result::Result<T, E>;

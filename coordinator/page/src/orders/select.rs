@@ -1,0 +1,424 @@
+//! Turns the address of an order into its steps, each with the etag of the present state.
+
+use std::time::Duration;
+
+use covenant_client::v1::feed_place::Place;
+use covenant_client::v1::operate_request::Order;
+use covenant_client::v1::{self, ListTransactionsRequest, SagaOrder, StateFilter, operate_feed_request};
+use covenant_client::{Link, Transaction, Wait, from_timestamp, unix_now};
+use covenant_kit::exit::{Exit, Failure};
+use covenant_kit::table::{cell, joined};
+use covenant_kit::{READ_PATIENCE, parse};
+use covenant_notify::State;
+use covenant_operator::branches::{self, Action, AtPeer, Row};
+use covenant_operator::{orders, participant_client, search, view};
+use covenant_reconcile::{Ledger, Report, reconcile, reconcile_sagas};
+use futures_util::future::{join_all, try_join_all};
+use serde_json::json;
+
+use super::step::{Call, Step, progress};
+use crate::session::{Fields, Session, Visit, invalid};
+use crate::{Result, cells, pages};
+
+pub(super) const MAX_STEPS: usize = 10_000;
+
+/// The fields that narrow an order. A blank one must not widen it to all.
+const SELECTORS: &str = "id xid participant consumer channel step prefix q reason age since";
+
+/// A field that no button can fill in. If it is missing or wrong, the failure names it as `ask`.
+fn asked<T>(query: &Fields, name: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+    let value = query
+        .parse(name, read)
+        .and_then(|value| value.ok_or(invalid(format!("{name} is missing"))));
+    value.map_err(|mut failure| {
+        failure.metadata.insert("ask".to_owned(), name.to_owned());
+        failure
+    })
+}
+
+/// The search that a query describes.
+pub(crate) fn filter(query: &Fields, state: StateFilter) -> Result<ListTransactionsRequest> {
+    Ok(ListTransactionsRequest {
+        state: state.into(),
+        id_contains: query.get("q").trim().to_owned(),
+        participant: query.get("participant").trim().to_owned(),
+        reason: query.get("reason").trim().to_uppercase(),
+        older_than: query
+            .parse("age", parse::duration)?
+            .and_then(|age| age.try_into().ok()),
+        ..ListTransactionsRequest::default()
+    })
+}
+
+/// The link to a participant, unless another one answers there.
+pub(crate) async fn checked_link<'a>(session: &'a Session, name: &str) -> Result<&'a Link> {
+    let link = session.participant(name)?;
+    let checked = participant_client::check_name(link, name, link.endpoint()).await;
+    checked.map(|()| link).map_err(|failure| Failure {
+        message: failure.message.replace("--ledger", "the page's --participant"),
+        ..failure
+    })
+}
+
+pub(crate) async fn compare_books(visit: &Visit) -> Result<Report> {
+    // A comparison reads every effect of every ledger.
+    static RUNNING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let why = "The books are being compared already. Try again when that has ended.";
+    let busy = |_| Failure::new(Exit::WrongState, "BOUND_REACHED", why);
+    let _running = RUNNING.try_lock().map_err(busy)?;
+    let (session, mut ledgers) = (&visit.session, Vec::new());
+    for name in session.participants.keys().cloned() {
+        let link = checked_link(session, &name).await?.clone();
+        ledgers.push(Ledger { name, link });
+    }
+    if ledgers.is_empty() {
+        return Err(invalid(
+            "The page knows no ledger. Start it with --participant NAME=URL (serve: --page-participant) for each.",
+        ));
+    }
+    let since = visit.query.parse("since", parse::time)?;
+    let mut report = reconcile(session.client.clone(), &ledgers, String::new(), since).await?;
+    reconcile_sagas(&session.client, "", &mut report).await?;
+    Ok(report)
+}
+
+pub(super) async fn steps(visit: &Visit) -> Result<Vec<Step>> {
+    let (client, query) = (&visit.session.client, &visit.query);
+    let is_blank = |name: &&str| match query.0.get(*name).map(String::as_str) {
+        // A browser sends these optional fields of a form even when nothing was typed.
+        Some("") => !["prefix", "age"].contains(name),
+        value => value.is_some_and(|text| text.trim().is_empty()),
+    };
+    if let Some(name) = SELECTORS.split(' ').find(is_blank) {
+        return Err(invalid(format!(
+            "{name} is blank. Give it a value, or leave it out."
+        )));
+    }
+    let (id, name) = (query.get("id"), query.get("participant"));
+    let drain = v1::DrainOrder {
+        participant: name.to_owned(),
+    };
+    let (subject, order) = match query.get("do") {
+        "abort" => return abort(visit, id).await,
+        "drain" => (name.to_owned(), Order::Drain(drain)),
+        "undrain" => (name.to_owned(), Order::Undrain(drain)),
+        "retire" => (name.to_owned(), Order::Retire(name.to_owned())),
+        "clear-suspect" => (String::new(), Order::ClearSuspect(v1::ClearSuspectOrder {})),
+        "dismiss" => (String::new(), Order::Dismiss(v1::DismissOrder {})),
+        "quarantine-commit" => decide(visit, v1::Decision::Commit).await?,
+        "quarantine-abort" => decide(visit, v1::Decision::Abort).await?,
+        "retry" => return committing(visit, Order::Retry).await,
+        "pause" => return committing(visit, Order::Pause).await,
+        "resume" => return committing(visit, Order::Resume).await,
+        "forget" => return forget(visit).await,
+        "branch-commit" => return by_hand(visit, Some(Action::Commit)).await,
+        "branch-abort" => return by_hand(visit, Some(Action::Abort)).await,
+        "branch-forget" => return by_hand(visit, Some(Action::Forget)).await,
+        "branch-as-peers" => return by_hand(visit, None).await,
+        "saga-retry" => return saga(visit, Some(SagaOrder::Retry)).await,
+        "saga-done" => return saga(visit, Some(SagaOrder::Done)).await,
+        "saga-skip" => return saga(visit, Some(SagaOrder::Skip)).await,
+        "saga-turn-back" => return saga(visit, Some(SagaOrder::TurnBack)).await,
+        "saga-cancel" => return saga(visit, None).await,
+        "hand-over" => {
+            let cluster = visit.session.status().await?.cluster.unwrap_or_default();
+            let to = query.given("to").ok_or(invalid("Give the standby as `to`."))?;
+            let named = cluster.members.iter().find(|one| one.name == to);
+            let to = named.map_or(to, |one| &one.address);
+            return Ok(vec![Step::new(to, Call::HandOver(cluster.term), String::new())]);
+        }
+        "notification-resend" => return notification(visit, State::Pending).await,
+        "notification-settle" => return notification(visit, State::SettledByHand).await,
+        "consumer-reset" => return reset(visit).await,
+        "correct" => return correct(visit).await,
+        _ => return feed(visit).await,
+    };
+    let etag = orders::etag(client, &order).await?;
+    Ok(vec![Step::new(&subject, Call::Coordinator(order), etag)])
+}
+
+async fn abort(visit: &Visit, id: &str) -> Result<Vec<Step>> {
+    let operators = visit.session.client.operators();
+    let seen = operators.describe(id, READ_PATIENCE).await?;
+    let mut step = Step::new(id, Call::Coordinator(Order::Abort(id.to_owned())), seen.etag);
+    let holding = seen.waits.iter().filter(|wait| wait.held_since.is_some());
+    let notes = holding.map(|wait| {
+        let holds = view::in_doubt::held(wait).map(|holds| {
+            joined(&holds, ", ", |hold| {
+                format!("{} {}", cell(&hold["account"]), cells::amount(hold))
+            })
+        });
+        let holds = holds.as_deref().unwrap_or("amount not known");
+        format!("Prepared at {}: {holds}.", wait.participant)
+    });
+    step.note = Vec::from_iter(notes).join(" ");
+    Ok(vec![step])
+}
+
+async fn decide(visit: &Visit, decision: v1::Decision) -> Result<(String, Order)> {
+    let (xid, mut participants) = (Some(asked(&visit.query, "xid", parse::xid)?), Vec::new());
+    if decision == v1::Decision::Commit {
+        let names = |list: &str| Ok(list.split(',').map(|name| name.trim().to_owned()).collect());
+        participants = asked(&visit.query, "participants", names)?;
+    }
+    let request = v1::ListQuarantinedRequest {
+        page_size: 1_000,
+        page_token: String::new(),
+    };
+    let records = visit
+        .session
+        .client
+        .operators()
+        .quarantined(&request, READ_PATIENCE)
+        .await?
+        .records;
+    let id = records
+        .iter()
+        .filter(|one| one.xid == xid)
+        .find_map(|one| view::text(&one.transaction_id));
+    let order = v1::DecideOrder {
+        xid,
+        decision: decision.into(),
+        participants,
+    };
+    Ok((id.or(view::xid(xid)).unwrap_or_default(), Order::Decide(order)))
+}
+
+async fn committing(visit: &Visit, order: fn(String) -> Order) -> Result<Vec<Step>> {
+    let (client, mut steps) = (&visit.session.client, Vec::new());
+    let ids = match visit.query.get("id") {
+        "" => search::ids(client, filter(&visit.query, StateFilter::Committing)?).await?,
+        id => vec![id.to_owned()],
+    };
+    let step = async |id: &String| -> Result<Step> {
+        let order = order(id.clone());
+        let etag = orders::etag(client, &order).await?;
+        Ok(Step::new(id, Call::Coordinator(order), etag))
+    };
+    for some in ids[..ids.len().min(MAX_STEPS)].chunks(super::ORDERS_AT_ONCE) {
+        steps.extend(try_join_all(some.iter().map(&step)).await?);
+    }
+    Ok(steps)
+}
+
+async fn forget(visit: &Visit) -> Result<Vec<Step>> {
+    let xid = visit.query.parse("xid", parse::xid)?;
+    let mut all = visit
+        .session
+        .client
+        .operators()
+        .all_heuristics(READ_PATIENCE)
+        .await?;
+    all.retain(|one| {
+        if xid.is_some() {
+            one.xid == xid
+        } else {
+            orders::is_unjudged(one)
+        }
+    });
+    all.retain(|one| {
+        visit
+            .query
+            .given("participant")
+            .is_none_or(|name| name == one.participant)
+    });
+    let steps = all.into_iter().take(MAX_STEPS).map(|one| {
+        let subject = view::text(&one.transaction_id)
+            .or(view::xid(one.xid))
+            .unwrap_or_default();
+        let order = v1::ForgetOrder {
+            xid: one.xid,
+            participant: one.participant,
+        };
+        Step::new(&subject, Call::Coordinator(Order::Forget(order)), one.etag)
+    });
+    Ok(steps.collect())
+}
+
+/// Plans the rows. `unchecked` passes over peers that do not answer, and returns a note on each; it never contradicts a known outcome.
+async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<Action>) -> Vec<String> {
+    let (query, is_forget) = (&visit.query, wanted == Some(Action::Forget));
+    let is_unchecked = wanted.is_some() && query.get("unchecked") == "yes";
+    let mut others = visit.session.participants.clone();
+    others.retain(|name, _| !is_forget && name != query.get("participant"));
+    let is_silent = async |peer| is_unchecked && participant_client::branches(peer, 1, "").await.is_err();
+    let (mut peers, mut notes) = (Vec::new(), Vec::new());
+    for ((name, peer), is_silent) in others.iter().zip(join_all(others.values().map(&is_silent)).await) {
+        match is_silent {
+            true => notes.push(format!("not checked against {name}, which does not answer")),
+            false => peers.push(peer.clone()),
+        }
+    }
+    let planned = if peers.is_empty() && !is_forget && !is_unchecked && query.given("xid").is_none() {
+        let why = "It may have ended the other way elsewhere. Start the page with every ledger.";
+        Err(Failure::usage("PEERS", why))
+    } else {
+        branches::plan(link, &peers, rows, wanted).await
+    };
+    for row in rows {
+        if let Err(failure) = &planned {
+            row.result = Some(Err(failure.clone()));
+        } else if !notes.is_empty() && row.peers.values().all(|seen| *seen == AtPeer::NoTrace) {
+            // Its other branch may be at the silent peer.
+            (row.action, row.result) = (wanted, None);
+        }
+    }
+    notes
+}
+
+async fn by_hand(visit: &Visit, wanted: Option<Action>) -> Result<Vec<Step>> {
+    let (name, xid) = (
+        visit.query.get("participant"),
+        visit.query.parse("xid", parse::xid)?,
+    );
+    let link = checked_link(&visit.session, name).await?;
+    let is_forget = wanted == Some(Action::Forget);
+    let age = visit.query.parse("age", parse::duration)?.unwrap_or_default();
+    let open = participant_client::find(link, |one| {
+        branches::waits_for(one, wanted)
+            && (xid.is_none() || one.xid == xid)
+            && one.transaction_id.starts_with(visit.query.get("prefix").trim())
+            && Duration::from_millis(view::age_ms(one.since).unwrap_or(0)) >= age
+    })
+    .await?;
+    let mut rows = Vec::from_iter(open.into_iter().take(MAX_STEPS).map(|branch| Row {
+        branch,
+        ..Row::default()
+    }));
+    let unasked = ask_peers(visit, link, &mut rows, wanted).await;
+    let steps = rows.into_iter().map(|row| {
+        let peers = Vec::from_iter(
+            row.peers
+                .iter()
+                .map(|(name, seen)| format!("{} at {name}", cell(&json!(seen))))
+                .chain(unasked.clone()),
+        );
+        // A row without an action has a refusal, and is never sent.
+        let call = Call::Branch(
+            link.clone(),
+            row.branch.clone(),
+            row.action.unwrap_or(Action::Forget),
+        );
+        Step {
+            note: if peers.is_empty() && !is_forget {
+                "Not checked against any peer.".to_owned()
+            } else {
+                peers.join(", ")
+            },
+            answer: row.result.transpose().map(|_| Vec::new()),
+            ..Step::new(&row.branch.transaction_id, call, row.branch.etag)
+        }
+    });
+    Ok(steps.collect())
+}
+
+async fn saga(visit: &Visit, order: Option<SagaOrder>) -> Result<Vec<Step>> {
+    let (id, step) = (visit.query.get("id"), visit.query.get("step").to_owned());
+    let (seen, _) = visit.session.client.sagas().get(id, READ_PATIENCE).await?;
+    Ok(vec![Step::new(
+        id,
+        order.map_or(Call::CancelSaga, |order| Call::Saga(order, step)),
+        if order.is_some() {
+            seen.etag
+        } else {
+            progress(&seen)
+        },
+    )])
+}
+
+async fn notification(visit: &Visit, to: State) -> Result<Vec<Step>> {
+    let (id, channel) = (visit.query.get("id"), visit.query.get("channel"));
+    let store = visit.session.notifications().await?;
+    let store = store.ok_or(invalid("The page was started without --notifications."))?;
+    let mut rows = store.list(None, Some(id), 0, u32::MAX).await?;
+    rows.retain(|row| row.channel == channel && row.state.may_become(to));
+    let steps = rows.into_iter().map(|row| {
+        let [before, after] = [row.state, to].map(|state| cell(&json!(state)));
+        Step {
+            answer: Ok(vec![format!("the {channel} is {before}; then {after}")]),
+            ..Step::new(id, Call::Notification(row, to), String::new())
+        }
+    });
+    Ok(steps.collect())
+}
+
+/// Pins the place, so that no event that comes after the dry run is skipped.
+async fn reset(visit: &Visit) -> Result<Vec<Step>> {
+    let (session, mut to) = (&visit.session, asked(&visit.query, "to", orders::place)?);
+    let audited = pages::count_entries(session, None).await?.to_string();
+    let newest = session.client.feed().get(READ_PATIENCE).await?.newest;
+    to.place = to.place.map(|place| match place {
+        Place::After(position) => Place::After(position.min(newest)),
+        Place::Time(time) if from_timestamp(&time) > Some(unix_now()) => Place::After(newest),
+        past => past,
+    });
+    let call = Call::Feed(operate_feed_request::Order::Reset(to));
+    Ok(vec![Step::new(visit.query.get("consumer"), call, audited)])
+}
+
+async fn feed(visit: &Visit) -> Result<Vec<Step>> {
+    use operate_feed_request::Order::{Delete, Drop, Retry};
+    let consumer = visit.query.get("consumer");
+    let ids = async || match visit.query.get("id") {
+        "" => search::dead_ids(&visit.session.client, consumer).await,
+        id => Ok(vec![id.to_owned()]),
+    };
+    let order = match visit.query.get("do") {
+        "consumer-delete" => Delete(v1::DeleteConsumer {}),
+        "dead-retry" => Retry(v1::EventIds { ids: ids().await? }),
+        "dead-drop" => Drop(v1::EventIds { ids: ids().await? }),
+        other => return Err(invalid(format!("There is no order '{other}'."))),
+    };
+    Ok(vec![Step::new(consumer, Call::Feed(order), String::new())])
+}
+
+/// Only the transfer that `covenant reconcile` proposes now; the person fills in what it leaves in capitals.
+async fn correct(visit: &Visit) -> Result<Vec<Step>> {
+    let (report, id) = (compare_books(visit).await?, visit.query.get("id"));
+    let mut proposed = report
+        .differences
+        .iter()
+        .filter(|one| json!(one)["correction"] == id)
+        .flat_map(|one| &one.next);
+    let Some(words) = proposed.find_map(|next| shlex::split(next.strip_prefix("covenant transfer ")?)) else {
+        return Ok(Vec::new());
+    };
+    let value = |flag: &str| {
+        let mut words = words.iter().skip_while(|word| **word != format!("--{flag}"));
+        let word = words.nth(1).map_or("", String::as_str);
+        let (ledger, last) = word.split_at(word.find('/').map_or(0, |at| at + 1));
+        match [flag, "account"]
+            .into_iter()
+            .find(|name| name.to_uppercase() == last)
+        {
+            Some(name) => asked(
+                &visit.query,
+                &name.replace("to", "payee").replace("from", "payer"),
+                |typed| Ok(format!("{ledger}{typed}")),
+            ),
+            None => Ok(word.to_owned()),
+        }
+    };
+    let account = |flag| parse::transfer_path(&value(flag)?).map_err(invalid);
+    let (from, to) = (account("from")?, account("to")?);
+    let (amount, currency) = (
+        parse::amount(&value("amount")?).map_err(invalid)?,
+        value("currency")?,
+    );
+    let transfer = Transaction {
+        id: id.to_owned(),
+        created: unix_now(),
+        branches: orders::transfer(&from, &to, amount, &currency),
+        timeout: Some(Duration::from_secs(5)),
+        wait: Wait::Completed,
+        trace: None,
+    };
+    let answer = Ok(vec![format!(
+        "{} go from {from} to {to}",
+        covenant_notify::amount_text(amount, &currency)
+    )]);
+    Ok(vec![Step {
+        answer,
+        ..Step::new(id, Call::Transfer(transfer), String::new())
+    }])
+}

@@ -1,0 +1,172 @@
+//! Shows participants as the coordinator knows them, and branches as a participant itself has them.
+
+use covenant_client::v1::{BranchState, ListBranchesResponse, LocalBranch};
+use covenant_kit::READ_PATIENCE;
+use covenant_operator::view::in_doubt::{AT_PARTICIPANT, at_participant};
+use covenant_operator::view::lists::{DETAILS, PARTICIPANTS, participant};
+use covenant_operator::{participant_client, search, view};
+
+use super::{PAGE_SIZE, ask_participants, nothing, overview, whole, window};
+use crate::cells::{facts, row, row_with};
+use crate::html::{Field, Form, Line, Page, Piece, Row, Section, href};
+use crate::orders::{buttons, checked_link};
+use crate::session::Visit;
+use crate::{Result, runbook};
+
+const ORDERS: &[&str] = &[
+    "branch-as-peers",
+    "branch-commit",
+    "branch-abort",
+    "branch-forget",
+];
+
+pub(super) async fn list(visit: &Visit) -> Result<Page> {
+    let status = visit.session.status().await?;
+    let client = &visit.session.client;
+    let read = async |size, token: String| {
+        let page = client.participants(size, &token, READ_PATIENCE).await?;
+        Ok((page.participants, page.next_page_token))
+    };
+    let mut all = whole(read).await?;
+    all.sort_by_key(|one| (one.joined, !one.drained, one.retries_pending == 0));
+    let (shown, next) = window(visit, all.len())?;
+    let rows = all[shown]
+        .iter()
+        .map(|one| row("participant", PARTICIPANTS, participant(one)));
+    let links = visit.paging(&next).and(runbook::link("PARTICIPANT_AWAY"));
+    Ok(Page::new("Participants")
+        .with(overview::needs(visit, &status, |need| {
+            !need.participant.is_empty()
+        }))
+        .with(
+            Section::new("")
+                .table(rows, "No participant has joined yet.")
+                .links(links),
+        )
+        .with(ask_participants(visit)))
+}
+
+pub(super) async fn one(visit: &Visit) -> Result<Page> {
+    let name = visit.query.get("name");
+    let (one, status) = (
+        search::participant(&visit.session.client, name).await?,
+        visit.session.status().await?,
+    );
+    let (tone, sentence) = match (one.joined, one.drained) {
+        (false, _) => (
+            "bad",
+            "It is away: stopped, frozen or cut off. Its branches end by themselves when it is back.",
+        ),
+        (true, true) => (
+            "warn",
+            "It is joined and drained: no new transaction runs with it.",
+        ),
+        (true, false) => ("good", "It is joined and takes work."),
+    };
+    let about = [("participant", &*one.name)];
+    let orders = [
+        ("retry", one.in_doubt > 0),
+        ("drain", !one.drained),
+        ("undrain", one.drained),
+        ("retire", !one.joined),
+    ];
+    let orders = orders
+        .iter()
+        .filter(|(_, fits)| *fits)
+        .flat_map(|(order, _)| buttons(visit, order, &about).pieces);
+    let mut lists = vec![
+        ("Its transactions", "/transactions"),
+        ("What it has in doubt", "/in-doubt"),
+    ];
+    if visit.session.participants.contains_key(name) {
+        lists.extend([("Its own list of branches", "/branches"), ("Its audit", "/audit")]);
+    }
+    let lists = lists
+        .iter()
+        .map(|(text, path)| Piece::link(*text, href(path, &about)));
+    let details = facts(
+        "participant",
+        &[&PARTICIPANTS[1..], DETAILS].concat(),
+        participant(&one),
+    );
+    Ok(Page::new("Participant")
+        .about(&one.name)
+        .verdict(tone, sentence)
+        .with(Section::new("").links(Line::from_iter(orders)))
+        .with(overview::needs(visit, &status, |need| need.participant == name))
+        .with(
+            Section::new("Details")
+                .with(details)
+                .links(Line::from_iter(lists)),
+        ))
+}
+
+fn orders(visit: &Visit, branch: &LocalBranch) -> &'static str {
+    match branch.state() {
+        // The overview only shows: waiting is mostly the right thing.
+        _ if visit.path != "/branches" => "",
+        BranchState::Prepared => "branch-commit branch-abort",
+        _ => "branch-forget",
+    }
+}
+
+pub(super) async fn held(visit: &Visit, name: &str, size: u32) -> Result<(Vec<Row>, ListBranchesResponse)> {
+    let link = checked_link(&visit.session, name).await?;
+    let page = participant_client::branches(link, size, visit.query.get("page")).await?;
+    // Only a ledger can say what it holds. Without an answer the cells say "not known".
+    let holds = search::holds(link, &page.branches).await.unwrap_or_default();
+    let rows = page.branches.iter().enumerate().map(|(at, one)| {
+        let about = [
+            ("participant", name),
+            ("xid", &view::xid(one.xid).unwrap_or_default()),
+        ];
+        let shown = at_participant(one, holds.get(at).and_then(Option::as_deref));
+        row_with(
+            "branch",
+            AT_PARTICIPANT,
+            shown,
+            buttons(visit, orders(visit, one), &about),
+        )
+    });
+    Ok((rows.collect(), page))
+}
+
+pub(super) async fn branches(visit: &Visit) -> Result<Page> {
+    let name = visit.query.get("participant");
+    let (rows, page) = held(visit, name, PAGE_SIZE).await?;
+    let (tone, sentence) = match page.joined {
+        true => (
+            "plain",
+            "It is joined to a coordinator, which ends every branch that it knows.",
+        ),
+        false => (
+            "warn",
+            "It is away from its coordinator. Decide by hand only if that cannot come back.",
+        ),
+    };
+    let all = if rows.is_empty() { "" } else { &ORDERS.join(" ") };
+    let links = visit
+        .paging(&page.next_page_token)
+        .and(runbook::link("Many branches in doubt and no coordinator"));
+    let mut for_some = Section::new("For some branches here");
+    if visit.session.may_order && !rows.is_empty() {
+        let fields = [
+            Field::new("do", "Order").one_of(ORDERS).required(),
+            Field::new("prefix", "Id begins with"),
+            Field::new("age", "Older than (5m, 2h)"),
+        ];
+        let form = Form::new("get", "/order", "Show the dry run", fields);
+        for_some = for_some.with(form.hidden("participant", name));
+    }
+    Ok(Page::new("Branches at")
+        .about(name)
+        .verdict(tone, sentence)
+        .with(
+            Section::new("")
+                .table(rows, nothing(&page.next_page_token, "No branch waits here."))
+                .links(links),
+        )
+        .with(Section::new("For all branches here").links(buttons(visit, all, &[("participant", name)])))
+        .with(for_some)
+        .with(ask_participants(visit)))
+}

@@ -1,0 +1,232 @@
+//! Lists decisions by hand, quarantined records, certificates, the audit, differences in the books, and the states.
+
+use covenant_client::v1::{self, AuditEntry};
+use covenant_kit::table::{Column, cell, column};
+use covenant_kit::{READ_PATIENCE, ledger_client};
+use covenant_operator::view::{self, audit, lists, status};
+use covenant_operator::{orders::is_unjudged, states};
+use serde_json::json;
+
+use super::{PAGE_SIZE, ask_participants, overview, per_participant, whole, window};
+use crate::cells::{facts, row, row_with};
+use crate::html::{Field, Form, Line, Page, Piece, Section, capital};
+use crate::orders::{buttons, compare_books};
+use crate::session::{Session, Visit};
+use crate::{Result, runbook};
+
+const CERTIFICATES: &[Column] = &[
+    column("NAME", "name"),
+    column("HOLDER", "holder"),
+    column("EXPIRES", "expires"),
+    column("SERIAL", "serial"),
+];
+
+pub(super) async fn heuristics(visit: &Visit) -> Result<Page> {
+    let operators = visit.session.client.operators();
+    let mut cases = operators.all_heuristics(READ_PATIENCE).await?;
+    cases.sort_by_key(|one| (one.damage != Some(true), one.damage.is_some()));
+    let (shown, next) = window(visit, cases.len())?;
+    let rows = cases[shown].iter().map(|one| {
+        let about = [
+            ("participant", &*one.participant),
+            ("xid", &view::xid(one.xid).unwrap_or_default()),
+        ];
+        row_with(
+            "heuristic",
+            lists::HEURISTICS,
+            lists::heuristic(one),
+            buttons(visit, if one.forgetting { "" } else { "forget" }, &about),
+        )
+    });
+    let links = visit
+        .paging(&next)
+        .and(Piece::link("Compare the books", "/books"))
+        .and(runbook::link("HEURISTIC_DAMAGE"));
+    let all = if cases.iter().any(is_unjudged) {
+        "forget"
+    } else {
+        ""
+    };
+    let list = Section::new("").text(
+        "Branches that a person decided, or whose state was lost. Correct the books before you forget one.",
+    );
+    Ok(Page::new("Decided by hand")
+        .with(list.table(rows, "No case is open.").links(links))
+        .with(Section::new("For all whose damage is not known").links(buttons(visit, all, &[]))))
+}
+
+pub(super) async fn quarantine(visit: &Visit) -> Result<Page> {
+    let operators = visit.session.client.operators();
+    let read = async |page_size, page_token| {
+        let request = v1::ListQuarantinedRequest {
+            page_size,
+            page_token,
+        };
+        let page = operators.quarantined(&request, READ_PATIENCE).await?;
+        Ok((page.records, page.next_page_token))
+    };
+    let mut records = whole(read).await?;
+    records.sort_by_key(|one| !one.waiting);
+    let (shown, next) = window(visit, records.len())?;
+    let rows = records[shown].iter().map(|one| {
+        let orders = match (one.waiting, one.xid) {
+            (false, _) => "",
+            (true, Some(_)) => "quarantine-commit quarantine-abort",
+            (true, None) => "quarantine-commit quarantine-abort dismiss",
+        };
+        let about = [("xid", &*view::xid(one.xid).unwrap_or_default())];
+        row_with(
+            "record",
+            lists::QUARANTINED,
+            lists::quarantined(one),
+            buttons(visit, orders, &about),
+        )
+    });
+    let list = Section::new("").text(
+        "Records of the log that cannot be read. What they may concern is UNKNOWN until a person decides.",
+    );
+    let links = visit.paging(&next).and(runbook::link("QUARANTINED"));
+    Ok(Page::new("Quarantine")
+        .with(list.table(rows, "No record is in quarantine.").links(links))
+        .with(ask_participants(visit)))
+}
+
+pub(super) async fn certificates(visit: &Visit) -> Result<Page> {
+    let status = visit.session.status().await?;
+    let shown = status::security(&status.security.clone().unwrap_or_default());
+    let rows = shown
+        .list("certificates")
+        .iter()
+        .map(|one| row("", CERTIFICATES, one));
+    let list = Section::new("In use, the first to expire on top").table(rows, "The coordinator has no TLS.");
+    Ok(Page::new("Certificates")
+        .with(overview::needs(visit, &status, |need| {
+            ["CERTIFICATE_EXPIRING", "TLS_FILES"].contains(&&*need.code)
+        }))
+        .with(list.links(runbook::link("CERTIFICATE_EXPIRING")))
+        .with(Section::new("Connections").with(facts("", status::SECURITY, &shown))))
+}
+
+/// The audit of the participant `at`, or of the coordinator.
+pub(crate) async fn entries(
+    session: &Session,
+    at: Option<&str>,
+    from: u64,
+    page_size: u32,
+) -> Result<Vec<AuditEntry>> {
+    let request = v1::ListAuditRequest { from, page_size };
+    let operators = session.client.operators();
+    Ok(match at {
+        Some(name) => ledger_client::audit(session.participant(name)?, from, page_size).await?,
+        None => operators.audit(&request, READ_PATIENCE).await?.entries,
+    })
+}
+
+/// The API reads only forward, so the end is found by doubling and halving.
+pub(crate) async fn count_entries(session: &Session, at: Option<&str>) -> Result<u64> {
+    let (mut least, mut most) = (0, u64::MAX);
+    while least < most {
+        let probe = (least * 2).min(u64::midpoint(least, most));
+        match entries(session, at, probe, 1).await?.is_empty() {
+            true => most = probe,
+            false => least = probe + 1,
+        }
+    }
+    Ok(least)
+}
+
+pub(super) async fn audit(visit: &Visit) -> Result<Page> {
+    let (session, at) = (&visit.session, visit.query.given("participant"));
+    let end = match visit.query.parse("page", str::parse::<u64>)? {
+        Some(end) => end,
+        None => count_entries(session, at).await?,
+    };
+    let first = end.saturating_sub(PAGE_SIZE.into());
+    let entries = entries(session, at, first, PAGE_SIZE).await?;
+    let rows = entries
+        .iter()
+        .rev()
+        .filter(|one| one.number < end)
+        .map(|one| row("audit", audit::COLUMNS, audit::EntryView::of(one, "")));
+    let next = if first > 0 {
+        first.to_string()
+    } else {
+        String::new()
+    };
+    let others =
+        Line::from(Piece::link("At the coordinator", "/audit")).and(per_participant(visit, "/audit", "At"));
+    let list = Section::new("")
+        .links(others)
+        .table(rows, "No order has been given here.");
+    Ok(Page::new("Audit")
+        .about(visit.query.get("participant"))
+        .with(list.links(visit.paging(&next).and(runbook::link("Proof for an auditor")))))
+}
+
+pub(super) async fn books(visit: &Visit) -> Result<Page> {
+    let since = Field::new("since", "After a loss: back to (2026-11-30T12:00:00Z)");
+    let form = Form::new("get", "/books", "Compare", [since])
+        .hidden("run", "yes")
+        .filled(&visit.query);
+    let form = Section::new("").text("Compares the ledgers with what the coordinator decided. It changes nothing, and may take a while. Amounts here are in minor units: 150 is 1.50.").with(form);
+    let page = Page::new("Books").with(form.links(runbook::link("Books")));
+    if visit.query.given("run").is_none() {
+        return Ok(page);
+    }
+    let report = compare_books(visit).await?;
+    let rows = report.differences.iter().map(|one| {
+        let about = [
+            ("id", &*cell(&json!(one)["correction"])),
+            ("since", visit.query.get("since").trim()),
+        ];
+        let next = one
+            .next
+            .iter()
+            .flat_map(|next| match next.starts_with("covenant transfer") {
+                true => buttons(visit, "correct", &about).pieces,
+                false if next.starts_with("covenant heuristic") => {
+                    vec![Piece::link("Then close the case", "/heuristics")]
+                }
+                false => vec![Piece::Note(next.clone())],
+            });
+        row_with("difference", covenant_reconcile::DIFFERENCES, one, next.collect())
+    });
+    let ledgers = Vec::from_iter(visit.session.participants.keys().cloned()).join(", ");
+    let unsure = format!(
+        "No difference was found at {ledgers}, but the decision of {} effect(s) is not known. If part of the log was lost, \
+         compare again with a time before the loss in \"After a loss\" (since).",
+        report.untold
+    );
+    let page = match report.differences.len() {
+        0 if report.untold > 0 => page.verdict("warn", unsure),
+        0 => page.verdict(
+            "good",
+            format!("The books agree with the decisions at {ledgers}."),
+        ),
+        count => page.verdict(
+            "bad",
+            format!(
+                "Differences in the books: {count}{}.",
+                if report.is_cut { " and more" } else { "" }
+            ),
+        ),
+    };
+    let compared = Section::new("Compared").text(&format!("Only these ledgers: {ledgers}."));
+    let counts = [
+        column("COMMITTED-TRANSACTIONS", "transactions"),
+        column("EFFECTS", "effects"),
+        column("EFFECTS-WITHOUT-A-KNOWN-DECISION", "untold"),
+    ];
+    Ok(page
+        .with(Section::new("Differences").table(rows, ""))
+        .with(compared.with(facts("", &counts, &report))))
+}
+
+pub(super) fn states() -> Page {
+    states::all()
+        .chunk_by(|one, next| one.of == next.of)
+        .fold(Page::new("States"), |page, group| {
+            let rows = group.iter().map(|one| row(one.of, &states::COLUMNS[1..], one));
+            page.with(Section::new(&capital(group[0].of)).table(rows, ""))
+        })
+}

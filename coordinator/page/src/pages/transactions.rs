@@ -1,0 +1,260 @@
+//! Searches transactions, lists what is in doubt, and shows one transaction.
+
+use covenant_client::v1::{
+    BranchState, DescribeTransactionResponse, ListTransactionsRequest, StateFilter, TransactionState,
+};
+use covenant_client::{TransactionPage, View};
+use covenant_kit::READ_PATIENCE;
+use covenant_kit::table::cell;
+use covenant_operator::view::in_doubt::AT_COORDINATOR;
+use covenant_operator::view::transaction::{self, COLUMNS, TIMELINE, WAIT};
+use covenant_operator::{search, states};
+use serde_json::{Value, json};
+
+use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, nothing, search_form};
+use crate::cells::{self, row};
+use crate::html::{Field, Line, Page, Piece, Row, Section, href};
+use crate::orders::{buttons, filter};
+use crate::session::Visit;
+use crate::{Result, drawing, runbook};
+
+const STATES: &[&str] = &[
+    "in-progress",
+    "committing",
+    "in-doubt",
+    "committed",
+    "aborted",
+    "heuristic",
+];
+
+fn fields() -> Vec<Field> {
+    vec![
+        Field::new("q", "Id or part of it"),
+        Field::new("participant", "Participant"),
+        Field::new("age", "Older than (5m, 2h)"),
+    ]
+}
+
+async fn find(visit: &Visit, state: StateFilter, page_size: u32) -> Result<TransactionPage> {
+    let (client, page_token) = (&visit.session.client, visit.query.get("page").to_owned());
+    let request = ListTransactionsRequest {
+        page_size,
+        page_token,
+        ..filter(&visit.query, state)?
+    };
+    let page = search::transactions(client, request, SEARCH_BUDGET).await?;
+    // A mistyped name must not look as if all were well.
+    if let Some(name) = visit
+        .query
+        .given("participant")
+        .filter(|_| page.transactions.is_empty())
+    {
+        search::participant(client, name).await?;
+    }
+    Ok(page)
+}
+
+pub(super) async fn list(visit: &Visit) -> Result<Page> {
+    let state = visit.query.parse("state", |word| {
+        StateFilter::from_str_name(&format!("STATE_FILTER_{}", word.to_uppercase().replace('-', "_")))
+            .ok_or(format!("give one of {}", STATES.join(", ")))
+    })?;
+    let page = find(visit, state.unwrap_or_default(), PAGE_SIZE).await?;
+    let shown = |one: &View| row("transaction", COLUMNS, transaction::object(one));
+    // A whole id is looked up, because the search may take many pages to reach it.
+    let mut exact = Vec::new();
+    if let Ok(Some(id)) = visit.query.parse("q", covenant_kit::parse::transaction_id)
+        && !page.next_page_token.is_empty()
+        && page.transactions.iter().all(|one| one.transaction_id != id)
+    {
+        exact = visit
+            .session
+            .client
+            .operators()
+            .find(vec![id], READ_PATIENCE)
+            .await?;
+        exact.retain(|one| one.xid.is_some());
+    }
+    let mut fields = fields();
+    fields.extend([
+        Field::new("state", "State").one_of(STATES),
+        Field::new("reason", "Reason of abort"),
+    ]);
+    let found = Section::new("").table(
+        page.transactions.iter().map(shown),
+        nothing(&page.next_page_token, "No transaction fits."),
+    );
+    Ok(Page::new("Transactions")
+        .with(search_form(visit, fields))
+        .with(Section::new("With exactly this id").table(exact.iter().map(shown), ""))
+        .with(found.links(visit.paging(&page.next_page_token))))
+}
+
+/// Whom an unfinished transaction waits for, and how it ends if nobody acts.
+fn outlook(one: &View) -> String {
+    let awaited = one.branches.iter().filter(|branch| {
+        branch.abort_unconfirmed || matches!(branch.state(), BranchState::Preparing | BranchState::Committing)
+    });
+    let names = Vec::from_iter(awaited.map(|branch| &*branch.participant)).join(", ");
+    match one.state() {
+        TransactionState::Deciding | TransactionState::Aborting => {
+            "Waits for the coordinator's log.".to_owned()
+        }
+        _ if names.is_empty() => String::new(),
+        TransactionState::Preparing => {
+            format!("Waits for the vote of {names}. Without it, it aborts by itself at its deadline.")
+        }
+        TransactionState::Committing => {
+            format!("Committed. It finishes when {names} can answer again, unless retries are paused.")
+        }
+        _ => format!("Aborted. It may be held until {names} can confirm that."),
+    }
+}
+
+/// The branches in doubt, and the token of the next page.
+pub(super) async fn held(visit: &Visit, size: u32) -> Result<(Vec<Row>, String)> {
+    let page = find(visit, StateFilter::InDoubt, size).await?;
+    let rows = search::in_doubt(
+        &visit.session.client,
+        &page.transactions,
+        visit.query.given("participant"),
+    )
+    .await;
+    let rows = rows.iter().map(|branch| {
+        let (mut row, item) = (row("branch", AT_COORDINATOR, branch), json!(branch));
+        let of = page
+            .transactions
+            .iter()
+            .find(|one| item["transaction_id"] == one.transaction_id);
+        row[2].1.pieces.extend(of.map(outlook).map(Piece::Note));
+        row
+    });
+    Ok((rows.collect(), page.next_page_token))
+}
+
+pub(super) async fn in_doubt(visit: &Visit) -> Result<Page> {
+    let (rows, next) = held(visit, PAGE_SIZE).await?;
+    let mut all = Section::new("For all that fit and are committing");
+    if !rows.is_empty() {
+        all = all.links(buttons(
+            visit,
+            "retry pause resume",
+            &["q", "participant", "age"].map(|name| (name, visit.query.get(name).trim())),
+        ));
+    }
+    let found = Section::new("").table(rows, nothing(&next, "Nothing that fits is in doubt."));
+    Ok(Page::new("In doubt")
+        .with(
+            Section::new("").text(
+                "These branches may still hold what they reserved. Waiting is safe: it loses no money.",
+            ),
+        )
+        .with(search_form(visit, fields()))
+        .with(found.links(visit.paging(&next).and(runbook::link("CovenantInDoubt"))))
+        .with(all)
+        .with(ask_participants(visit)))
+}
+
+pub(super) async fn one(visit: &Visit) -> Result<Page> {
+    let id = visit.query.get("id");
+    let seen = visit
+        .session
+        .client
+        .operators()
+        .describe(id, READ_PATIENCE)
+        .await?;
+    let (one, shown) = (
+        seen.transaction.clone().unwrap_or_default(),
+        transaction::described(&seen, false).0,
+    );
+    let item = json!(transaction::object(&one));
+    let page = head(visit, &seen, &one, &item);
+    if one.xid.is_none() {
+        return Ok(page.with(ask_participants(visit)));
+    }
+    let branches = shown.list("branches").iter().map(|branch| {
+        let mut row = row("branch", WAIT, branch);
+        let meaning = states::explain("branch", &cell(&json!(branch)["state_text"])).1;
+        row[1].1.pieces.push(Piece::Note(meaning.to_owned()));
+        row
+    });
+    let holding = seen.waits.iter().filter(|wait| {
+        wait.held_since.is_some() && visit.session.participants.contains_key(&wait.participant)
+    });
+    let there = holding.map(|wait| {
+        Piece::link(
+            format!("Branches at {}", wait.participant),
+            href("/branches", &[("participant", &wait.participant)]),
+        )
+    });
+    let mut timeline = Section::new("Timeline").with(drawing::transaction(&seen, &one));
+    if seen.timeline_is_partial {
+        timeline = timeline
+            .text("Earlier times are not kept: the coordinator restarted, or 1,024 others have ended since.");
+    }
+    Ok(page
+        .with(
+            Section::new("Branches")
+                .table(branches, "")
+                .links(Line::from_iter(there)),
+        )
+        .with(timeline)
+        .with(Section::new("Details").with(cells::facts("transaction", &COLUMNS[1..], item)))
+        .with(
+            Section::new("History").table(
+                shown
+                    .list("timeline")
+                    .iter()
+                    .map(|moment| row("", TIMELINE, moment)),
+                "",
+            ),
+        ))
+}
+
+/// The state in a sentence, and the orders that fit it.
+fn head(visit: &Visit, seen: &DescribeTransactionResponse, one: &View, item: &Value) -> Page {
+    let id = visit.query.get("id");
+    let is_unknown = item["state"].is_null() || item["outcome"] == "UNKNOWN";
+    let word = cell(&item[if is_unknown { "outcome" } else { "state_text" }]);
+    let (mut tone, meaning) = states::explain("transaction", &word);
+    let mut sentence = format!("{word}: {meaning}");
+    let orders = match one.state() {
+        TransactionState::Preparing => "abort",
+        TransactionState::Committing if seen.paused_by.is_empty() => "retry pause",
+        TransactionState::Committing => "resume",
+        _ => "",
+    };
+    let mut links = buttons(visit, orders, &[("id", id)]);
+    if cells::is_by_hand(item) {
+        let is_damage = one.branches.iter().any(|branch| branch.damage == Some(true));
+        let damage = if is_damage {
+            " That differs from the decision."
+        } else {
+            ""
+        };
+        tone = if is_damage { "bad" } else { "hand" };
+        sentence = format!(
+            "{word}, but not in the ordinary way. {}{damage}",
+            states::explain("heuristic", &cell(&item["heuristic"])).1
+        );
+        links = links
+            .and(Piece::link("Open cases", "/heuristics"))
+            .and(Piece::link("Compare the books", "/books"));
+    }
+    let paused = (!seen.paused_by.is_empty())
+        .then(|| format!("{} paused its retries: {}", seen.paused_by, seen.paused_why));
+    let notes = [
+        outlook(one),
+        one.detail.clone(),
+        cell(&item["reason_detail"]),
+        paused.unwrap_or_default(),
+    ];
+    let about = notes
+        .iter()
+        .filter(|note| !note.is_empty())
+        .fold(Section::new(""), |about, note| about.text(note));
+    Page::new("Transaction")
+        .about(id)
+        .verdict(tone, sentence)
+        .with(about.links(links))
+}

@@ -1,0 +1,243 @@
+//! Signs people in, keeps their sessions, and describes one request of theirs.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use covenant_client::v1::GetStatusResponse;
+use covenant_client::{Client, Credentials, Link};
+use covenant_kit::exit::{Exit, Failure};
+use covenant_net::{Role, Visitor, token_hash};
+use covenant_notify::Store;
+use http::{HeaderMap, header};
+
+use crate::html::{Line, Piece, href};
+use crate::{Result, Site};
+
+const MAX_SESSIONS: usize = 256;
+const MAX_SESSIONS_OF_ONE: usize = 16;
+const MAX_NAME_BYTES: usize = 128;
+const MAX_IDLE: Duration = Duration::from_secs(3_600);
+const MAX_AGE: Duration = Duration::from_secs(12 * 3_600);
+
+/// Short, so that signing in without a coordinator ends before the gate cuts an unknown peer.
+const STATUS_PATIENCE: Duration = Duration::from_millis(1_500);
+/// For a coordinator that took the call, and may only be busy.
+const SLOW_STATUS_PATIENCE: Duration = Duration::from_secs(7);
+
+pub(crate) fn secret() -> String {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the kernel has random bytes");
+    format!("{:032x}", u128::from_le_bytes(bytes))
+}
+
+pub(crate) fn invalid(why: impl Into<String>) -> Failure {
+    Failure::usage("INVALID_ARGUMENT", why)
+}
+
+/// Reading a form turns invalid UTF-8 into U+FFFD. The ranges are the controls of line and text direction.
+fn is_unreadable(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{fffd}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// The fields of a query or a form. A missing one is empty.
+#[derive(Clone, Default)]
+pub(crate) struct Fields(pub(crate) BTreeMap<String, String>);
+
+impl Fields {
+    pub(crate) fn read(encoded: &[u8]) -> Self {
+        Self(url::form_urlencoded::parse(encoded).into_owned().collect())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    pub(crate) fn given(&self, name: &str) -> Option<&str> {
+        Some(self.get(name).trim()).filter(|text| !text.is_empty())
+    }
+
+    pub(crate) fn parse<T, E: std::fmt::Display>(
+        &self,
+        name: &str,
+        read: impl Fn(&str) -> Result<T, E>,
+    ) -> Result<Option<T>> {
+        let read = |text| read(text).map_err(|why| invalid(format!("{name} is '{text}': {why}")));
+        self.given(name).map(read).transpose()
+    }
+}
+
+/// A person who is signed in. Every link carries that person's token.
+pub(crate) struct Session {
+    pub(crate) name: String,
+    pub(crate) may_order: bool,
+    pub(crate) csrf: String,
+    pub(crate) client: Client,
+    pub(crate) participants: BTreeMap<String, Link>,
+    notifications: Option<Arc<Store>>,
+    has_token: bool,
+    /// Each of its streams of events holds a clone.
+    pub(crate) streams: Rc<()>,
+    began: Instant,
+    pub(crate) used: Cell<Instant>,
+}
+
+impl Session {
+    pub(crate) async fn open(site: &Site, form: &Fields, visitor: &Visitor) -> Result<Self> {
+        let token = form.get("token").trim();
+        let credentials = match site.takes_tokens() {
+            true => site
+                .credentials
+                .with_token(token)
+                .map_err(|why| invalid(why.to_string()))?,
+            false => Credentials::default(),
+        };
+        let link = |url| Link::with_credentials(url, &credentials);
+        let participants = site
+            .participants
+            .iter()
+            .map(|one| Ok((one.name.clone(), link(&one.url)?.expecting(Role::Participant))));
+        let mut session = Self {
+            name: form.get("name").trim().to_owned(),
+            may_order: true,
+            csrf: secret(),
+            client: Client::with_link(link(&site.server)?),
+            participants: participants.collect::<Result<_>>()?,
+            notifications: site.notifications.clone(),
+            has_token: site.takes_tokens(),
+            streams: Rc::default(),
+            began: Instant::now(),
+            used: Cell::new(Instant::now()),
+        };
+        if site.takes_tokens() {
+            let identities = session.identities(token, visitor).await?;
+            let named = |role| identities.iter().find_map(|one| one.strip_prefix(role));
+            let why = "This token has neither the role operator nor viewer.";
+            let name = named("operator ").or(named("viewer "));
+            session.name = name
+                .ok_or(Failure::new(Exit::NotAllowed, "WRONG_ROLE", why))?
+                .to_owned();
+            session.may_order = named("operator ").is_some();
+        } else if !(1..=MAX_NAME_BYTES).contains(&session.name.len()) {
+            return Err(invalid(format!(
+                "Give your name, in at most {MAX_NAME_BYTES} bytes."
+            )));
+        } else if form.get("name").contains(is_unreadable) {
+            return Err(invalid("Give your name in UTF-8, without control characters."));
+        }
+        Ok(session)
+    }
+
+    async fn identities(&self, token: &str, visitor: &Visitor) -> Result<Vec<String>> {
+        match self.status_within(STATUS_PATIENCE).await {
+            Ok(status) => Ok(status.security.unwrap_or_default().identities),
+            // Decisions by hand are needed when the coordinator is down. The participants check the token again.
+            Err(failure) if matches!(failure.exit, Exit::NeverSent | Exit::Unknown) && visitor.has_tls() => {
+                let bearer = format!("Bearer {token}").parse().map_err(|_| failure)?;
+                let peer = visitor.identify(&HeaderMap::from_iter([(header::AUTHORIZATION, bearer)]));
+                let peer =
+                    peer.map_err(|denied| Failure::new(Exit::NotAllowed, denied.code, denied.message))?;
+                Ok(peer.identities().iter().map(ToString::to_string).collect())
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    pub(crate) async fn status(&self) -> Result<GetStatusResponse> {
+        match self.status_within(STATUS_PATIENCE).await {
+            Err(failure) if failure.exit == Exit::Unknown => self.status_within(SLOW_STATUS_PATIENCE).await,
+            answer => answer,
+        }
+    }
+
+    async fn status_within(&self, patience: Duration) -> Result<GetStatusResponse> {
+        let operators = self.client.operators();
+        Ok(operators.status(Duration::from_secs(60), patience).await?)
+    }
+
+    /// The database knows no tokens, so the coordinator is asked each time whether this one still has its role.
+    pub(crate) async fn notifications(&self) -> Result<Option<&Store>> {
+        if self.has_token && self.notifications.is_some() {
+            let role = if self.may_order { "operator" } else { "viewer" };
+            let now = self.status().await?.security.unwrap_or_default().identities;
+            if !now.contains(&format!("{role} {}", self.name)) {
+                let why = "The token's role has changed. Sign in again.";
+                return Err(Failure::new(Exit::NotAllowed, "TOKEN_REFUSED", why));
+            }
+        }
+        Ok(self.notifications.as_deref())
+    }
+
+    pub(crate) fn participant(&self, name: &str) -> Result<&Link> {
+        let why = format!(
+            "The page does not know the address of '{name}'. Start it with --participant NAME=URL (serve: --page-participant)."
+        );
+        self.participants
+            .get(name)
+            .ok_or(Failure::new(Exit::NotFound, "PARTICIPANT_UNKNOWN", why))
+    }
+}
+
+/// The sessions by the hash of their cookie, so that the time of a look-up tells nothing.
+#[derive(Default)]
+pub(crate) struct Sessions(RefCell<HashMap<String, Rc<Session>>>);
+
+impl Sessions {
+    pub(crate) fn find(&self, cookie: &str) -> Option<Rc<Session>> {
+        let mut all = self.0.borrow_mut();
+        all.retain(|_, one| one.began.elapsed() < MAX_AGE && one.used.get().elapsed() < MAX_IDLE);
+        all.get(&token_hash(cookie)).cloned()
+    }
+
+    /// Returns its cookie.
+    pub(crate) fn add(&self, session: Session) -> String {
+        let (mut all, cookie) = (self.0.borrow_mut(), secret());
+        let has_many = all.values().filter(|one| one.name == session.name).count() >= MAX_SESSIONS_OF_ONE;
+        if has_many || all.len() >= MAX_SESSIONS {
+            let rivals = all
+                .iter()
+                .filter(|(_, one)| !has_many || one.name == session.name);
+            let oldest = rivals
+                .min_by_key(|(_, one)| one.used.get())
+                .map(|(key, _)| key.clone());
+            all.remove(&oldest.unwrap_or_default());
+        }
+        all.insert(token_hash(&cookie), Rc::new(session));
+        cookie
+    }
+
+    pub(crate) fn end(&self, cookie: &str) {
+        self.0.borrow_mut().remove(&token_hash(cookie));
+    }
+}
+
+/// One request of a person who is signed in.
+#[derive(Clone)]
+pub(crate) struct Visit {
+    pub(crate) session: Rc<Session>,
+    pub(crate) path: String,
+    pub(crate) query: Fields,
+    /// Shared by the refreshes of one stream.
+    pub(crate) letters: Rc<Cell<Option<crate::pages::Letters>>>,
+}
+
+impl Visit {
+    /// The same address with one field changed.
+    pub(crate) fn with(&self, name: &str, value: &str) -> String {
+        let mut fields = BTreeMap::from_iter(self.query.0.iter().map(|(name, value)| (&**name, &**value)));
+        fields.insert(name, value);
+        href(&self.path, &Vec::from_iter(fields))
+    }
+
+    /// Links to the first page, and to the one that `next` names.
+    pub(crate) fn paging(&self, next: &str) -> Line {
+        let first = self
+            .query
+            .given("page")
+            .map(|_| Piece::link("First page", self.with("page", "")));
+        let next = (!next.is_empty()).then(|| Piece::link("Next page", self.with("page", next)));
+        first.into_iter().chain(next).collect()
+    }
+}

@@ -1,0 +1,75 @@
+//! What the page is told at its start, and the rules for TLS and host names that follow from it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use covenant_client::Link;
+use covenant_kit::exit::Failure;
+use covenant_kit::parse::NamedUrl;
+use covenant_net::{Credentials, Gate};
+
+use crate::Result;
+
+/// The page's configuration.
+pub struct Site {
+    /// The coordinator's URL, or several with commas.
+    pub server: String,
+    /// The only other addresses that the page ever calls.
+    pub participants: Vec<NamedUrl>,
+    /// The names under which it answers without TLS, beside `localhost`.
+    pub hosts: Vec<String>,
+    /// The database of notifications.
+    pub notifications: Option<std::sync::Arc<covenant_notify::Store>>,
+    /// Its certificate, and the authority of the servers.
+    pub credentials: Credentials,
+    /// Whether anybody may sign in off loopback, if the coordinator has no TLS.
+    pub insecure: bool,
+}
+
+impl Site {
+    pub(crate) fn takes_tokens(&self) -> bool {
+        self.server.starts_with("https://")
+    }
+
+    pub(crate) fn gate(&self, listen: SocketAddr) -> Result<Gate> {
+        let others = self.participants.iter().map(|one| &*one.url);
+        for url in self.server.split(',').map(str::trim).chain(others) {
+            // Otherwise a server would check no role, or go by the page's own certificate.
+            if url.starts_with("https://") != self.takes_tokens() {
+                let why = format!(
+                    "{url} and {} differ in TLS; give https:// for all of the page's servers, or for none",
+                    self.server
+                );
+                return Err(Failure::usage("ENDPOINT_INVALID", why));
+            }
+            Link::with_credentials(url, &self.credentials)?;
+        }
+        let can_serve = self
+            .credentials
+            .certificate()
+            .is_some_and(|own| !own.hosts.is_empty());
+        let why = match self.takes_tokens() {
+            true if can_serve => return Ok(Gate::new(self.credentials.clone(), false)?),
+            _ if listen.ip().is_loopback() => return Ok(Gate::default()),
+            false if self.insecure => return Ok(Gate::default()),
+            true => {
+                "tokens would travel in clear text; give --tls-dir from `covenant pki issue monitor page --host HOST`"
+            }
+            false => {
+                "anybody could give orders, because the coordinator has no TLS; give it TLS, or give --insecure"
+            }
+        };
+        let why = format!("the page's address {listen} is not loopback, and {why}");
+        Err(Failure::usage("TLS_REQUIRED", why))
+    }
+
+    /// Another site can point its own name at this address (DNS rebinding), but its name then stands in the Host header.
+    pub(crate) fn answers_to(&self, host: &str) -> bool {
+        let Ok(authority) = host.parse::<http::uri::Authority>() else {
+            return false;
+        };
+        let name = authority.host();
+        let mut known = self.hosts.iter().map(String::as_str).chain(["localhost"]);
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || known.any(|one| one.eq_ignore_ascii_case(name))
+    }
+}

@@ -1,0 +1,287 @@
+//! One life of a coordinator: listeners first, then standing by if it is in a cluster, then recovery, then the loop.
+//!
+//! On a directory a process has one life. On etcd a new one begins whenever it has lost the log, with nothing kept from the last.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use covenant_cluster::{Member, Tenure};
+use covenant_journal::Room;
+use covenant_net::Gate;
+use covenant_rules::coordinator::Order;
+use covenant_rules::{Control, Operator};
+use covenant_trace::Spans;
+use serde::Serialize;
+use tokio::net::TcpListener;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use crate::config::Retention;
+use crate::crash::Crash;
+use crate::driver::{self, Driver, Handle, Inputs, Phase, Unfinished};
+use crate::monitor::Monitor;
+use crate::recovery::Indexes;
+use crate::{Config, Error, grpc, recovery, standby};
+
+/// How often a start on a full disk looks for room.
+const ROOM_PERIOD: Duration = Duration::from_millis(500);
+
+/// How long connections have to end after the loop did; a silent one may never (hyper).
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The same in a cluster, where clients look for the next owner once their connection ends.
+const CLUSTER_CLOSE_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// What a server says of itself when it is ready.
+#[derive(Clone, Debug, Serialize)]
+pub struct Ready {
+    /// The address it listens on.
+    pub listen: SocketAddr,
+    /// The address of its metrics, if it has one.
+    pub metrics_listen: Option<SocketAddr>,
+    /// Its configured name.
+    pub name: String,
+    /// The lineage of its log.
+    pub lineage: String,
+    /// The counter of this start.
+    pub incarnation: u64,
+    /// Records replayed, the checkpoint's among them.
+    pub replayed: u64,
+    /// Transactions that go on after the replay.
+    pub in_progress: usize,
+    /// The tail of the log was lost (section 5): nothing new is run, and nothing is presumed.
+    pub suspect: bool,
+    /// Milliseconds from the call to SERVING.
+    pub start_ms: u64,
+}
+
+/// Where a coordinator is heard.
+#[derive(Debug)]
+pub struct Listeners {
+    /// gRPC, for callers, participants and operators.
+    pub grpc: TcpListener,
+    /// HTTP, for those who watch: metrics, liveness and readiness.
+    pub metrics: Option<TcpListener>,
+}
+
+impl From<TcpListener> for Listeners {
+    fn from(grpc: TcpListener) -> Self {
+        Self { grpc, metrics: None }
+    }
+}
+
+/// What the lives of a process share.
+pub(crate) struct Process<R> {
+    pub(crate) config: Config,
+    pub(crate) gate: Gate,
+    pub(crate) crash: Crash,
+    pub(crate) member: Option<Arc<Member>>,
+    pub(crate) spans: Option<Spans>,
+    pub(crate) retention: Option<watch::Receiver<Retention>>,
+    pub(crate) is_stopping: watch::Receiver<bool>,
+    pub(crate) ready: Option<R>,
+    pub(crate) standing_by: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl<R: FnOnce(Ready)> Process<R> {
+    fn stopping(&self) -> impl Future<Output = ()> + use<R> {
+        let mut is_stopping = self.is_stopping.clone();
+        async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
+    }
+
+    /// Returns what is left unfinished.
+    pub(crate) async fn live(
+        &mut self,
+        Listeners { grpc, metrics }: Listeners,
+    ) -> Result<Vec<Unfinished>, Error> {
+        let listen = grpc.local_addr().unwrap_or(self.config.listen);
+        let metrics_listen = metrics.as_ref().and_then(|metrics| metrics.local_addr().ok());
+        let (handle, inputs) = driver::channel(self.member.clone());
+        // Both listeners answer at once: during the replay they say "recovering". The set ends its task when it is dropped.
+        let monitor = Monitor::new(handle.clone(), self.config.store());
+        let _monitor = JoinSet::from_iter(
+            metrics.map(|listener| covenant_monitor::serve_behind(self.gate.clone(), listener, monitor)),
+        );
+        let (stop, stopped) = oneshot::channel::<()>();
+        let backups = covenant_backup::Source::default();
+        let port = (self.gate.clone(), grpc);
+        let mut transport = JoinSet::from_iter([grpc::serve(
+            self.config.clone(),
+            port,
+            handle.clone(),
+            backups.service(),
+            stopped,
+        )]);
+        let result = tokio::select! {
+            Some(ended) = transport.join_next() => return ended?.and(Err(Error::TransportEnded)),
+            result = self.work(handle, inputs, &backups, (listen, metrics_listen)) => result,
+        };
+        drop(stop);
+        let _ = timeout(
+            self.member
+                .as_ref()
+                .map_or(CLOSE_TIMEOUT, |_| CLUSTER_CLOSE_TIMEOUT),
+            transport.join_next(),
+        )
+        .await;
+        transport.shutdown().await;
+        result
+    }
+
+    async fn work(
+        &mut self,
+        handle: Handle,
+        inputs: Inputs,
+        backups: &covenant_backup::Source,
+        (listen, metrics_listen): (SocketAddr, Option<SocketAddr>),
+    ) -> Result<Vec<Unfinished>, Error> {
+        let (started, stopping) = (Instant::now(), self.stopping());
+        let (tenure, indexes) = tokio::select! {
+            biased;
+            () = stopping => return Ok(Vec::new()),
+            turn = self.wait_for_turn(&inputs.phase) => turn?.unzip(),
+        };
+        let is_deposed = || tenure.as_ref().is_some_and(|tenure| !tenure.lasts());
+        let mut recovered = match recover(
+            self.config.clone(),
+            self.crash.clone(),
+            tenure.clone(),
+            indexes.flatten(),
+        )
+        .await
+        {
+            Err(_) if is_deposed() => return Ok(Vec::new()),
+            recovered => recovered?,
+        };
+        let journal = recovered.journal.clone();
+        let about = Ready {
+            listen,
+            metrics_listen,
+            name: self.config.name.clone(),
+            lineage: recovered.machine.lineage().to_string(),
+            incarnation: recovered.machine.incarnation().counter,
+            replayed: recovered.replayed,
+            in_progress: recovered.machine.fold().open.len(),
+            suspect: recovered.machine.is_suspect(),
+            start_ms: 0,
+        };
+        let effects = std::mem::take(&mut recovered.effects);
+        let (drain, draining) = oneshot::channel();
+        let driver = Driver::new(
+            &self.config,
+            recovered,
+            self.crash.clone(),
+            inputs,
+            self.spans.clone(),
+            self.gate.clone(),
+        );
+        let driver = tokio::spawn(driver.run(effects, draining));
+        let mut phase = handle.phase.clone();
+        let _retaining = JoinSet::from_iter(
+            self.retention
+                .clone()
+                .map(|changes| retain(handle, self.config.clone(), changes)),
+        );
+        let serving = async {
+            // The loop says Serving when the new incarnation is durable; without it there is no loop any more.
+            if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {
+                backups.offer(&journal);
+                let start_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                if let Some(ready) = self.ready.take() {
+                    ready(Ready { start_ms, ..about });
+                }
+            }
+            self.stopping().await;
+            drop(drain);
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = driver => ended?,
+            never = serving => never,
+        }
+    }
+
+    /// Waits until it may open the log. In a cluster it then has a tenure.
+    async fn wait_for_turn(
+        &mut self,
+        phase: &watch::Sender<Phase>,
+    ) -> Result<Option<(Arc<Tenure>, Option<Indexes>)>, Error> {
+        let Some(member) = &self.member else {
+            wait_for_room(&self.config, phase).await;
+            return Ok(None);
+        };
+        let owned = standby::stand_by(member, || self.standing_by.take().map_or((), |tell| tell())).await?;
+        if let Some(changes) = &mut self.retention {
+            self.config.retention = changes.borrow_and_update().clone();
+        }
+        Ok(Some(owned.expect("a member leaves only after its last life")))
+    }
+}
+
+/// A start on a full disk would end the process, again and again: it waits, and goes on by itself.
+async fn wait_for_room(config: &Config, phase: &watch::Sender<Phase>) {
+    let room = Room::of(&config.data_dir);
+    if room.lets_start() {
+        return;
+    }
+    phase.send_replace(Phase::NoRoom);
+    tracing::error!(data_dir = %config.data_dir.display(), "the disk is full: the start waits until it has room");
+    while !room.lets_start() {
+        tokio::time::sleep(ROOM_PERIOD).await;
+    }
+    phase.send_replace(Phase::Recovering);
+}
+
+/// Gives each new retention to the machine as an order, so that it is recorded and audited.
+async fn retain(handle: Handle, mut config: Config, mut retention: watch::Receiver<Retention>) {
+    while retention.changed().await.is_ok() {
+        config.retention = retention.borrow_and_update().clone();
+        let limits = config.limits().retention();
+        let in_force = handle.call(|driver| Ok(driver.machine.retention())).await;
+        if in_force.is_ok_and(|old| old == limits) {
+            continue;
+        }
+        let order = Order::Control(Control::Retain(limits));
+        let by = Operator {
+            who: "SIGHUP".into(),
+            why: "the configuration was read again".into(),
+        };
+        let given = handle.call(|driver| Ok(driver.operate(order, by))).await;
+        match async { given?.wait().await }.await {
+            Ok(()) => tracing::info!(retention = ?config.retention, "outcomes are kept so from now on"),
+            Err(why) => tracing::warn!("the retention is as it was: {}", why.message()),
+        }
+    }
+}
+
+async fn recover(
+    config: Config,
+    crash: Crash,
+    tenure: Option<Arc<Tenure>>,
+    indexes: Option<Indexes>,
+) -> Result<recovery::Recovered, Error> {
+    let recovered =
+        tokio::task::spawn_blocking(move || recovery::recover(&config, &crash, tenure, indexes)).await??;
+    tracing::info!(
+        replayed = recovered.replayed,
+        checkpoint = recovered.checkpoint,
+        open = recovered.machine.fold().open.len(),
+        quarantined = recovered.machine.fold().quarantined.len(),
+        quarantined_outcomes = recovered.archive.damage().len(),
+        snapshots_removed = recovered.report.snapshots_removed,
+        pages_dropped = recovered.report.pages_dropped,
+        drop_attempts = recovered.report.drop_attempts,
+        "replayed the log"
+    );
+    if recovered.machine.is_suspect() {
+        tracing::error!(
+            code = "SUSPECT",
+            "the log is SUSPECT: it was restored from a backup, or its last records are gone. Decisions that it has are \
+             carried out; nothing new is run, and every other question is answered UNKNOWN. Follow RUNBOOK.md, SUSPECT, \
+             before you run `covenant coordinator clear-suspect`"
+        );
+    }
+    Ok(recovered)
+}

@@ -1,0 +1,203 @@
+//! Keeps a dialer's connection at the owner of a cluster.
+//!
+//! One address is dialled directly until it says NOT_OWNER. In a cluster a dial searches first, and takes a standby if there is
+//! no owner. A connection that refuses or falls silent is cut only when another member says that it is the owner.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use http::Uri;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+use tower::BoxError;
+
+use crate::connection::Control;
+use crate::dial::{Opened, resolve};
+use crate::search::{Answer, Found, Member, POLL, search};
+use crate::{Denied, Dialer, lock};
+
+/// How long a dial waits for an owner. Clients allow a second for the whole dial.
+const DIAL_SEARCH: Duration = Duration::from_millis(600);
+
+/// After this a search begins again, with new connections and new answers from DNS.
+const WATCH_SEARCH: Duration = Duration::from_secs(1);
+
+/// A coordinator pings an idle connection every 2 s by default, so a longer silence is a reason to ask.
+const SILENT_PERIODS: u32 = 9;
+const PERIOD: Duration = Duration::from_millis(250);
+
+/// Parses URLs that are separated by commas. Later ones may leave out the scheme. The result is never empty.
+///
+/// # Errors
+/// What is wrong with the list.
+pub fn addresses(list: &str) -> Result<Vec<Uri>, String> {
+    let scheme = list
+        .trim()
+        .split_once("://")
+        .unwrap_or_default()
+        .0
+        .to_ascii_lowercase();
+    if !matches!(&*scheme, "http" | "https") {
+        return Err("it does not begin with http:// or https://".to_owned());
+    }
+    let parse = |url: &str| match url.split_once("://").unwrap_or((&scheme, url)) {
+        (own, _) if !own.eq_ignore_ascii_case(&scheme) => Err(format!("it mixes {scheme}:// and {own}://")),
+        (_, rest) => Uri::try_from(format!("{scheme}://{rest}")).map_err(|error| error.to_string()),
+    };
+    list.split(',')
+        .map(str::trim)
+        .filter(|url| !url.is_empty())
+        .map(parse)
+        .collect()
+}
+
+/// What a dialer and its clones know of their cluster.
+#[derive(Default, Debug)]
+pub(crate) struct Follower {
+    given: Vec<Uri>,
+    last_owner: Mutex<Option<Uri>>,
+    is_cluster: AtomicBool,
+    has_raw_calls: AtomicBool,
+    connection: Mutex<Arc<Control>>,
+    found: Notify,
+}
+
+impl Dialer {
+    /// Dials the owner among these [`addresses`], or the one that they name.
+    #[must_use]
+    pub fn following(mut self, given: Vec<Uri>) -> Self {
+        self.follower = Some(Arc::new(Follower {
+            is_cluster: (given.len() > 1).into(),
+            given,
+            ..Follower::default()
+        }));
+        self
+    }
+
+    /// Takes note of a failed call, and returns the pause before the next try: `usual`, or at most 100 ms if a take-over may help.
+    pub fn failed(&self, status: &Status, usual: Duration) -> Duration {
+        let Some(follower) = &self.follower else {
+            return usual;
+        };
+        let refusal = status.get_details_error_info();
+        if refusal.as_ref().is_some_and(|info| info.reason == "NOT_OWNER") {
+            follower.is_cluster.store(true, Relaxed);
+            lock(&follower.connection).doubted.notify_one();
+        }
+        let would_repeat =
+            refusal.is_some() && status.code() != Code::Unavailable || Denied::among(status).is_some();
+        if would_repeat || !follower.is_cluster.load(Relaxed) {
+            return usual;
+        }
+        // The remainder keeps the jitter of `usual`.
+        usual.min(POLL + Duration::from_millis((usual.as_millis() % POLL.as_millis()) as u64))
+    }
+
+    /// Some failures will not reach [`Dialer::failed`], so a connection's first refusal makes the dialer ask whether it is a standby's.
+    pub fn expect_raw_calls(&self) {
+        if let Some(follower) = &self.follower {
+            follower.has_raw_calls.store(true, Relaxed);
+        }
+    }
+
+    /// Waits until the owner is next found.
+    pub async fn owner_found(&self) {
+        if let Some(follower) = &self.follower {
+            follower.found.notified().await;
+        }
+    }
+}
+
+impl Follower {
+    pub(crate) async fn dial(self: Arc<Self>, dialer: Dialer, mut uri: Uri) -> Result<Opened, BoxError> {
+        let mut addresses = Vec::new();
+        if !self.is_cluster.load(Relaxed) {
+            addresses = resolve(&uri).await?;
+            // One address of each family is one machine, such as localhost.
+            let differ = |a: &SocketAddr| addresses.iter().any(|b| a != b && a.is_ipv4() == b.is_ipv4());
+            self.is_cluster.fetch_or(addresses.iter().any(differ), Relaxed);
+        }
+        if self.is_cluster.load(Relaxed) {
+            (uri, addresses) = match self.search(&dialer, DIAL_SEARCH).await {
+                Found::Owner(member) | Found::Other(member) => (member.uri, vec![member.address]),
+                Found::Nobody(error) => return Err(error),
+            };
+        }
+        let opened = dialer.open(&uri, &addresses).await?;
+        let (control, address) = (Arc::clone(&opened.control), opened.address);
+        *lock(&self.connection) = Arc::clone(&control);
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = control.closed.notified() => {}
+                () = self.watch(&dialer, &uri, address, &control) => {}
+            }
+        });
+        Ok(opened)
+    }
+
+    async fn search(&self, dialer: &Dialer, limit: Duration) -> Found {
+        let last_owner = lock(&self.last_owner).clone();
+        let found = search(dialer, &self.given, last_owner, limit).await;
+        if let Found::Owner(owner) = &found {
+            *lock(&self.last_owner) = Some(owner.uri.clone());
+        }
+        found
+    }
+
+    async fn watch(&self, dialer: &Dialer, uri: &Uri, address: SocketAddr, control: &Control) {
+        while control.check().is_ok() {
+            tokio::select! {
+                () = control.doubted.notified() => {}
+                () = silence(control), if self.is_cluster.load(Relaxed) => {}
+            }
+            if !self.is_cluster.load(Relaxed) && !self.has_raw_calls.load(Relaxed) {
+                continue;
+            }
+            // This member is asked first, because a search could find it under another address.
+            let stays = match timeout(DIAL_SEARCH, Member::new(dialer, uri, address).ask(dialer)).await {
+                Ok(Ok(answer)) => matches!(answer, Answer::Owner),
+                Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return,
+                _ => !self.is_cluster.load(Relaxed),
+            };
+            if !stays && self.wait_for_owner(dialer).await != address {
+                control.cut("another coordinator is the owner now");
+            }
+            self.found.notify_waiters();
+        }
+    }
+
+    async fn wait_for_owner(&self, dialer: &Dialer) -> SocketAddr {
+        self.is_cluster.store(true, Relaxed);
+        loop {
+            if let Found::Owner(owner) = self.search(dialer, WATCH_SEARCH).await {
+                return owner.address;
+            }
+            sleep(POLL).await;
+        }
+    }
+}
+
+async fn silence(control: &Control) {
+    let mut periods = 0;
+    while periods < SILENT_PERIODS {
+        sleep(PERIOD).await;
+        periods = if control.was_heard.swap(false, Relaxed) {
+            0
+        } else {
+            periods + 1
+        };
+    }
+}
+
+/// Whether these bytes seem to hold a refusal: a HEADERS frame that ends its stream and begins with `:status 200` (RFC 9113,
+/// section 6.2; RFC 7541, appendix A). A `Channel` shows its answers in no other way. A wrong guess costs one question.
+pub(crate) fn has_refusal(bytes: &[u8]) -> bool {
+    bytes
+        .windows(7)
+        .any(|frame| matches!(frame, [0x01, 0x05, _, _, _, _, 0x88]))
+}

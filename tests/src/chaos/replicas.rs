@@ -1,0 +1,51 @@
+//! Sets up the coordinators of `chaos --etcd`: three of them on three etcd members, with a proxy in every connection.
+
+use anyhow::Result;
+use futures_util::future::try_join_all;
+use tokio::sync::Mutex;
+
+use super::proxy::Proxy;
+use crate::Launch;
+use crate::etcd::Etcd;
+
+/// The number of coordinators, and of etcd's members.
+pub const MEMBERS: usize = 3;
+
+/// The least that is allowed, so that etcd is trimmed all the time and replicas must be copied.
+const KEEP_BYTES: u64 = 64 << 10;
+
+/// etcd, and the proxies around each coordinator.
+pub struct Replicas {
+    pub(super) etcd: Mutex<Etcd>,
+    /// For each coordinator: the proxy through which everybody calls it, then one to each member of etcd.
+    pub(super) proxies: Vec<Vec<Proxy>>,
+}
+
+impl Replicas {
+    /// Starts etcd and the proxies. Also returns how to start the coordinators, which are like `model`.
+    pub async fn start(model: &Launch, lease_ms: u64) -> Result<(Self, Vec<Launch>)> {
+        let etcd = Etcd::start(MEMBERS, "").await?;
+        let (mut proxies, mut launches) = (Vec::new(), Vec::new());
+        for number in 1..=MEMBERS {
+            let launch = model.sibling(&format!("c{number}"))?;
+            let targets = std::iter::once(launch.address()).chain(etcd.addresses());
+            let own = try_join_all(targets.map(Proxy::start)).await?;
+            let members = Vec::from_iter(own[1..].iter().map(Proxy::url)).join(",");
+            let launch = launch
+                .argument("--init")
+                .argument(format!("--log=etcd://{}", members.replace("http://", "")))
+                .argument(format!("--advertise={}", own[0].url()))
+                .variable("COVENANT_ETCD__LEASE_MS", lease_ms)
+                .variable("COVENANT_ETCD__KEEP_BYTES", KEEP_BYTES);
+            launches.push(launch);
+            proxies.push(own);
+        }
+        let etcd = Mutex::new(etcd);
+        Ok((Self { etcd, proxies }, launches))
+    }
+
+    /// The coordinators' URLs for callers and ledgers.
+    pub fn urls(&self) -> String {
+        Vec::from_iter(self.proxies.iter().map(|own| own[0].url())).join(",")
+    }
+}

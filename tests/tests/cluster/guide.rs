@@ -1,0 +1,54 @@
+//! The commands of deploy/CLUSTER.md, and the bench on etcd.
+
+use covenant_tests::etcd::Etcd;
+use covenant_tests::prelude::*;
+
+#[tokio::test]
+async fn one_script_starts_three_of_each_and_the_guide_survives_the_owner() -> Result<()> {
+    let (here, [_, a, b, c]) = (scratch()?, std::process::id().to_be_bytes());
+    // The ports are fixed, so this process takes a loopback address of its own.
+    let address = format!("127.{}.{b}.{c}", a + 1);
+    let path = format!(
+        "{}:{}",
+        binary()?.with_file_name("").display(),
+        std::env::var("PATH")?
+    );
+    let script = Cmd::new(repository().join("deploy/local-cluster"));
+    let mut script = script
+        .dir(&here)
+        .env("PATH", &path)
+        .env("ADDRESS", &address)
+        .spawn()?;
+    let guide =
+        std::fs::read_to_string(repository().join("deploy/CLUSTER.md"))?.replace("127.0.0.1", &address);
+    let commands = guide
+        .split("```")
+        .find_map(|block| block.strip_prefix("sh\n"))
+        .context("no commands")?;
+    contains(commands, &[&script.first_line(Duration::from_secs(120)).await?])?;
+    let last = shell(format!(
+        "set -e; {{ {commands} }} >&2; covenant cluster list -o json"
+    ));
+    let cluster = last.dir(&here).env("PATH", &path).exits(0).await?.json()?;
+    assert!(cluster["term"].as_u64() >= Some(3), "{cluster}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_bench_measures_both_logs() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let report = covenant("bench --duration 200ms --warm-up 10ms --accounts 4 --concurrency 4 --etcd")
+        .arg(etcd.url())
+        .json(0)
+        .await?;
+    for figure in ["per_second", "p50_us", "us_per_batch", "records_per_batch"] {
+        assert!(
+            (0..2).all(|log| report["logs"][log][figure].as_u64() > Some(0)),
+            "{figure}: {report}"
+        );
+    }
+    etcd.ctl("get --prefix --keys-only /bench-")
+        .exits(0)
+        .await?
+        .prints(&["batch:"])
+}

@@ -1,0 +1,60 @@
+//! Checks what operators see of a cluster, and the hand-over.
+
+use covenant_tests::etcd::Etcd;
+use covenant_tests::prelude::*;
+
+#[tokio::test]
+async fn an_operator_hands_over_once_and_sees_the_cluster_also_without_an_owner() -> Result<()> {
+    let mut etcd = Etcd::start(1, "").await?;
+    let mut plan = Plan::new()?.on_etcd(&etcd, 2)?.set("etcd.lease_ms", 3000);
+    plan.coordinator = plan.coordinator.watched()?;
+    let mut cluster = plan.start().await?;
+    cluster.complete().await?;
+    let order = async |code, flags| {
+        cluster
+            .coordinator
+            .json(code, &format!("cluster hand-over --reason upgrade {flags}"))
+            .await
+    };
+    order(0, "--dry-run").await?.has("owner=c2 took_ms=null")?;
+    order(2, "").await?.has("error.code=CONFIRM")?;
+    order(6, "--yes --to c1").await?.has("error.code=NO_STANDBY")?;
+    cluster
+        .json(0, "cluster list")
+        .await?
+        .row("members", "name=c1 role=OWNER")?;
+    let done = order(0, "--yes --to c2 --etag 1").await?;
+    ensure!(cluster.others[0].launch().is_owner().await? && done.number("took_ms")? > 0.0);
+    done.has("owner=c2 term=2")?;
+    order(6, "--yes --etag 1").await?.has("error.code=OTHER_STATE")?;
+    cluster
+        .json(0, "audit list")
+        .await?
+        .row("entries", "order=HandOver reason=upgrade")?;
+    cluster
+        .shows(0, "status", "cluster.term=2")
+        .await?
+        .row("cluster.members", "name=c1 role=STANDBY")?;
+    // CovenantNotReady goes by the same checks.
+    cluster.coordinator.wait_readiness(200, "").await?;
+    cluster
+        .coordinator
+        .samples()
+        .await?
+        .are(&[("covenant_cluster_owner", 0.0), ("covenant_cluster_term", 2.0)])?;
+
+    cluster.coordinator.stop().await?;
+    let status = cluster.shows(1, "status", "needs.0.code=NO_STANDBY").await?;
+    shell(status.text("needs.0.next")?)
+        .exits(0)
+        .await?
+        .prints(&["c2", "OWNER"])?;
+    etcd.kill(0);
+    eventually(async || {
+        contains(
+            cluster.json(1, "cluster list").await?.text("problem")?,
+            &["ETCD_UNAVAILABLE"],
+        )
+    })
+    .await
+}

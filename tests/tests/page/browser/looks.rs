@@ -1,0 +1,242 @@
+//! Reads every page as an operator and as a viewer, and checks accessibility, layout, the keyboard and live updates.
+
+use covenant_tests::relay::{event, has_letters, publish};
+use serde_json::json;
+
+use super::*;
+
+const MARKUP: &str = "\"'><x-injected>&lt;";
+
+/// Each page of [`troubled`], and what it must show. An asterisk stands for [`MARKUP`].
+const PAGES: &str = "\
+/ | things need a person | Saga stuck | Dead letters | bob +1,000.00 THB
+/transactions | COMMITTING | ABORTED | *
+/transactions?q=*&state=committed | *
+/in-doubt | T100 | bob +1,000.00 THB
+/transaction?id=T100 | waiting for ledger-b to acknowledge | GMT+7
+/transaction?id=* | * | COMMITTED
+/sagas | STUCK | COMPENSATED
+/saga?id=order-1 | INSUFFICIENT_FUNDS | finance
+/saga?id=order-2 | undo done
+/events | */1
+/event?id=*/1 | HTTP 422 | mail
+/consumers | HTTP 422 | */1
+/participants | ledger-a | away
+/participant?name=ledger-b | It is away
+/branches?participant=ledger-b | PREPARED | bob +1,000.00 THB
+/heuristics | No case is open
+/quarantine | No record is in quarantine
+/books?run=yes | Compared
+/audit | admin | *
+/certificates | coordinator c1
+/runbook | Waiting is always safe
+/states | UNKNOWN
+/participant?name=nobody | Not found";
+
+/// Over TLS: a dead letter, a stuck and an undone saga, a drained ledger, and T100 in doubt at one that is cut off.
+async fn troubled() -> Result<Cluster> {
+    let mut plan = Plan::new()?
+        .with_tls()?
+        .crash_at(Who::LedgerB, "p.vote.sent:T100");
+    for (name, url) in [(LEDGER_A, plan.ledger_a.url()), (LEDGER_B, plan.ledger_b.url())] {
+        plan.coordinator = plan
+            .coordinator
+            .argument(format!("--page-participant={name}={url}"));
+    }
+    plan.coordinator = plan.coordinator.argument("--page=127.0.0.1:0");
+    plan.pki().issue("operator anne --token")?;
+    plan.pki().issue("viewer vera --token")?;
+    let (mut cluster, hook) = (plan.start().await?, Webhook::start("http", "*=422").await?);
+    publish(&cluster, MARKUP, &[event(MARKUP, 200)]).await?;
+    let relay = relay(&cluster, &hook).spawn()?;
+    has_letters(&cluster, "mail", &format!("{MARKUP}/1=Dead"))
+        .await
+        .with_context(|| relay.tail())?;
+    saga(
+        &cluster,
+        "order-1",
+        &format!("{FEE}, must-succeed: true"),
+        "STUCK",
+    )
+    .await?;
+    saga(&cluster, "order-2", &format!("{FEE}, undo: none"), "COMPENSATED").await?;
+    cluster
+        .commits(&Transfer::new("0123456789abcdef".repeat(4), 1).completed())
+        .await?;
+    cluster.commits(&Transfer::new("T100", 100_000)).await?;
+    cluster.ledger_b.died_at("p.vote.sent").await?;
+    // No coordinator answers at that address.
+    cluster.ledger_b = cluster
+        .ledger_b
+        .launch()
+        .plain()
+        .joining(&cluster.ledger_a.url())
+        .start()
+        .await?;
+    cluster
+        .covenant("participant drain ledger-a --yes")
+        .args(["--reason", MARKUP])
+        .exits(0)
+        .await?;
+    Ok(cluster)
+}
+
+/// Checks the open page on each screen. With `SCREENSHOTS=DIR`, it also saves pictures of it there.
+pub(super) async fn inspect(browser: &Browser) -> Result<()> {
+    let axe = program("tests/install-packages axe").dir(repository()).output()?;
+    browser.eval(&axe.stdout).await?;
+    let title = browser
+        .eval("(document.title + document.body.innerText.length).replace(/\\W+/g, '-')")
+        .await?;
+    let findings =
+        "axe.run({preload: false, resultTypes: ['violations'], rules: {'target-size': {enabled: true}}})
+        .then(all => all.violations.map(one => [one.id, one.nodes[0].html, one.nodes[0].failureSummary]))";
+    let overflowing = "[...document.querySelectorAll(innerWidth < 1280 ? 'html, nav, .table, pre' : 'html')]
+        .filter(one => one.scrollWidth > one.clientWidth).map(one => one.innerText.slice(0, 80))";
+    for (width, zoom, scheme) in [(360, 1, "dark"), (1280, 2, "dark"), (1280, 1, "light")] {
+        browser.screen(width, zoom, scheme).await?;
+        if let Ok(directory) = std::env::var("SCREENSHOTS") {
+            let file = format!("{directory}/{}-{}.png", width / zoom, title.text("")?);
+            browser.screenshot(file.as_ref(), 2_000).await?;
+        }
+        for check in [overflowing].into_iter().chain((zoom == 1).then_some(findings)) {
+            let found = browser.eval(check).await?;
+            ensure!(found == json!([]), "{title}, {width} px, zoom {zoom}: {found}");
+        }
+    }
+    browser.holds("!document.querySelector('x-injected')").await
+}
+
+async fn each_page(browser: &Browser, check: impl AsyncFn(&Browser) -> Result<()>) -> Result<()> {
+    for (path, texts) in PAGES.lines().filter_map(|line| line.split_once(" | ")) {
+        browser
+            .open(&path.replace('*', &MARKUP.replace('&', "%26")))
+            .await?;
+        browser
+            .sees(&Vec::from_iter(texts.replace('*', MARKUP).split(" | ")))
+            .await?;
+        check(browser).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_page_is_accessible_fits_the_screen_and_offers_a_viewer_no_order() -> Result<()> {
+    let (cluster, browser) = &tokio::try_join!(troubled(), Browser::start())?;
+    let token = |who| std::fs::read_to_string(cluster.pki().of(who).join("token"));
+    browser.open(cluster.coordinator.ready().text("page")?).await?;
+    inspect(browser).await?;
+    browser.submit("token", token("operator anne")?.trim()).await?;
+    browser
+        .holds("location.protocol == 'https:' && document.cookie == ''")
+        .await?;
+    each_page(browser, inspect).await?;
+    // Neither a script's error, nor anything that the content security policy refused.
+    let log = browser.post("/se/log", json!({"type": "browser"})).await?;
+    ensure!(
+        log.column("", "source")?
+            .iter()
+            .all(|source| *source == "network"),
+        "{log}"
+    );
+
+    browser.go("Certificates").await?;
+    let authority = "document.querySelector('tr:last-child time').firstChild.data";
+    browser
+        .holds(&format!("/20\\d\\d/.test({authority})"))
+        .await
+        .context("another year must be named")?;
+
+    browser.go("Sign out").await?;
+    browser.submit("token", token("viewer vera")?.trim()).await?;
+    let no_order = "!document.querySelector('[href^=\"/order\"], main [method=post]')";
+    each_page(browser, async |browser| browser.holds(no_order).await).await?;
+    browser.open("/order?do=drain").await?;
+    browser.sees(&["Only an operator"]).await?;
+    browser.go("What the runbook says").await?;
+    browser
+        .holds("document.querySelector(':target').innerText == 'Refused access'")
+        .await?;
+
+    // A lost token is revoked: the open page ends, and another token leads back to it.
+    browser.go("In doubt").await?;
+    cluster.pki().run("revoke viewer vera")?;
+    browser.sees(&["Your session has ended"]).await?;
+    browser.submit("token", token("operator anne")?.trim()).await?;
+    order(browser, "Pause retries", "", DONE).await?;
+    let audit = cluster.json(0, "audit list").await?;
+    contains(
+        audit
+            .row("entries", "actor=anne reason=drill")?
+            .text("authenticated_by")?,
+        &["token"],
+    )
+}
+
+async fn press(browser: &Browser, keys: &str) -> Result<()> {
+    let keys = keys.replace('\t', "\u{e004}").replace('\n', "\u{e007}");
+    let strokes = keys
+        .chars()
+        .flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key})));
+    let keyboard = json!({"type": "key", "id": "keys", "actions": Vec::from_iter(strokes)});
+    browser
+        .post("/actions", json!({"actions": [keyboard]}))
+        .await
+        .map(drop)
+}
+
+/// Takes the link that skips the menu, and tabs to an element. The focus must be visible at each stop.
+async fn tab_to(browser: &Browser, selector: &str) -> Result<()> {
+    press(browser, "\t\n").await?;
+    for _ in 0..12 {
+        press(browser, "\t").await?;
+        browser
+            .holds("getComputedStyle(document.querySelector('main :focus')).outlineStyle != 'none'")
+            .await?;
+        if browser
+            .eval(&format!("document.activeElement.matches({selector:?})"))
+            .await?
+            == true
+        {
+            return Ok(());
+        }
+    }
+    bail!("the keyboard does not reach {selector}")
+}
+
+#[tokio::test]
+async fn the_keyboard_is_enough_and_live_updates_keep_what_is_typed() -> Result<()> {
+    let (cluster, browser) = &tokio::try_join!(Cluster::start(), Browser::start())?;
+    let page = visit(browser, cluster).await?;
+    finds(browser, "Transactions", &["No transaction fits"]).await?;
+    tab_to(browser, "#q").await?;
+    press(browser, "inj").await?;
+    cluster.commits(&Transfer::new(MARKUP, 1).completed()).await?;
+    cluster.commits(&Transfer::new("other", 1).completed()).await?;
+    browser.sees(&[MARKUP, "other"]).await?;
+    browser.leave(press(browser, "ected\n")).await?;
+    browser
+        .holds("q.value == 'injected' && document.querySelectorAll('tbody tr').length == 1")
+        .await?;
+
+    tab_to(browser, ".copy").await?;
+    press(browser, "\n").await?;
+    // Ctrl-V
+    eventually(async || {
+        browser.fill("q", "\u{e009}v").await?;
+        browser.holds(&format!("q.value == {MARKUP:?}")).await
+    })
+    .await?;
+
+    browser.go("Overview").await?;
+    tab_to(browser, "[href$=drain]").await?;
+    browser.leave(press(browser, "\n")).await?;
+    tab_to(browser, "#reason").await?;
+    browser.leave(press(browser, "keys\n")).await?;
+    finds(browser, "Audit", &["Drain", "keys"]).await?;
+    browser.click("Pause updates").await?;
+    browser.holds("source.readyState == EventSource.CLOSED").await?;
+    browser.click("Resume updates").await?;
+    drop(page);
+    browser.sees(&["may be out of date"]).await
+}

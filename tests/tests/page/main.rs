@@ -1,0 +1,4 @@
+//! The operators' page, with real servers.
+
+mod browser;
+mod http;
