@@ -18,7 +18,8 @@ use crate::unconfirmed::Reported;
 const MAX_UNREAD_BYTES: usize = 16 * 1024 * 1024;
 
 /// What an answer takes on the wire beside its branches: an id, an xid, times, a reason with its detail.
-const BARE_ANSWER_BYTES: usize = 2_048;
+/// Those are about 1,000 bytes. With much more, a full stream that is answered in one round would count as unread.
+const BARE_ANSWER_BYTES: usize = 1_280;
 
 /// What an error takes beside its message and its details.
 const BARE_ERROR_BYTES: usize = 64;
@@ -192,6 +193,15 @@ mod tests {
     async fn numbers(stream: &mut FrameStream<State>) -> Vec<u64> {
         let frame = stream.next().await.unwrap().unwrap();
         frame.iter().map(|(number, _)| *number).collect()
+    }
+
+    #[test]
+    fn a_full_stream_of_transactions_with_four_branches_can_be_answered_at_once() {
+        let (answers, branch) = (Answers::default(), BARE_BRANCH_BYTES + 64);
+        for number in 1..=8_192 {
+            answers.ticket(number).send(sized(BARE_ANSWER_BYTES + 4 * branch));
+        }
+        assert!(!answers.has_ended());
     }
 
     #[tokio::test]
