@@ -173,6 +173,11 @@ impl Log {
         Operation::range(self.key(&format!("{kind}:")), self.key(&format!("{kind};")))
     }
 
+    /// The state alone, for the check before each call (H6).
+    pub(crate) async fn state(&self) -> Result<State, Error> {
+        self.run(Vec::new(), Vec::new()).await
+    }
+
     /// The state and the members, with the batches that begin at `from` or a little later.
     pub(crate) async fn read(&self, from: Option<u64>) -> Result<State, Error> {
         let batches =

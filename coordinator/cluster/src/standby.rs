@@ -134,12 +134,7 @@ impl Member {
     }
 
     /// Applies the batches that were read, and returns the replica's new end.
-    pub(crate) fn follow(
-        &self,
-        state: &State,
-        mut mark: Mark,
-        follower: &mut dyn Follower,
-    ) -> Result<Mark, Error> {
+    fn follow(&self, state: &State, mut mark: Mark, follower: &mut dyn Follower) -> Result<Mark, Error> {
         let whole_at = self.replica.position().map_or(0, |position| position.whole_at);
         if whole_at > state.end() || (state.batches.is_empty() && state.head != Some(mark)) {
             return self.not_continued(state, mark);

@@ -76,7 +76,7 @@ impl Tenure {
 
     /// H6: whether it still lasted at some moment after this call began. Asks etcd, so it holds whatever the clocks do.
     pub async fn confirm(&self) -> bool {
-        self.insist(|| self.member.log.read(None)).await.is_some()
+        self.insist(|| self.member.log.state()).await.is_some()
     }
 
     /// Resolves when it is over.
@@ -183,14 +183,8 @@ impl Tenure {
         let appended = self.member.log.etcd.runtime.spawn(append);
         // The batch before reaches the disk while etcd works on this one.
         replica.force().map_err(on_disk)?;
-        if self
-            .member
-            .wait(appended)
-            .ok()
-            .flatten()
-            .and_then(|state| state.head)
-            != Some(marks[1])
-        {
+        let state = self.member.wait(appended).ok().flatten();
+        if state.and_then(|state| state.head) != Some(marks[1]) {
             self.end("the log does not end with its batch");
             return Err(over());
         }

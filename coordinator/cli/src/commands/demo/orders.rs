@@ -220,7 +220,7 @@ impl Story<'_> {
 
     /// Waits for the end and prints the history, which must mention these words.
     async fn ends(&mut self, id: &str, state: SagaState, words: &[&str]) -> Result {
-        let word = state.as_str_name().trim_start_matches("SAGA_STATE_");
+        let word = covenant_saga::word(state);
         let saga = self.wait(id, word, |saga| saga.state() == state).await?;
         self.timeline.event(&format!("{id} is {word}"), Some(true));
         for note in &saga.history {
