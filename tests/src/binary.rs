@@ -15,6 +15,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
+use crate::command::forget_inherited;
+
 static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
 
 /// Makes [`binary`] return this program and build nothing.
@@ -109,15 +111,7 @@ fn build(kind: &str, name: &str) -> Result<PathBuf> {
             command.arg(flag).arg(value);
         }
     }
-    // What cargo says to tests of themselves is not meant for this build, and would make it look like another one.
-    for (name, _) in env::vars() {
-        if name.starts_with("CARGO_PKG_")
-            || name.starts_with("CARGO_MANIFEST_")
-            || name.starts_with("CARGO_BIN_")
-        {
-            command.env_remove(name);
-        }
-    }
+    forget_inherited(&mut command);
     let output = command.output().context("cargo did not start")?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "cargo failed: {said}");

@@ -45,6 +45,23 @@ pub fn shell(line: impl AsRef<str>) -> Cmd {
     sh.env("PATH", format!("{}:{path}", directory.display()))
 }
 
+/// Removes the user's settings, and what cargo tells a test about its package. Build scripts such as ring's watch the latter,
+/// so a cargo that inherited them would build half of the workspace again.
+pub(crate) fn forget_inherited(command: &mut Command) {
+    let prefixes = [
+        "COVENANT_",
+        "OTEL_",
+        "CARGO_PKG_",
+        "CARGO_MANIFEST_",
+        "CARGO_BIN_",
+    ];
+    for (name, _) in std::env::vars() {
+        if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+}
+
 /// A command that has not started. Awaiting it runs it to its end, whatever the exit code.
 #[must_use]
 pub struct Cmd {
@@ -59,11 +76,7 @@ impl Cmd {
         // The program replaces `setpriv`, under the same process id.
         let mut command = Command::new("/usr/bin/setpriv");
         command.args(["--pdeathsig", "KILL", "--"]).stdin(Stdio::null());
-        for (name, _) in std::env::vars() {
-            if name.starts_with("COVENANT_") || name.starts_with("OTEL_") {
-                command.env_remove(name);
-            }
-        }
+        forget_inherited(&mut command);
         let (line, timeout) = (String::new(), COMMAND_TIMEOUT);
         Self {
             line,

@@ -1,6 +1,6 @@
 //! Installs Covenant in each documented way on an empty [`Machine`], then runs the demo and serves there.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use covenant_tests::postgres::Postgres;
 use covenant_tests::prelude::*;
@@ -42,13 +42,23 @@ async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<
     machine.transfers("http://127.0.0.1:7400").await
 }
 
+/// A build directory with the other people's crates that the tests were built with. It is a copy, because a library that is
+/// built again in place no longer fits those above it, and the tests that cargo compiles last would fail.
+async fn copy_of_dependencies() -> Result<PathBuf> {
+    let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("install");
+    let script = r#"
+        mkdir -p "$0/debug"
+        rsync -aR --ignore-existing --exclude '*covenant*' .fingerprint build deps/lib* deps/*.d "$0/debug""#;
+    let copying = program("sh -ec").arg(script).arg(&copy);
+    copying.dir(binary()?.with_file_name("")).exits(0).await?;
+    Ok(copy)
+}
+
 #[tokio::test]
 async fn cargo_installs_from_a_git_url() -> Result<()> {
     let (machine, url) = (Machine::new()?, publish("cargo.git")?);
-    // With the tests' profile, features and build directory, cargo reuses most dependencies. The separate target
-    // directory keeps it from replacing the binary that other tests run.
+    // With the tests' profile and features, cargo reuses most dependencies.
     let reuse = "--debug --features tokio/test-util,serde/rc,serde/alloc --target-dir target";
-    let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("");
     Cmd::new(env!("CARGO"))
         .words(format!(
             "install --locked --git {url:?} covenant --root usr/local {reuse}"
@@ -59,7 +69,7 @@ async fn cargo_installs_from_a_git_url() -> Result<()> {
                 .map(|name| format!("--config=profile.dev.package.covenant-{name}.opt-level=0")),
         )
         .words("--config=profile.dev.package.covenant.strip=true")
-        .env("CARGO_BUILD_BUILD_DIR", built)
+        .env("CARGO_BUILD_BUILD_DIR", copy_of_dependencies().await?)
         .env("CARGO_INCREMENTAL", "0")
         .dir(machine.path(""))
         .timeout(Duration::from_secs(900))
