@@ -135,7 +135,7 @@ impl<R: FnOnce(Ready)> Process<R> {
         handle: Handle,
         inputs: Inputs,
         backups: &covenant_backup::Source,
-        (listen, metrics_listen): (SocketAddr, Option<SocketAddr>),
+        addresses: (SocketAddr, Option<SocketAddr>),
     ) -> Result<Vec<Unfinished>, Error> {
         let (started, stopping) = (Instant::now(), self.stopping());
         let (tenure, indexes) = tokio::select! {
@@ -143,18 +143,31 @@ impl<R: FnOnce(Ready)> Process<R> {
             () = stopping => return Ok(Vec::new()),
             turn = self.wait_for_turn(&inputs.phase) => turn?.unzip(),
         };
-        let is_deposed = || tenure.as_ref().is_some_and(|tenure| !tenure.lasts());
-        let mut recovered = match recover(
-            self.config.clone(),
-            self.crash.clone(),
-            tenure.clone(),
-            indexes.flatten(),
-        )
-        .await
-        {
-            Err(_) if is_deposed() => return Ok(Vec::new()),
-            recovered => recovered?,
+        let (config, crash) = (self.config.clone(), self.crash.clone());
+        let result = match recover(config, crash, tenure.clone(), indexes.flatten()).await {
+            Ok(recovered) => {
+                self.drive(recovered, (handle, inputs), backups, addresses, started)
+                    .await
+            }
+            Err(error) => Err(error),
         };
+        match tenure.filter(|_| result.is_err()) {
+            // Its journal stopped because it lost the log, and the process goes on as a standby.
+            Some(tenure) if !tenure.lasts() => return Ok(Vec::new()),
+            Some(tenure) => tenure.release("").await,
+            None => {}
+        }
+        result
+    }
+
+    async fn drive(
+        &mut self,
+        mut recovered: recovery::Recovered,
+        (handle, inputs): (Handle, Inputs),
+        backups: &covenant_backup::Source,
+        (listen, metrics_listen): (SocketAddr, Option<SocketAddr>),
+        started: Instant,
+    ) -> Result<Vec<Unfinished>, Error> {
         let journal = recovered.journal.clone();
         let about = Ready {
             listen,

@@ -136,7 +136,8 @@ impl Copier {
         let mut mark = replica.mark().unwrap_or(Mark::beginning(head.log));
         if replica.mark().is_none() && state.start == 0 {
             replica.clear()?;
-            place(&replica, mark)?;
+            let whole_at = head.offset;
+            replica.set_position(Some(Position { mark, whole_at }))?;
         }
         while mark != head {
             let state = self.wait(self.log.read(Some(mark.offset)))?;
@@ -147,13 +148,17 @@ impl Copier {
             if state.head == Some(mark) {
                 break;
             }
+            // H8 is for good, so one stale read must not cause it.
+            if state.end() < mark.offset && state.end() < self.wait(self.log.read_by_writing())?.end() {
+                continue;
+            }
             if state.batches.is_empty() {
-                return Err(self.close_lost(head, mark));
+                return Err(self.close_lost(head, &replica));
             }
             for batch in state.batches {
                 let (changes, next) = (decode(&batch)?, mark.after(&batch));
                 if changes.previous_digest != mark.digest {
-                    return Err(self.close_lost(head, mark));
+                    return Err(self.close_lost(head, &replica));
                 }
                 replica.advance([mark, next], &changes)?;
                 mark = next;
@@ -223,12 +228,18 @@ impl Copier {
     }
 
     /// H8: otherwise a second try with an empty directory would move the shortened log out.
-    fn close_lost(&self, head: Mark, replica: Mark) -> Error {
+    fn close_lost(&self, head: Mark, replica: &Replica) -> Error {
+        let Some(Position { mark, whole_at }) = replica.position().filter(|at| at.mark.log == head.log)
+        else {
+            return self.not_continued();
+        };
+        // A replica that never was whole has only found a gap. The coordinators have applied that batch, and need not stop.
+        if mark.offset < whole_at && whole_at <= head.offset {
+            return Error::NoPeer(format!("its batch at offset {} was deleted", mark.offset));
+        }
         let why = "it lacks what a replica has, so etcd has lost data; follow RUNBOOK.md, LOG_CLOSED";
-        let closed = (head.log == replica.log).then(|| self.wait(self.log.close(why)));
-        closed
-            .and_then(Result::err)
-            .unwrap_or_else(|| self.not_continued())
+        let failed = self.wait(self.log.close(why)).err();
+        failed.unwrap_or_else(|| self.not_continued())
     }
 
     fn not_continued(&self) -> Error {

@@ -217,13 +217,7 @@ impl Log {
 
     /// H3: takes the log, if its owner has given no sign since `seen` and the replica's `end` is the log's.
     pub(crate) async fn take(&self, seen: &State, end: Mark, owner: &Owner) -> Result<State, Error> {
-        let is_silent = Compare::has_revision(self.key("state:owner"), seen.owner_revision);
-        let compare = vec![
-            is_silent,
-            self.is("state:head", &end),
-            self.is_absent("state:closed"),
-        ];
-        self.run(compare, vec![self.put("state:owner", owner)]).await
+        self.if_unchanged(seen, end, self.put("state:owner", owner)).await
     }
 
     /// H1: adds a batch between the marks `end` and `next`.
@@ -276,13 +270,7 @@ impl Log {
 
     /// Closes the log under the conditions on which [`Log::take`] takes it.
     pub(crate) async fn close_at(&self, seen: &State, end: Mark, why: &str) -> Result<State, Error> {
-        let is_silent = Compare::has_revision(self.key("state:owner"), seen.owner_revision);
-        let compare = vec![
-            is_silent,
-            self.is("state:head", &end),
-            self.is_absent("state:closed"),
-        ];
-        self.run(compare, vec![self.put("state:closed", &why)]).await
+        self.if_unchanged(seen, end, self.put("state:closed", &why)).await
     }
 
     /// Makes a log that is closed until [`Log::finish_copy`], unless there is one.
@@ -333,6 +321,16 @@ impl Log {
             )],
         )
         .await
+    }
+
+    async fn if_unchanged(&self, seen: &State, end: Mark, write: Operation) -> Result<State, Error> {
+        let is_silent = Compare::has_revision(self.key("state:owner"), seen.owner_revision);
+        let compare = vec![
+            is_silent,
+            self.is("state:head", &end),
+            self.is_absent("state:closed"),
+        ];
+        self.run(compare, vec![write]).await
     }
 
     async fn as_owner(

@@ -1,6 +1,6 @@
 //! One time of owning the log: writes the journal's batches to etcd, and knows when it is over.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,9 @@ pub struct Tenure {
     pub(crate) is_full: AtomicBool,
     format: AtomicU32,
     pending: Mutex<Pending>,
+    reads_begun: AtomicU64,
+    /// The number of the last read that showed this tenure. Held during a read.
+    read_confirmed: tokio::sync::Mutex<u64>,
 }
 
 struct Pending {
@@ -55,6 +58,8 @@ impl Tenure {
                 changes: Vec::new(),
                 bytes: 0,
             }),
+            reads_begun: AtomicU64::new(0),
+            read_confirmed: tokio::sync::Mutex::new(0),
         });
         tenure.extend(sent);
         upkeep::start(&tenure);
@@ -75,8 +80,19 @@ impl Tenure {
     }
 
     /// H6: whether it still lasted at some moment after this call began. Asks etcd, so it holds whatever the clocks do.
+    ///
+    /// Calls that come during one read share the next, so that no number of them can crowd out the signs of life.
     pub async fn confirm(&self) -> bool {
-        self.insist(|| self.member.log.state()).await.is_some()
+        let begun_before = self.reads_begun.load(Ordering::SeqCst);
+        let mut confirmed = self.read_confirmed.lock().await;
+        if *confirmed <= begun_before {
+            let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+            if self.insist(|| self.member.log.state()).await.is_none() {
+                return false;
+            }
+            *confirmed = number;
+        }
+        self.lasts()
     }
 
     /// Resolves when it is over.

@@ -154,3 +154,21 @@ async fn a_replica_of_a_lost_etcd_is_only_restored_and_a_large_log_is_copied_fro
         .has(&format!("suspect=true lineage={}", restored.text("lineage")?))?;
     second.json(0, "tx get T").await?.has("outcome=COMMITTED")
 }
+
+#[tokio::test]
+async fn a_copy_that_finds_a_deleted_batch_leaves_the_log_open() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let cluster = Plan::new()?.on_etcd(&etcd, 1)?.start().await?;
+    cluster.commits(&Transfer::new("T", 1)).await?;
+    let keys = etcd.ctl("get --prefix --keys-only /covenant/batch:");
+    let keys = keys.exits(0).await?.stdout;
+    let second = keys.split_whitespace().nth(1).context("one batch")?;
+    etcd.ctl("del").arg(second).exits(0).await?.prints(&["1"])?;
+    let copy_to = |to| covenant(copy(etcd.url(), to)).dir(cluster.directory());
+    copy_to("c.backup").exits(0).await?.says(&["is asked"])?;
+    // The second try finds what the first has left.
+    for _ in 0..2 {
+        copy_to("new").exits(6).await?.says(&["was deleted"])?;
+    }
+    cluster.commits(&Transfer::new("U", 1)).await.map(drop)
+}

@@ -21,6 +21,8 @@ struct State {
     /// Marked writes that arrived, and that etcd has run. The first one's answer is lost.
     arrived: usize,
     ran: usize,
+    /// Transactions that only read the state (H6).
+    reads: usize,
 }
 
 /// Passes whole calls on, also when their sender has given up. A TCP proxy would deliver the cancellation too.
@@ -60,6 +62,8 @@ impl Proxy {
         let is_marked = String::from_utf8_lossy(&sent).contains(MARKED);
         self.state.send_modify(|state| {
             state.arrived += usize::from(is_marked);
+            // Writes and a standby's reads name longer keys.
+            state.reads += usize::from(sent.len() < 100);
             state.holds |= is_marked && state.holds_from_marked;
         });
         self.state.subscribe().wait_for(|state| !state.holds).await?;
@@ -174,4 +178,23 @@ async fn h6_a_former_owner_whose_clock_stood_still_answers_nothing() -> Result<(
         .coordinator
         .says(&["DEPOSED", "another has taken it"])
         .await
+}
+
+#[tokio::test]
+async fn h6_calls_that_come_together_share_a_read() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let proxy = Proxy::start(&etcd).await?;
+    let cluster = through(plan(&etcd, 1)?, proxy.listen).start().await?;
+    let channel = cluster.coordinator.launch().channel().await?;
+    let reads = async |calls| {
+        let before = proxy.state.borrow().reads;
+        futures_util::future::try_join_all((0..calls).map(|_| ask(channel.clone()))).await?;
+        anyhow::Ok(proxy.state.borrow().reads - before)
+    };
+    for _ in 0..2 {
+        ensure!(reads(1).await? >= 1, "a call went by an earlier read");
+    }
+    let shared = reads(200).await?;
+    ensure!((1..100).contains(&shared), "{shared} reads");
+    Ok(())
 }
