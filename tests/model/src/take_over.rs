@@ -43,6 +43,14 @@ enum Role {
     Writing(Token),
 }
 
+/// A question about the present to the member with this token. Its answer must know all that was committed when it came.
+#[derive(Clone, Copy, PartialEq, Hash, Debug)]
+struct Call {
+    token: Token,
+    committed: usize,
+    is_confirmed: bool,
+}
+
 #[derive(Clone, PartialEq, Hash, Default, Debug)]
 struct State {
     /// All that etcd committed. It has deleted the batches below `start`.
@@ -56,6 +64,8 @@ struct State {
     writes: u8,
     disk_lost: bool,
     deposed_wrote: bool,
+    call: Option<Call>,
+    answered_stale: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -64,6 +74,8 @@ enum Step {
     /// A member does the next thing of its role.
     Proceed(usize),
     Trim(usize),
+    /// A call comes to a member, or the member does the next thing for it.
+    Serve(usize),
     /// Its process or its lease ends, and an answer that it waits for is lost.
     GiveUp(usize),
     LoseDisk(usize),
@@ -94,6 +106,32 @@ impl TakeOver {
             Request::Trim { from, to } if owns && state.start == from => state.start = to,
             _ => {}
         }
+    }
+
+    /// H6: the call comes, etcd shows the member's token, and the member answers from its replica.
+    fn serve(&self, state: &mut State, who: usize) -> Option<()> {
+        let (Role::Owner(token), replica) = &state.members[who] else {
+            return None;
+        };
+        state.call = match state.call {
+            // It serves once its first batch, with INCARNATION, is committed.
+            None if replica.contains(token) => Some(Call {
+                token: *token,
+                committed: state.log.len(),
+                is_confirmed: false,
+            }),
+            Some(call) if call.token != *token => return None,
+            Some(call) if call.is_confirmed || self.has(Planted::AnswerBeforeRead) => {
+                state.answered_stale |= replica.len() < call.committed;
+                None
+            }
+            Some(call) if state.owner == *token => Some(Call {
+                is_confirmed: true,
+                ..call
+            }),
+            _ => return None,
+        };
+        Some(())
     }
 }
 
@@ -151,7 +189,13 @@ impl Model for TakeOver {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let sent = state.sent.iter().cloned();
         steps.extend(sent.map(|(token, request)| Step::Arrive(token, request)));
-        for step in [Step::Proceed, Step::Trim, Step::GiveUp, Step::LoseDisk] {
+        for step in [
+            Step::Proceed,
+            Step::Trim,
+            Step::Serve,
+            Step::GiveUp,
+            Step::LoseDisk,
+        ] {
             steps.extend((0..MEMBERS).map(step));
         }
     }
@@ -161,6 +205,7 @@ impl Model for TakeOver {
         match step {
             Step::Arrive(token, request) => self.arrive(&mut state, token, request),
             Step::Proceed(who) => state.proceed(who)?,
+            Step::Serve(who) => self.serve(&mut state, who)?,
             Step::Trim(who) => {
                 let (Role::Owner(token) | Role::Writing(token)) = state.members[who].0 else {
                     return None;
@@ -185,6 +230,14 @@ impl Model for TakeOver {
             Step::LoseDisk(_) if state.disk_lost => return None,
             Step::LoseDisk(who) => (state.members[who], state.disk_lost) = (Default::default(), true),
         }
+        // A call ends with the tenure that it came to.
+        let serves = |token| {
+            state
+                .members
+                .iter()
+                .any(|one| [Role::Owner(token), Role::Writing(token)].contains(&one.0))
+        };
+        state.call = state.call.filter(|call| serves(call.token));
         // Members are alike, so their order does not matter.
         state.members.sort();
         (state != *before).then_some(state)
@@ -202,17 +255,19 @@ impl Model for TakeOver {
                     .owners()
                     .all(|(token, end)| token != state.owner || *end == state.log)
             }),
-            always("H6 whoever answers has the whole log", |model, state| {
-                let is_confirmed = |token| token == state.owner || model.has(Planted::AnswerBeforeRead);
-                // It serves once its first batch, with INCARNATION, is committed.
-                let mut serving = state.owners().filter(|(token, end)| end.contains(token));
-                serving.all(|(token, end)| !is_confirmed(token) || *end == state.log)
+            always("H6 no answer is older than its call", |_, state| {
+                !state.answered_stale
             }),
             always("H7 the log outlives a disk", |_, state| {
                 state.replica_to_copy().is_some()
             }),
             sometimes("all believe that they own", |_, state| {
                 state.owners().count() == MEMBERS
+            }),
+            sometimes("a deposed one has a confirmed call", |_, state| {
+                state
+                    .call
+                    .is_some_and(|call| call.is_confirmed && call.token != state.owner)
             }),
             sometimes("all wrote, and it is trimmed", |_, state| {
                 state.log == [0, 1, 2] && state.start == 3
@@ -225,7 +280,7 @@ impl Model for TakeOver {
 fn no_interleaving_breaks_a_rule() {
     let checker = TakeOver(None).checker().spawn_dfs().join();
     checker.assert_properties();
-    assert_eq!(checker.unique_state_count(), 137_234);
+    assert_eq!(checker.unique_state_count(), 384_743);
 }
 
 /// The comparisons overlap: without the owner's in a write, or the head's in a take, answers are still true (H6).
@@ -233,7 +288,7 @@ fn no_interleaving_breaks_a_rule() {
 fn each_planted_fault_breaks_exactly_these_rules() {
     for (fault, expected) in [
         (Planted::WriteWithoutOwner, "H1 H3"),
-        (Planted::WriteWithoutHead, "H2 H3 H6"),
+        (Planted::WriteWithoutHead, "H2 H3"),
         (Planted::TakeWithoutHead, "H3"),
         (Planted::ApplyWithoutAnswer, "H2"),
         (Planted::AnswerBeforeRead, "H6"),
