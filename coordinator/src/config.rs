@@ -21,7 +21,7 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The HTTP address of `/metrics`, `/livez` and `/readyz`, or [`OFF`].
     pub metrics_listen: String,
-    /// The collector of traces, over OTLP/gRPC without TLS, as http://HOST:PORT, or [`OFF`].
+    /// The collector of traces, over OTLP/gRPC, as http://HOST:PORT or https://HOST:PORT, or [`OFF`].
     pub otlp_endpoint: String,
     /// A directory with ca.crt, tls.crt, tls.key and access, or [`OFF`]. Each of the next four overrides one file of it.
     pub tls_dir: String,

@@ -199,30 +199,32 @@ impl Authority {
             ..Issued::default()
         };
         self.change(|record| {
-let mut earlier = record.issued.iter().filter(|one| one.dir == wanted.dir);
-let clashes = |one: &Issued| one.token != *token && one.is_current() && !one.is_expired();
-if earlier.clone().any(clashes) {
-let kind = if *token { "certificate" } else { "token" };
-return Err(Error::WrongState(format!(
-"{role} {name} has a valid {kind}, and a token would hide a certificate: use another name, or revoke it first"
-)));
-}
-if let Some(last) = earlier.rfind(|one| one.token == *token && request.hosts.is_empty()) {
-wanted.hosts.retain(|host| !last.hosts.contains(host));
-wanted.hosts.splice(..0, last.hosts.clone());
-}
-record.issue(wanted)
-})
+            let mut earlier = record.issued.iter().filter(|one| one.dir == wanted.dir);
+            let clashes = |one: &Issued| one.token != *token && one.is_current() && !one.is_expired();
+            if earlier.clone().any(clashes) {
+                let kind = if *token { "certificate" } else { "token" };
+                let way = "a token would hide a certificate: use another name, or revoke it first";
+                let why = format!("{role} {name} has a valid {kind}, and {way}");
+                return Err(Error::WrongState(why));
+            }
+            if let Some(last) = earlier.rfind(|one| one.token == *token && request.hosts.is_empty()) {
+                wanted.hosts.retain(|host| !last.hosts.contains(host));
+                wanted.hosts.splice(..0, last.hosts.clone());
+            }
+            record.issue(wanted)
+        })
     }
 
     /// Issues new keys and tokens to one identity, or to all that are not revoked. The old ones stay valid until they expire.
+    ///
+    /// A token that has expired is renewed only by its name: it may have been lent for an hour.
     pub fn renew(&self, only: Option<(Role, &str)>) -> Result<Vec<Issued>, Error> {
         self.change(|record| {
             let mut due = match only {
                 Some((role, name)) => record.of(role, name)?.map(|one| one.clone()).collect(),
                 None => record.issued.clone(),
             };
-            due.retain(Issued::is_current);
+            due.retain(|one| one.is_current() && (only.is_some() || !(one.token && one.is_expired())));
             if let Some((role, name)) = only.filter(|_| due.is_empty()) {
                 return Err(Error::WrongState(format!(
                     "{role} {name} was revoked or no longer has that role: to admit it again, use `covenant pki issue`"

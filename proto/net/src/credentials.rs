@@ -10,7 +10,7 @@ use crate::access::Access;
 use crate::files::{Stamp, bearer};
 use crate::limits::RELOAD_PERIOD;
 use crate::verify::{Authorities, Own};
-use crate::{Certificate, Files, FilesError, lock};
+use crate::{Certificate, Denied, Files, FilesError, Peer, lock, token_hash};
 
 /// After this many periods, files that could not be used are read again although they have not changed.
 const RETRY_PERIODS: u64 = 10;
@@ -134,6 +134,14 @@ impl Credentials {
             shared: Arc::clone(&self.shared),
             token: Some(bearer(token)?),
         })
+    }
+
+    /// Whose token this is, by the access file as it is now.
+    ///
+    /// # Errors
+    /// If it is unknown, revoked or expired.
+    pub fn holder_of(&self, token: &str) -> Result<Peer, Denied> {
+        Ok(self.trust().access.bearer(&token_hash(token))?.0)
     }
 
     /// The process's own certificate, as it is now.

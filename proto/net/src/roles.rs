@@ -18,6 +18,9 @@ pub const MONITOR: &[Role] = &[Monitor, Viewer, Operator];
 /// The service that needs no identity, because probes have none.
 pub const HEALTH: &str = "/grpc.health.v1.Health/";
 
+/// A call that does not exist and that every role may make. A standby refuses it like any other, and so names the owner.
+pub(crate) const HINT_PATH: &str = "/owner/Find";
+
 /// The path of each RPC, and who may call it.
 pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.v1.TransactionService/Execute", RUN),
@@ -80,12 +83,12 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ),
 ];
 
-/// Who may call this path; `None`: it does not exist. A program's own services are open to every known peer.
+/// Who may call this path; `None`: it does not exist. A program's own services are open to callers and operators.
 #[must_use]
 pub fn allowed(path: &str) -> Option<&'static [Role]> {
-    let row = TABLE
-        .iter()
-        .find(|(rpc, _)| *rpc == path)
-        .map(|(_, roles)| *roles);
-    row.or_else(|| (!path.starts_with("/covenant.")).then_some(Role::ALL))
+    match TABLE.iter().find(|(rpc, _)| *rpc == path) {
+        Some((_, roles)) => Some(roles),
+        None if path == HINT_PATH => Some(Role::ALL),
+        None => (!path.starts_with("/covenant.")).then_some(RUN),
+    }
 }

@@ -17,6 +17,7 @@ use tonic_types::StatusExt;
 use tower::{BoxError, ServiceExt};
 
 use crate::dial::resolve;
+use crate::roles::HINT_PATH;
 use crate::{Denied, Dialer};
 
 /// The time between two questions to a member.
@@ -24,9 +25,6 @@ pub(crate) const POLL: Duration = Duration::from_millis(50);
 
 /// The most hints that one search follows.
 const MAX_HINTS: usize = 16;
-
-/// A call that does not exist and that every role may make. A standby refuses it like any other, and so names the owner.
-const HINT_PATH: &str = "/owner/Find";
 
 /// One address of a URL, with a connection that is only used for questions.
 #[derive(Clone)]

@@ -115,7 +115,7 @@ async fn a_cluster_moves_to_tls_and_back_under_load_and_every_transfer_commits()
             .has("security.insecure=true")?;
         let unused = format!("covenant_connections{{transport=\"{left}\"}}");
         let is_unused = async || new[0].samples().await?.are(&[(&unused, 0.0)]);
-        assert!(is_unused().await.is_err());
+        assert!(new[0].samples().await?.value(&unused)? > 0.0);
         for (who, launch) in [(Who::LedgerA, &new[1]), (Who::LedgerB, &new[2])] {
             let ledger = cluster.server(who);
             ledger.stop_cleanly().await?;

@@ -54,6 +54,14 @@ async fn revoking_covers_all_that_was_issued_and_renewing_revives_nothing() -> R
 }
 
 #[tokio::test]
+async fn an_expired_token_is_renewed_only_by_its_name() -> Result<()> {
+    play("0 covenant pki init; covenant pki issue operator guest --token --lifetime 1s; cp pki/operator-guest/token old
+        0 until covenant pki list | grep 'guest.*expired'; do sleep 0.2; done
+        0 covenant pki renew; cmp old pki/operator-guest/token
+        1 covenant pki renew operator guest; cmp old pki/operator-guest/token => differ").await
+}
+
+#[tokio::test]
 async fn a_rotation_finishes_only_when_nothing_needs_the_old_authority() -> Result<()> {
     play("0 covenant pki init; for name in a b c d; do covenant pki issue caller $name & done; wait; cp -r pki old
         0 covenant pki init; cmp pki/ca.crt old/ca.crt

@@ -70,8 +70,10 @@ async fn every_rpc_has_a_row_and_is_open_to_exactly_its_roles() -> Result<()> {
             None => anonymous(&cluster.pki().0)?,
         };
         for server in [&cluster.coordinator, &cluster.ledger_a] {
-            let link = link(&server.url(), &credentials)?;
+            let known = link(&server.url(), &credentials)?;
             for path in &paths {
+                // A stranger's connection lasts only seconds.
+                let link = role.map_or_else(|| link(&server.url(), &credentials), |_| Ok(known.clone()))?;
                 let answer = code(call(&link, path, ()).await);
                 // A call that is let in has an empty request, which many handlers refuse.
                 let possible = match role {
@@ -85,6 +87,15 @@ async fn every_rpc_has_a_row_and_is_open_to_exactly_its_roles() -> Result<()> {
                 assert!(possible.contains(&answer), "{role:?} calls {path}: {answer}");
                 served
                     .extend((possible.starts_with("Ok") && answer != "Unimplemented").then(|| path.clone()));
+            }
+            if let Some(role) = role {
+                let may_call = [Role::Caller, Role::Operator].contains(role);
+                let answer = code(call(&known, "/shop.Shop/Buy", ()).await);
+                assert_eq!(
+                    answer != "WRONG_ROLE",
+                    may_call,
+                    "{role} calls a program's own service: {answer}"
+                );
             }
             let metrics = match role {
                 Some(Role::Monitor | Role::Viewer | Role::Operator) => 200,

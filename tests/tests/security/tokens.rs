@@ -102,7 +102,7 @@ async fn expiry_revocation_and_a_removed_authority_end_the_streams_of_that_peer_
     let server = ours.coordinator(&own)?.start().await?;
     let (stranger, token) = (former.issue("viewer/former")?, anonymous(&own)?);
     copy("ca.crt", &own, &stranger)?;
-    let (secret, soon) = ("0123456789abcdef".repeat(3), from_now(5));
+    let (secret, soon) = ("0123456789abcdef".repeat(3), from_now(10));
     fs::write(token.join("token"), &secret)?;
     let expires = jiff::Timestamp::from_second(soon.unix_timestamp())?;
     let access = format!("token {} viewer brief {expires}\n", token_hash(&secret));

@@ -59,7 +59,7 @@ enum Verb {
     Issue(IssueArgs),
     /// Issue new certificates and tokens to one identity, or to all that are not revoked.
     ///
-    /// Hosts, roles and lifetime stay. To change the lifetime, run `covenant pki issue ROLE NAME --lifetime DURATION`.
+    /// An expired token is renewed only by its name. Hosts, roles and lifetime stay. To change the lifetime, run `covenant pki issue ROLE NAME --lifetime DURATION`.
     Renew {
         /// The identity's role.
         #[arg(requires = "name")]
@@ -216,7 +216,10 @@ fn issue(
     let last = earlier.iter().rfind(|one| one.dir == issued.dir);
     for role in last.iter().flat_map(|one| &one.also) {
         if !issued.also.contains(role) {
-            advice += &format!("\nwarning: the role {role} was dropped. To keep it, add --also {role}.");
+            advice += &format!(
+                "\nwarning: the role {role} was dropped; to keep it, add --also {role}. Earlier credentials have it until \
+                 they expire or are revoked."
+            );
         }
     }
     Ok((vec![issued], advice))
