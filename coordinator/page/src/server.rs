@@ -177,7 +177,12 @@ impl Server {
             visitor.admit();
         }
         let form = tokio::time::timeout(REQUEST_TIMEOUT, Limited::new(form, MAX_REQUEST_BYTES).collect());
-        let mut response = if self.gate.has_tls() && !visitor.has_tls() {
+        let mut response = if self.site.is_outdated() {
+            plain(
+                503,
+                "The coordinator has turned TLS on or off since this page started. Restart it, or run `covenant page`.",
+            )
+        } else if self.gate.has_tls() && !visitor.has_tls() {
             plain(400, "This page needs https:// in its address.")
         } else if !visitor.has_tls() && !self.site.answers_to(header(&head, "host")) {
             plain(
@@ -187,7 +192,7 @@ impl Server {
         } else if head.method == Method::POST && is_from_elsewhere(&head) {
             plain(403, "This form was sent from another site. Nothing was done.")
         } else if let Ok(Ok(form)) = form.await {
-            Box::pin(self.route(&head, &Fields::read(&form.to_bytes()), visitor)).await
+            Box::pin(self.route(&head, &Fields::read(&form.to_bytes()))).await
         } else {
             plain(
                 413,
@@ -219,7 +224,7 @@ impl Server {
         with(redirect(next), "set-cookie", &cookie)
     }
 
-    async fn route(self: &Rc<Self>, head: &Parts, form: &Fields, visitor: &Visitor) -> Response {
+    async fn route(self: &Rc<Self>, head: &Parts, form: &Fields) -> Response {
         let (path, cookie, is_post) = (head.uri.path(), self.cookie(head), head.method == Method::POST);
         let query = Fields::read(head.uri.query().unwrap_or_default().as_bytes());
         match path {
@@ -229,7 +234,7 @@ impl Server {
             "/page.css" => return body(200, "text/css", include_str!("../assets/page.css")),
             "/page.js" => return body(200, "text/javascript", include_str!("../assets/page.js")),
             "/icon.svg" => return body(200, "image/svg+xml", include_str!("../assets/icon.svg")),
-            "/sign-in" if is_post => return self.sign_in(form, cookie, visitor).await,
+            "/sign-in" if is_post => return self.sign_in(form, cookie).await,
             "/sign-in" if query.given("ended").is_some() => {
                 let page = Page::new("Sign in").verdict("warn", "Your session has ended. Sign in again.");
                 return self.sign_in_form(page, &query);
@@ -296,8 +301,8 @@ impl Server {
         Some(page.unwrap_or_else(|failure| pages::problem(visit, &failure)))
     }
 
-    async fn sign_in(&self, form: &Fields, cookie: &str, visitor: &Visitor) -> Response {
-        match Session::open(&self.site, form, visitor).await {
+    async fn sign_in(&self, form: &Fields, cookie: &str) -> Response {
+        match Session::open(&self.site, form).await {
             Ok(session) => {
                 tracing::info!(person = session.name, "signed in to the page");
                 self.sessions.end(cookie);

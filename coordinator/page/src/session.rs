@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use covenant_client::v1::GetStatusResponse;
 use covenant_client::{Client, Credentials, Link};
 use covenant_kit::exit::{Exit, Failure};
-use covenant_net::{Role, Visitor, token_hash};
+use covenant_net::{Role, token_hash};
 use covenant_notify::Store;
-use http::{HeaderMap, header};
 
 use crate::html::{Line, Piece, href};
 use crate::{Result, Site};
@@ -85,7 +84,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) async fn open(site: &Site, form: &Fields, visitor: &Visitor) -> Result<Self> {
+    pub(crate) async fn open(site: &Site, form: &Fields) -> Result<Self> {
         let token = form.get("token").trim();
         let credentials = match site.takes_tokens() {
             true => site
@@ -112,7 +111,7 @@ impl Session {
             used: Cell::new(Instant::now()),
         };
         if site.takes_tokens() {
-            let identities = session.identities(token, visitor).await?;
+            let identities = session.identities(token, site).await?;
             let named = |role| identities.iter().find_map(|one| one.strip_prefix(role));
             let why = "This token has neither the role operator nor viewer.";
             let name = named("operator ").or(named("viewer "));
@@ -130,13 +129,12 @@ impl Session {
         Ok(session)
     }
 
-    async fn identities(&self, token: &str, visitor: &Visitor) -> Result<Vec<String>> {
+    async fn identities(&self, token: &str, site: &Site) -> Result<Vec<String>> {
         match self.status_within(STATUS_PATIENCE).await {
             Ok(status) => Ok(status.security.unwrap_or_default().identities),
             // Decisions by hand are needed when the coordinator is down. The participants check the token again.
-            Err(failure) if matches!(failure.exit, Exit::NeverSent | Exit::Unknown) && visitor.has_tls() => {
-                let bearer = format!("Bearer {token}").parse().map_err(|_| failure)?;
-                let peer = visitor.identify(&HeaderMap::from_iter([(header::AUTHORIZATION, bearer)]));
+            Err(failure) if matches!(failure.exit, Exit::NeverSent | Exit::Unknown) => {
+                let peer = site.credentials.holder_of(token);
                 let peer =
                     peer.map_err(|denied| Failure::new(Exit::NotAllowed, denied.code, denied.message))?;
                 Ok(peer.identities().iter().map(ToString::to_string).collect())

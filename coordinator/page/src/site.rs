@@ -13,7 +13,7 @@ use crate::Result;
 pub struct Site {
     /// The coordinator's URL, or several with commas.
     pub server: String,
-    /// The only other addresses that the page ever calls.
+    /// The only participants that the page ever calls.
     pub participants: Vec<NamedUrl>,
     /// The names under which it answers without TLS, beside `localhost`.
     pub hosts: Vec<String>,
@@ -23,11 +23,23 @@ pub struct Site {
     pub credentials: Credentials,
     /// Whether anybody may sign in off loopback, if the coordinator has no TLS.
     pub insecure: bool,
+    /// The gate of the coordinator, if that is in the same process. SIGHUP can change it.
+    pub beside: Option<Gate>,
 }
 
 impl Site {
     pub(crate) fn takes_tokens(&self) -> bool {
         self.server.starts_with("https://")
+    }
+
+    /// Whether it would go on taking any name for a coordinator that no longer does, or take tokens without TLS.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.beside
+            .as_ref()
+            .is_some_and(|gate| match self.takes_tokens() {
+                true => !gate.has_tls(),
+                false => !gate.is_open(),
+            })
     }
 
     pub(crate) fn gate(&self, listen: SocketAddr) -> Result<Gate> {

@@ -65,6 +65,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         notifications: args.notifications.map(|at| Store::new(&at).into()),
         credentials: Credentials::of_process()?,
         insecure: args.insecure,
+        beside: None,
     };
     let page = covenant_page::start(site, servers::bind("--listen", args.listen).await?)?;
     servers::print_ready(serde_json::json!({ "page": page }))?;
@@ -130,6 +131,7 @@ impl BesideArgs {
             notifications: self.page_notifications.map(|at| Store::new(&at).into()),
             credentials,
             insecure: gate.overview().insecure,
+            beside: Some(gate.clone()),
         };
         covenant_page::start(site, servers::bind("--page", listen).await?).map(Some)
     }

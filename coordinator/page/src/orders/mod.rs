@@ -195,11 +195,12 @@ async fn give(visit: Visit, mut steps: Vec<Step>, form: Fields) -> Vec<Step> {
         reason = form.get("reason"),
         "an order from the page"
     );
-    // An etag does not cover the peers, which may have decided while the form was open.
-    if is_at_participant(&visit) {
+    // No etag covers the peers or the books, which may have changed while the form was open.
+    if is_at_participant(&visit) || visit.query.get("do") == "correct" {
         let decision = |step: &Step| match &step.call {
-            Call::Branch(_, branch, action) => (branch.xid, Some(*action)),
-            _ => (None, None),
+            Call::Branch(_, branch, action) => (branch.xid, Some(*action), Vec::new()),
+            Call::Transfer(transfer) => (None, None, transfer.branches.clone()),
+            _ => Default::default(),
         };
         let fresh = select::steps(&visit).await;
         let by_xid: HashMap<_, _> = fresh.iter().flatten().map(|now| (decision(now).0, now)).collect();
@@ -210,7 +211,7 @@ async fn give(visit: Visit, mut steps: Vec<Step>, form: Fields) -> Vec<Step> {
             step.answer = Err(match refusal.or(fresh.as_ref().err()) {
                 None if now.is_some_and(|now| decision(now) == decision(step)) => continue,
                 None => step::changed(),
-                Some(why) if why.exit == Exit::WrongState => Failure {
+                Some(why) if why.exit == Exit::WrongState && why.code != "BOUND_REACHED" => Failure {
                     message: format!("the state has changed since the dry run: {}", why.message),
                     ..step::changed()
                 },

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use covenant_client::v1::feed_place::Place;
 use covenant_client::v1::operate_request::Order;
-use covenant_client::v1::{self, ListTransactionsRequest, SagaOrder, StateFilter, operate_feed_request};
-use covenant_client::{Link, Transaction, Wait, from_timestamp, unix_now};
+use covenant_client::v1::{
+    self, ListTransactionsRequest, SagaOrder, SagaState, StateFilter, operate_feed_request,
+};
+use covenant_client::{Error, Link, Transaction, Wait, from_timestamp, unix_now};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::table::{cell, joined};
-use covenant_kit::{READ_PATIENCE, parse};
+use covenant_kit::{READ_PATIENCE, ledger_client, parse};
 use covenant_notify::State;
 use covenant_operator::branches::{self, Action, AtPeer, Row};
 use covenant_operator::{orders, participant_client, search, view};
@@ -60,7 +62,16 @@ pub(crate) async fn checked_link<'a>(session: &'a Session, name: &str) -> Result
     })
 }
 
-pub(crate) async fn compare_books(visit: &Visit) -> Result<Report> {
+/// Whether a participant has effects to compare. The page is also given other services, to decide their branches.
+async fn is_ledger(link: &Link) -> Result<bool> {
+    match ledger_client::effects_page(link, Vec::new(), 1, String::new()).await {
+        Err(Error::WrongServer { .. }) => Ok(false),
+        page => Ok(page.map(|_| true)?),
+    }
+}
+
+/// Returns the report, and the names of the ledgers in it.
+pub(crate) async fn compare_books(visit: &Visit) -> Result<(Report, Vec<String>)> {
     // A comparison reads every effect of every ledger.
     static RUNNING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let why = "The books are being compared already. Try again when that has ended.";
@@ -69,7 +80,9 @@ pub(crate) async fn compare_books(visit: &Visit) -> Result<Report> {
     let (session, mut ledgers) = (&visit.session, Vec::new());
     for name in session.participants.keys().cloned() {
         let link = checked_link(session, &name).await?.clone();
-        ledgers.push(Ledger { name, link });
+        if is_ledger(&link).await? {
+            ledgers.push(Ledger { name, link });
+        }
     }
     if ledgers.is_empty() {
         return Err(invalid(
@@ -79,7 +92,7 @@ pub(crate) async fn compare_books(visit: &Visit) -> Result<Report> {
     let since = visit.query.parse("since", parse::time)?;
     let mut report = reconcile(session.client.clone(), &ledgers, String::new(), since).await?;
     reconcile_sagas(&session.client, "", &mut report).await?;
-    Ok(report)
+    Ok((report, ledgers.into_iter().map(|one| one.name).collect()))
 }
 
 pub(super) async fn steps(visit: &Visit) -> Result<Vec<Step>> {
@@ -235,18 +248,22 @@ async fn forget(visit: &Visit) -> Result<Vec<Step>> {
     Ok(steps.collect())
 }
 
-/// Plans the rows. `unchecked` passes over peers that do not answer, and returns a note on each; it never contradicts a known outcome.
+/// Plans the rows. Returns a note on each peer that was not asked.
+///
+/// `unchecked` passes over peers that do not answer or have no trace of a branch. It never contradicts a known outcome.
 async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<Action>) -> Vec<String> {
     let (query, is_forget) = (&visit.query, wanted == Some(Action::Forget));
     let is_unchecked = wanted.is_some() && query.get("unchecked") == "yes";
     let mut others = visit.session.participants.clone();
     others.retain(|name, _| !is_forget && name != query.get("participant"));
-    let is_silent = async |peer| is_unchecked && participant_client::branches(peer, 1, "").await.is_err();
     let (mut peers, mut notes) = (Vec::new(), Vec::new());
-    for ((name, peer), is_silent) in others.iter().zip(join_all(others.values().map(&is_silent)).await) {
-        match is_silent {
-            true => notes.push(format!("not checked against {name}, which does not answer")),
-            false => peers.push(peer.clone()),
+    for ((name, peer), is_ledger) in others.iter().zip(join_all(others.values().map(is_ledger)).await) {
+        match is_ledger {
+            Ok(false) => notes.push(format!("not checked against {name}, which is no ledger")),
+            Err(_) if is_unchecked => {
+                notes.push(format!("not checked against {name}, which does not answer"))
+            }
+            _ => peers.push(peer.clone()),
         }
     }
     let planned = if peers.is_empty() && !is_forget && !is_unchecked && query.given("xid").is_none() {
@@ -256,11 +273,23 @@ async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<
         branches::plan(link, &peers, rows, wanted).await
     };
     for row in rows {
+        let has_no_trace = row.peers.values().all(|seen| *seen == AtPeer::NoTrace);
         if let Err(failure) = &planned {
             row.result = Some(Err(failure.clone()));
-        } else if !notes.is_empty() && row.peers.values().all(|seen| *seen == AtPeer::NoTrace) {
-            // Its other branch may be at the silent peer.
-            (row.action, row.result) = (wanted, None);
+        } else if has_no_trace && wanted.is_some() && row.action.is_none() {
+            // Its other branch may be at a silent peer, or at a service that is no ledger.
+            let why = "No peer has a trace of it. Commit it only if its caller was told COMMITTED.";
+            let refusal = Failure::new(Exit::WrongState, "PEERS", why);
+            (row.action, row.result) = (wanted, (!is_unchecked).then_some(Err(refusal)));
+        }
+        if let Some(Err(failure)) = &mut row.result {
+            for (flag, words) in [
+                ("--commit", "Commit by hand"),
+                ("--abort", "Abort by hand"),
+                ("--peer", "the peer"),
+            ] {
+                failure.message = failure.message.replace(flag, words);
+            }
         }
     }
     notes
@@ -315,6 +344,10 @@ async fn by_hand(visit: &Visit, wanted: Option<Action>) -> Result<Vec<Step>> {
 async fn saga(visit: &Visit, order: Option<SagaOrder>) -> Result<Vec<Step>> {
     let (id, step) = (visit.query.get("id"), visit.query.get("step").to_owned());
     let (seen, _) = visit.session.client.sagas().get(id, READ_PATIENCE).await?;
+    if order.is_none() && ![SagaState::Running, SagaState::Stuck].contains(&seen.state()) {
+        let why = "The saga has ended, turned back or passed its pivot, so there is nothing to cancel.";
+        return Err(Failure::new(Exit::WrongState, "OTHER_STATE", why));
+    }
     Ok(vec![Step::new(
         id,
         order.map_or(Call::CancelSaga, |order| Call::Saga(order, step)),
@@ -374,7 +407,7 @@ async fn feed(visit: &Visit) -> Result<Vec<Step>> {
 
 /// Only the transfer that `covenant reconcile` proposes now; the person fills in what it leaves in capitals.
 async fn correct(visit: &Visit) -> Result<Vec<Step>> {
-    let (report, id) = (compare_books(visit).await?, visit.query.get("id"));
+    let (report, id) = (compare_books(visit).await?.0, visit.query.get("id"));
     let mut proposed = report
         .differences
         .iter()

@@ -85,7 +85,12 @@ pub(super) fn needs(
     section
         .blocks
         .sort_by_key(|block| !matches!(block, Block::Need("bad", ..)));
-    section
+    match (status.needs.len() as u64, status.total_needs) {
+        (listed, all) if listed < all => {
+            section.text(&format!("Only the first {listed} of all {all} needs were read."))
+        }
+        _ => section,
+    }
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page> {

@@ -173,7 +173,7 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
     if visit.query.given("run").is_none() {
         return Ok(page);
     }
-    let report = compare_books(visit).await?;
+    let (report, ledgers) = compare_books(visit).await?;
     let rows = report.differences.iter().map(|one| {
         let about = [
             ("id", &*cell(&json!(one)["correction"])),
@@ -191,7 +191,7 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
             });
         row_with("difference", covenant_reconcile::DIFFERENCES, one, next.collect())
     });
-    let ledgers = Vec::from_iter(visit.session.participants.keys().cloned()).join(", ");
+    let ledgers = ledgers.join(", ");
     let unsure = format!(
         "No difference was found at {ledgers}, but the decision of {} effect(s) is not known. If part of the log was lost, \
          compare again with a time before the loss in \"After a loss\" (since).",

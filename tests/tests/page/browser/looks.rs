@@ -21,6 +21,7 @@ const PAGES: &str = "\
 /events | */1
 /event?id=*/1 | HTTP 422 | mail
 /consumers | HTTP 422 | */1
+/notifications | NO_RECIPIENT | E/1
 /participants | ledger-a | away
 /participant?name=ledger-b | It is away
 /branches?participant=ledger-b | PREPARED | bob +1,000.00 THB
@@ -43,7 +44,12 @@ async fn troubled() -> Result<Cluster> {
             .coordinator
             .argument(format!("--page-participant={name}={url}"));
     }
-    plan.coordinator = plan.coordinator.argument("--page=127.0.0.1:0");
+    let notifications = plan.pki().0.with_file_name("notifications.db");
+    let notifications = format!("--page-notifications={}", notifications.display());
+    plan.coordinator = plan
+        .coordinator
+        .argument("--page=127.0.0.1:0")
+        .argument(notifications);
     plan.pki().issue("operator anne --token")?;
     plan.pki().issue("viewer vera --token")?;
     let (mut cluster, hook) = (plan.start().await?, Webhook::start("http", "*=422").await?);
@@ -52,6 +58,7 @@ async fn troubled() -> Result<Cluster> {
     has_letters(&cluster, "mail", &format!("{MARKUP}/1=Dead"))
         .await
         .with_context(|| relay.tail())?;
+    crate::undeliverable(&cluster).await?;
     saga(
         &cluster,
         "order-1",
@@ -149,7 +156,7 @@ async fn every_page_is_accessible_fits_the_screen_and_offers_a_viewer_no_order()
 
     browser.go("Sign out").await?;
     browser.submit("token", token("viewer vera")?.trim()).await?;
-    let no_order = "!document.querySelector('[href^=\"/order\"], main [method=post]')";
+    let no_order = "!document.querySelector('[href^=\"/order\"], [action^=\"/order\"], main [method=post]')";
     each_page(browser, async |browser| browser.holds(no_order).await).await?;
     browser.open("/order?do=drain").await?;
     browser.sees(&["Only an operator"]).await?;
@@ -164,6 +171,9 @@ async fn every_page_is_accessible_fits_the_screen_and_offers_a_viewer_no_order()
     browser.sees(&["Your session has ended"]).await?;
     browser.submit("token", token("operator anne")?.trim()).await?;
     order(browser, "Pause retries", "", DONE).await?;
+    order(browser, "Notifications > Settle", "", BY_HAND).await?;
+    browser.open("/notifications?id=E/1").await?;
+    order(browser, "Resend", "", DONE).await?;
     let audit = cluster.json(0, "audit list").await?;
     contains(
         audit

@@ -123,5 +123,7 @@ async fn sagas(browser: &Browser, cluster: &Cluster) -> Result<()> {
         })
         .await?;
     }
+    browser.open("/order?do=saga-cancel&id=A").await?;
+    browser.sees(&["nothing to cancel"]).await?;
     finds(browser, "Sagas > B", &["settled part of it by hand"]).await
 }
