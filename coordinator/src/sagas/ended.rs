@@ -172,3 +172,46 @@ fn damaged(index: u64) -> Error {
         why: "an ended saga does not decode",
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use covenant_journal::{Checkpoint, Journal, MemoryImage, Options, Space};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_standby_finds_the_sagas_that_the_owner_finds() {
+        let image = MemoryImage::new();
+        let opened = Journal::open_image(Arc::new(image.clone()), Options::new("test"));
+        let journal = opened.unwrap().journal;
+        // A standby follows before expired items are deleted; here each reader has a copy for that.
+        let reader = || ArchiveReader::of_image(&(Arc::new(image.crash(0)) as _), Space::Sagas).unwrap();
+        let [mut owner, mut standby] = [journal.sagas(), reader()].map(|one| Ended::open(one).unwrap());
+        let config = config::Sagas::default();
+        for (added, kept_from) in [(0..70, 0), (70..75, 30), (75..75, 75), (75..90, 75), (90..95, 92)] {
+            let kept = kept_from..added.end;
+            for number in added {
+                owner.add(&SagaRecord {
+                    saga_id: format!("S{}", number % 50),
+                    time_unix_ms: number + 1,
+                    ..SagaRecord::default()
+                });
+            }
+            while owner.expire(kept_from + config.retention_ms, &config).unwrap() {}
+            let (mut checkpoints, sagas) = (journal.checkpoints(), owner.checkpoint());
+            let written = journal.checkpoint_with_sagas(Checkpoint::default(), FeedUpdate::default(), sagas);
+            written.unwrap();
+            checkpoints
+                .wait_for(|status| status.running.is_none())
+                .await
+                .unwrap();
+            standby.follow(reader()).unwrap();
+            assert_eq!((standby.numbers(), standby.ids.len()), (kept, owner.ids.len()));
+            for id in (0..50).map(|number| format!("S{number}")) {
+                assert_eq!(standby.find(&id).unwrap(), owner.find(&id).unwrap(), "{id}");
+            }
+        }
+    }
+}

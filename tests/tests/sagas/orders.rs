@@ -6,6 +6,7 @@ use covenant_client::Link;
 use covenant_proto::v1::{ListSagasRequest, Saga, SagaState, StepKind, StepRun, StepState};
 use covenant_shop::{Books, CREDIT, PRICE, Shop, order};
 use covenant_tests::chaos::dice::Dice;
+use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
 use covenant_tests::process::Family;
 use futures_util::future::try_join_all;
@@ -239,4 +240,45 @@ async fn a_thousand_running_orders_survive_kill_9_of_everything_and_match_the_bo
     cluster.quiet(PATIENCE).await?;
     let report = cluster.reconcile().await?.exits(0)?.json()?;
     report.has("sagas.sagas=1000 sagas.steps=1800 sagas.not_comparable=0")
+}
+
+#[tokio::test]
+async fn orders_and_their_services_follow_a_take_over_and_a_hand_over() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let accounts = |launch: Launch| launch.open("escrow=0:THB").open("shop=50000:THB");
+    let plan = Plan::new()?.with(Who::LedgerB, accounts).on_etcd(&etcd, 3)?;
+    let mut cluster = plan.start().await?;
+    let (shop, sagas) = (Shop::open(cluster.directory())?, cluster.client().sagas());
+    let ledgers = [
+        cluster.ledger_a.launch().link()?,
+        cluster.ledger_b.launch().link()?,
+    ];
+    let mut expected = shop.books(&ledgers).await?;
+    let _services = start_services(&cluster)?;
+    let ids = Vec::from_iter((0..20).map(|n| format!("order-{n}")));
+    let has_cooked = async |meals| {
+        let cooked = async || Ok(ensure!(shop.books(&ledgers).await?["cooked"] >= meals));
+        wait_until("the kitchen", ALL_END, cooked).await
+    };
+    try_join_all(ids.iter().map(async |id| sagas.start(&order(id), PATIENCE).await)).await?;
+    shop.reply("payments", &ids[..10], true)?;
+    has_cooked(1).await?;
+    let owner = cluster.complete().await?;
+    cluster.member(owner).kill()?;
+    shop.reply("payments", &ids, true)?;
+    has_cooked(11).await?;
+    let owner = cluster.owner().await?;
+    shop.reply("delivery", &ids[..5], false)?;
+    shop.reply("delivery", &ids, true)?;
+    cluster.member(owner).stop().await?;
+    let ended = wait_until("all orders to end", ALL_END, async || {
+        let ended = list(&cluster, &[SagaState::Completed, SagaState::Compensated]).await?;
+        (ended.len() == ids.len())
+            .then_some(ended)
+            .context("some are open")
+    });
+    ended.await?.values().for_each(|saga| book(&mut expected, saga));
+    assert_eq!(expected["notified"], 15);
+    eventually(async || Ok(ensure!(shop.books(&ledgers).await? == expected))).await?;
+    cluster.reconcile().await?.exits(0).map(drop)
 }
