@@ -75,7 +75,8 @@ struct MaskedStderr;
 
 impl Write for MaskedStderr {
     fn write(&mut self, message: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(secrets::mask(&String::from_utf8_lossy(message)).as_bytes())?;
+        // A full disk or a closed pipe loses the line. The subscriber would report an error by `eprintln!`, which then panics.
+        let _ = io::stderr().write_all(secrets::mask(&String::from_utf8_lossy(message)).as_bytes());
         Ok(message.len())
     }
 

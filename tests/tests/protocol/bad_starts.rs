@@ -268,3 +268,10 @@ async fn port_0_is_honoured_and_a_server_says_one_line() -> Result<()> {
     let ran = process.finished(STOP_TIMEOUT).await?.exits(0)?;
     ran.json()?.has("ready=true")
 }
+
+#[tokio::test]
+async fn servers_whose_messages_cannot_be_written_go_on() -> Result<()> {
+    let shell = ["sh", "-c", r#"exec "$0" "$@" 2>/dev/full"#];
+    let silenced = |plan: Plan, who| plan.with(who, |launch| launch.under(&shell));
+    goes_on(Who::ALL.into_iter().fold(Plan::new()?, silenced).start().await?).await
+}
