@@ -40,7 +40,18 @@ impl Access {
     fn add(&mut self, line: &str) -> Result<(), String> {
         let is_hex = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let ends = |rest: &[&str]| rest.first().is_none_or(|word| word.starts_with('#'));
-        match &line.split_whitespace().collect::<Vec<_>>()[..] {
+        let words = Vec::from_iter(line.split_whitespace());
+        // `echo >>` to a file without a final line end puts a revocation into the last comment.
+        let is_joined = |pair: &[&str]| {
+            let before = pair[0].strip_suffix("revoked").unwrap_or_default();
+            before != "un"
+                && before.ends_with(char::is_alphanumeric)
+                && is_hex(&pair[1].replace([':', '-'], ""))
+        };
+        if words.windows(2).any(is_joined) {
+            return Err("a revocation is joined to it; put `revoked SERIAL` on a line of its own".to_owned());
+        }
+        match &words[..] {
             rest if ends(rest) => {}
             ["revoked", serial, rest @ ..] if ends(rest) => {
                 let serial = serial.replace([':', '-'], "").to_ascii_lowercase();

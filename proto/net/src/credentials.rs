@@ -10,7 +10,7 @@ use crate::access::Access;
 use crate::files::{Stamp, bearer};
 use crate::limits::RELOAD_PERIOD;
 use crate::verify::{Authorities, Own};
-use crate::{Certificate, Denied, Files, FilesError, Peer, lock, token_hash};
+use crate::{Certificate, Denied, Files, FilesError, Peer, Role, lock, token_hash};
 
 /// After this many periods, files that could not be used are read again although they have not changed.
 const RETRY_PERIODS: u64 = 10;
@@ -53,7 +53,7 @@ impl Trust {
             token.as_ref().err(),
         ];
         let problem = problems.into_iter().flatten().next().cloned();
-        Self {
+        let mut new = Self {
             problem,
             files: files.clone(),
             stamps,
@@ -61,7 +61,35 @@ impl Trust {
             own: own.unwrap_or_else(|_| self.own.clone()),
             token: token.unwrap_or_else(|_| self.token.clone()),
             access,
+        };
+        if let Some(why) = self.own.as_ref().and_then(|old| new.why_worse_than(old)) {
+            let way = "the old one stays. Copy a good one, or restart to use this one";
+            new.problem
+                .get_or_insert(FilesError(format!("the new certificate {why}, so {way}")));
+            new.own.clone_from(&self.own);
         }
+        new
+    }
+
+    /// The code with which a peer that has the same files would refuse the own certificate.
+    pub(crate) fn own_refusal(&self) -> Option<&'static str> {
+        let denied = self.verify(&self.own.as_ref()?.chain, None).err()?;
+        // A server's certificate needs neither a role nor a client's usage.
+        Some(denied.code).filter(|code| !["NO_ROLE", "CERTIFICATE_INVALID"].contains(code))
+    }
+
+    /// Why peers that still accept `old` would refuse the own certificate.
+    fn why_worse_than(&self, old: &Own) -> Option<String> {
+        let (was, now) = (
+            self.verify(&old.chain, None).ok()?,
+            &self.own.as_ref()?.certificates[0],
+        );
+        let is_lost = |role: &Role| now.is_other_than(*role) && !was.is_other_than(*role);
+        let lost = [Role::Coordinator, Role::Participant].into_iter().find(is_lost);
+        let refusal = self
+            .own_refusal()
+            .map(|code| format!("would be refused with {code}"));
+        refusal.or(lost.map(|role| format!("is that of {now}, not a {role}'s")))
     }
 }
 

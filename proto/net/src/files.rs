@@ -171,13 +171,18 @@ impl Files {
 /// The value of the header `authorization` for a token.
 pub(crate) fn bearer(token: &str) -> Result<AsciiMetadataValue, FilesError> {
     let token = token.trim();
-    let is_word = (1..=1_024).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic());
+    // RFC 6750, section 2.1.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/".contains(&byte);
+    let is_word = (1..=1_024).contains(&token.len()) && token.trim_end_matches('=').bytes().all(is_allowed);
     let value = format!("Bearer {token}")
         .parse::<AsciiMetadataValue>()
         .ok()
         .filter(|_| is_word);
     let mut value = value.ok_or_else(|| {
-        FilesError("a token is one word of 1 to 1024 ASCII characters; give nothing else".to_owned())
+        let way = "give it without quotes or a variable's name";
+        FilesError(format!(
+            "a token is one word of 1 to 1024 letters, digits or -._~+/; {way}"
+        ))
     })?;
     value.set_sensitive(true);
     Ok(value)
@@ -190,7 +195,8 @@ fn certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Vec<Certif
     let found = found.ok_or_else(|| {
         bad(
             path,
-            "it has no certificate in PEM, or one is cut off; copy it again",
+            "it has no certificate in PEM, or one is cut off. PEM has lines from -----BEGIN CERTIFICATE----- to \
+             -----END CERTIFICATE-----; `openssl x509` and `openssl pkcs7 -print_certs` convert other forms",
         )
     })?;
     let parsed: Result<_, _> = found.iter().map(|der| Certificate::parse(der)).collect();

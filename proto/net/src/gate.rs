@@ -83,7 +83,14 @@ impl Gate {
                     "the certificate of {own} names no host, so clients refuse it; issue it with --host"
                 );
             }
-            if !credentials.trust().access.has_file {
+            let trust = credentials.trust();
+            if let Some(code) = trust.own_refusal() {
+                tracing::warn!(
+                    "peers with the same ca.crt refuse this server with {code}; {}",
+                    own.expiry()
+                );
+            }
+            if !trust.access.has_file {
                 tracing::warn!(
                     "there is no access file to revoke certificates; copy `access` into --tls-dir"
                 );

@@ -80,6 +80,7 @@ impl Authorities {
 pub(crate) struct Own {
     /// The chain; never empty.
     pub(crate) certificates: Vec<Certificate>,
+    pub(crate) chain: Chain,
     pair: Arc<SingleCertAndKey>,
 }
 
@@ -87,6 +88,7 @@ impl Own {
     pub(crate) fn new(pair: CertifiedKey, certificates: Vec<Certificate>) -> Self {
         Self {
             certificates,
+            chain: pair.cert.clone(),
             pair: Arc::new(pair.into()),
         }
     }
@@ -200,10 +202,19 @@ fn invalid(cause: String) -> Denied {
 
 fn explain(error: &Error, it: &str, shown: &Certificate) -> Denied {
     let text = |time: &UnixTime| time_text(time.as_secs().cast_signed());
+    let expired = |at: &UnixTime| match at.as_secs().cast_signed() == shown.not_after {
+        true => it.to_owned(),
+        false => format!("an intermediate of {it}"),
+    };
     match error {
         Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, time }) => Denied::new(
             "CERTIFICATE_EXPIRED",
-            format!("{it} expired at {}, and it is {}", text(not_after), text(time)),
+            format!(
+                "{} expired at {}, and it is {}",
+                expired(not_after),
+                text(not_after),
+                text(time)
+            ),
             "run `covenant pki renew` and copy the new files, or correct the clock",
         ),
         Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, time }) => Denied::new(

@@ -166,6 +166,12 @@ async fn files_work_however_they_were_saved_or_the_start_names_the_cause() -> Re
         ),
         ("access", access.replace("viewer", "reader").as_bytes(), "line 2"),
         ("access", format!("{secret}\n").as_bytes(), "line 1"),
+        (
+            "access",
+            b"#revoked 6\nrevoked 7 # lostrevoked 8",
+            "line 2: a revocation is joined",
+        ),
+        ("token", format!("TOKEN='{secret}'").as_bytes(), "without quotes"),
     ] {
         let own = authority.issue("coordinator/c1")?;
         fs::write(own.join(file), bytes)?;

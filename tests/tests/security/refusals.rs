@@ -109,6 +109,28 @@ async fn a_refused_client_and_its_server_both_say_why() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_certificate_that_peers_would_refuse_replaces_no_good_one_and_is_named_at_a_start() -> Result<()> {
+    let ours = Authority::new("ours", 99)?;
+    let own = strict(&ours, "coordinator/c1")?;
+    let mut server = ours.coordinator(&own)?.start().await?;
+    for (code, said) in [
+        ("CERTIFICATE_EXPIRED", "refused with CERTIFICATE_EXPIRED"),
+        ("CERTIFICATE_REVOKED", "refused with CERTIFICATE_REVOKED"),
+        ("UNKNOWN_AUTHORITY", "refused with UNKNOWN_AUTHORITY"),
+        ("WRONG_ROLE", "participant a, not a coordinator's"),
+    ] {
+        let bad = flawed(&ours, "coordinator/c1", code)?;
+        copy("tls.crt", &bad, &own)?;
+        copy("tls.key", &bad, &own)?;
+        logs(&mut server, &["TLS_FILES", said]).await?;
+        server.json(1, "status").await?.has("needs.0.code=TLS_FILES")?;
+    }
+    let expired = flawed(&ours, "coordinator/c1", "CERTIFICATE_EXPIRED")?;
+    let mut server = ours.coordinator(&expired)?.start().await?;
+    logs(&mut server, &["refuse this server with CERTIFICATE_EXPIRED"]).await
+}
+
+#[tokio::test]
 async fn a_refused_server_and_its_client_both_say_why() -> Result<()> {
     let ours = Authority::new("ours", 99)?;
     let client = strict(&ours, "participant/b")?;
@@ -136,17 +158,16 @@ async fn a_refused_server_and_its_client_both_say_why() -> Result<()> {
         transfer.tls(&client).exits(5).await?.says(&[code, cause, way])?;
         logs(&mut server, &[logged, cause, way]).await?;
     }
-    // A coordinator does not start with another role, so the certificate changes under it.
-    let (own, wrong) = (ours.issue("coordinator/c1")?, ours.issue("participant/a")?);
+    // A coordinator does not start with another role, so a ledger is at its address.
+    let wrong = ours.issue("participant/a")?;
     ours.coordinator(&wrong)?
         .command()?
         .exits(2)
         .await?
         .says(&["pki issue coordinator"])?;
-    let mut server = ours.coordinator(&own)?.start().await?;
-    copy("tls.crt", &wrong, &own)?;
-    copy("tls.key", &wrong, &own)?;
-    server.says(&["are in force"]).await?;
+    let (nowhere, _held) = covenant_tests::server::free_port()?;
+    let launch = Launch::ledger("a", &wrong.join("a"), &format!("https://{nowhere}"))?;
+    let mut server = launch.tls(&wrong, &wrong).start().await?;
     let mut ledger = Launch::ledger("b", &client.join("b"), &server.url())?
         .tls(&client, &client)
         .spawn()?;

@@ -144,7 +144,10 @@ class Snapshot:
         for number, text in enumerate(lines, 1):
             line = " ".join(re.sub(r"(^|\s)#.*", "", text).split())
             try:
-                if found := re.fullmatch(rf"token ([0-9a-fA-F]{{64}}) ({_ROLE}) ({_NAME}) (\S+)", line):
+                # `echo >>` to a file without a final line end puts a revocation into the last comment.
+                if re.search(r"[^\W_](?<!\bun)revoked\s+[0-9a-fA-F:-]+(\s|$)", text):
+                    bad.append(number)
+                elif found := re.fullmatch(rf"token ([0-9a-fA-F]{{64}}) ({_ROLE}) ({_NAME}) (\S+)", line):
                     until = datetime.strptime(re.sub(r"\.\d+", "", found[4]), "%Y-%m-%dT%H:%M:%S%z")
                     self._tokens.append((found[1].lower(), found[2], found[3], until))
                 elif found := re.fullmatch("revoked ([0-9a-fA-F:-]+)", line):
