@@ -66,7 +66,7 @@ pub(crate) struct LedgerArgs {
 
 impl LedgerArgs {
     pub(crate) fn link(&self) -> Result<Link, Failure> {
-        talking(&self.ledger)
+        participant_link(&self.ledger)
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct ParticipantArgs {
 
 impl ParticipantArgs {
     pub(crate) fn link(&self) -> Result<Link, Failure> {
-        talking(&self.participant_endpoint)
+        participant_link(&self.participant_endpoint)
     }
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn tx_command(
 }
 
 /// [`talking_to`] a participant.
-pub(crate) fn talking(url: &str) -> Result<Link, Failure> {
+pub(crate) fn participant_link(url: &str) -> Result<Link, Failure> {
     talking_to(Role::Participant, url)
 }
 

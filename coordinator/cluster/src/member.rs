@@ -148,6 +148,12 @@ impl Member {
     }
 
     fn disk_problem(&self) -> Option<(&'static str, &'static str)> {
+        if self.replica.is_gone() {
+            return Some((
+                "DATA_DIRECTORY",
+                "its directory was deleted or replaced; take a backup now, or start a standby",
+            ));
+        }
         if self.replica.hangs(self.settings.lease()) {
             return Some(("DATA_DIRECTORY", "a write to its disk hangs; look at the disk"));
         }
@@ -229,7 +235,7 @@ async fn announce(member: Weak<Member>) {
         // Nothing is written to an etcd before it is known to hold this log.
         if lock(&member.view).state.head.is_some() {
             let presence = Presence {
-                durable: member.replica.durable(),
+                durable: member.replica.durable().filter(|_| !member.replica.is_gone()),
                 can_take_over: member.progress().0 && member.disk_problem().is_none(),
                 ..lock(&member.presence).clone()
             };

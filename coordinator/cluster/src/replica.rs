@@ -3,7 +3,9 @@
 //! Changes only put and delete, so applying the log again from an earlier mark ends in the same values. That is why a crash
 //! in the middle of a batch does no harm, and why a replica can be copied while it changes.
 
-use std::path::Path;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -51,6 +53,8 @@ pub struct Replica {
     writing: Mutex<u64>,
     forcing_since: Mutex<Option<Instant>>,
     room: Option<Room>,
+    /// The store's file, and its inode when it was opened.
+    file: Option<(PathBuf, u64)>,
 }
 
 impl Replica {
@@ -64,8 +68,10 @@ impl Replica {
             ..options.clone()
         };
         let replica = Self::on(covenant_journal::open_store(directory, &options)?)?;
+        let file = directory.join("db");
         Ok(Self {
             room: Some(Room::of(directory)),
+            file: file.metadata().ok().map(|found| (file, found.ino())),
             ..replica
         })
     }
@@ -86,6 +92,7 @@ impl Replica {
             writing: Mutex::default(),
             forcing_since: Mutex::default(),
             room: None,
+            file: None,
         })
     }
 
@@ -110,6 +117,16 @@ impl Replica {
 
     pub(crate) fn is_full(&self) -> bool {
         self.room.as_ref().is_some_and(Room::is_full)
+    }
+
+    /// Whether its directory was deleted or replaced. Writes to the open file still succeed then, and no start would find them.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.file
+            .as_ref()
+            .is_some_and(|(path, inode)| match path.metadata() {
+                Ok(found) => found.ino() != *inode,
+                Err(error) => error.kind() == ErrorKind::NotFound,
+            })
     }
 
     pub(crate) fn hangs(&self, limit: Duration) -> bool {

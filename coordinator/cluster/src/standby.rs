@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use covenant_journal::{Image, Space};
+use covenant_journal::{Image, ImageError, Space};
 use covenant_net::{Dialer, Role};
 use covenant_proto::v1::CopyReplicaRequest;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -68,6 +68,11 @@ impl Member {
     }
 
     fn look(self: &Arc<Self>, follower: &mut dyn Follower) -> Result<Option<Arc<Tenure>>, Error> {
+        if self.replica.is_gone() {
+            return Err(
+                ImageError::new("looking for the data directory", "it was deleted or replaced").into(),
+            );
+        }
         let mark = self.replica.mark();
         let state = self.wait(self.log.read(mark.map(|mark| mark.offset)))?;
         if !self.limits_fit.load(Ordering::Relaxed) {

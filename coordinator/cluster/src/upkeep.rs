@@ -28,10 +28,12 @@ async fn renew(tenure: Weak<Tenure>) -> Option<()> {
     loop {
         let (tenure, sent) = (tenure.upgrade()?, Instant::now());
         let (member, owner) = (Arc::clone(&tenure.member), &tenure.owner);
-        if member.replica.hangs(member.settings.lease())
+        if (member.replica.hangs(member.settings.lease()) || member.replica.is_gone())
             && let Some(standby) = member.standbys().first()
         {
-            tracing::error!("a write to the disk has hung for a whole lease, so a standby gets the log");
+            tracing::error!(
+                "a write to the disk has hung for a whole lease, or the directory is gone, so a standby gets the log"
+            );
             tenure.release(&standby.address).await;
         }
         // The lease counts from the try that was answered, so an outage does not also use up the next one.

@@ -2,11 +2,12 @@
 
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
+use covenant_tests::relay::{event, publish};
 
 #[tokio::test]
 async fn an_operator_hands_over_once_and_sees_the_cluster_also_without_an_owner() -> Result<()> {
     let mut etcd = Etcd::start(1, "").await?;
-    let mut plan = Plan::new()?.on_etcd(&etcd, 2)?.set("etcd.lease_ms", 3000);
+    let mut plan = Plan::new()?.on_etcd(&etcd, 2)?;
     plan.coordinator = plan.coordinator.watched()?;
     let mut cluster = plan.start().await?;
     cluster.complete().await?;
@@ -57,4 +58,21 @@ async fn an_operator_hands_over_once_and_sees_the_cluster_also_without_an_owner(
         )
     })
     .await
+}
+
+#[tokio::test]
+async fn with_tls_an_operator_lists_and_hands_over_while_a_tail_follows_the_feed() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let cluster = Plan::new()?.with_tls()?.on_etcd(&etcd, 2)?.start().await?;
+    let tail = cluster.covenant("event tail -f -o jsonl").spawn()?;
+    for (printed, id) in [(1, "before"), (2, "after")] {
+        if id == "after" {
+            cluster.complete().await?;
+            cluster.exits(0, "cluster hand-over --reason test --yes").await?;
+        }
+        publish(&cluster, id, &[event(id, 1)]).await?;
+        eventually(async || contains(&tail.stdout().concat(), &[id])).await?;
+        ensure!(tail.stdout().len() == printed, "{:?}", tail.stdout());
+    }
+    cluster.json(0, "cluster list").await?.has("term=2")
 }

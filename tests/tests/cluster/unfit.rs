@@ -50,6 +50,23 @@ async fn an_owner_with_a_full_disk_hands_over_as_root() -> Result<()> {
 }
 
 #[tokio::test]
+async fn an_owner_or_a_standby_whose_directory_is_deleted_leaves() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let mut cluster = crate::take_over::plan(&etcd, 3)?.start().await?;
+    cluster.commits(&Transfer::new("T", 1)).await?;
+    ensure!(cluster.complete().await? == 0);
+    for number in [2, 0] {
+        let member = cluster.member(number);
+        let data = member.data_dir();
+        std::fs::rename(&data, data.with_extension("gone"))?;
+        let ended = member.process().finished(PATIENCE).await?.exits(70)?;
+        ended.says(&["was deleted or replaced", "start again"])?;
+        ensure!(!ended.stderr.contains("restore from a backup"), "{ended}");
+    }
+    cluster.outcome("T").await?.is("COMMITTED")
+}
+
+#[tokio::test]
 async fn a_stop_that_nobody_follows_lists_what_is_unfinished() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
     let mut cluster = Plan::new()?.on_etcd(&etcd, 2)?.start().await?;

@@ -257,7 +257,11 @@ async fn orders_and_their_services_follow_a_take_over_and_a_hand_over() -> Resul
     let _services = start_services(&cluster)?;
     let ids = Vec::from_iter((0..20).map(|n| format!("order-{n}")));
     let has_cooked = async |meals| {
-        let cooked = async || Ok(ensure!(shop.books(&ledgers).await?["cooked"] >= meals));
+        let cooked = async || {
+            (shop.books(&ledgers).await?["cooked"] >= meals)
+                .then_some(())
+                .context("too few meals")
+        };
         wait_until("the kitchen", ALL_END, cooked).await
     };
     try_join_all(ids.iter().map(async |id| sagas.start(&order(id), PATIENCE).await)).await?;
@@ -279,6 +283,6 @@ async fn orders_and_their_services_follow_a_take_over_and_a_hand_over() -> Resul
     });
     ended.await?.values().for_each(|saga| book(&mut expected, saga));
     assert_eq!(expected["notified"], 15);
-    eventually(async || Ok(ensure!(shop.books(&ledgers).await? == expected))).await?;
+    assert_eq!(shop.books(&ledgers).await?, expected);
     cluster.reconcile().await?.exits(0).map(drop)
 }

@@ -18,7 +18,7 @@ use super::offline::{DirectoryArgs, interrupted};
 use crate::args::{EndpointArgs, talking_to};
 use crate::exit::{Exit, Failure};
 use crate::order::unless_stopped;
-use crate::output::{Output, Table};
+use crate::output::{Output, Table, say};
 use crate::progress::Progress;
 use crate::servers::{Stop, damaged_log};
 
@@ -58,7 +58,14 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let file = NewFile::create(&args.to)?;
     let backup = match (&args.data_dir, &args.ledger) {
-        (Some(directory), _) => file.copy_stopped(directory, false).await?,
+        (Some(directory), _) => {
+            if covenant_cluster::is_replica(directory) {
+                say(
+                    "warning: this replica has only the decisions from before its coordinator stopped; while the cluster runs, use --endpoint",
+                );
+            }
+            file.copy_stopped(directory, false).await?
+        }
         (None, Some(url)) => file.download(url, "ledger").await?,
         (None, None) => file.download(&args.endpoint.endpoint, "coordinator").await?,
     };

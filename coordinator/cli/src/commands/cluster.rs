@@ -9,7 +9,7 @@ use covenant_operator::orders::next_owner;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 use covenant_proto::v1::{ClusterMember, ClusterView, GetClusterRequest, HandOverRequest, MemberRole};
 
-use crate::args::{EndpointArgs, READ_PATIENCE, talking};
+use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
 use crate::output::{Output, Table, say};
@@ -46,7 +46,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         Verb::HandOver { to, args } => return hand_over(to, &args).await,
         Verb::List { endpoint, output } => (endpoint, output),
     };
-    let seen = view(&talking(&endpoint.endpoint)?).await?;
+    let seen = view(endpoint.client()?.link()).await?;
     let shown = cluster(&seen);
     let summary = [
         column("LOG", "log"),
@@ -80,7 +80,7 @@ async fn view(link: &Link) -> Result<ClusterView, Error> {
 }
 
 async fn hand_over(to: Option<String>, args: &CoordinatorOrder) -> Result<Exit, Failure> {
-    let (link, confirm) = (talking(&args.endpoint.endpoint)?, &args.order.confirm);
+    let (link, confirm) = (args.endpoint.client()?.link().clone(), &args.order.confirm);
     let look = format!("covenant cluster list{}", args.endpoint.to_option());
     let term = match &confirm.etag {
         Some(etag) => etag.parse().map_err(|_| {

@@ -1,5 +1,8 @@
 //! `covenant event`: shows the feed, and lets an operator look after its consumers and dead letters.
 
+use std::time::Duration;
+
+use covenant_client::Error;
 use covenant_client::v1::feed_place::Place;
 use covenant_client::v1::operate_feed_request::Order;
 use covenant_client::v1::{self, EventIds, FeedPlace};
@@ -15,6 +18,10 @@ use crate::output::{Output, Reader, say};
 use crate::servers::Stop;
 use crate::view::event::{EVENTS, LETTERS, event};
 use crate::view::status::{CONSUMERS, consumer};
+
+/// How long `tail --follow` waits for a restart or a take-over.
+const RENEW_PATIENCE: Duration = Duration::from_secs(30);
+const RENEW_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -33,7 +40,7 @@ pub(crate) struct TailArgs {
     /// Where to begin: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position [default: ten before the end].
     #[arg(long, value_name = "PLACE", value_parser = orders::place)]
     from: Option<FeedPlace>,
-    /// Wait for more events, until interrupted.
+    /// Wait for more events, until interrupted or no coordinator has answered for 30 s.
     #[arg(long, short)]
     follow: bool,
     /// Only events of this type; may be repeated.
@@ -131,7 +138,7 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
     let (feed, output) = (args.read.endpoint.client()?.feed(), args.read.output);
     let kept = feed.get(READ_PATIENCE).await?;
     let place = Some(Place::After(kept.newest.saturating_sub(10).max(kept.expired)));
-    let request = v1::SubscribeRequest {
+    let mut request = v1::SubscribeRequest {
         consumer: String::new(),
         filter: Some(v1::EventFilter {
             types: args.types,
@@ -143,7 +150,23 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
     let is_one_list = output.is_one_object() && !args.follow;
     let (mut list, mut is_first) = (Vec::new(), true);
     loop {
-        let frame = subscription.next().await?;
+        let frame = match subscription.next().await {
+            Err(error) if args.follow && may_pass(&error) => {
+                say("the stream was cut; it goes on where it was, once a coordinator answers");
+                tokio::time::sleep(RENEW_PAUSE).await;
+                subscription = feed
+                    .subscribe(&request, RENEW_PATIENCE)
+                    .await
+                    .map_err(|why| match why {
+                        Error::Refused(refusal) if !refusal.is_transient() => refusal.into(),
+                        _ => error,
+                    })?;
+                continue;
+            }
+            frame => frame?,
+        };
+        let place = Some(Place::After(frame.position));
+        request.start = Some(FeedPlace { place });
         for event in frame.events.into_iter().map(event) {
             let table = |wide| Table::of(EVENTS, [&event], wide).at_least(&[8, 24, 38, 17, 16]);
             if is_one_list {
@@ -160,6 +183,13 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
         output.rows("events", EVENTS, list, "")?;
     }
     Ok(Exit::Done)
+}
+
+fn may_pass(error: &Error) -> bool {
+    match error {
+        Error::Refused(refusal) => refusal.is_transient(),
+        other => matches!(other, Error::Unanswered { .. }),
+    }
 }
 
 async fn list_letters(only: Option<String>, args: ReadArgs) -> Result<Exit, Failure> {

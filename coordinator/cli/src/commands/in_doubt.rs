@@ -4,7 +4,7 @@ use covenant_client::Error;
 use covenant_operator::search;
 
 use super::tx::{self, FilterArgs, State};
-use crate::args::{EndpointArgs, PageArgs, talking};
+use crate::args::{EndpointArgs, PageArgs, participant_link};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::participant_client;
@@ -56,7 +56,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
 }
 
 async fn at_participant(args: &Args, url: &str) -> Result<Exit, Failure> {
-    let link = talking(url)?;
+    let link = participant_link(url)?;
     let page = participant_client::branches(&link, args.page.page_size, &args.page.page_token).await?;
     if !page.joined {
         say(&format!(

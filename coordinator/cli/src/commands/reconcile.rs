@@ -2,7 +2,7 @@
 
 use covenant_reconcile::{EventScope, Ledger, Report, reconcile, reconcile_events, reconcile_sagas};
 
-use crate::args::{EndpointArgs, talking};
+use crate::args::{EndpointArgs, participant_link};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::parse::{self, NamedUrl};
@@ -70,7 +70,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let mut ledgers = Vec::new();
     for NamedUrl { name, url } in args.ledgers {
-        let link = talking(&covenant_kit::secrets::mask(&url))?;
+        let link = participant_link(&covenant_kit::secrets::mask(&url))?;
         // Under a wrong name every effect would be a difference.
         participant_client::check_name(&link, &name, &url).await?;
         ledgers.push(Ledger { name, link });

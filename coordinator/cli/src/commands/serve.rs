@@ -79,10 +79,13 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let stopped = stop.clone().wait();
     setup.retention = Some(reread_on_hangup(args.config, config.clone(), gate)?);
     config.etcd.create |= args.init.init;
-    let data_dir = config.data_dir.clone();
+    let (data_dir, is_on_etcd) = (config.data_dir.clone(), config.etcd.is_on());
     let server = async {
         let left = serve_with(config, listeners, setup, ready, stopped).await;
-        servers::check_finished(&left.map_err(|error| failure(&error, &data_dir))?, drain)
+        servers::check_finished(
+            &left.map_err(|error| failure(&error, &data_dir, is_on_etcd))?,
+            drain,
+        )
     };
     stop.bounded(drain, server).await
 }
@@ -179,7 +182,7 @@ fn wrong_kind(error: &Error, data_dir: &Path) -> Option<String> {
     }
 }
 
-fn failure(error: &Error, data_dir: &Path) -> Failure {
+fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failure {
     if let Some(why) = wrong_kind(error, data_dir) {
         return Failure::usage("DATA_DIRECTORY", why);
     }
@@ -189,7 +192,11 @@ fn failure(error: &Error, data_dir: &Path) -> Failure {
         }
         _ => false,
     };
-    if is_damage && covenant_cluster::is_replica(data_dir) {
+    if is_damage && is_on_etcd {
+        let error = error
+            .to_string()
+            .replace("keep the directory, copy it, and restore from a backup", "");
+        let error = error.trim_end_matches([';', ':', ' ']);
         let way = "Move its directory away and start again, to copy another coordinator's. Restore only if none has one";
         return Failure::internal(
             "DATA_DIRECTORY",

@@ -10,7 +10,7 @@ use clap::Subcommand;
 
 use covenant_client::v1::ListAuditRequest;
 
-use crate::args::{EndpointArgs, READ_PATIENCE, talking};
+use crate::args::{EndpointArgs, READ_PATIENCE, participant_link};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
 use crate::output::{self, Output, Reader, Table, say};
@@ -100,7 +100,11 @@ impl Source {
         first: u64,
         mut visit: impl FnMut(EntryView) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        let ledger = self.participant_endpoint.as_deref().map(talking).transpose()?;
+        let ledger = self
+            .participant_endpoint
+            .as_deref()
+            .map(participant_link)
+            .transpose()?;
         let operators = std::sync::LazyLock::new(|| self.endpoint.client().map(|client| client.operators()));
         // One entry earlier, for its hash.
         let mut request = ListAuditRequest {

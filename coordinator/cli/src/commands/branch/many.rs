@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::request::{self, Target};
 use super::select::{Index, Selection};
-use crate::args::talking;
+use crate::args::participant_link;
 use crate::exit::{Exit, Failure};
 use crate::order::unless_stopped;
 use crate::output::say;
@@ -39,7 +39,7 @@ pub(super) async fn run(
     }
     let link = target.participant.link()?;
     let mut rows = select(&link, selection, wanted).await?;
-    let peers: Result<Vec<_>, _> = peers.iter().map(|url| talking(url)).collect();
+    let peers: Result<Vec<_>, _> = peers.iter().map(|url| participant_link(url)).collect();
     plan(&link, &peers?, &mut rows, wanted).await?;
     if to_send(&mut rows).next().is_some() {
         let plan = counted(to_send(&mut rows).filter_map(|row| row.action.map(Action::word)));

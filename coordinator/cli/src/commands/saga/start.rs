@@ -111,11 +111,14 @@ pub(crate) struct CancelArgs {
     /// The reason, for the saga's history.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    /// Changes nothing; scripts give it to every order.
+    #[arg(long, short = 'y', hide = true)]
+    yes: bool,
     #[command(flatten)]
     args: GetArgs,
 }
 
-pub(super) async fn cancel(CancelArgs { reason, args }: CancelArgs) -> Result<Exit, Failure> {
+pub(super) async fn cancel(CancelArgs { reason, args, .. }: CancelArgs) -> Result<Exit, Failure> {
     let (sagas, look) = (
         args.endpoint.client()?.sagas(),
         command("get", &args.id, &args.endpoint),
