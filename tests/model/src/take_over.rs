@@ -189,14 +189,12 @@ impl Model for TakeOver {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let sent = state.sent.iter().cloned();
         steps.extend(sent.map(|(token, request)| Step::Arrive(token, request)));
-        for step in [
-            Step::Proceed,
-            Step::Trim,
-            Step::Serve,
-            Step::GiveUp,
-            Step::LoseDisk,
-        ] {
+        for step in [Step::Proceed, Step::Trim, Step::GiveUp, Step::LoseDisk] {
             steps.extend((0..MEMBERS).map(step));
+        }
+        // Calls triple the states, and the faults of the log break other rules first.
+        if self.0.is_none() || self.has(Planted::AnswerBeforeRead) {
+            steps.extend((0..MEMBERS).map(Step::Serve));
         }
     }
 
@@ -283,7 +281,6 @@ fn no_interleaving_breaks_a_rule() {
     assert_eq!(checker.unique_state_count(), 384_743);
 }
 
-/// The comparisons overlap: without the owner's in a write, or the head's in a take, answers are still true (H6).
 #[test]
 fn each_planted_fault_breaks_exactly_these_rules() {
     for (fault, expected) in [
