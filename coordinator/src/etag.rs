@@ -34,7 +34,7 @@ pub(crate) fn of_server(machine: &Coordinator) -> String {
     let fold = machine.fold();
     let dismissed = fold.dismissed.as_ref().map(|(count, _)| *count);
     let damage = (fold.known_lost(), fold.resolved.len(), dismissed);
-    hashed((machine.is_suspect(), fold.drained.contains_key(&None), damage))
+    hashed((machine.is_suspect(), fold.drained.get(&None), damage))
 }
 
 pub(crate) fn of_heuristic(xid: Xid, participant: &Name, entry: &HeuristicEntry) -> String {
@@ -42,10 +42,10 @@ pub(crate) fn of_heuristic(xid: Xid, participant: &Name, entry: &HeuristicEntry)
 }
 
 pub(crate) fn of_participant(machine: &Coordinator, view: &ParticipantView) -> String {
-    let is_drained = machine.drained().any(|whom| whom == Some(&view.name));
+    let drained_by = machine.fold().drained.get(&Some(view.name.clone()));
     let session = view.session.map(|(_, incarnation)| incarnation);
     let is_idle = view.in_progress == 0;
-    hashed((&view.name, view.lineage, session, is_drained, is_idle))
+    hashed((&view.name, view.lineage, session, drained_by, is_idle))
 }
 
 fn hashed(what: impl Hash) -> String {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::html::{Block, Line, Piece, Row, capital, href};
 
 /// The fields that hold a time.
-const TIMES: &str = "time since created decided started updated expires next_expiry next_attempt joined_since oldest_in_doubt oldest_unacknowledged";
+const TIMES: &str = "time since deadline created decided started updated expires next_expiry next_attempt joined_since oldest_in_doubt oldest_unacknowledged";
 
 /// `of` says what the item is, such as `branch`, because a word's meaning depends on it.
 pub(crate) fn row(of: &str, columns: &[Column], item: impl Serialize) -> Row {

@@ -69,7 +69,7 @@ fn of_branch(machine: &Coordinator, control: &Control, branch: &BranchView) -> C
         (Abort(_), Prepared, true) => "it is told ABORT, and releases what it holds",
         (Abort(_), Prepared, false) => "it holds on until it joins, asks, and is answered ABORT",
         (Abort(_), Preparing, true) => "it is told ABORT, and does not vote any more",
-        (Abort(_), Preparing, false) => "it is away: it is never asked, or answered ABORT when it asks",
+        (Abort(_), Preparing, false) => "it is away, and learns of the abort when it is back",
         (Abort(_), ..) => "it holds nothing, and is told nothing",
         (Pause(_), Committing, _) => "it is sent COMMIT no more, and still answered when it asks",
         (_, Committing, true) => "it is sent COMMIT again at once",

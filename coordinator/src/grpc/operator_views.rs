@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use covenant_codec::{MAX_REASON_DETAIL_BYTES, ids, words};
 use covenant_proto::v1;
-use covenant_rules::coordinator::{BranchView, Moment, ParticipantView};
-use covenant_rules::{BranchState, Name};
+use covenant_rules::coordinator::{BranchView, Moment, ParticipantView, State};
+use covenant_rules::{BranchState, Name, UnixMillis};
 use tonic::Status;
 
 use super::convert::{self, text};
@@ -137,6 +137,7 @@ pub(super) fn describe(
     let reported = driver.get(convert::transaction_id(&request.transaction_id)?, None)?;
     let (view, machine) = (&reported.view, &driver.machine);
     let timeline = view.xid.map(|xid| machine.timeline(xid)).unwrap_or_default();
+    let began = timeline.moments.first().map_or(0, |(at, _)| *at);
     let wait = |branch: &BranchView| {
         let name = &branch.participant;
         let joined = branch.lineage.is_some_and(|asked| machine.is_joined(name, asked));
@@ -158,7 +159,8 @@ pub(super) fn describe(
             joined,
             held_since: since.filter(|_| may_hold).map(timestamp),
             next_attempt: timeline.next.filter(|_| is_due).map(timestamp),
-            last_error: last_error(driver, name),
+            // An error that was over before the transaction began would point at the wrong participant.
+            last_error: last_error(driver, name, if joined { began } else { 0 }),
         }
     };
     let moments = timeline.moments.iter().map(|(at, moment)| {
@@ -175,6 +177,10 @@ pub(super) fn describe(
         paused_why: text(paused.map(|by| &by.why)),
         transaction: Some(convert::transaction(&reported)),
         etag: etag::of_transaction(view),
+        deadline: timeline
+            .next
+            .filter(|_| view.state == Some(State::Preparing))
+            .map(timestamp),
         timeline: moments.collect(),
         timeline_is_partial: timeline.is_partial,
         waits: view.branches.iter().map(wait).collect(),
@@ -228,7 +234,7 @@ fn participant(driver: &Driver, view: &ParticipantView) -> v1::Participant {
         oldest_in_doubt: view.oldest_in_doubt.map(timestamp),
         retries_pending: view.retries as u64,
         round_trip: round_trip.and_then(|time| time.try_into().ok()),
-        last_error: last_error(driver, &view.name),
+        last_error: last_error(driver, &view.name, 0),
         drained: driver.machine.drained().any(|whom| whom == Some(&view.name)),
         etag: etag::of_participant(&driver.machine, view),
     }
@@ -285,8 +291,11 @@ pub(super) fn quarantined(
     })
 }
 
-fn last_error(driver: &Driver, participant: &Name) -> Option<v1::ParticipantError> {
-    let (at, status) = driver.session_errors.get(participant)?;
+fn last_error(driver: &Driver, participant: &Name, since: UnixMillis) -> Option<v1::ParticipantError> {
+    let (at, status) = driver
+        .session_errors
+        .get(participant)
+        .filter(|(at, _)| *at >= since)?;
     Some(v1::ParticipantError {
         code: format!("{:?}", status.code()),
         message: cut(status.message()),

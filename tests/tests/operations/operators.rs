@@ -42,7 +42,11 @@ async fn who_is_in_doubt_and_why_is_seen_by_commands_alone() -> Result<()> {
     cluster.exits(0, "status --in-doubt-after 1ms").await?;
     let shown = cluster.json(0, "tx show T").await?;
     assert_eq!(shown.column("timeline", "what")?.pop(), Some("ENDED"));
-    shown.has("timeline_is_partial=false")?;
+    shown.has("timeline_is_partial=false deadline=null")?;
+    shown.text("branches.1.last_error.code")?;
+    cluster.commits(&Transfer::new("later", 1).completed()).await?;
+    let later = cluster.json(0, "tx show later").await?;
+    later.has("branches.1.participant=ledger-b branches.1.last_error=null")?;
     cluster.coordinator.stop_cleanly().await?;
     cluster.coordinator.restart().await?;
     let shown = cluster.json(0, "tx show T").await?;

@@ -51,6 +51,9 @@ pub const WAIT: &[Column] = &[
     HOLDS,
 ];
 
+/// The deadline of a transaction that awaits votes.
+pub const DEADLINE: &[Column] = &[column("DEADLINE", "deadline")];
+
 const PAUSED: &[Column] = &[column("RETRIES-PAUSED-BY", "by"), column("WHY", "why")];
 
 /// The columns of its timeline.
@@ -151,8 +154,10 @@ pub fn described(one: &v1::DescribeTransactionResponse, wide: bool) -> (Object, 
     let lost = "earlier times are not kept: the coordinator started since, or 1,024 others ended since";
     let lost = moment(&v1::Moment::default()).with("what", lost);
     let timeline = one.timeline_is_partial.then_some(lost).into_iter();
+    let deadline = time(one.deadline).map(|at| Object::default().with("deadline", at));
     let mut tables = vec![
         Table::of(COLUMNS, [object(&transaction)], wide),
+        Table::of(DEADLINE, &deadline, wide),
         Table::of(PAUSED, &paused, wide),
         Table::of(WAIT, &waits, wide),
         Table::of(TIMELINE, timeline.chain(moments.clone()), wide),
@@ -161,6 +166,7 @@ pub fn described(one: &v1::DescribeTransactionResponse, wide: bool) -> (Object, 
     let shown = Object::default()
         .with_object("transaction", object(&transaction))
         .with("etag", &one.etag)
+        .with("deadline", time(one.deadline))
         .with_object("paused", paused)
         .with_list("branches", waits)
         .with_list("timeline", moments)

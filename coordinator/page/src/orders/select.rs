@@ -57,7 +57,10 @@ pub(crate) async fn checked_link<'a>(session: &'a Session, name: &str) -> Result
     let link = session.participant(name)?;
     let checked = participant_client::check_name(link, name, link.endpoint()).await;
     checked.map(|()| link).map_err(|failure| Failure {
-        message: failure.message.replace("--ledger", "the page's --participant"),
+        message: format!(
+            "{name}: {}",
+            failure.message.replace("--ledger", "the page's --participant")
+        ),
         ..failure
     })
 }

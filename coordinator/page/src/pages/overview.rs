@@ -101,19 +101,31 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
         status => status?,
     };
     let held = status.in_doubt + status.unconfirmed_aborts;
-    let holds = match held {
-        0 => "no branch is known to be in doubt".to_owned(),
-        1 => "1 branch is in doubt".to_owned(),
-        _ => format!("{held} branches are in doubt"),
+    let count =
+        |count: u64, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });
+    let in_doubt = count(status.in_doubt, "branch is in doubt", "branches are in doubt");
+    let aborts = count(
+        status.unconfirmed_aborts,
+        "abort is not confirmed",
+        "aborts are not confirmed",
+    );
+    let holds = match (status.in_doubt, status.unconfirmed_aborts) {
+        (0, 0) => "no branch is known to be in doubt".to_owned(),
+        (_, 0) => in_doubt,
+        (0, _) => aborts,
+        _ => format!("{in_doubt}, {aborts}"),
     };
     let (tone, health) = match status.total_needs {
         0 if status.joined < status.participants => (
             "warn",
             "Nothing needs a person yet, but a participant is away".to_owned(),
         ),
+        0 if held > 0 => ("good", "Healthy: nothing has waited too long".to_owned()),
         0 => ("good", "Healthy: nothing needs a person".to_owned()),
-        1 => ("bad", "1 thing needs a person".to_owned()),
-        count => ("bad", format!("{count} things need a person")),
+        needs => (
+            "bad",
+            count(needs, "thing needs a person", "things need a person"),
+        ),
     };
     let mut page = Page::new("Overview")
         .verdict(tone, format!("{health}, and {holds}."))
@@ -218,17 +230,24 @@ fn figures(status: &GetStatusResponse, held: u64) -> Block {
         ..Tile::default()
     };
     let oldest = view::age_ms(status.oldest_in_doubt).map(|age| format!("the oldest for {}", age_text(age)));
+    let unfinished = status.counts.iter().map(|one| one.count).sum();
     let tiles = vec![
         tile(
             "In doubt",
             held,
-            oldest.as_deref().unwrap_or("branches"),
+            oldest
+                .as_deref()
+                .unwrap_or(if held == 1 { "branch" } else { "branches" }),
             "/in-doubt",
         ),
         tile(
             "Unfinished",
-            status.counts.iter().map(|one| one.count).sum(),
-            "transactions",
+            unfinished,
+            if unfinished == 1 {
+                "transaction"
+            } else {
+                "transactions"
+            },
             "/transactions",
         ),
         tile(
@@ -237,7 +256,7 @@ fn figures(status: &GetStatusResponse, held: u64) -> Block {
             &format!("joined, of {}", status.participants),
             "/participants",
         ),
-        tile("By hand", status.heuristics, "open cases", "/heuristics"),
+        tile("By hand", status.heuristics, "still open", "/heuristics"),
     ];
     Block::Tiles(tiles)
 }

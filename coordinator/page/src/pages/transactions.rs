@@ -7,7 +7,7 @@ use covenant_client::{TransactionPage, View};
 use covenant_kit::READ_PATIENCE;
 use covenant_kit::table::cell;
 use covenant_operator::view::in_doubt::AT_COORDINATOR;
-use covenant_operator::view::transaction::{self, COLUMNS, TIMELINE, WAIT};
+use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, TIMELINE, WAIT};
 use covenant_operator::{search, states};
 use serde_json::{Value, json};
 
@@ -249,10 +249,13 @@ fn head(visit: &Visit, seen: &DescribeTransactionResponse, one: &View, item: &Va
         cell(&item["reason_detail"]),
         paused.unwrap_or_default(),
     ];
-    let about = notes
+    let mut about = notes
         .iter()
         .filter(|note| !note.is_empty())
         .fold(Section::new(""), |about, note| about.text(note));
+    if seen.deadline.is_some() {
+        about = about.with(cells::facts("", DEADLINE, transaction::described(seen, false).0));
+    }
     Page::new("Transaction")
         .about(id)
         .verdict(tone, sentence)

@@ -23,7 +23,25 @@ async fn an_order_acts_once_and_only_on_the_state_that_was_shown() -> Result<()>
     contains(&anne.confirm(200, &form, "").await?, &["The state changed"])?;
     let audit = cluster.json(0, "audit list").await?;
     ensure!(audit["entries"][2].is_null(), "{audit}");
-    audit.has("entries.0.actor=anne entries.0.reason=why")
+    audit.has("entries.0.actor=anne entries.0.reason=why")?;
+
+    // Nobody lifts a drain that was given after the one that was shown.
+    for (command, whom, query) in [
+        ("coordinator", "", ""),
+        ("participant", "ledger-a", "&participant=ledger-a"),
+    ] {
+        let give = async |verb, why| {
+            cluster
+                .exits(0, &format!("{command} {verb} {whom} --reason {why} --yes"))
+                .await
+        };
+        give("drain", "first").await?;
+        let form = anne.dry_run(&format!("undrain{query}")).await?;
+        give("undrain", "over").await?;
+        give("drain", "second").await?;
+        contains(&anne.confirm(200, &form, "").await?, &["The state changed"])?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
