@@ -12,6 +12,7 @@ use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 use crate::log::{Mark, Owner, READ_BYTES, State};
 use crate::member::Task;
 use crate::replica::{Position, decode};
+use crate::view::Seen;
 use crate::{Error, Member, Tenure, etcd, lock};
 
 /// How often a standby that has everything looks for more.
@@ -246,16 +247,18 @@ impl Member {
     /// Copies the replica of a member that has this log at least up to `offset`.
     fn copy_replica(&self, offset: u64, log: u64) -> Result<(), Error> {
         let view = lock(&self.view);
-        let has_it = view
+        let is_owner = |address: &String| view.owner().is_some_and(|owner| owner.address == *address);
+        // An owner whose directory is gone has nothing on disk, and can still read all of it.
+        let has_it = |seen: &&Seen| match seen.presence.durable {
+            Some(_) => view.durable(seen) >= offset,
+            None => is_owner(&seen.presence.address),
+        };
+        let others = view
             .members
             .values()
-            .filter(|seen| view.durable(seen) >= offset && seen.presence.address != self.address);
+            .filter(|seen| seen.is_live() && seen.presence.address != self.address);
+        let mut peers = Vec::from_iter(others.filter(has_it).map(|seen| seen.presence.address.clone()));
         // A standby has more time than the owner.
-        let is_owner = |address: &String| view.owner().is_some_and(|owner| owner.address == *address);
-        let mut peers: Vec<_> = has_it
-            .filter(|seen| seen.is_live())
-            .map(|seen| seen.presence.address.clone())
-            .collect();
         peers.sort_by_key(is_owner);
         drop(view);
         let mut last = "none has been heard from yet".to_owned();

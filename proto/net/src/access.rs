@@ -33,25 +33,16 @@ impl Access {
     /// Adds every good line, so that a typing error holds up no other revocation. The error is about the first bad line.
     pub(crate) fn read(&mut self, text: &str) -> Result<(), String> {
         // The line is not quoted: somebody may have pasted the token itself.
-        let add = |(at, line)| self.add(line).map_err(|why| format!("line {}: {why}", at + 1));
+        let add = |(at, line)| {
+            let added = self.add(line).and(check_not_joined(line));
+            added.map_err(|why| format!("line {}: {why}", at + 1))
+        };
         text.lines().enumerate().map(add).fold(Ok(()), Result::and)
     }
 
     fn add(&mut self, line: &str) -> Result<(), String> {
-        let is_hex = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let ends = |rest: &[&str]| rest.first().is_none_or(|word| word.starts_with('#'));
-        let words = Vec::from_iter(line.split_whitespace());
-        // `echo >>` to a file without a final line end puts a revocation into the last comment.
-        let is_joined = |pair: &[&str]| {
-            let before = pair[0].strip_suffix("revoked").unwrap_or_default();
-            before != "un"
-                && before.ends_with(char::is_alphanumeric)
-                && is_hex(&pair[1].replace([':', '-'], ""))
-        };
-        if words.windows(2).any(is_joined) {
-            return Err("a revocation is joined to it; put `revoked SERIAL` on a line of its own".to_owned());
-        }
-        match &words[..] {
+        match &line.split_whitespace().collect::<Vec<_>>()[..] {
             rest if ends(rest) => {}
             ["revoked", serial, rest @ ..] if ends(rest) => {
                 let serial = serial.replace([':', '-'], "").to_ascii_lowercase();
@@ -103,4 +94,21 @@ impl Access {
             first.expires,
         ))
     }
+}
+
+fn is_hex(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// `echo >>` to a file without a final line end puts a revocation into the last comment.
+fn check_not_joined(line: &str) -> Result<(), String> {
+    let is_joined = |pair: &[&str]| {
+        let before = pair[0].strip_suffix("revoked").unwrap_or_default();
+        let ends_comment = before.ends_with(|last: char| last.is_alphanumeric() || ".)!".contains(last));
+        ends_comment && before != "un" && is_hex(&pair[1].replace([':', '-'], ""))
+    };
+    if Vec::from_iter(line.split_whitespace()).windows(2).any(is_joined) {
+        return Err("a revocation is joined to it; put `revoked SERIAL` on a line of its own".to_owned());
+    }
+    Ok(())
 }

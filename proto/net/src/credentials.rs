@@ -71,24 +71,30 @@ impl Trust {
         new
     }
 
-    /// The code with which a peer that has the same files would refuse the own certificate.
-    pub(crate) fn own_refusal(&self) -> Option<&'static str> {
-        let denied = self.verify(&self.own.as_ref()?.chain, None).err()?;
-        // A server's certificate needs neither a role nor a client's usage.
-        Some(denied.code).filter(|code| !["NO_ROLE", "CERTIFICATE_INVALID"].contains(code))
+    /// The code with which a peer that has the same files would refuse this certificate of a client.
+    fn refusal_as_client(&self, own: &Own) -> Option<&'static str> {
+        self.verify(&own.chain, None).err().map(|denied| denied.code)
+    }
+
+    /// The same for a server's, which needs neither a role nor a client's usage.
+    pub(crate) fn refusal_as_server(&self, own: &Own) -> Option<&'static str> {
+        let is_for_clients = |code: &&str| ["NO_ROLE", "CERTIFICATE_INVALID"].contains(code);
+        self.refusal_as_client(own).filter(|code| !is_for_clients(code))
     }
 
     /// Why peers that still accept `old` would refuse the own certificate.
     fn why_worse_than(&self, old: &Own) -> Option<String> {
-        let (was, now) = (
-            self.verify(&old.chain, None).ok()?,
-            &self.own.as_ref()?.certificates[0],
-        );
-        let is_lost = |role: &Role| now.is_other_than(*role) && !was.is_other_than(*role);
+        let new = self.own.as_ref()?;
+        let refusal = match self.refusal_as_client(old) {
+            None => self.refusal_as_client(new),
+            Some(_) if self.refusal_as_server(old).is_none() => self.refusal_as_server(new),
+            Some(_) => return None,
+        };
+        let (was, now) = (&old.certificates[0], &new.certificates[0]);
+        let is_lost =
+            |role: &Role| now.is_other_than(*role) && was.identities.iter().any(|one| one.role == *role);
         let lost = [Role::Coordinator, Role::Participant].into_iter().find(is_lost);
-        let refusal = self
-            .own_refusal()
-            .map(|code| format!("would be refused with {code}"));
+        let refusal = refusal.map(|code| format!("would be refused with {code}"));
         refusal.or(lost.map(|role| format!("is that of {now}, not a {role}'s")))
     }
 }

@@ -84,7 +84,7 @@ impl Gate {
                 );
             }
             let trust = credentials.trust();
-            if let Some(code) = trust.own_refusal() {
+            if let Some(code) = trust.own.as_ref().and_then(|own| trust.refusal_as_server(own)) {
                 tracing::warn!(
                     "peers with the same ca.crt refuse this server with {code}; {}",
                     own.expiry()

@@ -156,6 +156,32 @@ async fn h7_etcd_keeps_what_too_few_disks_have_and_stays_bounded() -> Result<()>
 }
 
 #[tokio::test]
+async fn a_new_standby_saves_the_log_of_a_lone_owner_whose_directory_is_deleted() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let plan = plan(&etcd, 1)?.set("etcd.keep_bytes", KEEP_BYTES);
+    let mut cluster = plan.set("etcd.copies", 1).start().await?;
+    for prefix in "K L M N O P Q R S T".split(' ') {
+        eventually(async || fill(&cluster, prefix, 10).await).await?;
+    }
+    is_trimmed(&etcd).await?;
+    fs::remove_dir_all(cluster.coordinator.data_dir())?;
+    eventually(async || {
+        let presence = etcd.ctl("get --prefix /covenant/member:");
+        presence.await?.prints(&["\"durable\":null"])
+    })
+    .await?;
+    let standby = cluster.coordinator.launch().sibling("c2")?.start().await?;
+    covenant_tests::etcd::owner(&[standby.launch()]).await?;
+    cluster
+        .coordinator
+        .process()
+        .finished(PATIENCE)
+        .await?
+        .exits(70)?;
+    standby.json(0, "tx get K0").await?.has("outcome=COMMITTED")
+}
+
+#[tokio::test]
 async fn a_wiped_member_is_killed_while_it_copies_a_replica_and_later_knows_every_outcome() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
     let plan = Plan::new()?

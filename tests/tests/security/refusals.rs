@@ -117,6 +117,7 @@ async fn a_certificate_that_peers_would_refuse_replaces_no_good_one_and_is_named
         ("CERTIFICATE_EXPIRED", "refused with CERTIFICATE_EXPIRED"),
         ("CERTIFICATE_REVOKED", "refused with CERTIFICATE_REVOKED"),
         ("UNKNOWN_AUTHORITY", "refused with UNKNOWN_AUTHORITY"),
+        ("NO_ROLE", "refused with NO_ROLE"),
         ("WRONG_ROLE", "participant a, not a coordinator's"),
     ] {
         let bad = flawed(&ours, "coordinator/c1", code)?;
@@ -126,6 +127,11 @@ async fn a_certificate_that_peers_would_refuse_replaces_no_good_one_and_is_named
         server.json(1, "status").await?.has("needs.0.code=TLS_FILES")?;
     }
     let expired = flawed(&ours, "coordinator/c1", "CERTIFICATE_EXPIRED")?;
+    let roleless = flawed(&ours, "coordinator/c1", "NO_ROLE")?;
+    let mut server = ours.coordinator(&roleless)?.start().await?;
+    copy("tls.crt", &expired, &roleless)?;
+    copy("tls.key", &expired, &roleless)?;
+    logs(&mut server, &["TLS_FILES", "refused with CERTIFICATE_EXPIRED"]).await?;
     let mut server = ours.coordinator(&expired)?.start().await?;
     logs(&mut server, &["refuse this server with CERTIFICATE_EXPIRED"]).await
 }

@@ -130,8 +130,9 @@ class Snapshot:
 
     def _load_token(self) -> None:
         if "token_file" in self._texts:
-            word = re.compile(b"[!-~]{1,1024}").fullmatch
-            self.token = self._parse("token_file", lambda text: word(text.strip()), "one ASCII word")[0].strip().decode()
+            word = re.compile(b"[A-Za-z0-9._~+/-]{1,1024}=*").fullmatch
+            wanted = "one ASCII word without quotes or a variable's name"
+            self.token = self._parse("token_file", lambda text: word(text.strip()), wanted)[0].strip().decode()
         else:
             self.token = ""
 
@@ -145,9 +146,9 @@ class Snapshot:
             line = " ".join(re.sub(r"(^|\s)#.*", "", text).split())
             try:
                 # `echo >>` to a file without a final line end puts a revocation into the last comment.
-                if re.search(r"[^\W_](?<!\bun)revoked\s+[0-9a-fA-F:-]+(\s|$)", text):
+                if re.search(r"[\w.)!](?<!\bun)revoked\s+[0-9a-fA-F:-]+(\s|$)", text):
                     bad.append(number)
-                elif found := re.fullmatch(rf"token ([0-9a-fA-F]{{64}}) ({_ROLE}) ({_NAME}) (\S+)", line):
+                if found := re.fullmatch(rf"token ([0-9a-fA-F]{{64}}) ({_ROLE}) ({_NAME}) (\S+)", line):
                     until = datetime.strptime(re.sub(r"\.\d+", "", found[4]), "%Y-%m-%dT%H:%M:%S%z")
                     self._tokens.append((found[1].lower(), found[2], found[3], until))
                 elif found := re.fullmatch("revoked ([0-9a-fA-F:-]+)", line):
