@@ -126,6 +126,9 @@ impl Needs {
             if tenure.member().standbys().is_empty() {
                 add("NO_STANDBY", "no other coordinator can take over; start one");
             }
+            for expiry in tenure.member().expiring_certificates() {
+                add("CERTIFICATE_EXPIRING", &format!("{expiry} (a standby); renew it"));
+            }
             if tenure.is_full() {
                 add("ETCD_FULL", crate::refusal::ETCD_FULL_TEXT);
             }

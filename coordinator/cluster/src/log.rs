@@ -88,6 +88,9 @@ pub(crate) struct Presence {
     pub(crate) durable: Option<Mark>,
     pub(crate) behind_bytes: u64,
     pub(crate) can_take_over: bool,
+    /// When its certificate expires, in words, if that is soon.
+    #[serde(default)]
+    pub(crate) expiry: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use covenant_net::Credentials;
+use covenant_net::{Certificate, Credentials};
 use covenant_proto::v1::{ClusterMember, ClusterView, MemberRole};
 
 use crate::log::{Log, Owner, Presence};
@@ -135,6 +135,16 @@ impl Member {
         members
     }
 
+    /// What the other live members say of certificates that expire soon.
+    pub fn expiring_certificates(&self) -> Vec<String> {
+        let view = lock(&self.view);
+        let others = view
+            .members
+            .values()
+            .filter(|seen| seen.is_live() && seen.presence.address != self.address);
+        others.filter_map(|seen| seen.presence.expiry.clone()).collect()
+    }
+
     /// Whether its replica is at the log's end or close to it, and by how many bytes it is behind.
     pub fn progress(&self) -> (bool, u64) {
         let presence = lock(&self.presence);
@@ -144,22 +154,31 @@ impl Member {
     /// The code and the text of what keeps it from working now.
     pub fn problem(&self) -> Option<(&'static str, String)> {
         let noted = lock(&self.problems).values().next().cloned();
-        noted.or_else(|| self.disk_problem().map(|(code, why)| (code, why.to_owned())))
+        noted.or_else(|| self.own_problem().map(|(code, why)| (code, why.to_owned())))
     }
 
-    fn disk_problem(&self) -> Option<(&'static str, &'static str)> {
+    /// Why it must give the log away at once. With a full disk, the coordinator first ends what is under way.
+    pub(crate) fn unfitness(&self) -> Option<(&'static str, &'static str)> {
+        if let Some(code) = self.credentials.lapse() {
+            return Some((code, "clients refuse its certificate; give it a new one"));
+        }
         if self.replica.is_gone() {
             return Some((
                 "DATA_DIRECTORY",
                 "its directory was deleted or replaced; take a backup now, or start a standby",
             ));
         }
-        if self.replica.hangs(self.settings.lease()) {
-            return Some(("DATA_DIRECTORY", "a write to its disk hangs; look at the disk"));
-        }
-        self.replica
-            .is_full()
-            .then_some(("DISK_FULL", "its disk is full; make room"))
+        let hangs = self.replica.hangs(self.settings.lease());
+        hangs.then_some(("DATA_DIRECTORY", "a write to its disk hangs; look at the disk"))
+    }
+
+    fn own_problem(&self) -> Option<(&'static str, &'static str)> {
+        let full = || {
+            self.replica
+                .is_full()
+                .then_some(("DISK_FULL", "its disk is full; make room"))
+        };
+        self.unfitness().or_else(full)
     }
 
     /// After a release: whether another member takes the log in time.
@@ -236,7 +255,12 @@ async fn announce(member: Weak<Member>) {
         if lock(&member.view).state.head.is_some() {
             let presence = Presence {
                 durable: member.replica.durable().filter(|_| !member.replica.is_gone()),
-                can_take_over: member.progress().0 && member.disk_problem().is_none(),
+                can_take_over: member.progress().0 && member.own_problem().is_none(),
+                expiry: member
+                    .credentials
+                    .certificate()
+                    .filter(Certificate::expires_soon)
+                    .map(|own| own.expiry()),
                 ..lock(&member.presence).clone()
             };
             let is_other = |seen: &Seen| seen.is_live() && seen.presence.process != presence.process;

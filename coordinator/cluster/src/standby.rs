@@ -188,8 +188,8 @@ impl Member {
     fn is_free(&self, state: &State) -> bool {
         let Some(owner) = &state.owner else { return true };
         let silence = lock(&self.view).owner_silence();
-        // It can still deliver decisions, so it takes the log if nobody else does.
-        if self.replica.is_full() {
+        // It may still deliver decisions, so it takes the log if nobody else does.
+        if self.replica.is_full() || self.credentials.lapse().is_some() {
             return silence > 2 * Duration::from_millis(owner.lease_ms);
         }
         match &owner.released_to {

@@ -28,12 +28,10 @@ async fn renew(tenure: Weak<Tenure>) -> Option<()> {
     loop {
         let (tenure, sent) = (tenure.upgrade()?, Instant::now());
         let (member, owner) = (Arc::clone(&tenure.member), &tenure.owner);
-        if (member.replica.hangs(member.settings.lease()) || member.replica.is_gone())
+        if let Some((code, why)) = member.unfitness()
             && let Some(standby) = member.standbys().first()
         {
-            tracing::error!(
-                "a write to the disk has hung for a whole lease, or the directory is gone, so a standby gets the log"
-            );
+            tracing::error!(code, "a standby gets this coordinator's log, because {why}");
             tenure.release(&standby.address).await;
         }
         // The lease counts from the try that was answered, so an outage does not also use up the next one.

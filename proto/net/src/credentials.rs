@@ -184,6 +184,16 @@ impl Credentials {
         self.trust().own.as_ref()?.certificates.first().cloned()
     }
 
+    /// The code with which every peer refuses that certificate, if it is out of date or revoked.
+    #[must_use]
+    pub fn lapse(&self) -> Option<&'static str> {
+        let trust = self.trust();
+        // Peers may trust an authority that this process does not.
+        trust
+            .refusal_as_server(trust.own.as_ref()?)
+            .filter(|code| *code != "UNKNOWN_AUTHORITY")
+    }
+
     pub(crate) fn authorization(&self) -> Option<AsciiMetadataValue> {
         self.token.clone().or_else(|| self.trust().token.clone())
     }

@@ -67,6 +67,35 @@ async fn an_owner_or_a_standby_whose_directory_is_deleted_leaves() -> Result<()>
 }
 
 #[tokio::test]
+async fn a_coordinator_whose_certificate_lapses_is_named_gives_the_log_away_and_does_not_take_it()
+-> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let mut plan = Plan::new()?.with_tls()?.on_etcd(&etcd, 3)?;
+    let (pki, admin) = (plan.pki(), plan.pki().of("operator admin"));
+    for (other, name) in plan.others.iter_mut().zip(["c2 --lifetime 1h", "c3"]) {
+        *other = other
+            .clone()
+            .tls(&pki.issue(&format!("coordinator {name}"))?, &admin);
+    }
+    let cluster = plan.start().await?;
+    let status = cluster
+        .shows(1, "status", "needs.0.code=CERTIFICATE_EXPIRING")
+        .await?;
+    contains(status.text("needs.0.detail")?, &["coordinator c2", "standby"])?;
+    cluster.complete().await?;
+    pki.run("revoke coordinator c2")?;
+    eventually(async || {
+        let listed = cluster.json(0, "cluster list").await?;
+        listed.row("members", "name=c2 role=CATCHING_UP").map(drop)
+    })
+    .await?;
+    pki.run("revoke coordinator c1")?;
+    ensure!(covenant_tests::etcd::owner(&[cluster.others[1].launch()]).await? == 0);
+    cluster.commits(&Transfer::new("T", 1).within(PATIENCE)).await?;
+    cluster.json(0, "cluster list").await?.has("term=2")
+}
+
+#[tokio::test]
 async fn a_stop_that_nobody_follows_lists_what_is_unfinished() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
     let mut cluster = Plan::new()?.on_etcd(&etcd, 2)?.start().await?;
