@@ -84,7 +84,7 @@ async fn screenshots() -> Result<Value> {
     for (file, way, scheme) in [(&files[0], "Overview", "light"), (&files[1], "rent-0412", "dark")] {
         browser.screen(1200, 1, scheme).await?;
         browser.go(way).await?;
-        browser.screenshot(&repository().join(file), 760).await?;
+        browser.screenshot(&repository().join(file), 900).await?;
     }
     std::fs::remove_dir_all(demo.text("kept.directory")?)?;
     Ok(json!({"written": files}))
