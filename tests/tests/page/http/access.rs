@@ -66,7 +66,6 @@ async fn rights_are_those_of_the_token_also_without_a_coordinator() -> Result<()
     );
     // The page's own certificate would be allowed everything.
     let own = pki.issue("operator page --host 127.0.0.1")?;
-    let without_host = pki.issue("monitor plain")?;
     let mut cluster = plan.start().await?;
     let flags = format!(
         "--server {} {}",
@@ -98,16 +97,6 @@ async fn rights_are_those_of_the_token_also_without_a_coordinator() -> Result<()
         anne.ask(200, "/sign-in", &operator)
     );
     contains(&refused.and(seen)?, &["does not answer", "+1.50 THB"])?;
-    let mut plain = covenant("page --listen 127.0.0.1:0")
-        .words(&flags)
-        .tls(&without_host)
-        .spawn()?;
-    let over_http = Person::new(
-        &cluster,
-        &serde_json::from_str(&plain.first_line(PATIENCE).await?)?,
-    )?;
-    over_http.ask(403, "/sign-in", &viewer).await?;
-    over_http.ask(200, "/sign-in", &operator).await?;
     anne.ask(
         404,
         &format!("/branches?participant={}", cluster.ledger_b.url()),
@@ -132,6 +121,24 @@ async fn rights_are_those_of_the_token_also_without_a_coordinator() -> Result<()
         &anne.get("/audit?participant=ledger-b").await?,
         &["<div>anne</div>", "<div>token "],
     )
+}
+
+#[tokio::test]
+async fn over_http_a_token_is_checked_also_without_a_coordinator() -> Result<()> {
+    let mut cluster = Plan::new()?.with_tls()?.start().await?;
+    let token = cluster.pki().issue("operator anne --token")?.join("token");
+    let without_host = cluster.pki().issue("monitor page")?;
+    cluster.coordinator.kill()?;
+    let page = covenant("page --listen 127.0.0.1:0 --server").arg(cluster.coordinator.url());
+    let mut page = page.tls(&without_host).spawn()?;
+    let anne = Person::new(
+        &cluster,
+        &serde_json::from_str(&page.first_line(PATIENCE).await?)?,
+    )?;
+    ensure!(anne.url.starts_with("http://"));
+    anne.ask(403, "/sign-in", "-d token=wrong").await?;
+    let form = format!("--data-urlencode token@{}", token.display());
+    contains(&anne.ask(200, "/sign-in", &form).await?, &["does not answer"])
 }
 
 #[tokio::test]
