@@ -138,10 +138,7 @@ impl Member {
     /// What the other live members say of certificates that expire soon.
     pub fn expiring_certificates(&self) -> Vec<String> {
         let view = lock(&self.view);
-        let others = view
-            .members
-            .values()
-            .filter(|seen| seen.is_live() && seen.presence.address != self.address);
+        let others = view.live_beside(&self.address);
         others.filter_map(|seen| seen.presence.expiry.clone()).collect()
     }
 

@@ -253,10 +253,7 @@ impl Member {
             Some(_) => view.durable(seen) >= offset,
             None => is_owner(&seen.presence.address),
         };
-        let others = view
-            .members
-            .values()
-            .filter(|seen| seen.is_live() && seen.presence.address != self.address);
+        let others = view.live_beside(&self.address);
         let mut peers = Vec::from_iter(others.filter(has_it).map(|seen| seen.presence.address.clone()));
         // A standby has more time than the owner.
         peers.sort_by_key(is_owner);

@@ -77,6 +77,12 @@ impl View {
         self.state.owner.as_ref().filter(holds)
     }
 
+    /// The live members, except the one at this address.
+    pub(crate) fn live_beside(&self, address: &str) -> impl Iterator<Item = &Seen> {
+        let is_other = move |seen: &&Seen| seen.is_live() && seen.presence.address != address;
+        self.members.values().filter(is_other)
+    }
+
     /// How much of this log a member has on its disk.
     pub(crate) fn durable(&self, seen: &Seen) -> u64 {
         let of_this_log = seen

@@ -8,7 +8,7 @@ use covenant_kit::READ_PATIENCE;
 use covenant_kit::table::cell;
 use covenant_operator::view::in_doubt::AT_COORDINATOR;
 use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, TIMELINE, WAIT};
-use covenant_operator::{search, states};
+use covenant_operator::{search, states, view};
 use serde_json::{Value, json};
 
 use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, nothing, search_form};
@@ -253,8 +253,8 @@ fn head(visit: &Visit, seen: &DescribeTransactionResponse, one: &View, item: &Va
         .iter()
         .filter(|note| !note.is_empty())
         .fold(Section::new(""), |about, note| about.text(note));
-    if seen.deadline.is_some() {
-        about = about.with(cells::facts("", DEADLINE, transaction::described(seen, false).0));
+    if let Some(deadline) = view::time(seen.deadline) {
+        about = about.with(cells::facts("", DEADLINE, json!({ "deadline": deadline })));
     }
     Page::new("Transaction")
         .about(id)
