@@ -23,6 +23,9 @@ struct State {
     ran: usize,
     /// Transactions that only read the state (H6).
     reads: usize,
+    /// Also holds takes, signs of life and writes that are not marked, and counts them.
+    holds_owners: bool,
+    owners_held: usize,
 }
 
 /// Passes whole calls on, also when their sender has given up. A TCP proxy would deliver the cancellation too.
@@ -60,13 +63,16 @@ impl Proxy {
     ) -> Result<()> {
         let sent = read(call.body_mut()).await?;
         let is_marked = String::from_utf8_lossy(&sent).contains(MARKED);
+        let names_owner = !is_marked && String::from_utf8_lossy(&sent).contains("released_to");
         self.state.send_modify(|state| {
+            state.owners_held += usize::from(names_owner && state.holds_owners);
             state.arrived += usize::from(is_marked);
             // Writes and a standby's reads name longer keys.
             state.reads += usize::from(sent.len() < 100);
             state.holds |= is_marked && state.holds_from_marked;
         });
-        self.state.subscribe().wait_for(|state| !state.holds).await?;
+        let is_held = |state: &State| state.holds || (names_owner && state.holds_owners);
+        self.state.subscribe().wait_for(|state| !is_held(state)).await?;
         let (mut etcd, connection) = h2::client::handshake(TcpStream::connect(to).await?).await?;
         tokio::spawn(connection);
         let (answer, mut body) = etcd.send_request(call.map(drop), false)?;
@@ -136,6 +142,41 @@ async fn h1_a_write_that_arrives_after_the_take_over_never_lands() -> Result<()>
         .get(MARKED, Some(transfer.created), PATIENCE)
         .await?
         .is("NOT_FOUND")
+}
+
+#[tokio::test]
+async fn h3_a_take_that_a_late_write_overtakes_fails_and_the_successor_has_that_write() -> Result<()> {
+    let etcd = Etcd::start(1, "").await?;
+    let (first, second) = (Proxy::start(&etcd).await?, Proxy::start(&etcd).await?);
+    first.state.send_modify(|state| state.holds_from_marked = true);
+    let mut plan = through(plan(&etcd, 2)?, first.listen).set("etcd.lease_ms", SHORT_LEASE_MS);
+    let url = format!("etcd://{}", second.listen);
+    plan.others[0] = plan.others[0].clone().variable("COVENANT_ETCD__URL", url);
+    let mut cluster = plan.start().await?;
+    second.state.send_modify(|state| state.holds_owners = true);
+    let call = cluster.send(Transfer::new(MARKED, 100).transaction());
+    let is_taking = async || {
+        (second.state.borrow().owners_held > 0)
+            .then_some(())
+            .context("no take")
+    };
+    eventually(is_taking).await?;
+    call.abort();
+    // Only the write lands, so the owner's key is still as the standby saw it.
+    first.state.send_modify(|state| {
+        (state.holds, state.holds_from_marked, state.holds_owners) = (false, false, true);
+    });
+    first.has_run(1).await?;
+    second.state.send_replace(State::default());
+    let successor = cluster.member(1);
+    covenant_tests::etcd::owner(&[successor.launch()]).await?;
+    successor
+        .json(0, &format!("tx get {MARKED}"))
+        .await?
+        .has("outcome=COMMITTED")?;
+    let said = successor.process().stderr().concat();
+    ensure!(!said.contains("does not end with its batch"), "{said}");
+    Ok(())
 }
 
 #[tokio::test]
