@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::exit::Failure;
 
-/// The longest wait for one of our servers to become ready.
+/// The timeout for a Covenant server to become ready.
 pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest wait for a killed process group to disappear.
@@ -27,10 +27,10 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 
-/// How much of the end of a log a failure shows.
+/// How many of a log's last lines a failure shows.
 const TAIL_LINES: usize = 15;
 
-/// Calls `probe` until it finds something or fails; `None` if the time runs out first.
+/// Calls `probe` until it returns a value or an error. Returns `None` on timeout.
 pub async fn poll<T>(
     within: Duration,
     mut probe: impl AsyncFnMut() -> Result<Option<T>, Failure>,
@@ -60,13 +60,13 @@ pub fn command(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
     command
 }
 
-/// The same for the running executable, which must be `covenant`.
+/// Like `command`, for the running executable, which must be `covenant`.
 pub fn covenant(arguments: &[&str]) -> Result<Command, Failure> {
     let lost = |error| Failure::internal("START", format!("cannot find this program: {error}"));
     Ok(command(std::env::current_exe().map_err(lost)?, arguments))
 }
 
-/// One run of a program. Dropping it kills it.
+/// A child process. Dropping this value kills the process.
 pub struct Child {
     process: std::process::Child,
     log: PathBuf,
@@ -76,7 +76,7 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts it, appending its output to `log`.
+    /// Starts the command and appends its output to `log`.
     pub fn spawn(command: &mut Command, log: &Path) -> Result<Self, Failure> {
         let mut spawn = || {
             let output = File::options().create(true).append(true).open(log)?;
@@ -96,17 +96,17 @@ impl Child {
         })
     }
 
-    /// Its process id.
+    /// The process id.
     pub fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// How it ended, if it has.
+    /// The exit status, or `None` while the process runs.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().ok()?
     }
 
-    /// Waits for its ready line, and returns the address in it.
+    /// Waits for the ready line and returns its address as an `http://` URL.
     pub async fn url(&mut self, within: Duration) -> Result<String, Failure> {
         if self.ready.is_null() {
             self.ready = self.line_with("ready", within).await?;
@@ -115,7 +115,8 @@ impl Child {
         url.ok_or_else(|| Failure::internal("START", format!("no address in {}", self.ready)))
     }
 
-    /// Waits for its next line that is a JSON object with this key.
+    /// Waits for the next output line that is a JSON object with `key`. Fails on timeout, or if the process exits
+    /// first.
     pub async fn line_with(&mut self, key: &str, within: Duration) -> Result<Value, Failure> {
         let mut line = Vec::new();
         let probe = async || {
@@ -138,7 +139,7 @@ impl Child {
         Err(Failure::internal("CHILD", format!("{why}\n{}", self.log_tail())))
     }
 
-    /// The end of its log, under a heading.
+    /// The last lines of the log, under a heading.
     pub fn log_tail(&self) -> String {
         let text = String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned();
         let lines: Vec<&str> = text.lines().collect();
@@ -146,9 +147,9 @@ impl Child {
         format!("--- the last lines of {}:\n{tail}", self.log.display())
     }
 
-    /// Sends SIGKILL to its group, and blocks until its ports and files are free.
+    /// Sends SIGKILL to the process group, and blocks for up to 5 s until its ports and files are free.
     pub fn kill(&mut self) {
-        // The id of a child that was waited for may belong to another process by now.
+        // The id of a reaped child may belong to another process by now.
         if self.ended().is_some() {
             return;
         }

@@ -11,10 +11,11 @@ use tonic::Code;
 use crate::object::Object;
 use crate::secrets::mask;
 
-/// The code of a failure that another kind of server answered; `endpoint` in its metadata says where.
+/// The failure code for an address where the wrong kind of server answered. The metadata key `endpoint` has the
+/// address.
 pub const WRONG_SERVER: &str = "WRONG_SERVER";
 
-/// What the exit code says.
+/// The exit code of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
@@ -24,20 +25,20 @@ pub enum Exit {
     Negative = 1,
     /// The command line, the configuration or an argument of the request is wrong.
     Usage = 2,
-    /// There is no such thing, or no record of it any more.
+    /// The item does not exist, or its record has expired.
     NotFound = 3,
-    /// Surely nothing was run: the server was not reached, or does not serve yet.
+    /// Nothing was run: the server was not reached, or does not serve yet.
     NeverSent = 4,
-    /// The caller may not do that.
+    /// Permission was denied.
     NotAllowed = 5,
-    /// Something is in the wrong state for it: a bound is reached, a participant never joined, a directory or port is in
+    /// The current state forbids the request: a limit is reached, a participant never joined, a directory or port is in
     /// use.
     WrongState = 6,
-    /// A request may have left and nothing definite came back.
+    /// A request may have been sent, and no definite answer came.
     Unknown = 7,
     /// A coordinator stopped with unfinished transactions; its next start finishes them. Or a saga is STUCK or was settled by hand.
     Unfinished = 8,
-    /// A fault of this program, of the server, or of what it stores.
+    /// A fault in this program, the server or stored data.
     Internal = 70,
 }
 
@@ -64,7 +65,7 @@ With -o json, jsonl or yaml a failure is also printed on stdout, unless the comm
 with `code`, `message`, `exit_code`, `next` and `metadata`.";
 
 impl Exit {
-    /// 0 if the answer is yes, else 1.
+    /// `Done` if `yes`, else `Negative`.
     pub fn done_if(yes: bool) -> Self {
         if yes { Self::Done } else { Self::Negative }
     }
@@ -76,23 +77,23 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command has no answer.
+/// The error type of all commands.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// The exit code.
     pub exit: Exit,
     /// A stable code in upper snake case.
     pub code: String,
-    /// One line for people.
+    /// A one-line message.
     pub message: String,
-    /// What to run next, if that is certain; the first is the safest.
+    /// Suggested next commands, the safest first. Empty if the next step is not certain.
     pub next: Vec<String>,
     /// Values behind the message, e.g. `bound` and `value`.
     pub metadata: BTreeMap<String, String>,
 }
 
 impl Failure {
-    /// A failure with its code and one line for people.
+    /// A failure without suggested commands or metadata.
     pub fn new(exit: Exit, code: &str, message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
@@ -127,7 +128,7 @@ impl Failure {
     }
 }
 
-/// Why a journal did not open, with its exit code.
+/// Converts a journal error to a failure with the matching exit code.
 pub fn journal_failure(error: &covenant_journal::Error) -> Failure {
     use covenant_journal::Error as Journal;
     let exit = match error {

@@ -17,17 +17,17 @@ use crate::READ_PATIENCE;
 
 type Service = LedgerServiceClient<Channel>;
 
-/// The size of a page when all of them are read.
+/// The page size for reading a whole list.
 const PAGE_SIZE: u32 = 1_000;
 
-/// The most pages that are read; what comes after them is left out, and said.
+/// The maximum number of pages to read. A longer list is truncated and marked `is_cut`.
 const MAX_PAGES: usize = 1_000;
 
-/// A list, and whether it was cut at its bound.
+/// A list that may be truncated.
 pub struct Listed<T> {
     /// The items read.
     pub items: Vec<T>,
-    /// There are more.
+    /// Whether more items exist than were read.
     pub is_cut: bool,
 }
 
@@ -45,7 +45,7 @@ pub async fn accounts(link: &Link, include_system: bool) -> Result<Listed<Accoun
     .await
 }
 
-/// All that prepared branches hold, oldest first.
+/// All holds of prepared branches, oldest first.
 pub async fn holds(link: &Link) -> Result<Listed<Hold>, Error> {
     all(async |page_token| {
         let page = holds_page(link, PAGE_SIZE, page_token).await?;
@@ -54,7 +54,7 @@ pub async fn holds(link: &Link) -> Result<Listed<Hold>, Error> {
     .await
 }
 
-/// One page of what prepared branches hold, oldest first.
+/// One page of the holds of prepared branches, oldest first.
 pub async fn holds_page(link: &Link, page_size: u32, page_token: String) -> Result<ListHoldsResponse, Error> {
     let request = ListHoldsRequest {
         page_size,
@@ -63,7 +63,7 @@ pub async fn holds_page(link: &Link, page_size: u32, page_token: String) -> Resu
     ask(link, READ_PATIENCE, Service::list_holds, request).await
 }
 
-/// One page of what transactions did, newest first; with `attempts`, at most 256, only what those did.
+/// One page of transactions' effects, newest first. A non-empty `attempts` (at most 256) limits it to those attempts.
 pub async fn effects_page(
     link: &Link,
     attempts: Vec<Attempt>,
@@ -114,7 +114,7 @@ pub async fn open_account(link: &Link, account: String, currency: &str, amount: 
     Ok(())
 }
 
-/// One page of what operators ordered at the ledger, from this number on.
+/// One page of the ledger's audit, starting at entry number `from`.
 pub async fn audit(link: &Link, from: u64, page_size: u32) -> Result<Vec<AuditEntry>, Error> {
     Ok(ask(
         link,
@@ -126,7 +126,7 @@ pub async fn audit(link: &Link, from: u64, page_size: u32) -> Result<Vec<AuditEn
     .entries)
 }
 
-/// What the ledger wrote to its log since its start.
+/// The counters of the ledger's log since the ledger started.
 pub async fn log_figures(link: &Link) -> Result<LogFigures, Error> {
     let figures = ask(link, READ_PATIENCE, Service::get_figures, GetFiguresRequest {}).await?;
     Ok(figures.log.unwrap_or_default())

@@ -1,4 +1,4 @@
-//! What the `covenant` command and its libraries (bench, conformance, reconcile) share.
+//! Helpers shared by the `covenant` command and its libraries: errors, output, parsing and child processes.
 
 pub mod child;
 pub mod exit;

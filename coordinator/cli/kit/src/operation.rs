@@ -4,7 +4,7 @@ use covenant_proto::ledger::v1::{Assertion, Direction, Leg, Operation};
 use covenant_proto::v1::Event;
 use prost::Message;
 
-/// Adds each amount to its account; a negative amount is a debit.
+/// Encodes an operation that adds each amount (in minor units) to its account. A negative amount is a debit.
 pub fn post(amounts: &[(&str, i64)], currency: &str) -> Vec<u8> {
     let mut operation = Operation::default();
     for &(account, amount) in amounts {
@@ -24,7 +24,7 @@ pub fn post(amounts: &[(&str, i64)], currency: &str) -> Vec<u8> {
     operation.encode_to_vec()
 }
 
-/// Only reads the account, so the ledger votes READ_ONLY.
+/// Encodes an operation that only reads the account, so the ledger votes READ_ONLY.
 pub fn read(account: &str, currency: &str) -> Vec<u8> {
     let mut operation = Operation::default();
     operation.assertions.push(Assertion {
@@ -35,7 +35,7 @@ pub fn read(account: &str, currency: &str) -> Vec<u8> {
     operation.encode_to_vec()
 }
 
-/// The event of a transfer between two `PARTICIPANT/ACCOUNT`s; its subject is the one that pays.
+/// The event of a transfer. `from` and `to` are `PARTICIPANT/ACCOUNT`, and `from` is the subject.
 pub fn transfer_completed(from: &str, to: &str, amount: i64, currency: &str) -> Event {
     #[derive(serde::Serialize)]
     struct Data<'a> {

@@ -1,7 +1,7 @@
-//! The one place that writes to stdout: tables for people, JSON and YAML for programs.
+//! Writes commands' results to stdout: tables for people, JSON and YAML for programs.
 //!
-//! `json` is one indented object for the whole answer, `jsonl` one compact object for each item, `yaml` the same object
-//! as `json`. A reader that went away (a closed pipe) is no error. Nothing here writes talk to stdout, or data to stderr.
+//! `json` is one indented object for the whole result, `jsonl` one compact object per item, `yaml` the same object as
+//! `json`. A closed pipe is not an error. Messages go to stderr, and data to stdout.
 
 use std::io::{self, Write};
 
@@ -14,7 +14,7 @@ use crate::parse::quoted;
 use crate::table::Column;
 pub use crate::table::Table;
 
-/// How answers are written.
+/// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Format {
     /// Columns for people.
@@ -30,7 +30,7 @@ pub enum Format {
     Yaml,
 }
 
-/// Whether anybody still reads.
+/// Whether stdout still has a reader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reader {
     /// The text was written.
@@ -78,7 +78,7 @@ impl Output {
         Self { format }
     }
 
-    /// Whether the answer is for a program.
+    /// Whether the format is JSON, JSON lines or YAML.
     pub fn is_for_programs(self) -> bool {
         match self.format {
             Format::Table | Format::Wide => false,
@@ -86,17 +86,17 @@ impl Output {
         }
     }
 
-    /// Whether each item of a list is a line of its own, so that a long one needs no memory.
+    /// Whether the format is `jsonl`, so that a long list can be streamed.
     pub fn is_for_lines(self) -> bool {
         self.format == Format::Jsonl
     }
 
-    /// Whether a list comes out as one object, and so not before its end.
+    /// Whether a list is written as one object, and so must be collected first.
     pub fn is_one_object(self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml)
     }
 
-    /// Whether more columns are wanted.
+    /// Whether the format is `wide`.
     pub fn is_wide(self) -> bool {
         self.format == Format::Wide
     }
@@ -123,7 +123,7 @@ impl Output {
         Ok(Exit::Done)
     }
 
-    /// Writes a list under its name; `next` names the next page.
+    /// Writes a list under the key `name`. `next` is the next page's token, or empty.
     pub fn list<T: Serialize>(
         self,
         name: &'static str,
@@ -138,7 +138,7 @@ impl Output {
         self.one(&List { name, items, next }, |wide| vec![table(wide)])
     }
 
-    /// Writes one item of a list that never ends: the header before the first, JSON always compact.
+    /// Writes one item of a stream. A table gets its header before the first item, and JSON is always compact.
     pub fn item(
         self,
         value: &impl Serialize,
@@ -154,7 +154,7 @@ impl Output {
         write(&text)
     }
 
-    /// Says why there is no answer, and what to do: on stderr for people, on stdout for programs too.
+    /// Reports a failure and the suggested commands on stderr. For JSON and YAML it also writes the failure to stdout.
     pub fn fail(self, failure: &Failure) -> Exit {
         say(&format!("covenant: {}: {}", failure.code, failure.message));
         failure.next.iter().for_each(|next| say(&format!("next: {next}")));

@@ -8,7 +8,7 @@ use covenant_ledger::{AccountName, Currency};
 use covenant_rules::{Incarnation, Lineage, Name, TransactionId};
 use jiff::{SignedDuration, Timestamp};
 
-/// What stands for the account of a ledger that takes the other side of a transfer.
+/// The name of a ledger's clearing account, which balances a one-sided transfer.
 pub const CLEARING: &str = "@clearing";
 
 /// An account at a participant: `PARTICIPANT/ACCOUNT`.
@@ -16,7 +16,7 @@ pub const CLEARING: &str = "@clearing";
 pub struct AccountPath {
     /// The name under which the ledger joined.
     pub participant: String,
-    /// The account there; only the ledger knows whether it has it.
+    /// The account's name. Only the ledger knows whether it exists.
     pub account: String,
 }
 
@@ -40,12 +40,12 @@ pub fn transfer_path(text: &str) -> Result<AccountPath, String> {
     })
 }
 
-/// A server by the name that it has, `NAME=http://HOST:PORT`.
+/// A participant's name and address: `NAME=http://HOST:PORT`.
 #[derive(Clone, Debug)]
 pub struct NamedUrl {
     /// The participant's name.
     pub name: String,
-    /// Its own address.
+    /// The participant's own address.
     pub url: String,
 }
 
@@ -100,7 +100,7 @@ pub fn xid(text: &str) -> Result<Xid, String> {
             },
             seq: seq.parse().ok()?,
         };
-        // Only what it writes back is one: nothing may be left over.
+        // The round trip rejects trailing text and other spellings.
         (xid.to_string() == text).then(|| ids::xid(xid))
     };
     read().ok_or_else(|| "give an attempt as it is shown: LINEAGE/START/NUMBER".to_owned())
@@ -141,7 +141,7 @@ pub fn time_text(millis: UnixMillis) -> String {
     timestamp.map_or_else(|| format!("{millis} ms"), |timestamp| format!("{timestamp:.3}"))
 }
 
-/// Writes a duration as [`duration`] reads it, in the largest unit that it is a whole number of.
+/// Formats a duration as [`duration`] reads it, in the largest of s, ms and ns that gives a whole number.
 pub fn duration_text(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     match (nanos % 1_000_000_000, nanos % 1_000_000) {

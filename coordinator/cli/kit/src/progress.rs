@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
-/// One line on a terminal, written over each time; nothing elsewhere.
+/// A line on stderr that each update overwrites. It is shown only on a terminal.
 pub struct Progress {
     is_shown: bool,
 }

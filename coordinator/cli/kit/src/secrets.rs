@@ -1,7 +1,7 @@
 //! Keeps secrets out of messages and core dumps.
 //!
-//! No message quotes a secret's own file or variable. But many quote an argument or a setting, so the secrets in those
-//! are collected here, and [`mask`] removes them from the log and from failures.
+//! Messages never quote a secret's own file or variable, but many quote arguments and settings. This module collects
+//! the secrets in those, and [`mask`] removes them from logs and failures.
 
 use std::sync::{PoisonError, RwLock};
 
@@ -10,7 +10,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 /// What is shown instead of a secret.
 pub const MASK: &str = "***";
 
-/// The variables that hold a secret.
+/// The environment variables that hold a secret.
 pub const VARIABLES: &[&str] = &[
     "COVENANT_PUSH_SECRET",
     "COVENANT_PUSH_URL",
@@ -23,19 +23,20 @@ pub const VARIABLES: &[&str] = &[
     "PGPASSWORD",
 ];
 
-/// Set to `true`, it leaves core dumps as the system has them.
+/// The environment variable that, when `true`, keeps the system's core dump settings.
 pub const CORE_DUMPS: &str = "COVENANT_CORE_DUMPS";
 
-/// In any value, the rest after one of these is secret.
+/// In any value, the text after one of these markers is secret.
 const MARKERS: &[&str] = &["password=", "password =", "whsec_", "private key-----"];
 
-/// The same in the query of an HTTP URL.
+/// More markers, for HTTP URLs only.
 const QUERY_MARKERS: &[&str] = &["token=", "key=", "secret=", "sig=", "code="];
 
-/// Each secret with the text before it, and that text with the mask. So a password that is a common word hides nothing else.
+/// Pairs of text and replacement. The text includes the secret's delimiters, so a password that is a common word is not
+/// masked elsewhere.
 static HIDDEN: RwLock<Vec<(String, String)>> = RwLock::new(Vec::new());
 
-/// The secrets in one argument or setting, each between the text before and after it.
+/// Finds the secrets in one argument or setting. Each result is the prefix, the secret and the suffix.
 fn find(value: &str) -> Vec<[&str; 3]> {
     let lower = value.to_ascii_lowercase();
     let is_http = lower.contains("http://") || lower.contains("https://");
@@ -51,7 +52,7 @@ fn find(value: &str) -> Vec<[&str; 3]> {
         Some((_, password)) => Some([":", password, "@"]),
         None => is_http.then_some(["//", login, "@"]),
     });
-    // What `covenant pki issue --token` makes.
+    // A token from `covenant pki issue --token`.
     let token = value.split_once("covenant_").and_then(|(_, rest)| rest.get(..64));
     let token = token.filter(|token| token.bytes().all(|byte| byte.is_ascii_hexdigit()));
     login
@@ -62,7 +63,7 @@ fn find(value: &str) -> Vec<[&str; 3]> {
         .collect()
 }
 
-/// From now on, [`mask`] removes the secrets that this value holds.
+/// Registers the secrets in `value`, so that [`mask`] removes them.
 pub fn hide(value: &str) {
     let mut hidden = HIDDEN.write().unwrap_or_else(PoisonError::into_inner);
     for [before, secret, after] in find(value) {
@@ -100,9 +101,9 @@ pub fn protect() {
     if std::env::var(CORE_DUMPS).is_ok_and(|value| value == "true") {
         return;
     }
-    // A limit of 0 does not stop a dump that is piped to a handler; exactly 1 byte stops both kinds. It fails under a hard
-    // limit of 0, and the filter then keeps all memory out of the dump. PR_SET_DUMPABLE would make /proc/self/io
-    // unreadable, which the journal needs.
+    // A limit of 0 does not stop a dump that is piped to a handler; a limit of exactly 1 byte stops both kinds. Setting
+    // it fails under a hard limit of 0, so the filter also keeps all memory out of the dump. PR_SET_DUMPABLE would make
+    // /proc/self/io unreadable, which the journal needs.
     let mut limit = getrlimit(Resource::Core);
     limit.current = Some(1);
     let _ = setrlimit(Resource::Core, limit);

@@ -1,23 +1,23 @@
-//! Tables for people. A [`Column`] shows one field of the JSON output, so the two cannot disagree.
+//! Renders text tables. A [`Column`] shows one field of the JSON output, so tables and JSON cannot disagree.
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The blanks between two columns.
+/// The number of spaces between two columns.
 const GAP: u16 = 2;
 
 /// How a table shows one field.
 #[derive(Clone, Copy)]
 pub struct Column {
-    /// Its heading, in capitals.
+    /// The heading, in capitals.
     pub title: &'static str,
-    /// The field that it shows.
+    /// The key of the JSON field.
     pub key: &'static str,
     is_right: bool,
     /// Whether only `-o wide` shows it.
     pub is_wide: bool,
-    /// Makes the text of a value other than null.
+    /// Formats a non-null value.
     pub format: fn(&Value) -> String,
 }
 
@@ -33,13 +33,13 @@ pub const fn column(title: &'static str, key: &'static str) -> Column {
 }
 
 impl Column {
-    /// Aligns it to the right.
+    /// Aligns the column to the right.
     pub const fn right(mut self) -> Self {
         self.is_right = true;
         self
     }
 
-    /// Shows it only with `-o wide`.
+    /// Shows the column only with `-o wide`.
     pub const fn wide(mut self) -> Self {
         self.is_wide = true;
         self
@@ -72,9 +72,9 @@ pub fn joined(list: &Value, separator: &str, format: fn(&Value) -> String) -> St
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     header: Vec<&'static str>,
-    /// Columns of numbers.
+    /// The indexes of right-aligned columns.
     right: Vec<usize>,
-    /// The least widths of the first columns.
+    /// The minimum widths of the first columns.
     widths: Vec<u16>,
     rows: Vec<Vec<String>>,
 }
@@ -112,7 +112,7 @@ impl Table {
         self
     }
 
-    /// Makes the first columns at least so wide, in characters.
+    /// Sets the minimum widths of the first columns, in characters.
     pub fn at_least(mut self, widths: &[u16]) -> Self {
         self.widths = widths.to_vec();
         self
@@ -124,7 +124,7 @@ impl Table {
         self.rows.push(row);
     }
 
-    /// Whether it has no row.
+    /// Whether the table has no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -162,7 +162,7 @@ fn shown(cell: &str) -> String {
     if cell.is_empty() {
         "-".to_owned()
     } else {
-        // What a participant wrote must not steer the terminal of whoever looks at it.
+        // Text from a participant must not inject terminal escape sequences.
         cell.replace(char::is_control, " ")
     }
 }

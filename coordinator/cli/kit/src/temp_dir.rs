@@ -1,6 +1,6 @@
-//! Makes a temporary directory on a disk, and removes the temporary copies of killed commands.
+//! Creates temporary directories on a disk, and removes temporary copies that killed commands left behind.
 //!
-//! Servers refuse a file system in memory, and on many machines `/tmp` is one.
+//! Servers refuse an in-memory file system, and `/tmp` often is one.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 use crate::exit::{Exit, Failure};
 
-/// What `statfs` calls file systems in memory.
+/// The `statfs` magic numbers of tmpfs and ramfs.
 const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Makes a directory in the first candidate that is on a disk and can be written.
+/// Creates a directory in the first of TMPDIR, `/var/tmp` and the current directory that is writable and on a disk.
 pub fn make(prefix: &str) -> Result<TempDir, Failure> {
     let usual = [std::env::temp_dir(), PathBuf::from("/var/tmp")];
     let mut met = Vec::new();
@@ -31,7 +31,7 @@ pub fn make(prefix: &str) -> Result<TempDir, Failure> {
     Err(Failure::new(Exit::WrongState, "NO_PLACE", why))
 }
 
-/// The same, but other users may enter it: PostgreSQL runs as a user of its own.
+/// Like `make`, but other users may enter the directory, because PostgreSQL runs as its own user.
 pub fn make_shared(prefix: &str) -> Result<TempDir, Failure> {
     let directory = make(prefix)?;
     let opened = fs::set_permissions(&directory, PermissionsExt::from_mode(0o755));
@@ -39,11 +39,11 @@ pub fn make_shared(prefix: &str) -> Result<TempDir, Failure> {
     Ok(directory)
 }
 
-/// How the names of temporary copies of a log begin.
+/// The name prefix of temporary copies of a log.
 pub const COPY_PREFIX: &str = ".covenant-partial-copy-";
 
-/// Marks a new, still empty copy as in use until the result is dropped, and removes this user's copies beside it that
-/// are not in use: their command was killed. Does nothing on a file system without locks.
+/// Locks a new, empty copy until the result is dropped. Also removes this user's unlocked copies in the same directory,
+/// which killed commands left behind. Does nothing on a file system without locks.
 #[must_use]
 pub fn claim_copy(path: &Path) -> Option<File> {
     let lock = |path: &Path| File::open(path).ok().filter(|file| file.try_lock().is_ok());
@@ -55,7 +55,7 @@ pub fn claim_copy(path: &Path) -> Option<File> {
         } else {
             found.is_file().then_some(found.len() > 0)?
         };
-        // An empty one may be about to be claimed.
+        // Another command may be about to lock a new, empty copy.
         let was_claimed = has_content || found.modified().ok()?.elapsed().ok()?.as_secs() > 60;
         let _lock = (was_claimed && found.uid() == claim.metadata().ok()?.uid()).then(|| lock(other))??;
         fs::remove_file(other).or_else(|_| fs::remove_dir_all(other)).ok()
@@ -68,7 +68,7 @@ pub fn claim_copy(path: &Path) -> Option<File> {
     Some(claim)
 }
 
-/// A path that cannot be asked is left for the attempt to write to it.
+/// False if `statfs` fails: the write that follows reports the error.
 fn is_in_memory(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|status| IN_MEMORY.contains(&status.f_type))
 }
