@@ -8,18 +8,15 @@ use crate::exit::Failure;
 use crate::output::{Output, say};
 use crate::parse::{quoted, time_text};
 
-/// Covenant's servers ignore a password in their URL, and hints on stdout would repeat it.
+/// Covenant's servers ignore a password in the URL. Mask it, because suggested commands repeat the URL on stdout.
 fn masked(url: &str) -> Result<String, std::convert::Infallible> {
     Ok(covenant_kit::secrets::mask(url))
 }
 
-/// The coordinator that commands talk to when nothing else is said.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7400";
 
-/// The variable that says otherwise.
 const ENDPOINT_VARIABLE: &str = "COVENANT_ENDPOINT";
 
-/// The ledger that commands talk to when nothing else is said.
 const DEFAULT_LEDGER: &str = "http://127.0.0.1:7410";
 
 /// Which coordinator to talk to.
@@ -31,7 +28,7 @@ pub(crate) struct EndpointArgs {
 }
 
 impl EndpointArgs {
-    /// A client that says on stderr when it has to try again.
+    /// A client that reports retries on stderr.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let link = talking_to(Role::Coordinator, &self.endpoint).map_err(|mut failure| {
             let is_variable = std::env::var(ENDPOINT_VARIABLE).is_ok_and(|said| said == self.endpoint);
@@ -43,7 +40,8 @@ impl EndpointArgs {
         Ok(Client::with_link(link))
     }
 
-    /// The option as it must be repeated in a command, or nothing if that command would talk to it anyway, in any shell.
+    /// The endpoint and TLS options for a suggested command. `--endpoint` is left out only if the default applies
+    /// anyway.
     pub(crate) fn to_option(&self) -> String {
         self.to_option_beside(std::env::var_os(ENDPOINT_VARIABLE).is_some()) + &crate::tls::to_options()
     }
@@ -73,7 +71,8 @@ impl LedgerArgs {
 /// Which participant to talk to, without its coordinator.
 #[derive(Args, Clone)]
 pub(crate) struct ParticipantArgs {
-    /// The participant's own address, as http://HOST:PORT or https://HOST:PORT; for a ledger that of --listen.
+    /// The participant's own address, as http://HOST:PORT or https://HOST:PORT. For a ledger, this is its --listen
+    /// address.
     #[arg(long, value_name = "URL")]
     pub(crate) participant_endpoint: String,
 }
@@ -87,10 +86,10 @@ impl ParticipantArgs {
 /// Which page of a list.
 #[derive(Args, Clone)]
 pub(crate) struct PageArgs {
-    /// The most items of a page, 1 to 1000.
+    /// The maximum number of items per page, 1 to 1000.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) page_size: u32,
-    /// The page to show, as the page before named it (on stderr, or as next_page_token); without it the first.
+    /// The page to show, as named by the previous page (on stderr, or as next_page_token). Default: the first page.
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     pub(crate) page_token: String,
 }
@@ -106,7 +105,7 @@ pub(crate) struct ListArgs {
     pub(crate) output: Output,
 }
 
-/// `covenant tx VERB` for an id; `get` asks for an outcome without any risk.
+/// The command line `covenant tx VERB` for a transaction id.
 pub(crate) fn tx_command(
     verb: &str,
     id: &str,
@@ -122,18 +121,18 @@ pub(crate) fn tx_command(
     format!("covenant tx {verb}{created}{endpoint} {dashes}{}", quoted(id))
 }
 
-/// [`talking_to`] a participant.
+/// Calls [`talking_to`] for a participant.
 pub(crate) fn participant_link(url: &str) -> Result<Link, Failure> {
     talking_to(Role::Participant, url)
 }
 
-/// A link that says on stderr when it has to try again.
+/// A link that reports retries on stderr.
 pub(crate) fn talking_to(role: Role, url: &str) -> Result<Link, Failure> {
     let link = Link::new(url)?.expecting(role);
     crate::tls::unused_for(url).inspect(|why| say(&format!("warning: {why}")));
     let endpoint = url.to_owned();
     Ok(link.on_retry(move |retry| {
-        // The first try tells; the later ones would only repeat it.
+        // Later retries would only repeat the message.
         if retry.attempt == 1 {
             say(&format!("{endpoint}: {}; trying again", retry.why));
         }

@@ -1,4 +1,5 @@
-//! The options and the process shell that `covenant relay` and `covenant notify` share.
+//! Runs an event consumer: the options, metrics, ready line and shutdown that `covenant relay` and `covenant notify`
+//! share.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ pub(crate) struct ConsumerArgs {
     /// More properties for the Kafka client (librdkafka), one NAME=VALUE per line.
     #[arg(long, value_name = "FILE")]
     kafka_properties: Option<PathBuf>,
-    /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Without it there is none.
+    /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Default: not served.
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<SocketAddr>,
     /// For tests: abort the process at a crash point.
@@ -80,7 +81,7 @@ impl ConsumerArgs {
         let crash = ConsumerPlan::parse(&self.crash_at, points)
             .map_err(|why| Failure::usage("CRASH_AT", format!("--crash-at: {why}")))?;
         self.log.start()?;
-        // With a metrics port, the flags may be meant for that.
+        // With a metrics port, the TLS flags may be meant for that port.
         if self.metrics_listen.is_none() {
             crate::tls::unused_for(&self.endpoint.endpoint).inspect(|why| tracing::warn!("{why}"));
         }
@@ -119,7 +120,7 @@ pub(crate) struct Consumer {
     pub(crate) options: Options,
     /// Metrics beside those of the relay and its source.
     pub(crate) metrics: Vec<Metrics>,
-    /// The ready line then goes to stderr.
+    /// If set, the ready line goes to stderr.
     pub(crate) stdout_is_data: bool,
     feed: Feed,
     gate: Option<covenant_net::Gate>,
@@ -167,7 +168,7 @@ impl Monitored for Pages {
     }
 }
 
-/// Why a relay ended or its source did not open, with the exit code.
+/// Converts a relay error to a failure with the matching exit code.
 pub(crate) fn failure(error: Error) -> Failure {
     match error {
         Error::Again(why) => Failure::new(Exit::NeverSent, "NEVER_SENT", why),

@@ -20,7 +20,8 @@ pub(crate) struct InitArgs {
 }
 
 impl InitArgs {
-    /// The absolute path of the directory, if a server may start on it. `is_named` is false for a mere default.
+    /// Returns the absolute path if a server may start on the directory. `is_named` is false if the path is only the
+    /// default.
     pub(crate) fn check(self, directory: &Path, is_named: bool) -> Result<PathBuf, Failure> {
         let refused = |why: String| Failure::usage("NO_STORE", why);
         let path = std::path::absolute(directory).map_err(|error| {

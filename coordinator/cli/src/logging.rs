@@ -1,7 +1,7 @@
 //! Sets up a server's diagnostic messages on stderr, as text for people or one JSON object per line for programs.
 //!
-//! `COVENANT_LOG` filters it in the manner of `tracing` (`info`, `debug`, `covenant_coordinator=debug,info`). Commands that
-//! only call a server have no log.
+//! `COVENANT_LOG` holds a `tracing` filter (`info`, `debug`, `covenant_coordinator=debug,info`). Client commands have
+//! no log.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -11,10 +11,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::exit::Failure;
 
-/// The variable that filters the log.
 const FILTER_VARIABLE: &str = "COVENANT_LOG";
 
-/// What is logged if that variable is not set.
 const DEFAULT_FILTER: &str = "info";
 
 /// How the log is written.
@@ -42,7 +40,6 @@ pub(crate) struct LogArgs {
 }
 
 impl LogArgs {
-    /// Starts logging.
     pub(crate) fn start(self) -> Result<(), Failure> {
         let filter = match std::env::var(FILTER_VARIABLE) {
             Ok(filter) => EnvFilter::try_new(&filter).map_err(|error| {
@@ -75,7 +72,8 @@ struct MaskedStderr;
 
 impl Write for MaskedStderr {
     fn write(&mut self, message: &[u8]) -> io::Result<usize> {
-        // A full disk or a closed pipe loses the line. The subscriber would report an error by `eprintln!`, which then panics.
+        // Drop the line on a full disk or a closed pipe. The subscriber would report the error with `eprintln!`, which
+        // panics then.
         let _ = io::stderr().write_all(secrets::mask(&String::from_utf8_lossy(message)).as_bytes());
         Ok(message.len())
     }

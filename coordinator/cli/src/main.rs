@@ -1,4 +1,4 @@
-//! The `covenant` command: the two servers, and the tools for callers and operators.
+//! The `covenant` command: runs coordinators, ledgers and event consumers, and the tools for callers and operators.
 //!
 //! Each command has a module in `commands`. Data goes to stdout in the format of `--output`, messages go to stderr, and the
 //! exit code is an [`exit::Exit`].
@@ -27,8 +27,8 @@ use crate::exit::{Exit, Failure};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// One thread for every two cores: the loop decides on one of them, and the journal's committer and the other processes
-/// of a small machine need the rest. More threads than work only hand each other their wake-ups.
+/// One thread per two cores. The main loop uses one thread, and the journal's committer and other processes need the
+/// remaining cores. Extra threads would only add wake-ups.
 fn runtime() -> io::Result<Runtime> {
     let threads = available_parallelism().map_or(1, |cores| cores.get() / 2).max(1);
     if threads == 1 {
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
         }
     };
     let exit: Exit = runtime.block_on(commands::run(command, output));
-    // A thread that hangs in the store must not keep the process.
+    // A thread that hangs in the store must not keep the process alive.
     runtime.shutdown_background();
     exit.into()
 }

@@ -37,7 +37,7 @@ pub(crate) struct ConfirmArgs {
     yes: bool,
 }
 
-/// The same with the reason.
+/// The confirmation options, plus the reason for the order.
 #[derive(clap::Args, Clone)]
 pub(crate) struct OrderArgs {
     /// The reason, for the audit trail.
@@ -64,13 +64,13 @@ impl ConfirmArgs {
         self.actor.clone().unwrap_or_else(default_actor)
     }
 
-    /// Whether the person at the terminal agrees, or said so before.
+    /// Asks for confirmation, unless `--yes` was given.
     pub(crate) fn agrees(&self, what: &str) -> Result<bool, Failure> {
         Ok(self.yes || agrees(what)?)
     }
 }
 
-/// The user and the host.
+/// `USER@HOST`.
 pub(crate) fn default_actor() -> String {
     let user = ["USER", "LOGNAME"]
         .into_iter()
@@ -83,7 +83,7 @@ pub(crate) fn default_actor() -> String {
     format!("{user}@{}", host.trim())
 }
 
-/// Asks the person at the terminal.
+/// Asks for confirmation on the terminal. Fails if stdin is not a terminal.
 pub(crate) fn agrees(what: &str) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
         let why = "stdin is not a terminal: give --yes to confirm, or --dry-run to see the consequences";
@@ -95,7 +95,7 @@ pub(crate) fn agrees(what: &str) -> Result<bool, Failure> {
     Ok(read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Waits for an answer, unless a signal comes before it.
+/// Awaits `answer`. Returns `None` if a signal comes first.
 pub(crate) async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         answer = answer => Some(answer),
@@ -103,15 +103,15 @@ pub(crate) async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T
     }
 }
 
-/// Waits for the answer to an order; `look` is the command that shows what became of it.
+/// Waits for the answer to an order. `look` is the command that shows the order's result.
 ///
 /// # Errors
-/// What the server says. Who interrupts it gets UNKNOWN: the server may go on with it.
+/// The call's error, or UNKNOWN after a signal, because the server may still carry out the order.
 pub(crate) async fn answered<T>(
     look: &str,
     answer: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Failure> {
-    // Not before: a question at the terminal ends by the signal.
+    // Signals are caught only from here on, so that Ctrl-C still ends an earlier prompt.
     let answer = match unless_stopped(Stop::on_signal()?, answer).await {
         Some(answer) => answer.map_err(Failure::from),
         None => {
@@ -123,7 +123,7 @@ pub(crate) async fn answered<T>(
     answer.map_err(|failure| pointing(failure, look))
 }
 
-/// The failure of an order with the command that shows what it is about, if that can help.
+/// Suggests the command `look` if the result is unknown or the state was wrong.
 pub(crate) fn pointing(mut failure: Failure, look: &str) -> Failure {
     if matches!(failure.exit, Exit::Unknown | Exit::WrongState) {
         failure.next.push(look.to_owned());
@@ -131,7 +131,7 @@ pub(crate) fn pointing(mut failure: Failure, look: &str) -> Failure {
     failure
 }
 
-/// The command that shows what an order is about.
+/// The command that shows the target of an order.
 fn look(order: &Order, endpoint: &EndpointArgs) -> String {
     let at = endpoint.to_option();
     match order {
@@ -165,18 +165,18 @@ pub(crate) struct CoordinatorOrder {
 }
 
 impl CoordinatorOrder {
-    /// The request for an order about the state that `etag` names.
+    /// Builds the request for an order that applies only while the state has this `etag`.
     pub(crate) fn request(&self, order: Order, etag: String) -> OperateRequest {
         self.order.terms(etag).request(order)
     }
 
-    /// Gives an order about the present state.
+    /// Reads the current etag, and gives the order.
     pub(crate) async fn give_now(&self, order: Order) -> Result<Exit, Failure> {
         let etag = orders::etag(&self.endpoint.client()?, &order).await?;
         self.give(order, etag).await
     }
 
-    /// Gives an order about the state that `etag` names.
+    /// Gives an order that applies only while the state has this `etag`.
     pub(crate) async fn give(&self, order: Order, etag: String) -> Result<Exit, Failure> {
         let operators = self.endpoint.client()?.operators();
         let look = look(&order, &self.endpoint);

@@ -1,7 +1,7 @@
 //! Finds out which kind of server listens at a wrong address, to give a better error message.
 //!
-//! It asks for one item of a list of each kind and reads nothing of the answers. What neither kind answers stays without
-//! a name: it may be another gRPC service, or Covenant of another version.
+//! It makes one coordinator call and one ledger call, and ignores the content of the answers. A server that answers
+//! neither may be another gRPC service, or another version of Covenant.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,10 +11,9 @@ use covenant_client::{Client, Error, Link};
 use crate::exit::{Failure, WRONG_SERVER};
 use crate::ledger_client;
 
-/// How long each of the two questions may take, in milliseconds.
+/// The timeout of each probe.
 const PATIENCE_MS: u64 = 500;
 
-/// The kind of server that answers somewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ServerKind {
     Coordinator,
@@ -32,7 +31,7 @@ impl fmt::Display for ServerKind {
     }
 }
 
-/// Asks who answers at an address.
+/// Probes which kind of server listens at `endpoint`.
 pub(crate) async fn at(endpoint: &str) -> ServerKind {
     let patience = Duration::from_millis(PATIENCE_MS);
     let Ok(link) = Link::new(endpoint) else {
@@ -59,7 +58,7 @@ async fn lacks_feed(endpoint: &str) -> bool {
     matches!(asked.await, Err(Error::WrongServer { .. }))
 }
 
-/// A refusal is Covenant's own, and so an answer of that kind of server. WRONG_ROLE comes with either kind.
+/// A refusal also shows that the server implements the call, except WRONG_ROLE, which either kind returns.
 fn is_answer<T>(answer: &Result<T, Error>) -> bool {
     answer.is_ok() || matches!(answer, Err(Error::Refused(refusal)) if refusal.reason != "WRONG_ROLE")
 }
@@ -69,7 +68,7 @@ fn is_given(option: &str) -> bool {
     std::env::args().any(|argument| argument.starts_with(option))
 }
 
-/// The failure with who answers there and which address to correct, if it is about a wrong server.
+/// Rewrites a WRONG_SERVER failure to say which kind of server answered and which option to correct.
 pub(crate) async fn named(mut failure: Failure) -> Failure {
     let endpoint = failure.metadata.get("endpoint").cloned();
     let (WRONG_SERVER, Some(endpoint)) = (failure.code.as_str(), endpoint) else {

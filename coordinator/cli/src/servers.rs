@@ -1,5 +1,5 @@
-//! What the two servers of this command share: the socket, the ready line, the signals, and which exit code a failed
-//! start gets.
+//! Starts and stops server processes: binds sockets, prints the ready line, handles signals, and maps start-up errors
+//! to exit codes.
 
 use std::future::Future;
 use std::io;
@@ -18,10 +18,10 @@ pub(crate) use crate::exit::journal_failure;
 use crate::exit::{Exit, Failure};
 use crate::output;
 
-/// How long a server may take to stop beyond its own bound, in milliseconds; then the process ends all the same.
+/// The grace period after a server's own shutdown timeout. After it the process exits anyway.
 const STOP_MARGIN_MS: u64 = 5_000;
 
-/// How often a start on a full disk looks for room.
+/// How often a start on a full disk checks for free space.
 const ROOM_PERIOD: Duration = Duration::from_millis(500);
 
 /// The ready line of a server.
@@ -37,7 +37,7 @@ pub(crate) fn print_ready(about: impl Serialize) -> Result<(), Failure> {
     output::write(&output::compact(&ReadyLine { ready: true, about })?).map(drop)
 }
 
-/// Waits until the disk has room for a start, which on a full one would only end the process again.
+/// Waits for free disk space, because a start on a full disk would crash again.
 pub(crate) async fn wait_for_room(directory: &Path) {
     let room = covenant_journal::Room::of(directory);
     if room.lets_start() {
@@ -49,7 +49,7 @@ pub(crate) async fn wait_for_room(directory: &Path) {
     }
 }
 
-/// Reads `--crash-at`; it is taken on a loopback address only.
+/// Parses `--crash-at`, which is allowed only on a loopback address.
 pub(crate) fn crash_plan(points: &[String], listen: SocketAddr) -> Result<CrashPlan, Failure> {
     if !points.is_empty() && !listen.ip().is_loopback() {
         let why = format!("--crash-at is for tests on a loopback address, and --listen is {listen}");
@@ -67,7 +67,7 @@ pub(crate) async fn bind_metrics(listen: Option<SocketAddr>) -> Result<Option<Tc
     }
 }
 
-/// Binds an address of a server, which this flag gives.
+/// Binds a listening address. `flag` is the option to name in error messages.
 pub(crate) async fn bind(flag: &str, listen: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(listen).await.map_err(|error| {
         let other = format!("give another {flag}");
@@ -88,17 +88,16 @@ pub(crate) async fn bind(flag: &str, listen: SocketAddr) -> Result<TcpListener, 
     })
 }
 
-/// What else stops a server.
+/// Options that stop a server without a signal.
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct StopArgs {
-    /// For a parent that holds the other end of stdin: stop, as on SIGTERM, when that end is closed, which happens however
-    /// the parent ends.
+    /// Stop, as on SIGTERM, when stdin is closed. A parent that holds the pipe closes it however it exits.
     #[arg(long, hide = true)]
     stop_with_stdin: bool,
 }
 
 impl StopArgs {
-    /// Listens for the signals, and for the end of stdin if that is asked for, from now on.
+    /// Starts listening for signals and, with `--stop-with-stdin`, for the end of stdin.
     pub(crate) fn start(self) -> Result<Stop, Failure> {
         // Log rotation sends SIGHUP to every server. Tokio keeps its handler after the listener is dropped.
         drop(listen(SignalKind::hangup())?);
@@ -106,7 +105,7 @@ impl StopArgs {
         if self.stop_with_stdin {
             let reader = Arc::clone(&ended);
             let read = move || {
-                // What is written there means nothing, and a stdin that cannot be read has ended.
+                // The input is ignored, and a read error counts as the end of stdin.
                 let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
                 reader.notify_one();
             };
@@ -123,7 +122,7 @@ fn listen(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::internal("SIGNAL", format!("cannot listen for signals: {error}")))
 }
 
-/// SIGTERM or SIGINT, once it came; clones wait for the same.
+/// A stop request from SIGTERM or SIGINT. All clones see the same request.
 #[derive(Clone)]
 pub(crate) struct Stop(watch::Receiver<bool>);
 
@@ -133,7 +132,7 @@ impl Stop {
         Self::on_signal_or(std::future::pending())
     }
 
-    /// The same, and `other` counts as a signal.
+    /// Like `on_signal`, but also stops when `other` completes.
     fn on_signal_or(other: impl Future<Output = ()> + Send + 'static) -> Result<Self, Failure> {
         let (mut terminate, mut interrupt) =
             (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
@@ -146,7 +145,7 @@ impl Stop {
             };
             tracing::info!(why, "stopping");
             stop.send_replace(true);
-            // Whoever waits for it holds a receiver; while one lives, the value must stay readable.
+            // Keep the sender alive while any receiver exists.
             stop.closed().await;
         });
         Ok(Self(stopped))
@@ -158,7 +157,7 @@ impl Stop {
         let _ = self.0.wait_for(|stopped| *stopped).await;
     }
 
-    /// Runs a server to its end, but at most `bound` and a margin beyond the signal.
+    /// Runs a server until it ends. After a signal, waits at most `bound` plus a margin.
     pub(crate) async fn bounded<T>(
         self,
         bound: Duration,
@@ -178,7 +177,7 @@ impl Stop {
     }
 }
 
-/// Adds to the failure of a damaged log what is still readable, and the commands that work while nothing serves.
+/// Adds the number of readable records, and the offline recovery commands, to the failure of a damaged log.
 pub(crate) fn damaged_log(mut failure: Failure, directory: &Path) -> Failure {
     let found = covenant_journal::Salvage::of(directory)
         .into_iter()
@@ -196,7 +195,7 @@ pub(crate) fn damaged_log(mut failure: Failure, directory: &Path) -> Failure {
     failure
 }
 
-/// Why the log on etcd cannot be used, with the exit code.
+/// Converts a cluster error to a failure with the matching exit code.
 pub(crate) fn cluster_failure(error: &covenant_cluster::Error) -> Failure {
     use covenant_cluster::Error;
     let exit = match error {
@@ -238,7 +237,7 @@ pub(crate) fn one_line(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |cause| cause.source());
     let mut text = String::new();
     for cause in causes.map(ToString::to_string) {
-        // Some errors already say their cause.
+        // Some errors already include their cause.
         if !text.ends_with(&cause) {
             let separator = if text.is_empty() { "" } else { ": " };
             text.push_str(separator);

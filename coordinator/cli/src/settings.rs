@@ -14,7 +14,7 @@ use toml::{Table, Value};
 
 use crate::exit::Failure;
 
-/// What every variable of this program begins with.
+/// The prefix of this program's environment variables.
 const PREFIX: &str = "COVENANT_";
 
 /// Variables, without the prefix, that are options of commands rather than configuration keys.
@@ -103,7 +103,7 @@ impl ConfigArgs {
             }
             if let Some(name) = variable.strip_prefix(PREFIX).filter(|name| is_key(name)) {
                 let key = name.to_ascii_lowercase().replace("__", ".");
-                // As for clients, an empty one is not set. It must not turn off the TLS of the file.
+                // Clients treat an empty TLS variable as unset, too. It must not turn off TLS that the file enables.
                 if !(text.is_empty() && (key.starts_with("tls_") || key == "access_file")) {
                     settings.set(&key, text, format!("environment {variable}"))?;
                 }
@@ -155,7 +155,8 @@ impl Settings {
         self.origins.get(key).map_or("default", String::as_str)
     }
 
-    /// Whether somebody chose the data directory. A file that repeats the default, as a saved `config show` does, did not.
+    /// Whether the user chose the data directory. A file that repeats the default, as a saved `config show` does, does
+    /// not count.
     pub(crate) fn names_data_dir(&self) -> bool {
         let origin = self.origins.get("data_dir");
         self.config.data_dir != Config::default().data_dir
@@ -220,7 +221,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Sets a dotted key from text, which is read as the type that the key has.
+    /// Sets a dotted key, parsing `text` as the key's type.
     fn set(&mut self, key: &str, text: &str, origin: String) -> Result<(), Failure> {
         let invalid = |why: &str| refused(format!("{origin} sets {key} to '{text}': {why}"));
         let mut tree = Value::try_from(&self.config).map_err(refused)?;
@@ -248,7 +249,7 @@ impl Settings {
     }
 }
 
-/// The start of a wrong line of the file. A line that sets none of our keys may be a pasted secret, and is masked.
+/// The start of an invalid line, safe to quote. A line that sets no known key may be a pasted secret, so it is masked.
 fn quotable(line: &str) -> String {
     let name = line.split('=').next().unwrap_or_default().trim();
     let keys = Settings::default().values().unwrap_or_default();
@@ -277,8 +278,8 @@ pub(crate) fn variable(key: &str) -> String {
     format!("{PREFIX}{}", key.replace('.', "__").to_ascii_uppercase())
 }
 
-/// Whether a variable with our prefix is meant as a key. Kubernetes sets the ones with PORT and SERVICE_HOST in every
-/// container beside a service named `covenant` or `covenant-...`.
+/// Whether a `COVENANT_` variable is meant as a configuration key. Kubernetes sets variables with PORT and SERVICE_HOST
+/// in every container if a service is named `covenant` or `covenant-...`.
 fn is_key(name: &str) -> bool {
     !(OPTIONS.contains(&name) || name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST"))
 }

@@ -1,4 +1,4 @@
-//! The options for TLS, and the check that a server may listen where it is told to.
+//! Parses the TLS options, and checks that a server may listen on its addresses.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -45,7 +45,7 @@ impl TlsArgs {
     }
 }
 
-/// The files that flags named, by the key of each flag.
+/// The TLS paths given as flags, each with its configuration key.
 pub(crate) fn flags() -> Vec<(&'static str, String)> {
     let paths = |of: Files| [of.dir, of.ca, of.cert, of.key, of.access, of.token];
     let keys = [
@@ -68,21 +68,21 @@ pub(crate) fn flags() -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Those flags, as a proposed command must repeat them.
+/// The TLS flags, formatted for a suggested command.
 pub(crate) fn to_options() -> String {
     let repeat =
         |(key, path): (&str, String)| format!(" {}", option(&format!("--{}", key.replace('_', "-")), &path));
     flags().into_iter().map(repeat).collect()
 }
 
-/// A warning if such flags were given, and `url` is clear text.
+/// A warning if TLS flags were given and `url` is clear text.
 pub(crate) fn unused_for(url: &str) -> Option<String> {
     let (url, flags) = (covenant_kit::secrets::mask(url), to_options());
     (url.starts_with("http://") && !flags.is_empty())
         .then(|| format!("{url} is called in clear text, without{flags}; for TLS write https://"))
 }
 
-// The option of every server but the coordinator, for which it is a configuration key.
+// `--insecure` for every server except the coordinator, where it is a configuration key.
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct InsecureArgs {
     /// Serve clear text to anybody: off loopback without TLS, or beside TLS while clients move to it.

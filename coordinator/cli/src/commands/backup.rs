@@ -101,7 +101,7 @@ impl<'a> NewFile<'a> {
         })
     }
 
-    /// A function that appends a piece and shows progress.
+    /// Returns a function that appends a chunk and shows progress.
     fn writer(&self) -> Result<impl FnMut(&[u8]) -> Result<(), Failure> + use<>, Failure> {
         let mut file = self
             .temporary
@@ -143,7 +143,7 @@ impl<'a> NewFile<'a> {
     pub(super) async fn download(&self, url: &str, role: &str) -> Result<BackupFile, Failure> {
         let server = role.parse().unwrap_or(covenant_net::Role::Participant);
         let (link, mut write) = (&talking_to(server, url)?, self.writer()?);
-        // No deadline on the request: it would end the stream, too.
+        // The request has no deadline, because a deadline would also end the stream.
         let call = |channel, _| async move {
             match BackupServiceClient::new(channel)
                 .backup(link.request(BackupRequest {}))
@@ -183,7 +183,7 @@ impl<'a> NewFile<'a> {
         Ok(BackupFile::check(self.temporary.path(), mebibytes("checked"))?)
     }
 
-    /// Gives it a temporary name that no other command removes: it is about to become the only copy that can start.
+    /// Renames the file so that no other command cleans it up: it is about to become the only usable copy.
     pub(super) fn protect(&mut self) -> Result<(), Failure> {
         let rename = |new: &Path| std::fs::rename(&self.temporary, new).and_then(|()| File::open(new));
         let renamed = tempfile::Builder::new()
@@ -194,7 +194,7 @@ impl<'a> NewFile<'a> {
         forced.map_err(|error| unwritable(self.path, &error))
     }
 
-    /// From here on a failure leaves the file under this temporary name.
+    /// Keeps the file under its temporary name even if a later step fails.
     pub(super) fn keep(&mut self) -> PathBuf {
         self.temporary.disable_cleanup(true);
         self.temporary.path().to_owned()
@@ -210,7 +210,7 @@ impl<'a> NewFile<'a> {
     }
 }
 
-/// The exit code of an answer that asking again at once would not change.
+/// The exit code for a status that an immediate retry would not change.
 fn refusal(status: &Status) -> Option<Exit> {
     match status.code() {
         Code::Aborted | Code::FailedPrecondition | Code::Unimplemented => Some(Exit::WrongState),
@@ -248,7 +248,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
     Failure::new(exit, "BACKUP_FILE", why)
 }
 
-/// A function that shows a count of bytes whenever another MiB is done.
+/// Returns a progress callback that takes a byte count and updates the line once per MiB.
 pub(super) fn mebibytes(done: &'static str) -> impl FnMut(u64) {
     let (progress, mut shown) = (Progress::default(), 0);
     move |bytes| {

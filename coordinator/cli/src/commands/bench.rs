@@ -1,4 +1,5 @@
-//! `covenant bench` and the hidden command of its child processes. The work is done by `covenant-loadtest`.
+//! `covenant bench`: measures throughput and latency with `covenant-loadtest`. Its child processes run as
+//! `bench-child`.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -67,7 +68,7 @@ pub(crate) struct Args {
 pub(crate) struct ChildArgs {
     /// What to do, as JSON.
     job: String,
-    /// A name that no other process of the bench has.
+    /// A name that is unique among the bench's processes.
     #[arg(long)]
     run: String,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `covenant conformance`. The work is done by `covenant-conformance`.
+//! `covenant conformance`: checks that a participant follows the protocol, with `covenant-conformance`.
 
 use std::net::SocketAddr;
 

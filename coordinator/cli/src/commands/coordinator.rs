@@ -1,4 +1,4 @@
-//! `covenant coordinator`: orders about the coordinator as a whole.
+//! `covenant coordinator`: drains or undrains a coordinator, or clears its SUSPECT state.
 
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{ClearSuspectOrder, DrainOrder};

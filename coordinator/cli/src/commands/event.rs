@@ -46,7 +46,7 @@ pub(crate) struct TailArgs {
     /// Only events of this type; may be repeated.
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
-    /// Only events whose subject begins so.
+    /// Only events whose subject begins with this.
     #[arg(long, value_name = "TEXT")]
     subject_prefix: Option<String>,
     #[command(flatten)]
@@ -67,7 +67,7 @@ pub(crate) enum ConsumerVerb {
     List(ReadArgs),
     /// Move a consumer back, to get events again under the same ids, or forward, to skip them.
     Reset {
-        /// Where it goes on: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position.
+        /// Where to continue: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position.
         #[arg(long, value_name = "PLACE", value_parser = orders::place)]
         to: FeedPlace,
         #[command(flatten)]
@@ -79,16 +79,17 @@ pub(crate) enum ConsumerVerb {
 
 #[derive(clap::Subcommand)]
 pub(crate) enum DeadVerb {
-    /// List dead letters: DEAD was refused, WAITING stands behind one of its subject, RETRY is about to be tried.
+    /// List dead letters. DEAD: refused. WAITING: behind an earlier letter with the same subject. RETRY: about to be
+    /// tried again.
     List {
-        /// Only this consumer's.
+        /// Only this consumer's letters.
         consumer: Option<String>,
         #[command(flatten)]
         read: ReadArgs,
     },
     /// Let the consumer try DEAD letters again.
     Retry(LetterArgs),
-    /// Give letters up; those that waited behind them are then delivered.
+    /// Discard letters; those that waited behind them are then delivered.
     Drop(LetterArgs),
 }
 
@@ -208,7 +209,7 @@ impl LetterArgs {
 }
 
 impl ConsumerOrder {
-    /// `list` names the list that shows what the order did.
+    /// `list` is `consumer` or `dead`: the subcommand whose list shows the order's result.
     async fn give(self, order: Order, list: &str) -> Result<Exit, Failure> {
         let (endpoint, confirm) = (self.options.endpoint, self.options.order.confirm);
         if confirm.etag.is_some() {

@@ -35,7 +35,8 @@ Examples:
         /// The participant of the branch.
         #[arg(long, value_name = "NAME", required_unless_present = "unjudged")]
         participant: Option<String>,
-        /// After a lost log: all whose decision the coordinator does not know (DAMAGE is empty). Reconcile first.
+        /// After a lost log: forget all heuristics whose decision the coordinator does not know (DAMAGE is empty).
+        /// Reconcile first.
         #[arg(long, conflicts_with_all = ["id", "etag"])]
         unjudged: bool,
         #[command(flatten)]

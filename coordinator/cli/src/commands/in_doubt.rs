@@ -1,4 +1,4 @@
-//! `covenant in-doubt`: lists the branches that may still hold something.
+//! `covenant in-doubt`: lists the branches that wait for a decision or have not acknowledged it.
 
 use covenant_client::Error;
 use covenant_operator::search;
@@ -28,7 +28,7 @@ Examples:
   covenant in-doubt --participant ledger-b --older-than 5m -o json
   covenant in-doubt --participant-endpoint http://127.0.0.1:7411")]
 pub(crate) struct Args {
-    /// Ask this participant, and not the coordinator: its own address, as http://HOST:PORT.
+    /// Ask this participant instead of the coordinator. Give its own address, as http://HOST:PORT.
     #[arg(long, value_name = "URL", conflicts_with_all = ["participant", "older_than", "id_prefix", "id_contains"])]
     participant_endpoint: Option<String>,
     #[command(flatten)]

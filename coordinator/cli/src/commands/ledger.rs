@@ -28,22 +28,22 @@ use crate::init::InitArgs;
 use crate::logging::LogArgs;
 use crate::servers::{self, Stop, StopArgs};
 
-/// How long the ready line waits for the first joining, in milliseconds; then it says `"joined": false`.
+/// How long the ready line waits for the first join. After that it says `"joined": false`.
 const JOIN_WAIT_MS: u64 = 3_000;
 
-/// How long a stop waits for the calls under way, in milliseconds.
+/// How long shutdown waits for running calls.
 const LEAVE_MS: u64 = 5_000;
 
-/// How long the last spans have to reach their collector, in milliseconds.
+/// How long shutdown waits for the last spans to reach the collector.
 const SPANS_MS: u64 = 1_000;
 
-/// The pause before a start begins anew because its database went away meanwhile, in milliseconds.
+/// The pause before retrying a start that lost its database connection.
 const START_PAUSE_MS: u64 = 500;
 
-/// How often an idle connection of a caller is pinged, and how long the answer may take, in milliseconds.
+/// The ping interval for a caller's idle connection, and the timeout for the reply.
 const KEEP_ALIVE_MS: u64 = 10_000;
 
-/// The most calls at a time on one connection.
+/// The maximum number of concurrent calls on one connection.
 const MAX_CONCURRENT_STREAMS: u32 = 256;
 
 /// Run a ledger, the demo participant.
@@ -63,13 +63,14 @@ Examples:
 
 A PostgreSQL server must have max_prepared_transactions set: each branch in doubt takes one.")]
 pub(crate) struct Args {
-    /// The name under which it joins; the same for the life of its data.
+    /// The name under which the ledger joins. It must stay the same for the life of its data.
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
     name: Name,
     /// The directory of its store, on a disk (not tmpfs); a new store is created if it is missing or empty.
     #[arg(long, value_name = "DIR", required_unless_present = "postgres")]
     data_dir: Option<PathBuf>,
-    /// Keep it in a PostgreSQL database instead, e.g. postgresql://user@host/database; its tables are made if there are none.
+    /// Keep the ledger in a PostgreSQL database instead, e.g. postgresql://user@host/database. Its tables are created
+    /// if there are none.
     #[arg(long, value_name = "URL", conflicts_with_all = ["data_dir", "checkpoint_records", "no_init"])]
     postgres: Option<String>,
     #[command(flatten)]
@@ -82,14 +83,14 @@ pub(crate) struct Args {
     /// The address to listen on; port 0 takes a free one and says which in the ready line.
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 7410)))]
     listen: SocketAddr,
-    /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Without it there is none.
+    /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Default: not served.
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<SocketAddr>,
     /// The collector of traces, over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: that of the variable
     /// OTEL_EXPORTER_OTLP_ENDPOINT, or off.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String>,
-    /// Open an account with an amount in minor units, unless it is there, e.g. alice=500000:THB; may be given many times.
+    /// Open an account with an amount in minor units, unless it exists, e.g. alice=500000:THB; may be repeated.
     #[arg(long, value_name = "NAME=AMOUNT:CURRENCY")]
     open: Vec<OpenSpec>,
     /// Write a checkpoint of the journal after this many records, so that the next start replays no more than those.
@@ -104,7 +105,7 @@ pub(crate) struct Args {
     stop: StopArgs,
 }
 
-/// What the ready line says of a ledger.
+/// The fields of a ledger's ready line.
 #[derive(Serialize)]
 struct About {
     listen: SocketAddr,
@@ -112,7 +113,7 @@ struct About {
     name: String,
     lineage: String,
     incarnation: u64,
-    /// Branches in doubt when the replay was over, before any joining.
+    /// The number of branches in doubt after the replay, before the first join.
     in_doubt: usize,
     joined: bool,
     /// Why it has not joined; null if it has.
@@ -271,7 +272,7 @@ async fn join<L: Served>(
     })
 }
 
-/// Serves until a signal comes, then leaves the session. A participant that ends by itself is a failure.
+/// Serves until a signal comes, then leaves the session. Fails if the participant's driver ends first.
 async fn serve(start: Start, opened: Opened<impl Served>) -> Result<(), Failure> {
     let (name, handle) = (&start.args.name, &opened.handle);
     let listen = start.listener.local_addr().unwrap_or(start.args.listen);

@@ -161,7 +161,7 @@ pub(crate) fn parse() -> (Command, Output) {
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     cli.tls.install();
     let mut levels = std::iter::successors(Some(&matches), |level| Some(level.subcommand()?.1));
-    // A server warns in its log, which may be JSON.
+    // A server logs this warning itself, because its log may be JSON.
     let has_log = |level: &clap::ArgMatches| level.ids().any(|id| id == "log_format");
     if let Some(warning) = secrets::warning().filter(|_| !levels.clone().any(has_log)) {
         crate::output::say(&format!("covenant: warning: {warning}"));
@@ -170,7 +170,7 @@ pub(crate) fn parse() -> (Command, Output) {
     (cli.command, Output::new(format.unwrap_or_default()))
 }
 
-/// Prints the help or a usage error, which quote variables and arguments.
+/// Prints the help or a usage error with secrets masked, because both quote variables and arguments.
 fn exit_masked(error: &clap::Error) -> ! {
     let text = error.to_string();
     match secrets::mask(&text) {
@@ -268,7 +268,7 @@ mod tests {
             "covenant transfer --from a/@a --to b/b --amount 1",
             "covenant tx list --state nonsense",
             "covenant tx list --page-size 0",
-            // An unset variable behind an option.
+            // An empty value, as from an unset shell variable.
             "covenant tx list --reason ",
             "covenant tx pause --reason look --id-prefix ",
             "covenant in-doubt --participant ",

@@ -63,7 +63,7 @@ pub(crate) struct OrderArgs {
     /// The events, such as T1/1.
     #[arg(value_name = "EVENT_ID", required = true)]
     events: Vec<String>,
-    /// Which of their messages.
+    /// The channel of the messages.
     #[arg(long, value_parser = CHANNELS)]
     channel: String,
     /// The reason; it is recorded.

@@ -83,7 +83,7 @@ pub(crate) struct Args {
     /// How long finished notifications are kept. An older event becomes a dead letter.
     #[arg(long, value_name = "DURATION", default_value = "720h", value_parser = parse::duration)]
     retention: Duration,
-    /// Take no more events while so many notifications are unsent, held or failed.
+    /// Take no more events while this many notifications are unsent, held or failed.
     #[arg(long, value_name = "N", default_value = "1000000")]
     max_unfinished: std::num::NonZeroU64,
     #[command(flatten)]

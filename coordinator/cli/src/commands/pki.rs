@@ -126,7 +126,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     })?;
     args.output
         .rows("credentials", COLUMNS, rows.iter().map(view), "")?;
-    // Only a warning, so that a wrong line added by hand holds up no revocation.
+    // Only a warning, so that a bad line added by hand does not block a revocation.
     if let Err(why) = Credentials::load(&Files::in_dir(&args.dir)) {
         say(&format!("warning: no process can start with {why}"));
     }
@@ -143,7 +143,7 @@ fn carry_out(Args { dir, verb, .. }: &Args) -> Result<(Vec<Issued>, String), Err
     let dir = dir.display().to_string();
     let pki = format!("covenant pki {}", parse::option("--dir", &dir));
     let copy = format!("Copy each {dir}/ROLE-NAME to its machine, servers first. Nothing needs a restart.");
-    // An error comes again below, after the command has done what it can.
+    // An error is ignored here. It recurs below, after the command has done what it can.
     let is_rotating = authority.authorities().is_ok_and(|all| all.len() > 1);
     Ok(match verb {
         Verb::Init => (

@@ -1,4 +1,5 @@
-//! `covenant reconcile`. The work is done by `covenant-reconcile`.
+//! `covenant reconcile`: compares ledgers, events and sagas with the coordinator's decisions, using
+//! `covenant-reconcile`.
 
 use covenant_reconcile::{EventScope, Ledger, Report, reconcile, reconcile_events, reconcile_sagas};
 
@@ -44,8 +45,8 @@ Examples:
   covenant reconcile --ledger ledger-a=http://127.0.0.1:7410 --ledger ledger-b=http://127.0.0.1:7411 -o json
   covenant reconcile --events --notifications notifications.db")]
 pub(crate) struct Args {
-    /// A ledger by the name under which it joins, and its address, as NAME=http://HOST:PORT; repeat it for each. What one lacks,
-    /// the others say.
+    /// A ledger's name and address, as NAME=http://HOST:PORT; repeat it for each ledger. An effect that one lacks is
+    /// derived from the others.
     #[arg(long = "ledger", value_name = "NAME=URL", required_unless_present = "events", value_parser = parse::named_url)]
     ledgers: Vec<NamedUrl>,
     /// After a loss: also compare between the ledgers what the coordinator no longer knows, back to this RFC 3339 time. Name all ledgers.
@@ -58,7 +59,7 @@ pub(crate) struct Args {
     /// Also compare them with this database of `covenant notify`.
     #[arg(long, value_name = "DATABASE", requires = "events")]
     notifications: Option<String>,
-    /// How long an event or a notification may be on its way.
+    /// How long an event or a notification may take to arrive.
     #[arg(long, value_name = "DURATION", default_value = "5m", requires = "events", value_parser = parse::duration)]
     grace: std::time::Duration,
     #[command(flatten)]

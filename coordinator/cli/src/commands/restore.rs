@@ -1,4 +1,5 @@
-//! `covenant restore`, `move` and `retire`: give a server a data directory from a file, or take one out of service.
+//! `covenant restore`, `move` and `retire`: create a data directory from a backup, move it to another host, or take it
+//! out of service.
 
 use std::path::{Path, PathBuf};
 
@@ -69,7 +70,7 @@ pub(crate) struct MoveArgs {
     /// Move in: the file that `move --to` wrote.
     #[arg(long, value_name = "FILE", group = "direction")]
     from: Option<PathBuf>,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, short = 'y')]
     yes: bool,
     #[command(flatten)]
@@ -91,13 +92,14 @@ Examples:
 pub(crate) struct RetireArgs {
     #[command(flatten)]
     directory: DirectoryArgs,
-    /// Also if it is damaged or has unfinished work: for a directory that a restore has replaced.
+    /// Retire the directory even if it is damaged or has unfinished work. Use it when a restore has replaced the
+    /// directory.
     #[arg(long)]
     force: bool,
     /// Only say whether it could be retired.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, short = 'y')]
     yes: bool,
     #[command(flatten)]
@@ -106,7 +108,7 @@ pub(crate) struct RetireArgs {
 
 #[derive(clap::Args, Clone)]
 pub(super) struct AuditArgs {
-    /// Why; it is recorded in the new directory's audit.
+    /// The reason; it is recorded in the new directory's audit.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Who does it; it is recorded. By default the user and the host.
@@ -195,7 +197,7 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
     let (directory, output) = (&args.data_dir, args.output);
     if let Some(path) = &args.to {
         let stopped = Stopped::hold(directory)?;
-        // Its successor may have run since, so a second file would not be final.
+        // The server may have run on its new host since, so a second file would be out of date.
         if stopped.is_retired() {
             return Err(covenant_journal::Error::Retired { path: args.data_dir }.into());
         }
@@ -213,7 +215,7 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
         let mut file = NewFile::create(path)?;
         let backup = file.copy_stopped(directory, true).await?;
         file.protect()?;
-        // In this order: a final file never has its name beside a directory that can still start.
+        // Retire first: the file must not get its final name while the old directory can still start.
         stopped.retire(&backup.header.role)?;
         let kept = file.keep();
         file.publish().map_err(|mut failure| {
@@ -246,7 +248,7 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
 pub(crate) async fn retire(args: RetireArgs) -> Result<Exit, Failure> {
     let (role, directory) = (args.directory.role()?, &args.directory.data_dir);
     let (stopped, place) = (Stopped::hold(directory)?, directory.to_string_lossy());
-    // First: once the log is being read, Ctrl-C no longer ends a question.
+    // Ask first: reading the log catches signals, after which Ctrl-C no longer ends the prompt.
     if !args.dry_run && !confirm(args.yes, directory)? {
         return Ok(Exit::Negative);
     }

@@ -90,7 +90,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     stop.bounded(drain, server).await
 }
 
-/// Only the first call prints: a standby that takes over has said that it is ready.
+/// Only the first call prints, because a standby that takes over has already printed its ready line.
 fn print_ready(about: impl serde::Serialize, role: &str, page: Option<String>) {
     #[derive(serde::Serialize)]
     struct Line<'a, T> {
@@ -108,7 +108,7 @@ fn print_ready(about: impl serde::Serialize, role: &str, page: Option<String>) {
     });
 }
 
-/// Reloads the configuration whenever SIGHUP comes, and passes on its retention.
+/// Reloads the configuration on each SIGHUP, and sends the new retention to the returned receiver.
 fn reread_on_hangup(
     source: ConfigArgs,
     config: Config,
@@ -150,7 +150,7 @@ fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retentio
         insecure,
         ..started.clone()
     };
-    // The checks of a start, against the addresses that are really bound.
+    // Repeat the start-up checks, with the addresses that are actually bound.
     crate::tls::coordinator_gate(&config)?;
     gate.reconfigure(&config.tls_files(), insecure)?;
     let (tls, clear_text) = (gate.has_tls(), gate.is_open());
@@ -163,7 +163,7 @@ fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retentio
     Ok(config.retention)
 }
 
-/// What to do with a plain directory that was started with `--log`, or a replica that was started without.
+/// Advice for a plain directory started with `--log`, or a replica started without it.
 fn wrong_kind(error: &Error, data_dir: &Path) -> Option<String> {
     use covenant_journal::Error::OtherRole;
     let path = data_dir.display();

@@ -20,7 +20,7 @@ const GRACE_MS: u64 = 1_000;
 /// How long the command waits for the ledgers to confirm an abort.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(500);
 
-/// The deadline of a transfer that names none.
+/// The default of `--timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Move money between two accounts, at one ledger or at two, all or nothing.
@@ -63,10 +63,10 @@ pub(crate) struct Args {
     /// The transaction's id, 1 to 128 printable ASCII characters; without it one is made (UUID version 7).
     #[arg(long, value_name = "ID", value_parser = parse::transaction_id)]
     id: Option<String>,
-    /// The first time this id was sent (RFC 3339 with milliseconds), the same in every repetition; without it now.
+    /// When this id was first sent (RFC 3339 with milliseconds). Give the same time in every retry. Default: now.
     #[arg(long, value_name = "TIME", requires = "id", value_parser = parse::time)]
     created: Option<UnixMillis>,
-    /// Publish the event TransferCompleted if it commits; the same in every repetition.
+    /// Publish the event TransferCompleted if the transfer commits. Give it in every retry, too.
     #[arg(long)]
     event: bool,
     /// When to answer.
@@ -76,7 +76,7 @@ pub(crate) struct Args {
     /// longer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse::duration)]
     timeout: Duration,
-    /// The trace that this is a part of, as W3C Trace Context writes it: 00-<32 digits>-<16 digits>-01.
+    /// The parent trace, in W3C Trace Context format: 00-<32 digits>-<16 digits>-01.
     #[arg(long, value_name = "TRACEPARENT", value_parser = parse::traceparent)]
     traceparent: Option<TraceContext>,
     #[command(flatten)]
@@ -91,7 +91,7 @@ enum Wait {
     /// As soon as the decision is durable.
     #[default]
     Decided,
-    /// When both ledgers have done it too.
+    /// When both ledgers have also applied the decision.
     Completed,
 }
 
@@ -140,7 +140,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             let mut failure = Failure::from(error);
             failure.next = match failure.exit {
                 Exit::NeverSent => vec![again],
-                // The id is another transaction's; its `created` is not this call's.
+                // The id belongs to another transaction, so this call's `created` does not apply.
                 Exit::Negative => vec![tx_command("get", &id, None, &args.endpoint)],
                 _ => Vec::new(),
             };
@@ -156,7 +156,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     Ok(exit(&outcome))
 }
 
-/// A healthy ledger confirms an abort a moment after the caller hears of it, which is not worth a warning.
+/// Waits briefly for the ledgers to confirm an abort, so that a healthy ledger causes no warning.
 async fn confirmed(client: &Client, id: &str, mut outcome: Outcome) -> Outcome {
     let until = tokio::time::Instant::now() + CONFIRMATION_WAIT;
     while !outcome.unconfirmed_aborts().is_empty() && tokio::time::Instant::now() < until {
@@ -182,7 +182,7 @@ fn say_held(args: &Args, outcome: &Outcome) {
     }
 }
 
-/// COMMITTED is the answer although not every ledger has done it: the wait was longer than the caller's.
+/// Explains a COMMITTED answer that came before every ledger acknowledged, because the wait timed out.
 fn say_incomplete(outcome: &Outcome) {
     if let Outcome::Committed(view) = outcome
         && view.in_doubt > 0
@@ -196,7 +196,7 @@ fn branches(args: &Args) -> Vec<Branch> {
     covenant_operator::orders::transfer(&args.from, &args.to, args.amount, args.currency.as_str())
 }
 
-/// The same transfer with its id and its time.
+/// The command line that repeats this transfer with the same id and `created` time.
 fn again(args: &Args, id: &str, created: UnixMillis) -> String {
     let mut command = format!(
         "covenant transfer {} {} --amount {} {} --id={} --created {}",
@@ -224,7 +224,7 @@ fn exit(outcome: &Outcome) -> Exit {
     match outcome {
         Outcome::Committed(_) => Exit::Done,
         Outcome::Aborted(_) => Exit::Negative,
-        // Nothing was run by this call, and an earlier one of this id may have been either.
+        // This call ran nothing, but an earlier call with this id may have committed.
         Outcome::Expired(_) | Outcome::NotFound(_) => Exit::Unknown,
         Outcome::InProgress(_) | Outcome::Unknown(_) => Exit::Unknown,
     }

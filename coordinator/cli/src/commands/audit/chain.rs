@@ -10,7 +10,7 @@ use crate::view::audit::{EntryView, hex};
 /// The `previous` hash of the first entry.
 pub(super) const BEGINNING: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
-/// The number and hash of an entry, noted at an earlier verification.
+/// The number and hash of an entry, saved from an earlier verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Head {
     number: u64,
@@ -34,9 +34,9 @@ pub(super) struct Report {
     pub(super) intact: bool,
     /// How many entries were checked.
     entries: u64,
-    /// The number of the first one; null without any.
+    /// The number of the first entry; null if there is none.
     pub(super) first: Option<u64>,
-    /// The last one that holds, for `--head`; null without any.
+    /// The last valid entry, for `--head`; null if there is none.
     head: Option<String>,
     /// What is wrong, and where.
     fault: Option<String>,
@@ -60,7 +60,7 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// `kept` must be found on the way.
+    /// If `kept` is given, the chain must contain that entry or directly follow it.
     pub(super) fn new(kept: Option<Head>) -> Self {
         Self {
             last: None,
@@ -131,7 +131,7 @@ impl Chain {
             return Err(format!("entry {number} was changed"));
         }
         match &self.kept {
-            // An export that begins behind the kept entry is tied to it only by its first `previous`.
+            // An export that starts after the kept entry is linked to it only by its first `previous` hash.
             Some(kept) if self.last.is_none() && kept.number < number && kept.hash != entry.previous => {
                 Err(format!(
                     "it begins with entry {number}, which does not follow the kept HEAD: export with --from {}",
@@ -145,7 +145,7 @@ impl Chain {
         }
     }
 
-    /// The end of an export: an empty one proves nothing.
+    /// Finishes the check of an export. An empty export fails, because it proves nothing.
     pub(super) fn end_of_export(mut self) -> Report {
         if self.entries == 0 && self.fault.is_none() {
             self.fault = Some("it has no entry, and proves nothing".to_owned());
@@ -195,7 +195,7 @@ mod tests {
 
     use super::*;
 
-    /// An export of so many orders.
+    /// An export with this many orders.
     fn export(orders: u64) -> Vec<String> {
         let mut hash = ChainHash::default();
         let mut lines = Vec::new();

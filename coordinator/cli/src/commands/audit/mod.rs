@@ -17,7 +17,6 @@ use crate::output::{self, Output, Reader, Table, say};
 use crate::view::audit::{self as entry, EntryView};
 use chain::{Chain, Head};
 
-/// How many entries a call brings.
 const PAGE_SIZE: u32 = 500;
 
 /// The longest line of an export, in bytes: an order that names 128 participants has 20 kB.
@@ -31,10 +30,10 @@ pub(crate) enum Verb {
     Verify(VerifyArgs),
 }
 
-/// Whose audit.
+/// Selects the server whose audit is read.
 #[derive(clap::Args, Clone)]
 struct Source {
-    /// The audit of this participant, and not that of the coordinator: its own address, as http://HOST:PORT.
+    /// Read this participant's audit instead of the coordinator's. Give its own address, as http://HOST:PORT.
     #[arg(long, value_name = "URL")]
     participant_endpoint: Option<String>,
     #[command(flatten)]
@@ -77,7 +76,7 @@ pub(crate) struct VerifyArgs {
     /// Check this export (-o jsonl) instead of a server; - is stdin.
     #[arg(long, value_name = "FILE", conflicts_with = "participant_endpoint")]
     file: Option<PathBuf>,
-    /// What this command printed before as HEAD: it must still be there.
+    /// A HEAD that this command printed earlier. The audit must still contain that entry.
     #[arg(long, value_name = "NUMBER:HASH", value_parser = chain::head)]
     head: Option<Head>,
     #[command(flatten)]

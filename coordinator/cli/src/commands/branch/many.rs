@@ -1,4 +1,4 @@
-//! Gives one order for many branches: plans, asks once, sends them side by side, and shows a result for each.
+//! Applies one order to many branches: plans, confirms once, sends concurrently, and shows each branch's result.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -96,7 +96,7 @@ async fn send(target: &Target, link: &Link, rows: &mut [Row]) {
         if round.iter().any(is_broken) || round.iter().all(|row| row.code() == "BOUND_REACHED") {
             return;
         }
-        // The participant takes fewer at once: those go into the next round.
+        // The participant accepts fewer concurrent orders, so the refused ones go into the next round.
         for row in round.into_iter().filter(|row| row.code() == "BOUND_REACHED") {
             row.result = None;
         }
@@ -129,7 +129,7 @@ fn show(target: &Target, rows: &[Row]) -> Result<Exit, Failure> {
     Ok(if all_done { Exit::Done } else { Exit::WrongState })
 }
 
-/// "3 ABORT, 97 COMMIT".
+/// Counts equal words, as in "3 ABORT, 97 COMMIT".
 fn counted(words: impl Iterator<Item: Ord + std::fmt::Display>) -> String {
     let mut counts = BTreeMap::<_, usize>::new();
     words.for_each(|word| *counts.entry(word).or_default() += 1);

@@ -23,9 +23,9 @@ const COLUMNS: &[Column] = &[
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Commit or abort prepared branches by hand, when their coordinator cannot say.
+    /// Commit or abort prepared branches by hand, when their coordinator cannot give the decision.
     Resolve(ResolveArgs),
-    /// Forget what was decided by hand, when no coordinator can say so.
+    /// Forget a decision by hand, when no coordinator can send FORGET.
     #[command(after_help = "\
 A branch that was decided by hand is reported to its coordinator until that says FORGET (`covenant heuristic forget`). One whose log
 is lost never does. Once the participant has joined the coordinator that replaces it, the branch may be forgotten here; its effect
@@ -65,13 +65,14 @@ Examples:
 pub(crate) struct ResolveArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Commit them.
+    /// Commit the branches.
     #[arg(long)]
     commit: bool,
-    /// Abort them.
+    /// Abort the branches.
     #[arg(long)]
     abort: bool,
-    /// End each as it ended at the peers; leave those that are in doubt there too, or of which no peer has a trace.
+    /// End each branch as it ended at the peers. Skip those that are in doubt there too, or that no peer has a trace
+    /// of.
     #[arg(long, requires = "peer", conflicts_with = "unchecked")]
     as_peers: bool,
     /// Another ledger of these transactions, as http://HOST:PORT; give it once for each.

@@ -25,7 +25,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Whether to go on.
+    /// Asks for confirmation, except in a dry run.
     pub(super) fn confirm(&self, question: &str, action: Option<Action>) -> Result<bool, Failure> {
         let agrees = self.order.confirm.dry_run || self.order.confirm.agrees(question)?;
         if agrees && action != Some(Action::Forget) {
@@ -34,7 +34,7 @@ impl Target {
         Ok(agrees)
     }
 
-    /// Returns the participant's words for what it did, or would do.
+    /// Returns the participant's description of what it did, or would do.
     pub(super) async fn send(
         &self,
         link: &Link,

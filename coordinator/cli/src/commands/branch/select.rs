@@ -26,19 +26,19 @@ pub(crate) struct Selection {
     /// Read ids or XIDs from this file, one per line; `-` is stdin.
     #[arg(long, value_name = "FILE", conflicts_with_all = FILTERS)]
     from_file: Option<PathBuf>,
-    /// Every branch that waits for this order.
+    /// Select every branch that this order applies to.
     #[arg(long)]
     all: bool,
-    /// Those whose transaction id begins with this.
+    /// Select branches whose transaction id begins with this.
     #[arg(long, value_name = "TEXT", value_parser = parse::transaction_id)]
     id_prefix: Option<String>,
-    /// Those that have waited at least this long since the participant's start.
+    /// Select branches that have waited at least this long since the participant's start.
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     older_than: Option<Duration>,
 }
 
 impl Selection {
-    /// The name, if one is all that was given.
+    /// The name, if exactly one was given and no file.
     pub(super) fn single(&self) -> Option<&str> {
         (self.names.len() == 1 && self.from_file.is_none()).then(|| &*self.names[0])
     }

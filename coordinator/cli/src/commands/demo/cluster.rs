@@ -31,9 +31,9 @@ impl Node {
 
 /// Fields are dropped in order: the processes end before their directory is removed.
 pub(super) struct Cluster {
-    /// By [`Node`]: the process and its address.
+    /// Each process and its address, indexed by [`Node`].
     running: Vec<(Child, String)>,
-    /// By [`Node`]: the arguments that every start has.
+    /// The arguments common to every start, indexed by [`Node`].
     commands: Vec<Command>,
     databases: Vec<Server>,
     directory: TempDir,
@@ -84,7 +84,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a relay, the notification service or the shop, which the caller owns. The words of `line` hold no spaces.
+    /// Starts a relay, the notification service or the shop. `line` is split at spaces.
     pub(super) fn consumer(&self, line: &str) -> Result<Child, Failure> {
         let (words, directory) = (Vec::from_iter(line.split(' ')), self.directory.path());
         let people = "account,name,email,push_token\nledger-a/alice,Alice,alice@example.com,alice-phone\n";
@@ -123,7 +123,7 @@ impl Cluster {
         self.running.iter().for_each(|(child, _)| say(&child.log_tail()));
     }
 
-    /// Leaves everything running. Returns what is left, for programs and for people.
+    /// Leaves all processes running. Returns a description of them, as an object and as text.
     pub(super) fn keep(self, with_orders: bool) -> (Object, String) {
         let directory = self.directory.keep().display().to_string();
         let (mut left, mut sockets) = (Vec::new(), Vec::new());

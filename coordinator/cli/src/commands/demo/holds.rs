@@ -7,7 +7,7 @@ use covenant_kit::object::Object;
 
 use super::cluster::Node;
 
-/// One branch from PREPARED to its end.
+/// The time of one branch from PREPARED to its end.
 pub(super) struct Hold {
     pub(super) id: String,
     pub(super) ledger: Node,
@@ -16,7 +16,7 @@ pub(super) struct Hold {
     pub(super) time: Range<UnixMillis>,
 }
 
-/// A ledger was cut off from the coordinator: from the death of either until it joined again.
+/// The time a ledger was cut off from the coordinator: from the crash of either until the ledger rejoined.
 pub(super) struct Outage {
     pub(super) ledger: Node,
     pub(super) dead: Node,
@@ -24,7 +24,7 @@ pub(super) struct Outage {
 }
 
 impl Hold {
-    /// The hold for programs and for people. It counts as blocked from the first outage that it met.
+    /// Describes the hold as an object and as text. It counts as blocked from the first outage that overlaps it.
     pub(super) fn report(&self, outages: &[Outage]) -> (Object, String) {
         let (id, ledger, ended) = (&self.id, self.ledger.name(), self.ended);
         let Range { start, end } = self.time;

@@ -1,7 +1,7 @@
-//! The kinds of ledgers that the demo runs, and what each needs to be started.
+//! Builds the start command for each kind of ledger that the demo can run.
 //!
-//! The story looks at ledgers through their `LedgerService` and at their ready lines only, so a kind is a program that takes
-//! the flags of `covenant ledger`, `--crash-at p.decision.received` and `--stop-with-stdin` included.
+//! The demo uses only a ledger's `LedgerService` and ready line. So a kind can be any program that takes the flags of
+//! `covenant ledger`, including `--crash-at p.decision.received` and `--stop-with-stdin`.
 
 use std::io;
 use std::path::Path;
@@ -13,10 +13,10 @@ use covenant_postgres_server::{Installed, Server};
 
 use crate::exit::{Exit, Failure};
 
-/// What makes the virtual environment of the Python ledger, in the repository.
+/// The script that creates the Python ledger's virtual environment, relative to the repository.
 const ENVIRONMENT: &str = "participant/python/environment.py";
 
-/// What keeps the books of a ledger.
+/// A ledger implementation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Kind {
     /// `covenant ledger` on a log of its own.
@@ -39,7 +39,7 @@ impl Kind {
         format!("{self:?}").to_lowercase()
     }
 
-    /// Brings what a ledger of this kind needs, and says how it is started on data in this place.
+    /// Sets up what this kind needs, and returns the command that starts a ledger on `data`.
     pub(super) async fn program(self, data: &Path, databases: &mut Vec<Server>) -> Result<Command, Failure> {
         match self {
             Self::Sled => covenant(&["ledger", "--data-dir", &data.display().to_string()]),
@@ -59,7 +59,8 @@ impl Kind {
     }
 }
 
-/// The Python ledger: that of the checkout, installed below `target/` at first use; outside a checkout, the one on the path.
+/// The Python ledger's command. In a checkout the ledger is installed under `target/` on first use; elsewhere it must
+/// be on the PATH.
 async fn python() -> Result<Command, Failure> {
     let failed = |why: String| Failure::new(Exit::WrongState, "PYTHON", why);
     let here = [std::env::current_exe(), std::env::current_dir()];

@@ -1,11 +1,11 @@
-//! `covenant demo`: the case study on this machine, crashes included.
+//! `covenant demo`: runs transfers on local processes, crashes them, and checks the results.
 //!
-//! A coordinator and two ledgers run as separate processes on a temporary directory. The story (`story.rs`) sends
-//! transfers, lets processes die at named points, restarts them, and checks after each step what callers were told and
-//! what the ledgers hold. Every wait has a deadline; a wait that fails says what it waited for and shows the end of the
-//! log concerned. The processes are killed on every way out, but with `--keep` after the story.
+//! A coordinator and two ledgers run in a temporary directory. `story.rs` sends transfers, crashes processes at named
+//! points, restarts them, and checks callers' answers and the ledgers' balances after each step. Every wait has a
+//! deadline; a timeout names what it waited for and shows the end of the logs. The processes are always killed at exit,
+//! unless `--keep` is given and the demo ran to its end.
 //!
-//! It shows process crashes only: what a power cut does to unsynced bytes cannot be shown from inside one machine.
+//! The demo shows process crashes only. It cannot show what a power cut does to unsynced bytes.
 
 mod cluster;
 mod holds;

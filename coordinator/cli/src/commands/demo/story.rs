@@ -1,4 +1,4 @@
-//! The demo's steps, each with the checks that must hold after it.
+//! Runs the steps of the transfer demo and checks the result of each.
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const DEADLINE_MS: u64 = 3_000;
 /// The longest wait for an answer or a condition.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The patience of a caller whose coordinator dies.
+/// The timeout of a call during which the coordinator crashes.
 const SHORT_PATIENCE: Duration = Duration::from_millis(800);
 
 /// The signal with which a crash point ends a process.
@@ -243,7 +243,7 @@ impl Story<'_> {
         self.settled(5).await
     }
 
-    /// Lets a consumer die between delivery and acknowledgement, and starts it again.
+    /// Crashes a consumer between delivery and acknowledgement, and restarts it.
     async fn deliver_twice(&mut self, name: &str, flags: &str) -> Result<Child> {
         let feed = self.client()?.feed();
         let lag = async || -> Result<Option<u64>> {
@@ -326,7 +326,7 @@ impl Story<'_> {
         Ok(self.client()?.get(&sent.id, Some(sent.created), PATIENCE).await?)
     }
 
-    /// Sends a transfer at which the coordinator crashes, and returns the time of its death.
+    /// Sends a transfer that triggers the coordinator's crash point, and returns the time of the crash.
     async fn send_into_crash(&mut self, sent: &Transaction) -> Result<UnixMillis> {
         let (id, client) = (&sent.id, self.client()?);
         self.note(&format!("{id} is sent: alice pays bob {}", baht(AMOUNT)));
@@ -390,7 +390,7 @@ impl Story<'_> {
         accounts.items.first().map(amounts).ok_or_else(missing)
     }
 
-    /// Waits until that customer has this balance, and nothing is held.
+    /// Waits until the ledger's customer has this balance and nothing is held.
     async fn becomes(&mut self, ledger: Node, posted: i64, text: &str) -> Result {
         let is_so = async || Ok((self.balance(ledger).await? == (posted, 0, 0)).then_some(()));
         wait_for(text, is_so).await?;

@@ -7,7 +7,7 @@ use covenant_kit::object::Object;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Output, say};
 
-/// A part of the report, for programs and for people.
+/// A part of the report, as an object and as text.
 pub(super) type Part = (Object, String);
 
 pub(super) struct Timeline {
@@ -15,7 +15,7 @@ pub(super) struct Timeline {
     output: Output,
     /// Each step with its events.
     steps: Vec<(Object, Vec<Object>)>,
-    /// Whether each check held.
+    /// Whether each check passed.
     checks: Vec<bool>,
 }
 

@@ -11,22 +11,20 @@ use covenant_postgres::Postgres;
 use covenant_postgres_ledger::Bookkeeping;
 use tokio_postgres::config::Host;
 
-/// What a ledger is kept in.
+/// The ledger's storage.
 pub(super) enum Store {
-    /// Its own log.
     Directory(Ledger),
-    /// A database.
     Database(Postgres<Bookkeeping>),
 }
 
-/// Answers for a ledger, also while it replays its log.
+/// Reports a ledger's metrics and readiness, also during the replay.
 #[derive(Clone, Default)]
 pub(super) struct LedgerMonitor {
     /// The directory, or the address of the database without user and password.
     location: String,
-    /// The disk of its log; a ledger in a database has none.
+    /// Free space on the log's disk; `None` for a ledger in a database.
     room: Option<Arc<Room>>,
-    /// Set when it takes part.
+    /// Set once the replay is over and the participant has started.
     started: Arc<OnceLock<(Monitor, Store)>>,
 }
 
@@ -58,9 +56,8 @@ impl LedgerMonitor {
         }
     }
 
-    /// The replay is over.
     pub(super) fn started(&self, participant: Monitor, store: Store) {
-        // It starts once.
+        // A ledger starts only once, so this cannot fail.
         let _ = self.started.set((participant, store));
     }
 }

@@ -37,10 +37,10 @@ pub(crate) struct Args {
     /// A data directory, or etcd://HOST:PORT,HOST:PORT/PREFIX.
     #[arg(long, value_name = "PLACE")]
     from: String,
-    /// The other of the two, or a new file whose name ends in .backup.
+    /// The destination: etcd for a directory; for etcd, a directory or a new file whose name ends in .backup.
     #[arg(long, value_name = "PLACE")]
     to: String,
-    /// The coordinator's configuration, for the keys etcd.*. Its variables count too.
+    /// The coordinator's configuration file, for the keys etcd.*. Environment variables apply too.
     #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
     config: Option<PathBuf>,
     /// Where to put temporary copies of the log; by default the directory for temporary files, or that of the backup.
@@ -49,7 +49,7 @@ pub(crate) struct Args {
     /// Only check that etcd answers, and say what would happen.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, short = 'y')]
     yes: bool,
     #[command(flatten)]
@@ -110,7 +110,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A mistyped name of a backup must not close the log.
+/// A mistyped backup name must not be taken for a directory: a move closes the log on etcd for good.
 fn check_is_directory(to: &Path) -> Result<(), Failure> {
     if to.extension().is_some() && !to.is_dir() {
         let why = "--to looks like a file. A backup's name must end in .backup; to move the log, make that directory first";
@@ -186,7 +186,7 @@ async fn catch_up(copier: &Arc<Copier>, directory: &Path) -> Result<Result<(), E
     .await
 }
 
-/// Runs blocking work, unless a signal comes.
+/// Runs blocking work on another thread, and stops waiting for it on a signal.
 async fn step<T: Send + 'static>(
     copier: &Arc<Copier>,
     work: impl FnOnce(&Copier) -> T + Send + 'static,

@@ -41,7 +41,7 @@ pub(crate) struct DumpArgs {
     /// Only what has not ended: decisions that are not acknowledged, branches that wait for one.
     #[arg(long)]
     unfinished: bool,
-    /// Search the bytes of a log that opens, too: for a coordinator that started as SUSPECT.
+    /// Search the file's bytes even if the log opens. Use it for a coordinator that started as SUSPECT.
     #[arg(long)]
     search: bool,
     #[command(flatten)]
@@ -83,7 +83,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     }
 }
 
-/// Returns whether all of it was whole.
+/// Returns false if it found damage, unless stdout was closed early.
 fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
     let (output, damage) = (args.output, log.damage());
     if let Some(why) = &damage {
@@ -113,7 +113,7 @@ fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
     Ok(is_whole)
 }
 
-/// Returns whether all of it is whole.
+/// Returns false if it found damage.
 fn verify(output: Output, log: StoppedLog) -> Result<bool, Failure> {
     let report = Report::of(log)?;
     output.one(&report, |_| report.tables())?;

@@ -1,4 +1,4 @@
-//! One record of a log as it is shown.
+//! Decodes a log record for display, and tells which records begin or end a piece of work.
 
 use clap::ValueEnum;
 use covenant_codec::record;
@@ -15,13 +15,13 @@ use serde::Serialize;
 use crate::output::Table;
 use crate::view::strip;
 
-/// Whose log.
+/// The kind of server that a log belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
-    /// That of a coordinator.
+    /// A coordinator's log.
     Coordinator,
-    /// That of a ledger.
+    /// A ledger's log.
     Ledger,
 }
 
@@ -33,7 +33,7 @@ impl Role {
         }
     }
 
-    /// The one that a directory names.
+    /// Parses the role in a directory's `format` file. A replica counts as a coordinator.
     pub(crate) fn named(name: &str) -> Option<Self> {
         if name == covenant_cluster::REPLICA_ROLE {
             return Some(Self::Coordinator);
@@ -43,7 +43,7 @@ impl Role {
             .find(|role| role.name() == name)
     }
 
-    /// What an item of the archive shows to have ended, as [`RecordView::ends`] names it.
+    /// The key of the work that an archive item proves finished, in the form of [`RecordView::ends`].
     pub(crate) fn archived(self, item: &[u8]) -> Option<(String, String)> {
         let xid = match self {
             Self::Coordinator => covenant_codec::outcome::decode_outcome(item).ok()?.xid,
@@ -74,20 +74,20 @@ pub(crate) enum Place {
     File(u64),
 }
 
-/// One record.
+/// A log record, decoded for display.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct RecordView {
-    /// Its number in the log; null in the checkpoint and in a log that does not open.
+    /// The record's number in the log; null if it comes from the checkpoint or from a search of the file.
     lsn: Option<u64>,
-    /// The byte of the file `db` at which it was found; null in a log that opens.
+    /// The record's offset in the file `db`; null unless a search of the file found it.
     byte: Option<u64>,
-    /// Null if not even that can be read.
+    /// Null if the record's head is unreadable.
     kind: Option<String>,
     pub(crate) transaction_id: Option<String>,
     xid: Option<String>,
-    /// What it says, for people; no payloads but a ledger's own movements.
+    /// A summary of the content. Of payloads, only a ledger's movements are shown.
     detail: String,
-    /// What is wrong with it; null if nothing is.
+    /// The damage; null if the record is intact.
     pub(crate) damage: Option<String>,
 }
 
@@ -125,7 +125,7 @@ impl RecordView {
         self.byte.is_some()
     }
 
-    /// What it says, wherever it was found.
+    /// The content without its place, to detect duplicates.
     pub(crate) fn content(&self) -> (Option<String>, Option<String>, String) {
         (self.kind.clone(), self.xid.clone(), self.detail.clone())
     }
@@ -138,7 +138,7 @@ impl RecordView {
         self.xid.clone()
     }
 
-    /// What it begins that must end: a decision, a branch, a heuristic, a saga.
+    /// The key of the work that this record begins: a decision, a branch, a heuristic or a saga.
     pub(crate) fn begins(&self) -> Option<(String, String)> {
         match self.kind() {
             "COMMIT" | "PREPARED" => Some((self.about()?, String::new())),
@@ -148,7 +148,7 @@ impl RecordView {
         }
     }
 
-    /// What it ends.
+    /// The key of the work that this record ends.
     pub(crate) fn ends(&self) -> Option<(String, String)> {
         match self.kind() {
             "END" | "COMMITTED" | "ABORTED" | "HEURISTIC_COMMIT" | "HEURISTIC_ABORT" => {
@@ -160,7 +160,7 @@ impl RecordView {
         }
     }
 
-    /// Where it is, in one word.
+    /// The text of the PLACE column.
     pub(crate) fn place(&self) -> String {
         match (self.lsn, self.byte) {
             (Some(lsn), _) => lsn.to_string(),
@@ -194,7 +194,7 @@ impl RecordView {
     }
 }
 
-/// What a record says, or why it does not decode.
+/// Summarises a record, or says why it does not decode.
 fn detail(role: Role, head: &Head, payload: &[u8]) -> Result<String, String> {
     match role {
         Role::Ledger if head.kind == LedgerRecordKind::Prepared as u8 => {
@@ -243,7 +243,7 @@ fn said(record: &Record) -> String {
         Record::Incarnation(start) => format!("start {}", start.counter),
         Record::Participant { name, lineage, .. } => format!("{name} is {lineage}"),
         Record::Commit(outcome) | Record::Abort(outcome) => decided(outcome),
-        // It must end as the record that says so: by the participant alone.
+        // Only the participant: `begins` and `ends` use this text to match HEURISTIC with FORGET_DONE.
         Record::Heuristic { participant, .. }
         | Record::Forget { participant, .. }
         | Record::ForgetDone { participant, .. } => participant.to_string(),

@@ -1,4 +1,4 @@
-//! What a verification of a log found.
+//! Verifies a stopped server's log, archives and audit chain, and reports the damage.
 
 use std::collections::BTreeMap;
 
@@ -12,23 +12,23 @@ use crate::exit::Failure;
 use crate::output::Table;
 use crate::servers::journal_failure;
 
-/// The most faults that are named; with more, the log is lost in any case.
+/// The maximum number of faults listed. With more, the log is lost anyway.
 const MAX_FAULTS: usize = 1_000;
 
-/// Links of the chain that are read at a time.
+/// How many audit entries are read at a time.
 const CHAIN_PAGE: usize = 500;
 
-/// What was found.
+/// The result of a verification.
 #[derive(Default, Serialize)]
 pub(crate) struct Report {
     role: Option<Role>,
-    /// Whether its server would open it.
+    /// Whether a server could open the log.
     opens: bool,
-    /// Why not, or which records are gone from its end.
+    /// Why the log does not open, or which records are missing from its end.
     why: Option<String>,
-    /// The number of its last record; null if it does not open.
+    /// The number of the last record; null if the log does not open.
     last: Option<u64>,
-    /// How much of a log on etcd it has; null unless it is a replica that opens.
+    /// A replica's offset in the log on etcd; null unless this is a replica that opens.
     replica_offset: Option<u64>,
     /// Readable records by kind; in a log that does not open, those that can be saved.
     records: BTreeMap<String, u64>,
@@ -106,7 +106,7 @@ impl Report {
         }
     }
 
-    /// Returns how many items are whole.
+    /// Returns the number of intact items.
     fn archive(&mut self, name: &str, archive: &ArchiveReader) -> Result<u64, Failure> {
         let mut whole = 0;
         for item in archive.scan(archive.start()) {

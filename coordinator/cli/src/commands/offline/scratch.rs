@@ -1,4 +1,4 @@
-//! The directory to which a log is copied, and which goes when the command ends.
+//! Creates the temporary directory for a copy of a log, and removes it when the command ends.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,23 +10,23 @@ use tempfile::TempDir;
 
 use crate::exit::Failure;
 
-/// How often its removal is tried while something still writes there, and how long each try waits.
+/// Removal is retried, because another thread may still write to the directory.
 const MAX_REMOVALS: usize = 100;
 const BETWEEN_REMOVALS: Duration = Duration::from_millis(10);
 
-/// See the module's documentation.
+/// A temporary directory that is removed on drop.
 pub(crate) struct Scratch {
     directory: TempDir,
     opening: Opening,
     _claim: Option<std::fs::File>,
 }
 
-/// Held while a log is opened there: sled makes a directory that is gone anew.
+/// A lock held while the log is being opened, because sled recreates a directory that was removed.
 #[derive(Clone, Default)]
 pub(crate) struct Opening(Arc<Mutex<()>>);
 
 impl Opening {
-    /// What `open` gives, unless the directory is gone.
+    /// Runs `open` under the lock. Returns `None` if the directory is gone.
     pub(crate) fn within<T>(&self, directory: &Path, open: impl FnOnce() -> T) -> Option<T> {
         let _held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         directory.is_dir().then(open)
@@ -38,7 +38,8 @@ impl Opening {
 }
 
 impl Scratch {
-    /// In this directory, or in that for temporary files; not within `data_dir`, whose copy would then hold itself.
+    /// Creates the directory in `within`, or in the system's temporary directory. Refuses a place inside `data_dir`,
+    /// because the copy would contain itself.
     pub(crate) fn new(within: Option<&Path>, data_dir: &Path) -> Result<Self, Failure> {
         let within = within.map_or_else(std::env::temp_dir, Path::to_path_buf);
         let refused = |why| refused(&within, why);
@@ -78,13 +79,15 @@ fn refused(within: &Path, why: String) -> Failure {
 }
 
 impl Drop for Scratch {
-    /// After a signal the copy is still being made, which ends at the first file whose directory is gone, or opened.
+    /// After a signal, another thread may still be copying or opening the log. Copying stops once its directory is
+    /// gone.
     fn drop(&mut self) {
         let path: PathBuf = self.path().to_path_buf();
         for _ in 0..MAX_REMOVALS {
-            // Whether it worked is seen below.
+            // The result is checked below.
             let _ = std::fs::remove_dir_all(&path);
-            // In this order: an opening that begins later finds no directory, and one that has ended has left what it made.
+            // The order matters: an open that starts later finds no directory, and the second check sees what a
+            // finished open recreated.
             if !path.exists() && !self.opening.is_under_way() && !path.exists() {
                 return;
             }

@@ -15,10 +15,10 @@ use crate::exit::{Exit, Failure};
 use crate::order::unless_stopped;
 use crate::servers::{Stop, journal_failure, one_line};
 
-/// The code of a command that a signal ended.
+/// The failure code of a command that a signal interrupted.
 pub(crate) const INTERRUPTED: &str = "INTERRUPTED";
 
-/// Which log.
+/// Selects the log to read.
 #[derive(clap::Args, Clone)]
 pub(crate) struct DirectoryArgs {
     /// The data directory of a coordinator or of a ledger.
@@ -27,15 +27,15 @@ pub(crate) struct DirectoryArgs {
     /// Where to put a temporary copy of it; by default the directory for temporary files.
     #[arg(long, value_name = "DIR")]
     pub(crate) scratch: Option<PathBuf>,
-    /// Whose log it is, if its `format` file is lost.
+    /// The kind of server that wrote the log, if its `format` file is lost.
     #[arg(long, value_enum)]
     pub(crate) role: Option<Role>,
 }
 
 impl DirectoryArgs {
-    /// Whose log it is, as the directory or the caller says.
+    /// The role from `--role`, or else from the directory.
     pub(crate) fn role(&self) -> Result<Role, Failure> {
-        // Before anything is copied: what is no log may be all that a disk holds.
+        // Check before copying: a wrong path could be a whole disk.
         let records = self.data_dir.join("db");
         if self.data_dir.is_dir() && !records.is_file() {
             let why = format!("this is no log: there is no file {}", records.display());
@@ -51,7 +51,7 @@ impl DirectoryArgs {
         })
     }
 
-    /// Runs `work` on the log, on a thread that may block. No server starts on the directory meanwhile.
+    /// Runs `work` on a copy of the log, on a blocking thread. No server can start on the directory meanwhile.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         work: impl FnOnce(StoppedLog) -> Result<T, Failure> + Send + 'static,
@@ -69,7 +69,7 @@ impl DirectoryArgs {
             // etcd knows where the log of a replica ends.
             let knows_its_end = is_replica(&copy) || knows_its_end(&copy)?;
             let opened = opening.within(&copy, || open(&copy, role));
-            // What an error says of the copy holds for the original.
+            // Errors name the original directory instead of the copy.
             let reword = |error: Box<dyn std::error::Error>| {
                 one_line(&*error).replace(&*copy.to_string_lossy(), &original.to_string_lossy())
             };
@@ -111,13 +111,13 @@ fn unreadable(error: impl ToString) -> Failure {
 /// The log of a stopped server.
 pub(crate) struct StoppedLog {
     pub(crate) role: Role,
-    /// Searches for records read this: opening the copy overwrites what follows a damaged byte.
+    /// Searches read the original, because opening the copy overwrites the data after a damaged byte.
     pub(crate) original: PathBuf,
-    /// False if its end could be missing without a trace.
+    /// False if records could be missing from the end undetected.
     pub(crate) knows_its_end: bool,
-    /// How much of a log on etcd it has, if it is a replica.
+    /// A replica's offset in the log on etcd.
     pub(crate) replica_offset: Option<u64>,
-    /// The copy, or why its server would not start on it.
+    /// The opened copy, or why a server would not start on it.
     pub(crate) opened: Result<Opened, String>,
 }
 
@@ -130,7 +130,7 @@ impl StoppedLog {
         }
     }
 
-    /// The records that a start would replay. With `search`, then the others that are found in the file's bytes.
+    /// The records that a start would replay. With `search`, other records found in the file's bytes follow.
     pub(crate) fn records(
         self,
         search: bool,
@@ -163,7 +163,7 @@ impl StoppedLog {
         }))
     }
 
-    /// The records that begin something whose end is not found, and whether any record is damaged.
+    /// Returns the records that begin work with no matching end, and whether any record is damaged.
     pub(crate) fn unfinished(self, search: bool) -> Result<(Vec<RecordView>, bool), Failure> {
         let (mut open, mut ended, mut is_damaged) = (BTreeMap::new(), HashSet::new(), false);
         let (role, original) = (self.role, self.original.clone());
@@ -182,7 +182,8 @@ impl StoppedLog {
             }
         }
         if search {
-            // The record that ended an old transaction may be overwritten while the one that began it is not.
+            // An old transaction's end record may be overwritten while its first record survives, so check the archive
+            // too.
             let finish = |item: &[u8]| drop(role.archived(item).map(|what| open.remove(&what)));
             Salvage::of(&original)?.archive(finish).map_err(unreadable)?;
         }

@@ -54,7 +54,7 @@ struct Step {
 /// Work, or the word `none`.
 struct Undo(Option<Work>);
 
-// The three keys of a payload are repeated, because serde's `flatten` loses lines and unknown keys.
+// The three payload keys are repeated, because serde's `flatten` loses line numbers and the check for unknown keys.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
 struct Work {
@@ -143,7 +143,7 @@ fn parse(bytes: &[u8]) -> Result<SagaDefinition, String> {
         definition
             .steps
             .push(step.map_err(|why| format!("line {line}: step {number} ({name:.64}): {why}"))?);
-        // Every beginning of a valid saga is valid, so this finds the line of the first fault.
+        // Every prefix of a valid saga is valid, so this finds the line of the first fault.
         covenant_saga::check(&definition).map_err(|why| format!("line {line}: {why}"))?;
     }
     covenant_saga::check(&definition).map(|()| definition)

@@ -119,12 +119,13 @@ pub(super) async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Whether it has ended or needs a person.
+/// Whether the saga has ended or is STUCK.
 pub(super) fn is_settled(saga: &Saga) -> bool {
     covenant_saga::has_ended(saga.state()) || saga.state() == SagaState::Stuck
 }
 
-/// Passes each change to `each` until that returns something. A coordinator that `has_answered` before is waited for.
+/// Passes each change to `each` until it returns a value. Once the coordinator has answered (`has_answered`),
+/// reconnecting waits much longer.
 pub(super) async fn follow<T>(
     sagas: &Sagas,
     id: &str,

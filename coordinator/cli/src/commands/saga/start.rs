@@ -1,4 +1,4 @@
-//! `covenant saga start` and `cancel`: what a saga's caller does.
+//! `covenant saga start` and `cancel`: start a saga from a definition file, or turn it back.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     /// The saga's id, 1 to 109 printable ASCII characters; without it one is made (UUID version 7).
     #[arg(long, value_parser = saga_id)]
     id: Option<String>,
-    /// The first time this id was sent (RFC 3339 with milliseconds), the same in every repetition; without it now.
+    /// When this id was first sent (RFC 3339 with milliseconds). Give the same time in every retry. Default: now.
     #[arg(long, value_name = "TIME", requires = "id", value_parser = parse::time)]
     created: Option<UnixMillis>,
     /// Answer only when it is COMPLETED, COMPENSATED or STUCK.
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// Stop waiting after this time. The saga goes on, as it does after Ctrl-C.
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = parse::duration)]
     timeout: Option<Duration>,
-    /// The trace that this is a part of, as W3C Trace Context writes it: 00-<32 digits>-<16 digits>-01.
+    /// The parent trace, in W3C Trace Context format: 00-<32 digits>-<16 digits>-01.
     #[arg(long, value_parser = parse::traceparent)]
     traceparent: Option<TraceContext>,
     #[command(flatten)]
@@ -111,7 +111,7 @@ pub(crate) struct CancelArgs {
     /// The reason, for the saga's history.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Changes nothing; scripts give it to every order.
+    /// Has no effect. It is accepted because scripts pass it to every order.
     #[arg(long, short = 'y', hide = true)]
     yes: bool,
     #[command(flatten)]

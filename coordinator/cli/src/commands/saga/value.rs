@@ -1,4 +1,5 @@
-//! Reads the single values of a definition file. They are checked while it is parsed, so that an error has their line.
+//! Parses durations, payloads and other values of a saga's definition file. Scalars are checked during parsing, so that
+//! an error names their line.
 
 use std::fmt;
 
@@ -47,7 +48,8 @@ pub(super) fn millis<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error
     })
 }
 
-/// The bytes of the one key that is given. JSON is compact and sorted, so that its layout does not change them.
+/// The payload from whichever key is given. JSON is made compact and sorted, so that its layout does not change the
+/// bytes.
 pub(super) fn payload(
     text: Option<String>,
     json: Option<Value>,

@@ -1,4 +1,4 @@
-//! The options that select transactions, and paging through the matches.
+//! Parses the options that filter transactions, and fetches a page of matches.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(crate) enum State {
     Heuristic,
 }
 
-/// Filters; a transaction must fit each that is given. An empty one, as from an unset shell variable, is refused.
+/// Filters; a transaction must match all that are given. An empty value, as from an unset shell variable, is refused.
 #[derive(clap::Args, Clone)]
 pub(crate) struct FilterArgs {
     /// Only those with a branch at this participant.
@@ -47,7 +47,7 @@ pub(crate) struct FilterArgs {
 }
 
 impl FilterArgs {
-    /// Whether none is given.
+    /// Whether no filter is given.
     pub(crate) fn is_empty(&self) -> bool {
         self.participant.is_none()
             && self.older_than.is_none()
@@ -55,8 +55,8 @@ impl FilterArgs {
             && self.id_contains.is_none()
     }
 
-    /// Refuses a participant that never joined, which would look as if all were well with it. One that was retired may have
-    /// transactions, so it is looked for only if nothing was found.
+    /// Fails if the participant never joined, because an empty list would look healthy. A retired participant may still
+    /// have transactions, so the check runs only if nothing was found.
     pub(crate) async fn check(&self, client: &Client, is_nothing_found: bool) -> Result<(), Failure> {
         let Some(name) = self.participant.as_deref().filter(|_| is_nothing_found) else {
             return Ok(());
@@ -86,7 +86,7 @@ impl FilterArgs {
     }
 }
 
-/// One page of what fits.
+/// One page of matching transactions.
 pub(crate) async fn page(
     client: &Client,
     mut request: ListTransactionsRequest,

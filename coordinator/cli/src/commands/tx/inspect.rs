@@ -46,7 +46,7 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
     let client = args.endpoint.client()?;
     let found = client.get(&args.id, args.created, READ_PATIENCE).await?;
     outcome::show(args.output, &found, &args.id, args.created, &args.endpoint, None).await?;
-    // The outcome is told, so a failure to add to it does not change the exit code.
+    // The outcome is already printed, so a failure to get these details does not change the exit code.
     if !found.unconfirmed_aborts().is_empty()
         && let Ok(described) = client.operators().describe(&args.id, READ_PATIENCE).await
     {

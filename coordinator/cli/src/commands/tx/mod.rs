@@ -1,4 +1,4 @@
-//! `covenant tx`: transactions at a coordinator.
+//! `covenant tx`: inspects, aborts and retries a coordinator's transactions.
 
 mod abort;
 mod filter;
@@ -20,7 +20,7 @@ pub(crate) enum Verb {
     Get(inspect::GetArgs),
     /// Show a transaction in full: its times, and what each branch waits for.
     Show(inspect::ShowArgs),
-    /// List transactions: the unfinished first, then from the latest decision on.
+    /// List transactions: unfinished ones first, then the rest, newest decision first.
     List(inspect::ListArgs),
     /// Follow transactions as they change, until interrupted.
     Watch(inspect::WatchArgs),

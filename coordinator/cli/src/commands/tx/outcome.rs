@@ -14,7 +14,7 @@ use crate::server_kind::{self, ServerKind};
 use crate::servers::Stop;
 use crate::view::transaction;
 
-/// Where to look when the coordinator cannot know any more.
+/// Advice for an outcome that the coordinator no longer retains.
 const LOOK_IN_ENTRIES: &str = "Asking or sending again says the same, unless --created was wrong. Safe now: look for the id in the accounts' entries \
     (covenant entries --ledger URL --account ACCOUNT); if it stands there, it was committed. Do not take another id for \
     the same business before.";
@@ -44,7 +44,7 @@ pub(crate) async fn show(
         Outcome::Unknown(unknown) if unknown.is_wrong_server() => {
             let endpoint = endpoint.endpoint.clone();
             let kind = server_kind::at(&endpoint).await;
-            // A ledger has no such call, so a single send to one surely ran nothing.
+            // A ledger does not implement this call, so a request that was sent only once ran nothing.
             if kind == ServerKind::Ledger && matches!(unknown.why, Why::Unanswered { sends: 1, .. }) {
                 return Err(Error::WrongServer { endpoint }.into());
             }

@@ -34,7 +34,7 @@ Examples:
   covenant tx retry --participant ledger-b --reason 'ledger-b is back' --yes
   covenant tx pause T100 --reason 'its COMMIT ends ledger-b' --dry-run")]
 pub(crate) struct Args {
-    /// The transaction's id; without it, all that fit.
+    /// The transaction's id. Without it, all transactions that match the filters.
     #[arg(value_name = "ID", value_parser = parse::transaction_id)]
     id: Option<String>,
     #[command(flatten)]
