@@ -1,4 +1,5 @@
-//! What the command and the page share: wording, columns, next steps, searches, and the checks of orders. It prints nothing.
+//! Builds the views, searches and operators' orders that the `covenant` command and the web page share. It prints
+//! nothing.
 
 pub mod branches;
 pub mod orders;

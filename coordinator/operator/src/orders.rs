@@ -1,4 +1,4 @@
-//! Builds orders for the coordinator, and words their consequences.
+//! Builds operators' orders for the coordinator, and describes their consequences.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::search;
 /// How long an order is retried.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How many retries a second an order for many transactions starts, unless told otherwise.
+/// The default rate of an order for many transactions, in transactions per second.
 pub const PACE: u32 = 100;
 
 /// How long a hand-over waits for the next owner.
@@ -26,14 +26,14 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
-/// What every order carries.
+/// The fields common to all orders.
 #[derive(Clone)]
 pub struct Terms {
-    /// Who gives it.
+    /// Who gives the order.
     pub actor: String,
-    /// Why.
+    /// The reason, for the audit.
     pub reason: String,
-    /// The state that the person saw; the server refuses the order in any other.
+    /// The etag of the state that the operator saw. The server refuses the order if the state has changed.
     pub etag: String,
     /// Only ask for the consequences.
     pub dry_run: bool,
@@ -52,7 +52,8 @@ impl Terms {
     }
 }
 
-/// The present etag of the transaction, participant or coordinator that an order is about. A heuristic's is in its list.
+/// Fetches the current etag of the transaction, participant or coordinator that an order targets. A heuristic's etag
+/// comes from the list of heuristics instead.
 pub async fn etag(client: &Client, order: &Order) -> Result<String, Failure> {
     let operators = client.operators();
     Ok(match order {
@@ -89,13 +90,13 @@ pub fn consequences(answer: &OperateResponse) -> Vec<String> {
     answer.consequences.iter().map(sentence).collect()
 }
 
-/// The same for an order about a consumer.
+/// The consequences of an order about a consumer, as sentences.
 pub fn changes(changes: &[FeedChange]) -> Vec<String> {
     let sentence = |one: &FeedChange| format!("{}; then {}", one.before, one.after);
     changes.iter().map(sentence).collect()
 }
 
-/// Reads a place in the feed.
+/// Parses a place in the feed: `oldest`, `newest`, an RFC 3339 time, an age or a position.
 pub fn place(text: &str) -> Result<FeedPlace, String> {
     let ago = |_| parse::duration(text).map(|age| unix_now().saturating_sub(age.as_millis() as u64));
     let place = match (text, text.parse(), parse::time(text).or_else(ago)) {
@@ -124,14 +125,15 @@ pub fn transfer(from: &AccountPath, to: &AccountPath, amount: i64, currency: &st
     vec![branch(from, &legs)]
 }
 
-/// Gives the `order` to hand over, and returns the view of the first owner after `term`. The inner failure means that none answered.
+/// Awaits the hand-over `order`, and returns the cluster as the first owner after `term` sees it. The outer error is
+/// the order's; the inner one means that no new owner answered within 30 s.
 pub async fn next_owner<T>(
     link: &Link,
     term: u64,
     order: impl Future<Output = Result<T, Error>>,
 ) -> Result<Result<ClusterView, Failure>, Error> {
     match order.await {
-        // The owner may close its connections before the answer has left.
+        // The old owner may close its connections before it answers.
         Ok(_) | Err(Error::Unanswered { .. }) => {}
         Err(error) => return Err(error),
     }

@@ -1,4 +1,4 @@
-//! Calls a participant's own service for operators, which works without a coordinator.
+//! Calls a participant's admin service, which works without a coordinator.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub async fn branches(link: &Link, page_size: u32, page_token: &str) -> Result<L
     Ok(link.ask(READ_PATIENCE, call).await?.into_inner())
 }
 
-/// Refuses a --ledger whose address is another's. A participant without the door for operators cannot tell.
+/// Fails if the participant at `url` is not called `name`. A participant without the admin service passes.
 pub async fn check_name(link: &Link, name: &str, url: &str) -> Result<(), Failure> {
     match branches(link, 1, "").await {
         Ok(page) if page.participant != name => {
@@ -44,7 +44,7 @@ pub async fn check_name(link: &Link, name: &str, url: &str) -> Result<(), Failur
     }
 }
 
-/// All of them that `is_it` takes.
+/// All branches that wait for a decision or for FORGET and match `is_it`.
 pub async fn find(link: &Link, is_it: impl Fn(&LocalBranch) -> bool) -> Result<Vec<LocalBranch>, Error> {
     let (mut found, mut page_token) = (Vec::new(), String::new());
     loop {
@@ -57,7 +57,7 @@ pub async fn find(link: &Link, is_it: impl Fn(&LocalBranch) -> bool) -> Result<V
     }
 }
 
-/// Decides a branch by hand, or asks whether that may be done.
+/// Decides a branch by hand. With `validate_only`, only checks that this is allowed.
 pub async fn resolve(link: &Link, request: &ResolveBranchRequest) -> Result<ResolveBranchResponse, Error> {
     let call = |channel, until| {
         let request = bounded(request.clone(), until);
@@ -70,7 +70,7 @@ pub async fn resolve(link: &Link, request: &ResolveBranchRequest) -> Result<Reso
     Ok(link.order(RESOLVE_PATIENCE, call).await?.into_inner())
 }
 
-/// Forgets what was decided by hand, or asks whether that may be done.
+/// Forgets a decision by hand. With `validate_only`, only checks that this is allowed.
 pub async fn forget(link: &Link, request: &ForgetBranchRequest) -> Result<ForgetBranchResponse, Error> {
     let call = |channel, until| {
         let request = bounded(request.clone(), until);

@@ -14,16 +14,16 @@ use futures_util::future::try_join_all;
 
 use crate::view;
 
-/// How many transactions the coordinator is asked about side by side.
+/// The number of concurrent describe calls.
 const DESCRIBED_AT_ONCE: usize = 16;
 
-/// How many lines of what is held a page has.
 const HOLDS_PAGE_SIZE: u32 = 1_000;
 
-/// The most such pages that are read to find what the branches shown hold: the oldest come first.
+/// The maximum number of pages of holds to search. The oldest holds come first.
 const MAX_HOLDS_PAGES: usize = 100;
 
-/// One page of matches. A call looks only at a part, so it asks until the page is full, there is no more, or `budget` is used.
+/// One page of matching transactions. Each call scans only part of the list, so this repeats until the page is full,
+/// the list ends, or `budget` has elapsed.
 pub async fn transactions(
     client: &Client,
     mut request: ListTransactionsRequest,
@@ -134,19 +134,19 @@ pub async fn in_doubt(client: &Client, transactions: &[View], participant: Optio
     rows
 }
 
-/// What each of these branches holds in its ledger, if that can be found.
+/// The holds of each branch in its ledger; `None` where the search limit was reached first.
 pub async fn holds(link: &Link, branches: &[LocalBranch]) -> Result<Vec<Option<Vec<Hold>>>, Error> {
     let read = async |token| ledger_client::holds_page(link, HOLDS_PAGE_SIZE, token).await;
     held(branches, read).await
 }
 
-/// What each of these branches holds in its ledger; `None` where [`MAX_HOLDS_PAGES`] do not tell.
+/// The holds of each branch; `None` if they are not all within the first [`MAX_HOLDS_PAGES`] pages.
 async fn held(
     branches: &[LocalBranch],
     page: impl AsyncFn(String) -> Result<ListHoldsResponse, Error>,
 ) -> Result<Vec<Option<Vec<Hold>>>, Error> {
     let attempt = |branch: &LocalBranch| branch.xid.map(ids::from_xid);
-    // What was decided by hand holds nothing any more.
+    // A branch that was decided by hand holds nothing.
     let prepared = branches.iter().filter(|one| one.state() == BranchState::Prepared);
     let mut awaited: BTreeSet<_> = prepared.filter_map(attempt).collect();
     let mut found: BTreeMap<_, Vec<Hold>> = awaited.iter().map(|xid| (*xid, Vec::new())).collect();
@@ -155,7 +155,7 @@ async fn held(
         let read = page(token).await?;
         for hold in read.holds {
             let xid = hold.xid.map(ids::from_xid);
-            // The lines of a branch stand together: once another one follows, they are all there.
+            // A branch's holds are adjacent, so they are complete once another branch follows.
             if let Some(whole) = last.filter(|last| Some(*last) != xid) {
                 awaited.remove(&whole);
             }
@@ -200,7 +200,7 @@ mod tests {
         }
     }
 
-    /// A page with a line of each of these attempts; the next one has the number `next`.
+    /// A page with one hold for each of these attempts, and `next` as the next page's token.
     fn page(attempts: &[u64], next: usize) -> ListHoldsResponse {
         let hold = |seq: &u64| Hold {
             xid: xid(*seq),
@@ -223,7 +223,7 @@ mod tests {
         let prepared = |seq| branch(seq, BranchState::Prepared);
         let shown = [prepared(3), branch(4, BranchState::HeuristicAbort), prepared(5)];
         let mut pages = vec![page(&[1, 1, 2], 1), page(&[2, 3], 2), page(&[3, 5, 5, 6], 3)];
-        // What comes behind the branches shown is not read.
+        // Pages after the requested branches are not read.
         assert_eq!(counted(&shown, &pages).await, [Some(2), Some(0), Some(2)]);
         pages[2] = ListHoldsResponse {
             next_page_token: String::new(),

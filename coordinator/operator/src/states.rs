@@ -1,4 +1,4 @@
-//! Gives every state a sentence.
+//! Explains every state in one sentence, for `covenant explain` and the web page.
 
 use covenant_kit::table::{Column, column};
 
@@ -71,14 +71,14 @@ pub const COLUMNS: &[Column] = &[
 /// A state and its meaning.
 #[derive(Clone, Copy, serde::Serialize)]
 pub struct State {
-    /// What can be in it, such as `branch`.
+    /// The kind of thing that has this state, such as `branch`.
     pub of: &'static str,
     /// The word that lists show.
     pub state: &'static str,
     /// How to colour it: good, plain, busy, warn, bad, or hand for a person's decision.
     #[serde(skip)]
     pub tone: &'static str,
-    /// A sentence for people.
+    /// The explanation.
     pub meaning: &'static str,
 }
 

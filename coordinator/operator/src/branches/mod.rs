@@ -1,4 +1,4 @@
-//! Plans and sends decisions by hand to a participant.
+//! Plans an operator's manual decisions about branches, and sends them to the participant.
 
 mod peers;
 
@@ -15,16 +15,16 @@ pub use peers::AtPeer;
 /// What to do with a branch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Commit it by hand.
+    /// Commit the branch by hand.
     Commit,
-    /// Abort it by hand.
+    /// Abort the branch by hand.
     Abort,
-    /// Forget that it was decided by hand.
+    /// Forget that the branch was decided by hand.
     Forget,
 }
 
 impl Action {
-    /// Its name in capitals.
+    /// The action's name in capitals.
     pub fn word(self) -> String {
         format!("{self:?}").to_uppercase()
     }
@@ -33,18 +33,18 @@ impl Action {
 /// One branch of a plan.
 #[derive(Default)]
 pub struct Row {
-    /// The branch as it was seen.
+    /// The branch as the participant listed it.
     pub branch: LocalBranch,
-    /// What each peer knows of it.
+    /// The branch's state at each peer, by the peer's name.
     pub peers: BTreeMap<String, AtPeer>,
-    /// What to send.
+    /// The action to send; `None` if there is no valid one.
     pub action: Option<Action>,
-    /// `None` while it is still to be sent.
+    /// The result; `None` until the order is sent, refused or found unnecessary.
     pub result: Option<Result<&'static str, Failure>>,
 }
 
 impl Row {
-    /// Its result in one word.
+    /// The result as one upper-case code.
     pub fn code(&self) -> &str {
         match &self.result {
             None => "NOT_SENT",
@@ -60,12 +60,14 @@ pub fn to_send(rows: &mut [Row]) -> impl Iterator<Item = &mut Row> {
     rows.iter_mut().filter(|row| row.result.is_none())
 }
 
-/// Whether an order for all branches includes this one.
+/// Whether an order for all branches includes this branch. Forget applies to those decided by hand, any other order to
+/// prepared ones.
 pub fn waits_for(branch: &LocalBranch, wanted: Option<Action>) -> bool {
     (branch.state() == BranchState::Prepared) != (wanted == Some(Action::Forget))
 }
 
-/// Gives each row an action that contradicts no peer, or a refusal. Without `wanted`, each ends as it did at the peers.
+/// Gives each row an action that contradicts no peer, or a refusal. Without `wanted`, each branch ends as it did at the
+/// peers.
 pub async fn plan(
     link: &Link,
     peers: &[Link],
@@ -92,7 +94,7 @@ pub async fn plan(
     Ok(())
 }
 
-/// Fails unless every peer answers: one that is silent may have committed.
+/// Fails unless every peer answers, because a silent peer may have committed.
 async fn ask_peers(link: &Link, peers: &[Link], rows: &mut [Row]) -> Result<(), Failure> {
     let mut names = HashSet::from([participant_client::branches(link, 1, "").await?.participant]);
     for peer in peers {
@@ -116,7 +118,7 @@ async fn ask_peers(link: &Link, peers: &[Link], rows: &mut [Row]) -> Result<(), 
     Ok(())
 }
 
-/// Sends one order. Returns the participant's words for what it did, or would do.
+/// Sends one order. Returns the participant's description of what it did, or would do.
 pub async fn send(link: &Link, branch: &LocalBranch, action: Action, terms: Terms) -> Result<String, Error> {
     let common = ForgetBranchRequest {
         actor: terms.actor,

@@ -10,20 +10,20 @@ use covenant_proto::v1::{BranchState, LocalBranch, Xid};
 use super::Action;
 use crate::participant_client;
 
-/// The most attempts that ListEffects looks up at once.
+/// The maximum number of attempts in one ListEffects call.
 const MAX_ATTEMPTS: usize = 256;
 
 /// What one peer knows of an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum AtPeer {
-    /// It took effect there.
+    /// The attempt took effect at the peer.
     Committed,
-    /// By hand, or because another attempt of the same id committed.
+    /// The peer aborted it by hand, or committed another attempt of the same id.
     Aborted,
-    /// It is in doubt there too.
+    /// The attempt is in doubt at the peer too.
     Prepared,
-    /// It aborted there, the peer had no part in it, or the peer is a copy from before it. Nothing tells these apart.
+    /// The peer has no record: it aborted the attempt, never took part, or was restored from an older copy.
     NoTrace,
 }
 
@@ -55,8 +55,8 @@ pub(super) async fn ask(peer: &Link, branches: &[&LocalBranch]) -> Result<Vec<At
     Ok(found)
 }
 
-/// The prepared branches whose movements add up to 0 within this ledger. They need no other ledger, so it proves nothing
-/// that the peers have no trace of them.
+/// The prepared branches whose movements add up to 0 within this ledger. They need no other ledger, so a peer's
+/// `NoTrace` proves nothing about them.
 pub(super) async fn self_contained(link: &Link) -> Result<HashSet<Option<Xid>>, Error> {
     let holds = match ledger_client::holds(link).await {
         Err(Error::WrongServer { .. }) => Vec::new(),

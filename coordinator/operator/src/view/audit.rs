@@ -1,4 +1,4 @@
-//! An entry of the audit as it is shown and exported, and read back.
+//! Converts audit entries to the form that is shown and exported, and back for verification.
 
 use covenant_client::v1::{AuditEntry, AuditedOrder};
 use covenant_kit::table::{Column, column};
@@ -27,33 +27,33 @@ pub const COLUMNS: &[Column] = &[
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EntryView {
-    /// Its place, from 0.
+    /// The entry's number, from 0.
     pub number: u64,
     time: String,
     actor: String,
     order: String,
-    /// Null if the order is about none.
+    /// Null if the order concerns no transaction.
     transaction_id: Option<String>,
     participants: Vec<String>,
     before: String,
     after: String,
     reason: String,
     xid: Option<String>,
-    /// How the server knew the actor; null: it took the caller's word.
+    /// How the server authenticated the actor; null if the name was not verified.
     authenticated_by: Option<String>,
     /// The hash of the entry before it.
     pub previous: String,
-    /// Its own hash.
+    /// The hash of this entry.
     pub hash: String,
 }
 
-/// Bytes as they are written in an export.
+/// Formats bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl EntryView {
-    /// The entry that stands behind the one with the hash `previous`.
+    /// The view of `entry`. `previous` is the hash of the entry before it.
     pub fn of(entry: &AuditEntry, previous: &str) -> Self {
         let order = entry.order.clone().unwrap_or_default();
         Self {
@@ -73,7 +73,7 @@ impl EntryView {
         }
     }
 
-    /// What its hash is made over.
+    /// The order that the hash covers. Fails if `time` is not a valid time.
     pub fn hashed(&self) -> Result<AuditedOrder, String> {
         Ok(AuditedOrder {
             time_unix_ms: parse::time(&self.time)?,

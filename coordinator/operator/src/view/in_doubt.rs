@@ -35,7 +35,7 @@ pub const AT_PARTICIPANT: &[Column] = &[
     column("ETAG", "etag").wide(),
 ];
 
-/// The branches in doubt of a transaction; only that of `participant` if one is named.
+/// A transaction's branches in doubt; with `participant`, only that participant's branch.
 pub fn at_coordinator(
     transaction: &v1::Transaction,
     waits: &[v1::BranchWait],
@@ -84,7 +84,7 @@ pub fn at_participant(one: &v1::LocalBranch, holds: Option<&[Hold]>) -> Object {
     )
 }
 
-/// What a branch holds, if the coordinator still has its operation and that is a ledger's.
+/// A branch's holds, if the coordinator still has its operation and it is a ledger operation.
 pub fn held(wait: &v1::BranchWait) -> Option<Value> {
     let operation = Operation::decode(&*wait.operation).ok()?;
     // Another participant's bytes may decode by chance.
@@ -106,7 +106,7 @@ fn hold(account: &str, currency: &str, direction: Direction, amount: i64) -> Obj
         .with("amount", if is_debit { -amount } else { amount })
 }
 
-/// What [`held`] found, in minor units.
+/// Formats the result of [`held`], in minor units.
 pub fn holds_text(holds: &Value) -> String {
     joined(holds, ", ", |hold| {
         let amount = hold["amount"].as_i64().unwrap_or_default();

@@ -20,7 +20,7 @@ pub const PARTICIPANTS: &[Column] = &[
     column("LINEAGE", "lineage").wide(),
 ];
 
-/// More of them, for a single participant.
+/// Extra columns for showing a single participant.
 pub const DETAILS: &[Column] = &[
     column("OLDEST-IN-DOUBT", "oldest_in_doubt"),
     column("RETRIES", "retries_pending").right(),

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use covenant_kit::parse::{age_text, time_text};
 
-/// A duration of the wire in whole milliseconds; a negative one counts as 0.
+/// A protobuf duration in whole milliseconds; a negative one counts as 0.
 pub fn millis(duration: &prost_types::Duration) -> u64 {
     let seconds = u64::try_from(duration.seconds).unwrap_or_default();
     seconds.saturating_mul(1_000) + u64::try_from(duration.nanos).unwrap_or_default() / 1_000_000
@@ -42,7 +42,7 @@ fn branch_state_text(branch: &v1::BranchStatus) -> String {
     branch_state(branch.state)
 }
 
-/// The word for what was decided by hand.
+/// The name of a heuristic outcome; `NONE` if it is unset or unknown.
 pub fn heuristic(heuristic: i32) -> String {
     match v1::Heuristic::try_from(heuristic) {
         Ok(v1::Heuristic::Unspecified) | Err(_) => "NONE".to_owned(),
@@ -63,7 +63,7 @@ pub fn strip(word: &'static str, prefix: &str) -> &'static str {
     word.strip_prefix(prefix).unwrap_or(word)
 }
 
-/// An empty text is null.
+/// `None` for an empty string, so that it is shown as null.
 pub fn text(text: &str) -> Option<String> {
     Some(text).filter(|text| !text.is_empty()).map(ToOwned::to_owned)
 }
@@ -83,7 +83,7 @@ pub fn lineage(lineage: Option<v1::Lineage>) -> Option<String> {
     Some(ids::from_lineage(lineage?).to_string())
 }
 
-/// How long ago that was, by this machine's clock.
+/// The milliseconds since `timestamp`, by this machine's clock.
 pub fn age_ms(timestamp: Option<Timestamp>) -> Option<u64> {
     from_timestamp(&timestamp?).map(|at| unix_now().saturating_sub(at))
 }

@@ -24,7 +24,7 @@ pub const COLUMNS: &[Column] = &[
     column("DETAIL", "detail"),
 ];
 
-/// The columns of its steps.
+/// The columns of a saga's steps.
 pub const STEPS: &[Column] = &[
     column("STEP", "name"),
     column("KIND", "kind"),
@@ -36,7 +36,7 @@ pub const STEPS: &[Column] = &[
     column("UNDO-ID", "undo").format(|run| cell(&run["id"])).wide(),
 ];
 
-/// The columns of its history.
+/// The columns of a saga's history.
 pub const HISTORY: &[Column] = &[
     column("TIME", "time"),
     column("STEP", "step"),
@@ -45,7 +45,7 @@ pub const HISTORY: &[Column] = &[
     column("TEXT", "text"),
 ];
 
-/// The columns of the orders that it could be given.
+/// The columns of the orders that an operator could give a saga.
 pub const OPTIONS: &[Column] = &[
     column("ORDER", "order"),
     column("STEP", "step"),
@@ -152,7 +152,7 @@ fn problem(problem: SagaProblem) -> Option<&'static str> {
     (problem != SagaProblem::Unspecified).then(|| strip(problem.as_str_name(), "SAGA_PROBLEM_"))
 }
 
-/// An order as it is typed.
+/// The order's name on the command line.
 fn order(order: SagaOrder) -> String {
     strip(order.as_str_name(), "SAGA_ORDER_")
         .to_lowercase()

@@ -115,7 +115,7 @@ pub fn security(one: &v1::Security) -> Object {
         .with("identities", &one.identities)
 }
 
-/// `endpoint` is the `--endpoint` option for the commands that it proposes.
+/// The status as an object and as tables. `endpoint` is the `--endpoint` option to add to suggested commands.
 pub fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
     let counts = one.counts.iter();
     let counts: BTreeMap<_, _> = counts
@@ -168,7 +168,7 @@ pub fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
     (shown, tables)
 }
 
-/// The command that shows more of a need.
+/// The command that shows the details of a problem that needs an operator.
 pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
     match (&*need.code, &*need.transaction_id, &*need.participant) {
         ("QUARANTINED", ..) => format!("covenant quarantine list{endpoint}"),
@@ -184,12 +184,12 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
             "covenant tx list --reason RESOURCE_EXHAUSTED {}{endpoint}",
             option("--participant", name)
         ),
-        // The coordinator does not know these branches, nor where their participant listens.
+        // The coordinator knows neither these branches nor their participant's address.
         ("UNDECIDABLE", ..) => "covenant in-doubt --participant-endpoint URL".to_owned(),
         ("IN_DOUBT_TOO_LONG" | "ABORT_UNCONFIRMED", _, name) => {
             format!("covenant in-doubt {}{endpoint}", option("--participant", name))
         }
-        // Who drains the coordinator itself, and why, is an order like any other.
+        // The audit shows who drained the coordinator, and why.
         ("DRAINED", _, "") => format!("covenant audit list{endpoint}"),
         ("HEURISTIC_DAMAGE" | "HAZARD", "", _) => format!("covenant heuristic list{endpoint}"),
         (_, "", "") => format!("covenant in-doubt{endpoint}"),

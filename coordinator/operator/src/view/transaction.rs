@@ -27,7 +27,7 @@ pub const COLUMNS: &[Column] = &[
     column("XID", "xid").wide(),
 ];
 
-/// The least widths of [`COLUMNS`], so that rows printed one at a time line up.
+/// The minimum widths of [`COLUMNS`], so that rows printed one at a time line up.
 pub const WIDTHS: [u16; 9] = [36, 11, 10, 18, 9, 8, 24, 24, 41];
 
 const BRANCH: &[Column] = &[
@@ -56,7 +56,7 @@ pub const DEADLINE: &[Column] = &[column("DEADLINE", "deadline")];
 
 const PAUSED: &[Column] = &[column("RETRIES-PAUSED-BY", "by"), column("WHY", "why")];
 
-/// The columns of its timeline.
+/// The columns of a transaction's timeline.
 pub const TIMELINE: &[Column] = &[
     column("TIME", "time"),
     column("WHAT", "what"),
@@ -90,7 +90,7 @@ pub fn object(one: &View) -> Object {
         .with("retained_since", time(one.retained_since))
 }
 
-/// The coordinator does not keep the count of a finished transaction.
+/// `None` for a finished branch with a count of 0, because the coordinator drops the counts of finished transactions.
 fn deliveries(one: &v1::BranchStatus) -> Option<u32> {
     use v1::BranchState::{Aborted, Committed, Forgotten, HeuristicAbort, HeuristicCommit, ReadOnly};
     let has_ended = matches!(
@@ -114,7 +114,7 @@ fn branch(one: &v1::BranchStatus) -> Object {
         .with("deliveries", deliveries(one))
 }
 
-/// An outcome, completed with what the caller knows itself.
+/// The view of an outcome, filled in with the id and `created` time that the caller knows.
 pub fn of_outcome(outcome: &Outcome, id: &str, created: Option<UnixMillis>) -> Object {
     let known = outcome.view().cloned().unwrap_or_default();
     let shown = object(&known)
