@@ -1,6 +1,6 @@
-//! Runs the callers in child processes and adds up what they counted.
+//! Runs the callers in child processes and merges their counts.
 //!
-//! A child prints `{"done": N}` twice a second, and at its end the same with `tally`.
+//! A child prints `{"done": N}` twice a second. Its last line also has the key `tally`.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -80,7 +80,7 @@ pub(crate) async fn run(servers: &Servers, options: &Options, phase: Phase) -> R
     Ok(tallies.into_iter().fold(Tally::default(), Tally::merge))
 }
 
-/// The child's side. Its transaction ids begin with `name`.
+/// Runs the callers inside a child process. Their transaction ids begin with `name`.
 pub(crate) async fn run_job(name: &str, job: Job) -> Result<(), Failure> {
     let clients = (0..CONNECTIONS).map(|_| Client::new(&job.endpoint));
     let clients = clients.collect::<Result<Arc<[Client]>, _>>()?;

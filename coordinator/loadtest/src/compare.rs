@@ -1,4 +1,4 @@
-//! Measures the product beside three references, in one run on the same cores.
+//! Compares Covenant's throughput and latency with three references, in one run on the same cores.
 //!
 //! | reference | what |
 //! |---|---|
@@ -6,9 +6,9 @@
 //! | file | the same with a bare file in place of the journal |
 //! | postgres | the transfer as two branches in two databases of one server, PREPARE TRANSACTION and COMMIT PREPARED |
 //!
-//! Record sizes are read from the log that the product has just written. For each number of transfers at a time the product,
-//! the floor and the file have their turns one after the other, so that a machine whose speed drifts does it to all of them.
-//! Only the ratios travel from machine to machine.
+//! Record sizes are read from the log that Covenant has just written. At each concurrency, Covenant, the floor and the
+//! file run back to back, so that drift in the machine's speed affects all three. Only the ratios are comparable
+//! between machines.
 
 use std::time::Duration;
 
@@ -29,10 +29,10 @@ use crate::servers::Servers;
 use crate::tally::{Percentiles, Tally};
 use crate::{plot, postgres};
 
-/// Transfers at a time. The first gives the latency; the best rate of any counts.
+/// The first level gives the latency, and the best rate of any level gives the throughput.
 const CONCURRENCIES: [u32; 4] = [1, 64, 256, 1_024];
 
-/// The longest measurement, so that the whole stays under ten minutes.
+/// The maximum duration of one measurement, so that the whole run stays under ten minutes.
 const MAX_DURATION: Duration = Duration::from_secs(20);
 
 /// The result of a comparison.
@@ -163,7 +163,7 @@ fn record_sizes(directory: &str, role: &str, forced: u8, lazy: u8) -> Result<Siz
         // A checkpoint's records have no LSN.
         if let (Some(_), Ok(record)) = (replayed.lsns, replayed.record) {
             let (count, bytes) = &mut by_kind[usize::from(record.head.kind)];
-            // The floor's lazy records have no transaction id, so it counts as payload.
+            // The floor's lazy records have no transaction id, so the real record's id counts as payload.
             let id = record.head.transaction_id.filter(|_| record.head.kind == lazy);
             *count += 1;
             *bytes += record.payload.len() + id.map_or(0, |id| id.len());
@@ -203,7 +203,7 @@ impl Comparison {
         plot::svg(&lines, &format!("{cores} cores, {cpu}; every log forced"))
     }
 
-    /// The result for people.
+    /// The result as tables.
     pub fn tables(&self) -> Vec<Table> {
         let names = ["covenant", "floor", "file", "postgres"].map(String::from);
         let mut rates = Table::new(&["WHAT", "AT A TIME", "PER SECOND", "P50 US", "P99 US"]);

@@ -12,20 +12,20 @@ use serde::{Deserialize, Serialize};
 pub struct Options {
     #[command(flatten)]
     pub(crate) load: Load,
-    /// How many ledgers to start; each transfer has a branch at every one.
+    /// How many ledgers to start; each transfer has a branch at every ledger.
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=64), conflicts_with = "endpoint")]
     pub(crate) branches: u8,
     /// How long the load runs before measuring starts, e.g. 1s.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse::duration)]
     pub(crate) warm_up: Duration,
-    /// How many processes the callers are in.
+    /// How many processes run the callers.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) caller_processes: u16,
     /// A coordinator that runs already, as http(s)://HOST:PORT; needs --ledger for each of its ledgers to use. COVENANT_ENDPOINT is
     /// not read: without this the bench starts its own.
     #[arg(long, value_name = "URL", requires = "ledger")]
     pub endpoint: Option<String>,
-    /// A ledger that has joined it, given at least twice.
+    /// A ledger that has joined that coordinator; give at least two.
     #[arg(long, value_name = "NAME=URL", value_parser = parse::named_url, requires = "endpoint")]
     pub ledger: Vec<NamedUrl>,
 }
@@ -33,10 +33,10 @@ pub struct Options {
 /// What the callers do.
 #[derive(clap::Args, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Load {
-    /// How many transfers are under way at a time, at the most in the open loop [default: 64, with --rate 1024].
+    /// How many transfers run at a time; with --rate, the maximum [default: 64, with --rate 1024].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) concurrency: Option<u32>,
-    /// Start this many transfers a second, whatever becomes of them.
+    /// Start this many transfers a second, without waiting for earlier ones.
     #[arg(long, value_name = "PER_SECOND", value_parser = |text: &str| within(text, 0.1, 1e6))]
     pub(crate) rate: Option<f64>,
     /// How long to measure, e.g. 10s.
@@ -45,13 +45,13 @@ pub(crate) struct Load {
     /// The accounts at each ledger.
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) accounts: u32,
-    /// How much hotter the hottest accounts are, as a Zipf exponent, 0 to 10; 0: all alike.
+    /// How unevenly accounts are used, as a Zipf exponent from 0 (evenly) to 10.
     #[arg(long, value_name = "EXPONENT", default_value_t = 0.0, value_parser = |text: &str| within(text, 0.0, 10.0))]
     pub(crate) skew: f64,
-    /// How many of 100 transfers ask for more than there is, and so abort.
+    /// The percentage of transfers that overdraw their account, and so abort.
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) aborts: u8,
-    /// How many of 100 transfers only look at the last ledger, which votes READ_ONLY.
+    /// The percentage of transfers that only read at the last ledger, which votes READ_ONLY.
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) read_only: u8,
     /// The random seed: the same seed gives the same load.

@@ -15,11 +15,11 @@ use crate::options::Load;
 /// How long after the end a delayed transaction may still start.
 const START_GRACE: Duration = Duration::from_secs(1);
 
-/// The most planned starts that are queued. Later ones keep their planned time.
+/// The maximum number of queued starts. Later ones keep their planned time.
 const MAX_WAITING_STARTS: usize = 65_536;
 
-/// Runs `execute` with 0, 1, 2, ... and the time from which latency counts, and waits for all to end. `missed` is told the
-/// waiting time of each transaction that never started.
+/// Calls `execute` with the numbers 0, 1, 2, ... and the instant from which latency counts, and waits for all calls to
+/// end. Calls `missed` with the waiting time of each transaction that never started.
 pub(crate) async fn run<F: Future<Output = ()> + Send + 'static>(
     load: &Load,
     execute: impl Fn(u64, Instant) -> F + Clone + Send + 'static,
@@ -71,7 +71,8 @@ fn schedule(began: Instant, per_second: f64, time: Duration) -> mpsc::Receiver<(
 mod tests {
     use super::*;
 
-    /// The latencies of the transactions that ran and that were missed, with one caller whose eleventh stalls.
+    /// Runs one caller whose eleventh transaction stalls. Returns the latencies, in ms, of finished and missed
+    /// transactions.
     async fn stalled(rate: Option<f64>, stall_ms: u64) -> (Vec<u128>, Vec<u128>) {
         let load = Load {
             rate,

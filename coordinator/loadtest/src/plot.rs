@@ -7,10 +7,10 @@ const RIGHT: f64 = 640.0;
 const TOP: f64 = 50.0;
 const BOTTOM: f64 = 340.0;
 
-/// The least distance of two names at the right end.
+/// The minimum vertical distance between two line labels.
 const LINE_HEIGHT: f64 = 17.0;
 
-/// Strokes that can be told apart, also by those who see few colours.
+/// Colours that colour-blind readers can tell apart.
 const COLOURS: [&str; 4] = ["#0072b2", "#999999", "#e69f00", "#d55e00"];
 
 const NAMES: [&str; 4] = ["covenant", "floor", "bare file", "PostgreSQL"];
@@ -55,7 +55,7 @@ pub(crate) fn svg(lines: &[Vec<(f64, f64)>; 4], caption: &str) -> String {
     svg + &text(LEFT, HEIGHT - 14.0, "font-size='11' fill='#777'", caption) + "</svg>\n"
 }
 
-/// The distance of two lines of the grid: 1, 2 or 5 times a power of ten, of which at most six are needed.
+/// The grid step: 1, 2 or 5 times a power of ten, such that at most six steps reach `most`.
 fn step(most: f64) -> f64 {
     let magnitude = 10f64.powf((most / 6.0).log10().floor());
     let fitting = [1.0, 2.0, 5.0, 10.0]

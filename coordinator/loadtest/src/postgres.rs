@@ -18,7 +18,7 @@ use crate::tally::Tally;
 /// The numbers of clients that are tried; the best counts.
 const CLIENTS: [u32; 5] = [1, 8, 16, 32, 64];
 
-/// What is not PostgreSQL's default: two branches of every client are prepared at a time, and the pages stay in memory.
+/// Server settings: room for two prepared branches per client, all pages in memory, and forced commits.
 const SETTINGS: [&str; 5] = [
     "max_prepared_transactions=300",
     "max_connections=300",

@@ -13,7 +13,7 @@ use crate::options::Options;
 use crate::servers::{Money, Servers, Snapshot};
 use crate::tally::{Outcomes, Percentiles, Tally};
 
-/// Only a release build says anything about speed.
+/// The build profile. Only a release build gives meaningful speeds.
 pub(crate) const PROFILE: &str = if cfg!(debug_assertions) {
     "debug"
 } else {
@@ -36,7 +36,7 @@ pub struct Report {
     profile: &'static str,
     load: Object,
     seconds: f64,
-    /// Only those with a definite outcome.
+    /// Counts only transactions with a definite outcome.
     pub(crate) transactions_per_second: f64,
     pub(crate) latency_us: Percentiles,
     outcomes: Outcomes,
@@ -46,7 +46,7 @@ pub struct Report {
     pub(crate) money: MoneyCheck,
 }
 
-/// Starts servers unless the options name some, loads them, and checks their money.
+/// Starts servers unless the options name running ones, runs the load, and checks the balances.
 pub async fn measure(options: &Options) -> Result<Report, Failure> {
     measure_on(&Servers::of(options).await?, options).await
 }
@@ -176,7 +176,7 @@ impl Report {
         self.money.adds_up
     }
 
-    /// The report for people.
+    /// The report as tables.
     pub fn tables(&self) -> Vec<Table> {
         let mut summary = Table::new(&["WHAT", "VALUE"]).right(&[1]);
         let mut row = |what: &str, value: String| summary.row(vec![what.to_owned(), value]);

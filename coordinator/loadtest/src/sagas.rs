@@ -36,7 +36,7 @@ const COLUMNS: &[Column] = &[
     column("CPU %", "waiting_cpu_percent").right(),
 ];
 
-/// Runs both loads in turns. Then `waiting` sagas wait for a completion at a new coordinator.
+/// Runs transfers and sagas in turns. Then measures a new coordinator while `waiting` sagas wait for a completion.
 pub async fn measure_sagas(options: &Options, waiting: u32) -> Result<(Object, Table), Failure> {
     let [plain, steps] = rates(options.clone()).await?;
     let [before, after] = wait(options, waiting).await?;
@@ -90,7 +90,7 @@ fn miscounted(why: String) -> Failure {
     Failure::new(Exit::Negative, "SAGA_COUNT", why)
 }
 
-/// The coordinator's figures at both ends of a quiet time, in which each saga waits at the third of its five steps.
+/// The coordinator's CPU and memory figures before and after an idle period, while each saga waits at step 3 of 5.
 async fn wait(options: &Options, count: u32) -> Result<[ProcessFigures; 2], Failure> {
     let servers = Servers::of(options).await?;
     servers.open_accounts(options.load.accounts).await?;

@@ -47,7 +47,7 @@ pub(crate) struct Servers {
 pub(crate) struct Snapshot {
     pub(crate) logs: Vec<LogFigures>,
     pub(crate) processes: Vec<Option<ProcessFigures>>,
-    /// Between coordinator and ledgers, both ways.
+    /// Messages between the coordinator and the ledgers, in both directions.
     pub(crate) messages: u64,
 }
 
@@ -86,7 +86,7 @@ impl Servers {
         servers.start_all(options, &["serve"]).await
     }
 
-    /// New servers that take only mutual TLS, from an authority of their own.
+    /// Starts servers that accept only mutual TLS, with a new authority.
     pub(crate) async fn with_tls(options: &Options) -> Result<Self, Failure> {
         let mut servers = Self::empty()?;
         servers.operator = Some(Credentials::load(&servers.issue(Role::Operator, "bench")?)?);
@@ -94,13 +94,13 @@ impl Servers {
         servers.start_all(options, &["serve"]).await
     }
 
-    /// New servers whose coordinator has this log and two standbys.
+    /// Starts servers whose coordinator has this log on etcd and two standbys.
     pub(crate) async fn on_etcd(options: &Options, log: &str) -> Result<Self, Failure> {
         let serve = ["serve", "--init", "--log", log];
         let mut servers = Self::empty()?.start_all(options, &serve).await?;
         for name in ["standby-1", "standby-2"] {
             servers.start(Role::Coordinator, name, &serve).await?;
-            // It runs, but is not asked for figures.
+            // The standby keeps running, but its counters are not read.
             servers.all.pop();
         }
         Ok(servers)
@@ -210,7 +210,7 @@ impl Servers {
         })
     }
 
-    /// The money of each ledger, once it holds nothing.
+    /// Each ledger's balances, read once it has no holds left.
     pub(crate) async fn money(&self) -> Result<Vec<Money>, Failure> {
         let mut sums = Vec::new();
         for NamedUrl { name, url } in self.ledgers() {
@@ -234,7 +234,7 @@ impl Servers {
     }
 }
 
-/// Names these files to a child, which inherits none of the user's settings.
+/// The environment variables that pass these files to a child, which does not inherit the user's TLS settings.
 fn variables(files: &Files) -> Vec<Variable> {
     let all = [
         ("COVENANT_TLS_DIR", &files.dir),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::workload::Intent;
 
-/// Longer latencies count as this: an hour.
+/// Longer latencies are recorded as this maximum, one hour.
 const MAX_LATENCY_US: u64 = 3_600_000_000;
 
 /// Further reasons count as OTHER.
@@ -23,14 +23,14 @@ pub(crate) struct Outcomes {
     pub(crate) unknown: u64,
     /// The coordinator refused it or was not reached: nothing was run.
     pub(crate) refused: u64,
-    /// Its turn never came in the open loop.
+    /// In the open loop, the run ended before the transaction could start.
     pub(crate) not_started: u64,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Tally {
     pub(crate) outcomes: Outcomes,
-    /// The least and the most that was paid to each middle ledger, and to the last one.
+    /// The minimum and maximum paid to each ledger between the first and the last, and to the last ledger.
     pub(crate) paid: [(u64, u64); 2],
     /// Why transactions did not commit.
     pub(crate) reasons: BTreeMap<String, u64>,

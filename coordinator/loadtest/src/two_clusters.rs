@@ -1,4 +1,4 @@
-//! Measures what mutual TLS or etcd costs: a plain cluster and one with it take turns in one run.
+//! Measures the cost of mutual TLS or etcd, by loading a plain cluster and one with the feature in turns.
 
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::object::Object;
@@ -80,7 +80,7 @@ async fn beside_plain(other: Servers, options: &Options) -> Result<([Turns; 2], 
     ))
 }
 
-/// Clear text beside mutual TLS, where callers and ledgers have certificates.
+/// Compares clear text with mutual TLS, where callers and ledgers have certificates.
 pub async fn measure_tls(options: &Options) -> Result<(Object, Table), Failure> {
     let ([clear, tls], report) = beside_plain(Servers::with_tls(options).await?, options).await?;
     let report = report
@@ -91,7 +91,7 @@ pub async fn measure_tls(options: &Options) -> Result<(Object, Table), Failure> 
     Ok((report, table))
 }
 
-/// A log in a directory beside one on this etcd, which has an owner and two standbys.
+/// Compares a log in a directory with a log on this etcd that has an owner and two standbys.
 pub async fn measure_etcd(options: &Options, url: &str) -> Result<(Object, Table), Failure> {
     let log = format!(
         "{}/bench-{}",

@@ -18,9 +18,9 @@ const TOO_MUCH: i64 = i64::MAX / 2;
 /// What a transaction is meant to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Intent {
-    /// It commits, and every ledger but the first has 1 more.
+    /// It commits, and every ledger but the first receives 1.
     Moves,
-    /// The same, but the last ledger only reads.
+    /// Like `Moves`, but the last ledger only reads.
     LastReads,
     /// The first ledger refuses it.
     Aborts,
@@ -33,7 +33,7 @@ pub(crate) struct Workload {
     weights: Vec<f64>,
     /// The usual debit and credit of each account, encoded once to keep the callers cheap.
     usual: Vec<[Bytes; 2]>,
-    /// Likewise one event for each account, if the load has events.
+    /// One prebuilt event per account; empty if the load has no events.
     events: Vec<Event>,
 }
 

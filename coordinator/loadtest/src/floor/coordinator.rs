@@ -16,13 +16,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::log::Log;
 
-/// How many inputs of one kind one round of the loop takes, as in the shipped loop.
+/// The maximum number of inputs of one kind per round, as in the real coordinator's loop.
 const MAX_ROUND: usize = 256;
 
-/// The most calls or frames that wait for the loop.
+/// The maximum number of calls or frames queued for the loop.
 const MAX_QUEUED: usize = 4_096;
 
-/// The lineage of this coordinator, as wide as a real one.
+/// A fixed lineage that encodes to the size of a real one.
 const LINEAGE: Lineage = Lineage {
     high: 0x0123_4567_89ab_cdef,
     low: 0xfedc_ba98_7654_3210,
@@ -44,9 +44,9 @@ enum FromSession {
     Messages(Vec<ParticipantMessage>),
 }
 
-/// A ledger's session: what is sent in this round, and the way to its stream.
+/// A ledger's session: this round's messages, and the channel to its stream.
 ///
-/// No more waits there than callers have transfers under way, which they bound.
+/// The channel needs no bound, because the callers limit the number of running transfers.
 struct Session {
     round: Vec<CoordinatorMessage>,
     outgoing: mpsc::UnboundedSender<Vec<CoordinatorMessage>>,
@@ -159,7 +159,7 @@ impl Floor {
     }
 }
 
-/// A stream that makes one frame of everything that waits, up to `most` items.
+/// A stream that packs all queued items, up to `most`, into one frame.
 fn batched<T: Send + 'static, F: 'static>(
     mut waiting: mpsc::UnboundedReceiver<T>,
     most: usize,
@@ -251,7 +251,7 @@ impl TransactionService for Service {
     ) -> Reply<Frames<ExecuteManyResponse>> {
         let mut incoming = request.into_inner();
         let calls = self.calls.clone();
-        // No more waits there than callers have transfers under way.
+        // The channel needs no bound, because the callers limit the number of running transfers.
         let (answers, waiting) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Ok(Some(frame)) = incoming.message().await {

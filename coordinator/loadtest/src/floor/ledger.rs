@@ -14,7 +14,7 @@ use tonic::transport::Endpoint;
 
 use super::log::Log;
 
-/// The frames that may wait for the connection.
+/// The maximum number of frames queued for sending.
 const OUTGOING_FRAMES: usize = 64;
 
 const YES: Vote = Vote {

@@ -1,7 +1,7 @@
 //! Forces the floor's records, with the product's journal or with a bare file.
 //!
-//! The bare file is the limit of any log on this disk: it is allocated in advance, and takes one write and one fdatasync for
-//! all records that wait. Nothing can be read back from it.
+//! The bare file is the fastest possible log on this disk: it is preallocated, and all queued records take one write
+//! and one fdatasync. Nothing can be read back from it.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -56,7 +56,7 @@ enum Store {
 struct Batch {
     bytes: usize,
     last: u64,
-    /// When it must be forced.
+    /// The deadline for forcing the batch.
     due: Instant,
 }
 
@@ -115,7 +115,7 @@ impl<T> Log<T> {
         Ok(())
     }
 
-    /// Takes what the durable records release.
+    /// Removes and returns the values whose records are now durable.
     pub(super) fn released(&mut self) -> impl Iterator<Item = T> {
         let durable = *self.durable.borrow_and_update();
         let count = self.waiting.partition_point(|(number, _)| *number <= durable);

@@ -1,10 +1,10 @@
-//! The floor: the messages and the forced bytes of a transfer, with no protocol behind them.
+//! Runs the floor, a baseline that sends and forces the same bytes as a transfer but has no protocol logic.
 //!
-//! The floor's coordinator takes Execute, sends PREPARE, forces a
-//! record of COMMIT's size when the votes are in, answers, sends COMMIT, and appends a record of END's size after the ACKs; the
-//! floor's ledger forces a record of PREPARED's size before it votes and one of COMMITTED's before it acknowledges. Services,
-//! messages, frames and connections are the shipped ones. No state survives, nothing is checked, and nothing ever aborts:
-//! it is what transport and log cost by themselves.
+//! The floor's coordinator takes Execute, sends PREPARE, forces a record of COMMIT's size when the votes are in,
+//! answers, sends COMMIT, and appends a record of END's size after the ACKs. The floor's ledger makes a record of
+//! PREPARED's size durable before it votes, and one of COMMITTED's size before it acknowledges. Services, messages,
+//! frames and connections are the real ones. Nothing is kept, checked or aborted, so the floor measures only transport
+//! and log.
 
 mod coordinator;
 mod ledger;
@@ -17,7 +17,7 @@ pub(crate) use log::{LogKind, Sizes};
 /// What one process of the floor does.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Job {
-    /// Whom to join as a ledger; `None` for the coordinator itself.
+    /// The coordinator that a ledger joins; `None` for the coordinator itself.
     pub(crate) coordinator: Option<String>,
     pub(crate) directory: String,
     pub(crate) log: LogKind,
