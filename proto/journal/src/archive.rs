@@ -1,9 +1,8 @@
-//! The archive: append-only items, packed into small blocks, that a checkpoint adds and drops.
+//! Stores and reads the archive: numbered items that checkpoints append and later drop.
 //!
-//! Items are numbered from 0. A block holds items of neighbouring numbers in at most `CHUNK_BYTES` under the
-//! number of its first item; an item too large for that has a block of its own, cut into parts. A reader sees
-//! an item once the checkpoint that added it is durable, and no longer once one that drops it is.
-//! What an item means, and finding one by anything but its number, is the caller's (see `IdIndex`).
+//! Items are numbered from 0. Consecutive items share a block of bounded size (see `packing`), keyed by the number of
+//! its first item; a larger item gets its own block. Blocks are stored in chunks of `CHUNK_BYTES`. Readers see an
+//! addition or a drop once its checkpoint is durable. Items are opaque; to find one by id, the caller uses `IdIndex`.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -26,7 +25,6 @@ const CRC_BYTES: usize = 4;
 const FIXED_BYTES: usize = CRC_BYTES + 2;
 const LEN_BYTES: usize = 2;
 
-/// The key of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlockKey {
     /// Number of its first item.
@@ -52,7 +50,7 @@ impl ChunkKey for BlockKey {
     }
 }
 
-/// Writes the block of the first items of `items` into `buffer`, replacing what is there; how many it took.
+/// Encodes as many of the first `items` as fit one block into `buffer`, replacing its content. Returns their count.
 ///
 /// # Panics
 /// If an item exceeds [`MAX_ITEM_BYTES`], or there is none.
@@ -88,7 +86,7 @@ pub(crate) fn encode_block(buffer: &mut Vec<u8>, space: Space, items: &[impl AsR
     count
 }
 
-/// Where the items of a block are in its bytes, or what is wrong with it.
+/// Verifies a block and returns the byte range of each item.
 fn decode_block(bytes: &[u8]) -> Result<impl Iterator<Item = Range<usize>>, &'static str> {
     let fixed = bytes
         .first_chunk::<FIXED_BYTES>()
@@ -113,7 +111,7 @@ fn decode_block(bytes: &[u8]) -> Result<impl Iterator<Item = Range<usize>>, &'st
     }))
 }
 
-/// If a block of one chunk begins here: gives its items to `take`, and returns its length.
+/// If `bytes` begins with a valid one-chunk block, passes its items to `take` and returns its length.
 pub(crate) fn find_block(bytes: &[u8], mut take: impl FnMut(&[u8])) -> Option<usize> {
     let count = block_lens(bytes.get(CRC_BYTES..FIXED_BYTES)?).next()?;
     let lens_end = FIXED_BYTES + LEN_BYTES * count;
@@ -131,7 +129,7 @@ fn block_lens(lens: &[u8]) -> impl Iterator<Item = usize> {
         .map(|pair| usize::from(u16::from_le_bytes([pair[0], pair[1]])))
 }
 
-/// Which items there are; the committer writes it, readers read it.
+/// The range of item numbers that exist. Only the committer writes it.
 #[derive(Debug, Default)]
 pub(crate) struct Bounds {
     start: AtomicU64,
@@ -140,13 +138,13 @@ pub(crate) struct Bounds {
 
 impl Bounds {
     pub(crate) fn publish(&self, start: u64, end: u64) {
-        // `end` first: a reader between the two sees too many dropped items, never an unfinished one.
+        // A reader between the two stores may still see dropped items, but never an unfinished one.
         self.end.store(end, Ordering::Release);
         self.start.store(start, Ordering::Release);
     }
 }
 
-/// A block as [`ArchiveReader::get`] keeps it. No block ever changes.
+/// A block cached by [`ArchiveReader::get`]. Blocks never change.
 struct CachedBlock {
     first: u64,
     bytes: Vec<u8>,
@@ -166,8 +164,8 @@ pub struct ArchiveReader {
     space: Space,
     image: Arc<dyn Image>,
     bounds: Arc<Bounds>,
-    /// What was read last: whoever gets one item after the other mostly wants neighbours, and a block costs a search of
-    /// the disk. The latest is in front.
+    /// Recently read blocks, newest first. Successive lookups usually want neighbouring items, and each block costs a
+    /// disk search.
     kept: Arc<Mutex<VecDeque<CachedBlock>>>,
 }
 
@@ -181,7 +179,7 @@ impl ArchiveReader {
         }
     }
 
-    /// A reader of one archive of an image on which no journal is open, as of the checkpoint that counts now.
+    /// Creates a reader for one archive of an image that has no open journal, as of the current checkpoint.
     ///
     /// # Errors
     /// If the checkpoint's switch cannot be read.
@@ -235,7 +233,6 @@ impl ArchiveReader {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The block that holds this item.
     fn block_with(&self, index: u64) -> Result<CachedBlock, Error> {
         let damaged = |why| Error::ArchiveDamaged {
             first: index,
@@ -272,13 +269,14 @@ impl ArchiveReader {
         Ok(found)
     }
 
-    /// Reads every item once, ascending: what `see` makes of its bytes on a thread of its own, `take` gets here.
+    /// Reads every item in ascending order. `see` converts each item on a worker thread, and `take` receives the
+    /// results on the calling thread.
     ///
-    /// A start does it with a million of them, for which it costs about the same to read them, to look at them, and to index
-    /// them. Damaged runs come as they do from [`ArchiveReader::scan`].
+    /// At start-up, reading, decoding and indexing a million items each cost about the same, so they run in parallel.
+    /// Damage is reported as by [`ArchiveReader::scan`].
     ///
     /// # Errors
-    /// The first that `take` returns; it gets nothing after it.
+    /// The first error that `take` returns, which ends the reading.
     pub fn read_all<T: Send, E>(
         &self,
         see: impl Fn(&[u8]) -> T + Send,
@@ -305,10 +303,10 @@ impl ArchiveReader {
         })
     }
 
-    /// The items from number `from` on, ascending, as they are when each is read.
+    /// Iterates over the items from number `from` on, ascending. Items that are dropped meanwhile may be skipped.
     ///
-    /// A run of damaged items comes as one [`Error::ArchiveDamaged`], and the scan goes on behind it; after
-    /// [`Error::Image`] it ends.
+    /// A run of damaged items yields one [`Error::ArchiveDamaged`] and the scan continues after it. [`Error::Image`]
+    /// ends the scan.
     pub fn scan(&self, from: u64) -> ArchiveScan {
         let next = from.max(self.start());
         let mut back = self
@@ -333,13 +331,13 @@ impl ArchiveReader {
     }
 }
 
-/// Items of one block that were not given yet.
+/// The items of one block that have not been returned yet.
 #[derive(Default)]
 struct Block {
-    /// Number of the next one.
+    /// Number of the next item.
     next: u64,
     bytes: Vec<u8>,
-    /// Where they are in `bytes`.
+    /// Their ranges in `bytes`.
     items: VecDeque<Range<usize>>,
 }
 
@@ -351,7 +349,7 @@ impl Block {
     }
 }
 
-/// What `see` makes of each item of these blocks, and the damaged runs between them.
+/// Applies `see` to each item of these blocks. Errors keep their place in the order.
 fn see_all<T>(blocks: Vec<Result<Block, Error>>, see: impl Fn(&[u8]) -> T) -> Vec<Result<(u64, T), Error>> {
     let mut seen = Vec::new();
     for block in blocks {
@@ -369,16 +367,16 @@ fn see_all<T>(blocks: Vec<Result<Block, Error>>, see: impl Fn(&[u8]) -> T) -> Ve
 
 /// Iterates over archive items; see [`ArchiveReader::scan`].
 pub struct ArchiveScan {
-    // While the scan lives, so does the store below: its lock must not go before it.
+    // Keeps the store open and its directory locked while the scan lives.
     _image: Arc<dyn Image>,
     space: Space,
     blocks: Assembler<BlockKey>,
     bounds: Arc<Bounds>,
     end: u64,
-    /// Number of the first item behind `block`.
+    /// Number of the first item after `block`.
     next: u64,
     block: Block,
-    /// A block read past a run of missing items.
+    /// A block that was read after a gap, held back until the gap is reported.
     pending: Option<Assembled<BlockKey>>,
     ended: bool,
 }
@@ -393,11 +391,11 @@ impl ArchiveScan {
         }
     }
 
-    /// The next block that has items to give, or what is missing before it.
+    /// The next block with items to return, or the error for a gap before it.
     fn next_block(&mut self) -> Option<Result<Block, Error>> {
         while self.next < self.end && !self.ended {
             match self.advance() {
-                // A block that does not decode gives nothing; the next block, or the end, shows the run it leaves.
+                // A block that does not decode has no items; its gap is reported at the next block or at the end.
                 Ok(Some(block)) if block.items.is_empty() => {}
                 Ok(block) => return block.map(Ok),
                 Err(error) => {

@@ -1,8 +1,8 @@
-//! Reads a running journal into a backup file: what a start would find after a crash at one position.
+//! Writes a backup file of a running journal. The file holds what a start would find after a crash at one position.
 //!
-//! The checkpoint and the log above it are read into memory at once, and again if a new checkpoint replaced them
-//! meanwhile. Archive and chain only grow at their ends, so they are streamed. The committer never waits for a backup; it
-//! only puts off deleting expired archive blocks.
+//! The checkpoint and the log above it are read into memory, and read again if a new checkpoint replaced them
+//! meanwhile. The archives and the chain only grow at their ends, so they are streamed. The committer never waits for a
+//! backup; it only postpones deleting expired archive blocks.
 //!
 //! The file is [`MAGIC`], a line of JSON ([`BackupHeader`]), one frame per stored value (space, key length, value length,
 //! key, value), a frame head of zeros, and the SHA-256 of all that.
@@ -26,15 +26,15 @@ pub(crate) const MAGIC: &[u8] = b"covenant backup\n";
 /// A piece of the file ends with the first frame that reaches this size.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// How often checkpoint and log are read before giving up. Reading them is much quicker than writing the next checkpoint.
+/// Maximum attempts to read the checkpoint and the log. Reading them is much faster than writing the next checkpoint.
 const READ_ATTEMPTS: u32 = 20;
 
-/// What a backup file says about itself.
+/// The header of a backup file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
     /// The format of the data directory.
     pub format: u32,
-    /// Whose journal it is, for example `coordinator`.
+    /// The role that owns the journal, for example `coordinator`.
     pub role: String,
     /// The LSN of its last record.
     pub position: u64,
@@ -114,7 +114,7 @@ impl Backup {
         Err(Error::BackupBusy("checkpoints follow each other too quickly"))
     }
 
-    /// Sets [`BackupHeader::is_final`]. The caller retires the source before anybody gets the file.
+    /// Sets [`BackupHeader::is_final`]. The caller must retire the source before it hands out the file.
     #[must_use]
     pub fn into_final(mut self) -> Self {
         if let Some(header) = &mut self.header {

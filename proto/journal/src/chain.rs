@@ -1,9 +1,8 @@
-//! The chain: items that are kept for ever beside the log, each with a hash over itself and all before it.
+//! Stores the chain: items kept for ever beside the log, each with a hash over itself and all earlier items.
 //!
-//! An item comes with a record and is written in the batch of the entry that holds it: it is durable with that record, and
-//! lost with it. No checkpoint moves it, and nothing removes it. Whoever knows the hash of a link can tell later whether any
-//! item up to it was changed, removed or moved; without one, only a cut-off end would go unnoticed. What an item means is the
-//! caller's.
+//! An item is written in the same batch as its record, so both are durable or both are lost. Nothing moves or removes
+//! it. A link's hash, kept elsewhere, later proves that no item up to that link was changed, removed or moved. Without
+//! such a hash, a truncated or consistently rewritten chain goes unnoticed. Items are opaque.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use crate::entry::{Assembler, ChunkKey};
 use crate::error::Error;
 use crate::image::{Image, ImageError, Key, Space};
 
-/// A hash of a link; that of no link is all zeros.
+/// The hash of a link. The hash before the first link is all zeros.
 pub type ChainHash = [u8; 32];
 
-/// One item with its place.
+/// One item of the chain, with its number and hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
     /// Its number, from 0 without gaps.
@@ -30,7 +29,7 @@ pub struct Link {
     pub item: Vec<u8>,
 }
 
-/// The hash of an item behind the link with the hash `previous`.
+/// The hash of the link for `item` that follows the link with the hash `previous`.
 #[must_use]
 pub fn chain_hash(previous: &ChainHash, item: &[u8]) -> ChainHash {
     let mut hash = Sha256::new();
@@ -39,7 +38,7 @@ pub fn chain_hash(previous: &ChainHash, item: &[u8]) -> ChainHash {
     hash.finalize().into()
 }
 
-/// Where the next link goes.
+/// The next link's number and the last link's hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ChainEnd {
     pub(crate) next: u64,
@@ -47,7 +46,6 @@ pub(crate) struct ChainEnd {
 }
 
 impl ChainEnd {
-    /// The end of what an image holds.
     pub(crate) fn of(image: &dyn Image) -> Result<Self, Error> {
         let Some((last, _)) = image
             .scan_back(Space::Chain, &Key::from_parts(&[&[u8::MAX; 10]]))
@@ -57,7 +55,7 @@ impl ChainEnd {
             return Ok(Self::default());
         };
         let last = BlockKey::parse(&last).map_or(0, |(key, _)| key.first);
-        // The first part has the hash; without it the next link begins anew, which a verification shows.
+        // The first chunk holds the hash. If it is missing, hashing restarts from zeros, which a verification reports.
         let first = image.get(Space::Chain, &BlockKey { first: last }.key(0))?;
         let hash = first.as_deref().and_then(<[u8]>::first_chunk).copied();
         Ok(Self {
@@ -66,7 +64,7 @@ impl ChainEnd {
         })
     }
 
-    /// Puts an item behind the last: its key and what is stored.
+    /// Appends an item, and returns the key and value to store.
     pub(crate) fn link(&mut self, item: &[u8]) -> (BlockKey, Vec<u8>) {
         self.hash = chain_hash(&self.hash, item);
         let key = BlockKey { first: self.next };
@@ -102,13 +100,13 @@ impl ChainReader {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Whether there is none.
+    /// Whether no link is durable.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// At most `limit` links from the one numbered `from` on, as they are stored: whether they hold is for the reader to see.
+    /// Reads at most `limit` links, starting at number `from`. It does not verify their hashes.
     ///
     /// # Errors
     /// [`Error::Image`] if the store cannot be read.
@@ -124,7 +122,7 @@ impl ChainReader {
                 .split_at(block.bytes.len().min(size_of::<ChainHash>()));
             Ok(Link {
                 number: block.key.first,
-                // One that is cut short matches no hash.
+                // A truncated link gets zeros, which fail verification.
                 hash: hash.try_into().unwrap_or_default(),
                 item: item.to_vec(),
             })

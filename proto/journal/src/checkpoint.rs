@@ -1,9 +1,13 @@
-//! Checkpoints: the fold of the log up to L, written in bounded slices between forced groups.
+//! Writes checkpoints, in bounded slices between forced groups.
 //!
-//! The order is *forced before dropped*: (1) archive blocks and the checkpoint's records under a new
-//! generation, (2) all of them forced, (3) the switch, one key that names generation, L and archive bounds,
-//! forced, (4) what the switch made stale goes, in bounded slices (`sweep`). A crash at any point leaves the
-//! old checkpoint or the new one whole. What the fold contains is the caller's.
+//! A checkpoint replaces the log up to an LSN, L, by its *fold*: records with which the caller sums up that part of the
+//! log. The order is *forced before dropped*:
+//! 1. Write the archive blocks, and the records under a new generation.
+//! 2. Force them.
+//! 3. Write and force the *switch*, one key that names the generation, L and the archives' bounds.
+//! 4. Delete what is now stale, in bounded slices (`sweep`).
+//!
+//! A crash at any point leaves either the old or the new checkpoint complete.
 
 use std::ops::Range;
 
@@ -21,13 +25,13 @@ use crate::sweep::Sweep;
 /// A checkpoint to write.
 #[derive(Debug, Default)]
 pub struct Checkpoint {
-    /// The records fold the log up to and with this LSN; it must be durable.
+    /// The last LSN that `records` replace. It must be durable.
     pub lsn: u64,
     /// The fold: every later replay starts with these records, in this order.
     pub records: Records,
     /// Items to append to the archive, each at most `MAX_ITEM_BYTES`.
     pub archive: Vec<Vec<u8>>,
-    /// Archive items below this number go; at most the archive's end with the items added.
+    /// Archive items below this number are dropped. At most the archive's end after `archive` is appended.
     pub archive_drop_before: u64,
 }
 
@@ -36,11 +40,11 @@ pub struct Checkpoint {
 pub struct FeedUpdate {
     /// Items to append, each at most `MAX_ITEM_BYTES`.
     pub items: Vec<Bytes>,
-    /// Items below this number go.
+    /// Items below this number are dropped.
     pub drop_before: u64,
 }
 
-/// How far checkpoints are; an observable value.
+/// The progress of checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CheckpointStatus {
     /// LSN of the last checkpoint whose switch is durable; 0 before the first.
@@ -53,7 +57,7 @@ pub struct CheckpointStatus {
     pub running: Option<u64>,
 }
 
-/// What the switch says: which checkpoint counts.
+/// The content of the switch, which names the current checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Manifest {
     pub(crate) generation: u64,
@@ -67,7 +71,8 @@ pub(crate) struct Manifest {
     pub(crate) sagas_end: u64,
 }
 
-/// Each version with its number of fields. The oldest that has enough is written, so that its format reads it.
+/// Each version with its number of fields. The oldest version with enough fields is written, so that older releases can
+/// read it.
 const MANIFEST_VERSIONS: [(u8, usize); 3] = [(1, 5), (2, 7), (3, 9)];
 
 impl Manifest {
@@ -129,7 +134,7 @@ impl Manifest {
         })
     }
 
-    /// The current one; that of an empty journal where none was written.
+    /// Loads the current manifest, or that of an empty journal if none was written.
     pub(crate) fn load(image: &dyn Image) -> Result<Self, Error> {
         match image.get(Space::Meta, &Self::key())? {
             None => Ok(Self::default()),
@@ -150,14 +155,14 @@ impl Manifest {
     }
 }
 
-/// What a force made of the job.
+/// The state of a job after a force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// More slices to come.
     Running,
-    /// The switch is durable: this one counts.
+    /// The switch is durable, so this is now the current checkpoint.
     Switched(Manifest),
-    /// What was stale is gone.
+    /// All stale keys are deleted.
     Done,
 }
 
@@ -173,7 +178,7 @@ enum Phase {
 /// One running checkpoint, advanced slice by slice by the committer.
 pub(crate) struct Job {
     work: Checkpoint,
-    /// The new items of the archives after the first.
+    /// The new items of the feed and of the ended sagas.
     more: [Vec<Bytes>; 2],
     new: Manifest,
     phase: Phase,
@@ -224,7 +229,7 @@ impl Job {
         self.new.lsn
     }
 
-    /// Applies the next slice; bytes that left the log.
+    /// Applies the next slice, and returns the number of bytes deleted from the log.
     pub(crate) fn step(&mut self, image: &dyn Image) -> Result<u64, ImageError> {
         let counts = [self.work.archive.len(), self.more[0].len(), self.more[1].len()];
         while let Phase::Items { archive, next } = self.phase
@@ -279,11 +284,11 @@ impl Job {
         Ok(0)
     }
 
-    /// Everything that `step` applied is durable.
+    /// Advances the job after everything that `step` applied has become durable.
     pub(crate) fn forced(&mut self, image: &dyn Image, backup_runs: bool) -> Result<Progress, ImageError> {
         match self.phase {
             Phase::Switched => {
-                // The fold is on disk: its memory can go before the sweep.
+                // The checkpoint is on disk, so free its memory before the sweep.
                 (self.work, self.more) = Default::default();
                 self.phase = Phase::Sweep(Sweep::new(image, &self.new, backup_runs)?);
                 Ok(Progress::Switched(self.new))
@@ -296,7 +301,7 @@ impl Job {
     }
 }
 
-/// Writes blocks of the first items, about an entry's worth; how many items.
+/// Writes about `MAX_ENTRY_BYTES` of blocks from the first `items`. Returns how many items it wrote.
 fn put_items(
     image: &dyn Image,
     space: Space,
@@ -327,7 +332,7 @@ fn put_items(
     for (key, block) in &blocks {
         entry::put_chunks(&mut batch, space, block, |part| key.key(part));
     }
-    // Nothing counts before the switch.
+    // No atomic batch is needed: the blocks are invisible until the switch.
     image.apply_in_order(&batch)?;
     Ok(taken)
 }

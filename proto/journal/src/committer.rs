@@ -1,9 +1,12 @@
-//! The one thread that writes: it takes what waits, writes one entry, forces it, and only then tells anybody.
+//! Runs the committer, the only thread that writes. Each round writes a queued group, forces it, and then notifies
+//! waiters.
 //!
-//! *Record before release*: `durable` rises and waiters complete only after flush and sync returned without
-//! error, and after the mark of the log's end was written: what somebody was told cannot go unnoticed. A force that failed or took too long has an unknown result: `on_fatal` is called once, and nothing is
-//! completed after it. While one group is forced the next one fills. A running checkpoint adds at most one
-//! bounded slice to each round, and makes rounds of its own while nothing else waits.
+//! *Record before release*: `durable` rises and waiters complete only after flush and sync succeeded and the end mark
+//! was written, so the loss of a record that was reported durable can be detected. A force that fails or times out has
+//! an unknown result: `on_fatal` is called once, and no waiter completes afterwards.
+//!
+//! While one group is forced the next one fills. A running checkpoint adds at most one bounded slice to each round, and
+//! gets its own rounds while no group is queued.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -26,7 +29,7 @@ use crate::sled_image::panic_message;
 use crate::spread::Spreading;
 use crate::waiters::Waiters;
 
-/// Counters since the open, for figures.
+/// Counters since the journal was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) forces: AtomicU64,
@@ -47,7 +50,7 @@ pub(crate) struct Shared {
     pub(crate) checkpoints: watch::Sender<CheckpointStatus>,
     pub(crate) backlog_bytes: AtomicUsize,
     pub(crate) counters: Counters,
-    /// Of each of [`Manifest::archives`].
+    /// In the order of [`Manifest::archives`].
     pub(crate) bounds: [Arc<Bounds>; 3],
     /// The format that the next records need.
     pub(crate) format: AtomicU32,
@@ -57,7 +60,7 @@ pub(crate) struct Shared {
     pub(crate) backup_runs: AtomicBool,
     fatal: AtomicBool,
     epoch: Instant,
-    /// Milliseconds from `epoch` to the beginning of the round under way, plus 1; 0: none.
+    /// Milliseconds from `epoch` to the start of the current round, plus 1; 0 between rounds.
     round_began_ms: AtomicU64,
 }
 
@@ -100,7 +103,7 @@ impl Shared {
     }
 
     pub(crate) fn lock_queue(&self) -> MutexGuard<'_, Queue> {
-        // A panic while it was held is fatal anyway, and fatal must still be able to stop the queue.
+        // A panic under this lock is fatal anyway, and `fail` must still be able to stop the queue.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -129,7 +132,7 @@ impl Shared {
         }
     }
 
-    /// Stops everything for good and says why, once.
+    /// Stops the journal permanently and calls `on_fatal`, at most once.
     pub(crate) fn fail(&self, cause: FatalCause) {
         if self.fatal.swap(true, Ordering::AcqRel) {
             return;
@@ -140,7 +143,7 @@ impl Shared {
     }
 }
 
-/// Watches that no round outlasts the bound; ends when the committer, which owns the sender, ends.
+/// Fails the journal if a round exceeds `force_timeout`. Returns when the committer ends and drops its sender.
 pub(crate) fn watch_rounds(shared: &Shared, committer: &Receiver<()>) {
     let pause = (shared.options.force_timeout / 8).max(Duration::from_millis(1));
     while committer.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
@@ -207,7 +210,7 @@ impl Committer {
         self.image.force_end().map_err(FatalCause::Force)
     }
 
-    /// Waits for work: a group, or `Some(None)` for a round of the checkpoint alone; `None` at the end.
+    /// Waits for work. Returns a group, `Some(None)` for a round with only a checkpoint slice, or `None` to stop.
     fn next_round(&mut self) -> Option<Option<Group>> {
         let shared = Arc::clone(&self.shared);
         let mut queue = shared.lock_queue();
@@ -218,7 +221,7 @@ impl Committer {
             if let Some((work, updates)) = queue.checkpoint.take() {
                 self.job = Some(Job::new(&self.manifest, work, updates));
             }
-            // A checkpoint that a close cuts short leaves the old one or the new one whole.
+            // A close may interrupt a checkpoint: either the old or the new one stays complete.
             let ride = self.job.is_some() && !queue.closing;
             let wait = match queue.due(ride) {
                 Due::Group(group) => return Some(Some(group)),
@@ -291,12 +294,12 @@ impl Committer {
         Ok(())
     }
 
-    /// Writes a group as entries of one chunk each, as far as its records are so small: they need no batch. A crash keeps a
-    /// prefix of them, and nobody was told of any.
+    /// Writes a group as one-chunk entries where the records are small enough, because one chunk needs no sled batch. A
+    /// crash keeps a prefix of the entries, none of which was reported durable.
     fn write(&mut self, group: &Group) -> Result<(), ImageError> {
         let (mut first, mut body, mut lens) = (group.first, &group.bytes[..], &group.lens[..]);
         while !lens.is_empty() {
-            // What is kept of them stands in one batch with them.
+            // Chain items must be in one atomic batch with their records.
             let count = if group.kept.is_empty() {
                 entry::fit_one_chunk(lens)
             } else {
@@ -339,8 +342,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Overwrites the mark of the log's end. One that falls is forced at once: a loss that was accepted may not come back
-    /// with an older mark after a power cut.
+    /// Overwrites the end mark. A lowered mark is forced at once; otherwise a power cut could bring back the old mark,
+    /// and an accepted loss would be reported again.
     fn note_end(&self, lsn: u64) -> Result<(), ImageError> {
         let falls = self.image.noted_end().is_some_and(|noted| noted > lsn);
         self.image.note_end(lsn)?;

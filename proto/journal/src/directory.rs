@@ -1,9 +1,12 @@
-//! The data directory before sled sees it: made, locked, recognised, and its log file on the disk for sure.
+//! Prepares the data directory for sled: creates or recognises it, locks it, and makes sure that its log file is on
+//! disk.
 //!
-//! Section 2, "What replay reads is not yet durable": the log file is synced and dropped from the page cache,
-//! and that it is gone is checked, before anything is read. sled's `snap.*` files are used where they fit the log
-//! (`snapshot`): one newer than the log makes sled hang. A directory says what it is in `format`; while it is
-//! being made it says so too, and a making that a crash cut short begins again, since no record was forced.
+//! Section 2, "What replay reads is not yet durable": before anything is read, the log file is synced and dropped from
+//! the page cache, and the drop is verified. sled's `snap.*` files are used only if they fit the log (`snapshot`),
+//! because one newer than the log makes sled hang.
+//!
+//! The `format` file gives the format and the role, and says whether creation has finished. An interrupted creation
+//! starts over, since no record was forced.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -29,14 +32,14 @@ const FORMAT_TEMPORARY: &str = "format.tmp";
 pub(crate) const LOG_FILE: &str = "db";
 pub(crate) const BLOBS: &str = "blobs";
 const CONF: &str = "conf";
-/// Made with the first force: from then on a log without a record is damage, and no new directory.
+/// Created at the first force. From then on an empty log means damage, not a new directory.
 const BEGUN: &str = "begun";
 /// How far the log was forced (`end_mark`).
 pub(crate) const END: &str = "end";
 
 /// The role of a directory during a restore. It and [`RETIRED`] are roles so that older versions refuse them, too.
 pub(crate) const RESTORING: &str = "restore that did not finish";
-/// What the role of a retired directory begins with.
+/// The prefix of a retired directory's role.
 pub(crate) const RETIRED: &str = "retired ";
 
 /// What the `format` file says.
@@ -44,7 +47,7 @@ pub(crate) const RETIRED: &str = "retired ";
 pub(crate) struct Format {
     format: u32,
     role: String,
-    /// Whether the making of the directory has not ended; then it holds nothing that counts.
+    /// Whether creation is unfinished, in which case the content can be discarded.
     #[serde(default)]
     making: bool,
 }
@@ -59,14 +62,14 @@ impl Format {
     }
 }
 
-/// What the start did before anything was read.
+/// What the start did to the directory before it read any record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StartReport {
-    /// sled snapshots not used; they go when the start's own is durable.
+    /// Number of unused sled snapshots. They are removed once this start's snapshot is durable.
     pub snapshots_removed: u32,
-    /// Pages of 4 KiB of the log file that were made sure not to be in the page cache.
+    /// Number of the log file's 4 KiB pages that were verified to be out of the page cache.
     pub pages_dropped: u64,
-    /// Attempts that this took; 0 for a new directory.
+    /// Attempts needed to drop them; 0 for a new directory.
     pub drop_attempts: u32,
 }
 
@@ -76,7 +79,7 @@ pub struct Directory {
     pub(crate) path: PathBuf,
     pub(crate) lock: File,
     pub(crate) log_file: File,
-    /// What `format` must say once the directory is made; `None` for one that was there.
+    /// What to write to `format` when creation finishes; `None` for an existing directory.
     pub(crate) making: Option<Format>,
     /// The newest snapshot that fits the log.
     pub(crate) newest: Option<String>,
@@ -84,11 +87,11 @@ pub struct Directory {
     pub report: StartReport,
 }
 
-/// The start up to sled: make or recognise, lock, sync, drop from the page cache, and look at the log's end and
-/// at the snapshots.
+/// Prepares a directory for sled: creates or recognises it, locks it, syncs the log file, drops that from the page
+/// cache, and picks the snapshot that fits the log.
 ///
 /// # Errors
-/// All that [`Error`] says of directories; the directory is then as it was, but for its lock file.
+/// Any directory error of [`Error`]. A fully created directory is then unchanged, except for its lock file.
 pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
     let file_system = FileSystem::of(path);
     if file_system == FileSystem::Memory {
@@ -114,7 +117,7 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
         report.snapshots_removed = found.unused;
         newest = found.newest;
     } else {
-        // The warning about a file system that cannot tell should come before anything is promised on it.
+        // If this file system cannot verify a drop from the cache, warn now, before any record depends on it.
         if file_system == FileSystem::Inexact {
             lock.sync_data().map_err(Error::io("sync", path))?;
             file_system.drop_from_cache(&lock, path)?;
@@ -131,10 +134,10 @@ pub fn prepare(path: &Path, role: &str) -> Result<Directory, Error> {
     })
 }
 
-/// The same for a copy that is only read: nothing of it must be on a disk.
+/// Like `prepare`, for a copy that is only read and so need not be on a disk.
 ///
 /// # Errors
-/// All that [`Error`] says of directories that were in use.
+/// Any error of [`Error`] about an existing directory.
 pub(crate) fn prepare_copy(path: &Path, role: &str) -> Result<Directory, Error> {
     let lock = take_lock(path)?;
     let format = match read_format(path, role) {
@@ -204,7 +207,7 @@ pub(crate) fn names(path: &Path) -> Result<Vec<String>, Error> {
         .map_err(Error::io("list directory", path))
 }
 
-/// Refuses a directory with files in it that no journal made, before anything is written there.
+/// Refuses a directory that holds foreign files, before anything is written there.
 fn require_ours(path: &Path) -> Result<(), Error> {
     let names = names(path)?;
     if names.iter().any(|name| name == FORMAT_FILE) {
@@ -247,7 +250,7 @@ fn take_lock(path: &Path) -> Result<File, Error> {
     Ok(lock)
 }
 
-/// The process id in a lock file that somebody has, or `unknown`.
+/// The process id in a held lock file, or `unknown`.
 pub(crate) fn holder(lock: &File) -> String {
     let mut holder = String::new();
     let read = lock.take(32).read_to_string(&mut holder);
@@ -259,7 +262,7 @@ pub(crate) fn holder(lock: &File) -> String {
     }
 }
 
-/// Whose directory it is, as far as it says so.
+/// The role in the `format` file, if there is such a file.
 pub(crate) fn role(path: &Path) -> Result<Option<String>, Error> {
     Ok(any_format(path)?.map(|format| format.role))
 }
@@ -290,7 +293,7 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
         path: format_path.clone(),
         why: why.to_string(),
     };
-    // The number first: a newer format may have other fields.
+    // Read the version first: a newer format may have other fields.
     #[derive(Deserialize)]
     struct Number {
         format: u32,
@@ -306,7 +309,7 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
     serde_json::from_slice(&text).map(Some).map_err(damaged)
 }
 
-/// Gives a finished directory to another role, durably. The caller holds its lock.
+/// Durably changes the role of a fully created directory. The caller must hold its lock.
 ///
 /// # Errors
 /// [`Error::Io`].
@@ -325,7 +328,7 @@ pub(crate) fn format_number(path: &Path) -> Result<u32, Error> {
     Ok(any_format(path)?.map_or(FORMAT, |found| found.format))
 }
 
-/// The whole migration to a newer format: everything else that is stored stays as it is.
+/// Migrates to a newer format. Only the number changes; the stored data stays as it is.
 pub(crate) fn raise_format(path: &Path, format: u32) -> Result<(), Error> {
     let missing = || Error::io("read", &path.join(FORMAT_FILE))(io::ErrorKind::NotFound.into());
     let mut found = any_format(path)?.ok_or_else(missing)?;
@@ -346,7 +349,7 @@ fn write_format(path: &Path, format: &Format) -> Result<(), Error> {
     sync_directory(path)
 }
 
-/// Marks the directory as being made, and clears what an earlier making left.
+/// Marks the directory as being created, and removes what an interrupted creation left.
 fn begin_making(path: &Path, role: &str) -> Result<Format, Error> {
     let ready = Format::ready(role);
     write_format(
@@ -368,7 +371,7 @@ pub(crate) fn has_begun(path: &Path) -> bool {
     path.join(BEGUN).exists()
 }
 
-/// Notes that a record is forced, before anybody is told so.
+/// Durably notes the first force. Call it before any record is reported durable.
 pub(crate) fn note_begun(path: &Path) -> io::Result<()> {
     File::create(path.join(BEGUN))?.sync_all()?;
     File::open(path)?.sync_all()
@@ -384,7 +387,7 @@ pub(crate) fn remove_if_there(
     }
 }
 
-/// Makes sled's files durable, which sled leaves out, and then marks the directory ready.
+/// Syncs sled's files, which sled does not do, and then marks the directory ready.
 pub(crate) fn finish_making(path: &Path, ready: Format) -> Result<(), Error> {
     for name in [LOG_FILE, CONF, BLOBS] {
         let path = path.join(name);

@@ -1,11 +1,12 @@
-//! How far the log was forced, written beside it: what tells a lost tail from a torn one.
+//! Keeps the end mark, a file with the last forced LSN, to tell a lost tail from a torn write.
 //!
-//! For sled a damaged byte near the end of its log is a write that a crash cut short, and what follows is
-//! forgotten without a word. So after each force, and before anybody is told of it, the committer writes the LSN of the
-//! last durable record to `<dir>/end`; an open whose log ends below it reports a [`LostTail`]. The mark is never ahead of
-//! the log, because it is written only after the force. It has no force of its own but at checkpoints, at a clean
-//! stop and where it falls: after a power cut it may say less, and then finds less. A mark that does not
-//! check is *unknown*, as that of a directory made before there were any; it is never a wrong number.
+//! sled takes a damaged byte near the end of its log for a torn write, and silently drops what follows. So after each
+//! force, before any waiter is notified, the committer writes the last durable LSN to `<dir>/end`. Opening a log that
+//! ends below the mark reports a [`LostTail`].
+//!
+//! The mark is written after the force, so it is never ahead of the log. It is itself forced only at checkpoints, at a
+//! clean stop and when it is lowered. After a power cut it may therefore be too low and miss a loss. A missing mark, or
+//! one with a bad checksum, is *unknown*, never a wrong number.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -19,17 +20,17 @@ const MAGIC: [u8; 8] = *b"cov-end1";
 const LSN_END: usize = MAGIC.len() + 8;
 const MARK_BYTES: usize = LSN_END + 4;
 
-/// A log that ends below what was forced in it.
+/// The log ends below a record that was forced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LostTail {
-    /// LSN of the last record that is there; 0 for none.
+    /// LSN of the last remaining record; 0 for none.
     pub ends_at: u64,
     /// LSN of the last record that is known to have been durable; above `ends_at`.
     pub forced: u64,
 }
 
 impl LostTail {
-    /// What a log that ends at `ends_at` lost; `None` for nothing that is known.
+    /// The loss of a log that ends at `ends_at`; `None` if no loss is known.
     pub(crate) fn of(ends_at: u64, forced: Option<u64>) -> Option<Self> {
         forced
             .filter(|forced| *forced > ends_at)
@@ -56,7 +57,7 @@ pub(crate) struct EndMark {
 }
 
 impl EndMark {
-    /// Opens the mark, and makes its file, with its place in the directory durable, where there is none.
+    /// Opens the mark's file, creating it durably if it is missing.
     pub(crate) fn open(directory: &Path, name: &str) -> io::Result<Self> {
         let path = directory.join(name);
         let made = !path.try_exists()?;
@@ -101,7 +102,7 @@ impl EndMark {
     }
 }
 
-/// What the mark of a directory says, without a change there; `None`: it is missing or does not decode.
+/// Reads a directory's mark without changing anything; `None` if it is missing or does not decode.
 pub(crate) fn noted_in(directory: &Path, name: &str) -> io::Result<Option<u64>> {
     match File::open(directory.join(name)) {
         Ok(file) => read(&file),

@@ -1,9 +1,10 @@
-//! One entry: records that were forced together, as many as fit one chunk, or one slice of a checkpoint, cut into chunks.
+//! Encodes and decodes entries, and splits them into chunks. An entry holds log records that were forced together, or
+//! one slice of a checkpoint.
 //!
-//! An entry is a header (version, count, body length, record lengths, crc32c of all that) and the records.
-//! It is stored in chunks of at most `CHUNK_BYTES` under keys (first, count, part), in one atomic batch, so
-//! it is there whole or not at all; what was damaged later is quarantined record by record where the header
-//! holds, and else as one run of `count` records, which the key tells.
+//! An entry is a header (version, count, body length, record lengths, crc32c of all that) and the records. It is stored
+//! in chunks of at most `CHUNK_BYTES` under keys (first, count, part); a log entry's chunks are one atomic batch. Later
+//! damage is quarantined record by record if the header is intact, otherwise as one run of `count` records, taken from
+//! the key.
 
 use crate::envelope::{Damaged, Envelope, decode, read_u32};
 use crate::image::{Batch, ImageError, Key, Scan, Space};
@@ -13,7 +14,7 @@ const VERSION: u8 = 1;
 const FIXED_BYTES: usize = 7;
 const CRC_BYTES: usize = 4;
 
-/// How many of the first records have room in an entry of one chunk, and at least 1.
+/// How many of the first records fit in a one-chunk entry; at least 1.
 pub(crate) fn fit_one_chunk(lens: &[u16]) -> usize {
     let mut bytes = FIXED_BYTES + CRC_BYTES;
     let fits = |len: &&u16| {
@@ -49,8 +50,7 @@ pub(crate) fn put_chunks<'a>(
     }
 }
 
-/// Decodes an entry of `count` records, as its key says; never fewer than one item. `whole`: no part of it
-/// is missing.
+/// Decodes an entry whose key gives `count` records. `whole` says that no chunk is missing. Returns at least one item.
 pub(crate) fn decode_records(bytes: Vec<u8>, count: u16, whole: bool) -> Vec<Result<Envelope, Damaged>> {
     let lengths = if whole {
         lengths(&bytes, count)
@@ -79,7 +79,7 @@ pub(crate) fn decode_records(bytes: Vec<u8>, count: u16, whole: bool) -> Vec<Res
     }
 }
 
-/// The record lengths and where the body starts, if the header and the body's length hold.
+/// Verifies the header and the body's length. Returns the record lengths and the body's offset.
 fn lengths(bytes: &[u8], count: u16) -> Result<(Vec<u16>, usize), &'static str> {
     const SHORT: &str = "the entry is shorter than its header";
     let fixed = bytes.first_chunk::<FIXED_BYTES>().ok_or(SHORT)?;
@@ -111,15 +111,14 @@ fn lengths(bytes: &[u8], count: u16) -> Result<(Vec<u16>, usize), &'static str> 
 /// A key that starts with an 8-byte big-endian number and ends with a part: what log, checkpoint and archive
 /// keys have in common.
 pub(crate) trait ChunkKey: Copy + Eq {
-    /// Reads a key of this form.
+    /// Splits a key into this type and its part number; `None` for a key of another form.
     fn parse(key: &Key) -> Option<(Self, u16)>;
 }
 
 /// A stored entry or block, put together from its chunks.
 pub(crate) struct Assembled<K> {
-    /// What the keys of its chunks say.
     pub(crate) key: K,
-    /// Its bytes, as far as they are there.
+    /// The bytes of the chunks that were found.
     pub(crate) bytes: Vec<u8>,
     /// Whether the parts are numbered from 0 without gaps.
     pub(crate) whole: bool,
@@ -127,7 +126,7 @@ pub(crate) struct Assembled<K> {
     pub(crate) chunks: u16,
 }
 
-/// Puts chunks of a scan together; keys of another form are passed over.
+/// Joins the chunks of a scan, skipping keys of another form.
 pub(crate) struct Assembler<K> {
     scan: Scan,
     ahead: Option<(K, u16, Vec<u8>)>,

@@ -1,8 +1,7 @@
-//! One record: a checksummed envelope (kind, xid, transaction_id) around an opaque payload.
+//! Encodes and decodes records: a checksummed envelope (kind, xid, transaction_id) around an opaque payload.
 //!
-//! Two crc32c guard a record: one its head, one its payload. So a record whose payload was damaged still
-//! says which transaction it belongs to, and a head is believed only where its own checksum holds
-//! (section 2, quarantine). Decoding never panics. The payload's meaning is the caller's.
+//! The head and the payload each have a crc32c. So a record with a damaged payload still names its transaction, and a
+//! head is trusted only if its own checksum is right (section 2, quarantine). Decoding never panics.
 //!
 //! Layout, little endian: version u8, kind u8, flags u8 (1: xid, 2: transaction_id), transaction_id length u8,
 //! payload length u32, xid (40 bytes), transaction_id, crc32c of all before, crc32c of the payload, payload.
@@ -54,12 +53,12 @@ pub struct Envelope {
     pub payload: Vec<u8>,
 }
 
-/// Bytes that do not decode, kept for quarantine: shown, counted, carried on.
+/// Bytes that do not decode. The caller quarantines them: it shows them, counts them and carries them into checkpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damaged {
-    /// The record's head, where its own checksum holds; `None`: it shows neither kind nor xid nor id.
+    /// The record's head; `None` if that is damaged too, so kind, xid and id are unknown.
     pub head: Option<Head>,
-    /// What was found, at most an entry: above [`MAX_RECORD_BYTES`] the bytes must be carried on in pieces.
+    /// The bytes found, at most one entry. Above [`MAX_RECORD_BYTES`] they must be stored again in pieces.
     pub bytes: Vec<u8>,
     /// How many records these bytes stand for, at least 1.
     pub records: u64,
@@ -67,7 +66,7 @@ pub struct Damaged {
     pub why: &'static str,
 }
 
-/// A run of encoded records, in order, each with whether it must be forced; the journal's unit of handing over.
+/// A run of encoded records to append together, each marked as forced or lazy.
 ///
 /// Reuse one by [`Records::clear`]: it keeps its memory.
 #[derive(Debug, Clone, Default)]
@@ -82,9 +81,9 @@ pub struct Records {
 /// When a record must become durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Force {
-    /// By the next force.
+    /// As soon as possible.
     Now,
-    /// By whatever is forced next, else within `LAZY_FORCE_MS`.
+    /// With the next force, and within `LAZY_FORCE_MS`.
     Lazy,
 }
 
@@ -94,7 +93,7 @@ impl Records {
         Self::default()
     }
 
-    /// Makes room for so many more bytes. Growing step by step would hold a large run in memory several times.
+    /// Reserves exactly `bytes` more bytes. Growing step by step would hold a large run in memory several times.
     pub fn reserve(&mut self, bytes: usize) {
         self.bytes.reserve_exact(bytes);
     }
@@ -198,8 +197,7 @@ impl Records {
         })
     }
 
-    /// The longest run of records from number `first` on that fits one entry: their bytes, starting at byte
-    /// `offset`, and their lengths.
+    /// The bytes and lengths of as many records as fit one entry, starting with record `first` at byte `offset`.
     pub(crate) fn slice(&self, first: usize, offset: usize) -> (&[u8], &[u16]) {
         let mut end = offset;
         let mut count = 0;
@@ -214,7 +212,7 @@ impl Records {
     }
 }
 
-/// Decodes one record; what does not decode comes back for quarantine.
+/// Decodes one record. Bytes that do not decode are returned for quarantine.
 pub fn decode(bytes: &[u8]) -> Result<Envelope, Damaged> {
     let damaged = |head, why| Damaged {
         head,
@@ -242,10 +240,10 @@ pub fn decode(bytes: &[u8]) -> Result<Envelope, Damaged> {
     })
 }
 
-/// Looks for a record at the beginning of any bytes: how long it is, a hash of its content, and the record or, if its payload
-/// does not check, its head.
+/// Looks for a record at the start of `bytes`. Returns its length, a hash of its content, and the record, or only its
+/// head if the payload is damaged.
 pub(crate) fn find(bytes: &[u8]) -> Option<(usize, u64, Result<Envelope, Damaged>)> {
-    // Most places are none, and this is cheaper than a checksum.
+    // Most offsets hold no record, and this test is cheaper than a checksum.
     if bytes.first() != Some(&VERSION) || bytes.get(2).is_none_or(|flags| *flags > 3) {
         return None;
     }

@@ -1,7 +1,7 @@
-//! Everything that can go wrong when a journal is opened or read, one enum for the crate.
+//! The errors of opening and reading a journal.
 //!
-//! Each message names the value, the bound and the way out. A failure of a *running* journal is no
-//! `Error`: its result is unknown, so it goes to `Options::on_fatal` and the process ends.
+//! Each message names the value, the bound and the remedy. A failure of a *running* journal is not an `Error`: its
+//! result is unknown, so it goes to `Options::on_fatal` and the process ends.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,13 +14,13 @@ use crate::image::ImageError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The data directory is something else, for example a file.
+    /// The path is not a directory.
     #[error("data directory {} is not a directory; name a directory", path.display())]
     NotADirectory {
         /// The path that was given.
         path: PathBuf,
     },
-    /// The directory holds files, and none that says it is a journal's.
+    /// The directory holds files, but no `format` file.
     #[error(
         "data directory {} holds {found:?} but no `format` file, so it is not Covenant's; \
          name an empty directory, or restore the missing `format` file from a copy",
@@ -32,7 +32,7 @@ pub enum Error {
         /// One of the names found in it.
         found: String,
     },
-    /// Another process, or another journal of this process, has the directory.
+    /// Another process, or another journal of this process, holds the directory's lock.
     #[error(
         "data directory {} is in use by process {holder}; stop that process or name another directory",
         path.display()
@@ -89,7 +89,7 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// A file is no whole backup.
+    /// A file is not a complete, unchanged backup.
     #[error("{} cannot be restored: {why}; give an unchanged file that `covenant backup` wrote", path.display())]
     BadBackup {
         /// The file.
@@ -123,7 +123,7 @@ pub enum Error {
         /// Attempts made.
         attempts: u32,
     },
-    /// The file system cannot say whether a page is in the page cache, as a tmpfs cannot.
+    /// The file system cannot report whether a page is in the page cache; tmpfs is an example.
     #[error(
         "the file system of {} cannot tell whether what is read is on a disk (tmpfs keeps nothing durable); \
          name a directory on a disk",
@@ -182,7 +182,7 @@ pub enum Error {
     Corrupted {
         /// What is damaged.
         what: String,
-        /// What the store says of it.
+        /// The store's description of the damage.
         why: String,
     },
     /// Durable records are missing between two that are there.
@@ -196,7 +196,7 @@ pub enum Error {
         /// The LSN that comes next.
         found: u64,
     },
-    /// Records that were forced are gone from the end of the log; see `Opened::lost_tail`.
+    /// Forced records are missing from the end of the log; see `Opened::lost_tail`.
     #[error("{0}; start nothing on what is left: keep the directory, copy it, and restore from a backup")]
     TailLost(LostTail),
     /// Records of the current checkpoint are missing.
@@ -242,7 +242,7 @@ pub enum Error {
         /// Why it stopped.
         why: String,
     },
-    /// The operating system refused.
+    /// A call to the operating system failed.
     #[error("cannot {action} {}: {source}; check that the path exists and its owner and mode, and that its disk has room", path.display())]
     Io {
         /// What was tried.
@@ -252,7 +252,7 @@ pub enum Error {
         /// The cause.
         source: io::Error,
     },
-    /// The image below refused.
+    /// The underlying image failed.
     #[error("cannot read the journal: {0}; keep the directory, copy it, and restore from a backup")]
     Image(#[from] ImageError),
 }

@@ -1,16 +1,18 @@
-//! What the journal stands on: a tiny ordered key-value store with a live and a durable state.
+//! Defines the *image*, the journal's storage: a small ordered key-value store with a live and a durable state.
 //!
-//! An image guarantees three things: a [`Batch`] is applied whole or not at all; what is durable is a
-//! prefix of the batches in the order they were applied; and after `flush` and then `sync` returned
-//! without error, every batch applied before is durable. Everything above (entries, checkpoints, archive)
-//! is written once, over this trait, so that disk, memory and etcd run the same code.
-//! It leaves out transactions that read, merging and any knowledge of what is stored.
+//! An image guarantees:
+//! * A [`Batch`] is applied completely or not at all.
+//! * The durable state is a prefix of the batches, in the order they were applied.
+//! * After `flush` and then `sync` succeed, every batch applied before them is durable.
+//!
+//! Entries, checkpoints and archives use only this trait, so disk, memory and etcd run the same code. An image has no
+//! read transactions and no merging, and does not interpret what it stores.
 
 use std::fmt;
 
 use crate::limits::{CHUNK_BYTES, KEY_BYTES_MAX};
 
-/// A space of keys inside an image; keys of different spaces never meet.
+/// A separate key space inside an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Space {
@@ -46,8 +48,8 @@ impl Space {
 /// A short key, stored inline; at most [`KEY_BYTES_MAX`] bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    // `bytes` is zero behind `len`, so that the derived order is the order of the byte strings: a prefix
-    // that differs only by trailing zeroes falls back to `len`.
+    // `bytes` is zero after `len`, so the derived order equals that of the byte strings: keys that differ only in
+    // trailing zeros are ordered by `len`.
     bytes: [u8; KEY_BYTES_MAX],
     len: u8,
 }
@@ -117,7 +119,7 @@ pub struct Change<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Puts and deletes over all spaces that are applied as one.
+/// Puts and deletes, in any spaces, that are applied atomically.
 #[derive(Debug, Default)]
 pub struct Batch<'a> {
     changes: Vec<Change<'a>>,
@@ -132,7 +134,7 @@ impl<'a> Batch<'a> {
     /// Adds a put.
     ///
     /// # Panics
-    /// If the value exceeds [`CHUNK_BYTES`]: a larger one could leave the log file (see `limits`).
+    /// If the value exceeds [`CHUNK_BYTES`]: sled might store a larger one outside the log file (see `limits`).
     pub fn put(&mut self, space: Space, key: Key, value: &'a [u8]) {
         assert!(
             value.len() <= CHUNK_BYTES,
@@ -155,7 +157,7 @@ impl<'a> Batch<'a> {
         });
     }
 
-    /// The changes in the order they were added; of two on one key the later one counts.
+    /// The changes in the order they were added. Of two changes to one key, the later wins.
     pub fn changes(&self) -> &[Change<'a>] {
         &self.changes
     }
@@ -174,7 +176,7 @@ impl<'a> From<Change<'a>> for Batch<'a> {
     }
 }
 
-/// Why an image refused; after a failed `apply`, `flush` or `sync` the durable state is unknown.
+/// A failure of an image. After a failed `apply`, `flush` or `sync` the durable state is unknown.
 #[derive(Debug, thiserror::Error)]
 #[error("{action} failed: {why}")]
 pub struct ImageError {
@@ -188,7 +190,7 @@ pub struct ImageError {
 }
 
 impl ImageError {
-    /// An error without a cause below it.
+    /// An error without a source.
     pub fn new(action: &'static str, why: impl Into<String>) -> Self {
         Self {
             action,
@@ -215,17 +217,17 @@ pub type Scan = Box<dyn Iterator<Item = Item> + Send>;
 
 /// A tiny ordered key-value store with a live and a durable state; see the module's documentation.
 pub trait Image: Send + Sync + 'static {
-    /// Applies the batch to the live state, whole. Reads see it at the latest after the next `sync`.
+    /// Applies the batch atomically to the live state. Reads see it after the next `sync` at the latest.
     fn apply(&self, batch: &Batch<'_>) -> Result<(), ImageError>;
 
-    /// Applies the changes one after the other: a crash keeps a prefix of them. On a disk this is cheaper, because the file
-    /// needs no mark of where a batch ends.
+    /// Applies the changes one by one, so a crash keeps a prefix of them. On disk this is cheaper than an atomic batch,
+    /// whose end must be marked in the file.
     fn apply_in_order(&self, batch: &Batch<'_>) -> Result<(), ImageError> {
         let mut changes = batch.changes().iter();
         changes.try_for_each(|change| self.apply(&Batch::from(*change)))
     }
 
-    /// Hands every applied batch to the file; nothing is durable by this alone.
+    /// Writes every applied batch to the file, without making it durable.
     fn flush(&self) -> Result<(), ImageError> {
         Ok(())
     }
@@ -233,18 +235,18 @@ pub trait Image: Send + Sync + 'static {
     /// Makes what was flushed durable.
     fn sync(&self) -> Result<(), ImageError>;
 
-    /// Keeps beside the store that the record `lsn` is durable; the last call counts. What is kept survives the death
-    /// of the process, and may be older after a loss of power.
+    /// Sets the end mark, a note outside the store that record `lsn` is durable. The mark survives a process crash;
+    /// after a power cut it may have an earlier value.
     fn note_end(&self, _lsn: u64) -> Result<(), ImageError> {
         Ok(())
     }
 
-    /// Makes durable what `note_end` keeps.
+    /// Makes the end mark durable.
     fn force_end(&self) -> Result<(), ImageError> {
         Ok(())
     }
 
-    /// What `note_end` kept, maybe before the last crash; `None` if that is unknown.
+    /// The end mark that `note_end` last set, possibly before a crash; `None` if it is unknown.
     fn noted_end(&self) -> Option<u64> {
         None
     }
@@ -255,7 +257,7 @@ pub trait Image: Send + Sync + 'static {
     /// The live keys of a space from `from` on, ascending.
     fn scan(&self, space: Space, from: &Key) -> Scan;
 
-    /// The live keys of a space up to and with `to`, descending.
+    /// The live keys of a space up to and including `to`, descending.
     fn scan_back(&self, space: Space, to: &Key) -> Scan;
 
     /// Whether the store is marked as one with a feed.
@@ -263,7 +265,7 @@ pub trait Image: Send + Sync + 'static {
         false
     }
 
-    /// Marks it so, durably, to keep out versions that would drop the feed. Cheap when it is marked already.
+    /// Durably marks the store as having a feed, to keep out versions that would drop it. Cheap if already marked.
     fn mark_feed(&self) -> Result<(), ImageError> {
         Ok(())
     }
@@ -277,7 +279,8 @@ pub trait Image: Send + Sync + 'static {
         }
     }
 
-    /// Raises it, durably, to keep out versions that would drop what it adds. Cheap when it is that high already.
+    /// Durably raises the format, to keep out versions that would drop the newer data. Cheap if it is already that
+    /// high.
     fn raise_format(&self, format: u32) -> Result<(), ImageError> {
         if format > crate::FORMAT {
             self.mark_feed()
@@ -286,7 +289,7 @@ pub trait Image: Send + Sync + 'static {
         }
     }
 
-    /// Checks what the image believes of itself: on disk, that `blobs/` is empty.
+    /// Checks the image's invariants: on disk, that `blobs/` is empty.
     fn verify(&self) -> Result<(), ImageError> {
         Ok(())
     }

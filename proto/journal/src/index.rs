@@ -1,10 +1,11 @@
-//! A compact index from an id to the archive items that may hold it, and the filter before the disk.
+//! A compact in-memory index from an id to the archive items that may hold it. It saves disk reads for absent ids.
 //!
-//! It keeps 8 bytes an entry (a 32-bit hash and a 32-bit index relative to a base) in a hash table, so with
-//! the table's own byte and its load of 7/16 to 7/8 about 10 to 21 bytes an entry: 19 MB for 1,000,000
-//! entries, 75 MB for 5,000,000. An id without candidates is surely absent; of 5,000,000 entries about one
-//! absent id in 900 has a candidate, which the caller's comparison of the whole id removes.
-//! The hash is keyed anew in every index: the index is never stored, and callers choose the ids.
+//! An entry is 8 bytes: a 32-bit hash and a 32-bit index relative to a base. With the hash table's control byte and its
+//! load of 7/16 to 7/8, that is about 10 to 21 bytes an entry: 19 MB for 1,000,000 entries, 75 MB for 5,000,000.
+//!
+//! An id without candidates is certainly absent. With 5,000,000 entries about one absent id in 900 has a false
+//! candidate, so the caller must compare the whole id. Each index has its own random hash key, because clients choose
+//! the ids and the index is never stored.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -16,7 +17,7 @@ struct Slot {
     index: u32,
 }
 
-/// The keyed hash of an id: what an index keeps of it.
+/// The keyed hash that an index stores in place of an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tag(u32);
 
@@ -48,7 +49,7 @@ impl IdIndex {
         }
     }
 
-    // The table wants 64 well mixed bits and only the tag is kept.
+    // The table needs 64 well-mixed bits, but only the 32-bit tag is stored.
     fn spread(tag: Tag) -> u64 {
         (u64::from(tag.0) | 1 << 32)
             .wrapping_mul(0x9E37_79B9_7F4A_7C15)
@@ -59,7 +60,7 @@ impl IdIndex {
         self.base + u64::from(index.wrapping_sub(self.base as u32))
     }
 
-    /// An empty index that is about to get this many entries.
+    /// Starts a bulk load of a new index, with room for `entries` entries.
     pub fn filling(base: u64, entries: usize) -> Filling {
         let mut index = Self::new(base);
         index.table.reserve(entries, |slot| Self::spread(slot.tag));
@@ -69,10 +70,10 @@ impl IdIndex {
         }
     }
 
-    /// Adds that the item at `index` holds `id`; one id may have several items.
+    /// Records that the item at `index` holds `id`. One id may have several items.
     ///
     /// # Panics
-    /// If `index` is below the base or 2^32 or more above it: the archive's bound keeps it nearer.
+    /// If `index` is below the base, or 2^32 or more above it. The archive's size limit prevents the latter.
     pub fn insert(&mut self, id: &[u8], index: u64) {
         self.put(self.slot(self.tags.of(id), index));
     }
@@ -96,7 +97,7 @@ impl IdIndex {
         }
     }
 
-    /// The indices of the items that may hold `id`, in no order; none: no item holds it.
+    /// The indices of the items that may hold `id`, in no order. If there are none, no item holds it.
     pub fn candidates(&self, id: &[u8]) -> impl Iterator<Item = u64> {
         let tag = self.tags.of(id);
         self.table
@@ -105,7 +106,7 @@ impl IdIndex {
             .map(|slot| self.absolute(slot.index))
     }
 
-    /// Removes the entry for `id` at `index`; whether there was one.
+    /// Removes the entry for `id` at `index`, and returns whether it existed.
     pub fn remove(&mut self, id: &[u8], index: u64) -> bool {
         let slot = Slot {
             tag: self.tags.of(id),
@@ -152,24 +153,24 @@ impl IdIndex {
     }
 }
 
-/// Entries that wait to be put into an index in the order of their places there, 512 KiB of them.
+/// Entries that a bulk load buffers and sorts at a time: 512 KiB.
 const FILLING_SLOTS: usize = 64 * 1024;
 
-/// An [`IdIndex`] that gets very many entries at once: each that comes in an order of its own waits for another line of
-/// memory, which is most of what it costs.
+/// A bulk load of an [`IdIndex`]. It inserts entries in bucket order, because in random order most of the time goes to
+/// CPU cache misses.
 pub struct Filling {
     index: IdIndex,
     waiting: Vec<Slot>,
 }
 
 impl Filling {
-    /// What makes the tags of its ids.
+    /// The hasher that makes the tags for this index.
     #[must_use]
     pub fn tags(&self) -> Tags {
         self.index.tags.clone()
     }
 
-    /// Adds that the item at `index` holds the id with this tag.
+    /// Records that the item at `index` holds the id with this tag.
     ///
     /// # Panics
     /// As [`IdIndex::insert`].
@@ -181,7 +182,7 @@ impl Filling {
     }
 
     fn put_waiting(&mut self) {
-        // The table has a power of two of buckets, and starts to look in the one that the hash's lowest bits say.
+        // The number of buckets is a power of two, and the hash's lowest bits select the first bucket to probe.
         let buckets = self.index.table.num_buckets() as u64;
         self.waiting
             .sort_unstable_by_key(|slot| IdIndex::spread(slot.tag) & (buckets.max(1) - 1));

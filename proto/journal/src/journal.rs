@@ -1,6 +1,6 @@
 //! The handle of an open journal: append, wait, checkpoint, close.
 //!
-//! Clones share one journal; the last one dropped closes it. No method blocks on the disk but `backup` and `close`.
+//! Clones share one journal, and dropping the last one closes it. Only `backup` and `close` block on the disk.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -24,7 +24,7 @@ use crate::spread::Spread;
 /// Number of a record: from 1, without gaps.
 pub type Lsn = u64;
 
-/// Figures since the open; each only rises, but `log_bytes`.
+/// Counters since the journal was opened. Only `log_bytes` can fall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
     /// Forces that succeeded.
@@ -39,19 +39,19 @@ pub struct Stats {
     pub log_bytes: u64,
 }
 
-/// How long forces took and how much each brought, since the open.
+/// Histograms of the duration and size of forces since the journal was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Spreads {
-    /// Microseconds from handing bytes to the disk until they were durable, of each force.
+    /// Duration of each force (flush and sync), in microseconds.
     pub force_us: Spread,
-    /// Records of each entry.
+    /// Records in each forced group.
     pub batch_records: Spread,
 }
 
 struct Threads {
     committer: JoinHandle<()>,
     watchdog: JoinHandle<()>,
-    /// Disconnected when the committer has ended and let go of the image.
+    /// Disconnects when the committer has ended and dropped the image.
     ended: mpsc::Receiver<()>,
 }
 
@@ -104,11 +104,11 @@ impl Journal {
         })
     }
 
-    /// Hands all records over at once, in order, and returns the LSN of the last; for none, that of the last
-    /// record appended before.
+    /// Queues the records, in order, and returns the LSN of the last one. For an empty run it returns the last LSN
+    /// appended before.
     ///
-    /// It never waits for the disk and never refuses: callers shed work while [`Journal::is_backlogged`]. After
-    /// `close` or a fatal failure the records get numbers and are dropped: they never become durable.
+    /// It never waits for the disk and never refuses: callers must shed work while [`Journal::is_backlogged`]. After
+    /// `close` or a fatal failure it still returns an LSN, but the records are dropped and never become durable.
     pub fn append(&self, records: &Records) -> Lsn {
         let shared = &self.inner.shared;
         let mut queue = shared.lock_queue();
@@ -133,7 +133,7 @@ impl Journal {
         self.inner.shared.lock_queue().next_lsn()
     }
 
-    /// The position: LSN of the last durable record, 0 for none; a receiver sees every rise or a later one.
+    /// Watches the position: the LSN of the last durable record, 0 for none. A receiver may skip intermediate values.
     pub fn durable(&self) -> watch::Receiver<Lsn> {
         self.inner.shared.durable.subscribe()
     }
@@ -143,8 +143,8 @@ impl Journal {
         self.inner.shared.waiters.durable()
     }
 
-    /// Completes when the record `lsn` is durable, at once if it is; never after a fatal failure, and never for
-    /// a record that was not appended before `close`. It waits from the call on, not from the first poll.
+    /// Completes when record `lsn` is durable, at once if it already is. Otherwise it never completes after a fatal
+    /// failure, or for a record not appended before `close`. The wait is registered by the call, not by the first poll.
     pub fn wait_durable(&self, lsn: Lsn) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.inner.shared.waiters.wait(lsn)
     }
@@ -154,32 +154,33 @@ impl Journal {
         self.inner.shared.backlog_bytes.load(Ordering::Acquire)
     }
 
-    /// Whether more than [`MAX_BACKLOG_BYTES`] wait: callers then shed work.
+    /// Whether the backlog exceeds [`MAX_BACKLOG_BYTES`], in which case callers shed work.
     pub fn is_backlogged(&self) -> bool {
         self.backlog_bytes() > MAX_BACKLOG_BYTES
     }
 
-    /// Queues a checkpoint, one at a time; [`Journal::checkpoints`] tells when it counts and when it is done.
+    /// Queues a checkpoint; only one runs at a time. [`Journal::checkpoints`] reports when it is durable and when it is
+    /// done.
     ///
-    /// A checkpoint fails only as the journal fails: by `Options::on_fatal`. A close cuts it short, and the next
-    /// open finds the old one or the new one whole.
+    /// A failure to write it is fatal and goes to `Options::on_fatal`. A close interrupts it, and the next open finds
+    /// either the old or the new checkpoint complete.
     ///
     /// # Errors
     /// [`Error::CheckpointBusy`] while one runs, [`Error::Stopped`] after close or a fatal failure.
     ///
     /// # Panics
-    /// If its LSN is not durable (*a checkpoint is the fold of durable records*) or lies below that of the
-    /// current one, or if it drops archive items that there are not.
+    /// If its LSN is not durable (*a checkpoint is the fold of durable records*) or is below the current checkpoint's,
+    /// or if it drops archive items that do not exist.
     pub fn checkpoint(&self, checkpoint: Checkpoint) -> Result<(), Error> {
         self.checkpoint_with_feed(checkpoint, FeedUpdate::default())
     }
 
-    /// As [`Journal::checkpoint`]. The same switch lets the log go and makes the feed's new items count.
+    /// As [`Journal::checkpoint`], and updates the feed atomically with the checkpoint.
     pub fn checkpoint_with_feed(&self, checkpoint: Checkpoint, feed: FeedUpdate) -> Result<(), Error> {
         self.checkpoint_with_sagas(checkpoint, feed, FeedUpdate::default())
     }
 
-    /// The same, with the sagas that have ended.
+    /// As `checkpoint_with_feed`, and also updates the archive of ended sagas.
     pub fn checkpoint_with_sagas(
         &self,
         checkpoint: Checkpoint,
@@ -201,7 +202,7 @@ impl Journal {
         );
         let mut busy = None;
         shared.checkpoints.send_if_modified(|status| {
-            // Checked here so that a mistake shows at the caller that made it.
+            // Checked here so that the faulty caller panics, not the committer.
             assert!(
                 checkpoint.lsn >= status.lsn,
                 "checkpoint {} lies below {}",
@@ -232,7 +233,7 @@ impl Journal {
         Ok(())
     }
 
-    /// How far checkpoints are: `lsn` rises when a switch is durable, `running` is `None` when all is done.
+    /// Watches checkpoints: `lsn` rises when one is durable, and `running` becomes `None` when its clean-up is done.
     pub fn checkpoints(&self) -> watch::Receiver<CheckpointStatus> {
         self.inner.shared.checkpoints.subscribe()
     }
@@ -272,7 +273,7 @@ impl Journal {
         self.use_format(crate::FORMAT_WITH_FEED);
     }
 
-    /// Whether the directory has that format, or a newer one.
+    /// Whether the directory has `FORMAT_WITH_FEED` or a newer format.
     pub fn has_feed(&self) -> bool {
         self.inner.image.has_feed()
     }
@@ -282,7 +283,7 @@ impl Journal {
         self.inner.chain.clone()
     }
 
-    /// Figures since the open.
+    /// Counters since the journal was opened.
     pub fn stats(&self) -> Stats {
         let counters = &self.inner.shared.counters;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -295,7 +296,7 @@ impl Journal {
         }
     }
 
-    /// How long forces took and how much each brought, since the open.
+    /// Histograms of the duration and size of forces since the journal was opened.
     pub fn spreads(&self) -> Spreads {
         let counters = &self.inner.shared.counters;
         Spreads {
@@ -304,20 +305,20 @@ impl Journal {
         }
     }
 
-    /// Since when the committer has been writing and forcing the same batch; `None` while it waits for work.
+    /// How long the committer has been writing and forcing the current group; `None` while it waits for work.
     pub fn round_under_way(&self) -> Option<Duration> {
         self.inner.shared.round_under_way()
     }
 
-    /// Bytes of the entries above the last checkpoint: when to write the next one.
+    /// Bytes of the entries above the last checkpoint. Callers use it to decide when to write the next one.
     pub fn log_bytes(&self) -> u64 {
         self.stats().log_bytes
     }
 
-    /// Forces what waits and stops the threads; blocks for that long, at most `Options::force_timeout`.
+    /// Forces the queued records and stops the threads. Blocks for at most `Options::force_timeout`.
     ///
-    /// The image, and with it the directory's lock, is let go with the last clone of this, [`ArchiveReader`], [`ChainReader`], scan and
-    /// replay.
+    /// The image and the directory's lock are released only when every handle, [`ArchiveReader`], [`ChainReader`], scan
+    /// and replay has been dropped.
     ///
     /// # Errors
     /// [`Error::CloseTimedOut`]; [`Error::Stopped`] if a fatal failure came first.
@@ -336,7 +337,7 @@ impl Inner {
             if running.ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
                 return Err(Error::CloseTimedOut { timeout });
             }
-            // A panic of the committer was told by `on_fatal`.
+            // A panic of the committer was already reported to `on_fatal`.
             let _ = running.committer.join();
             let _ = running.watchdog.join();
         }

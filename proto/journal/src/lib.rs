@@ -1,22 +1,23 @@
-//! The forced log: the only code that knows sled and fsync.
+//! A durable, append-only log of records: the only code that knows sled and fsync.
 //!
-//! A journal is a sequence of *records*, numbered from 1 without gaps (*LSN*). Records are appended without
-//! waiting, written in groups (*entries*), and **durable** only after a flush and an own fdatasync; the *position*
-//! is the LSN of the last durable record. A reader of `wait_durable` or `durable` can rely on this: what it was
-//! told survives the loss of power, and a crash keeps a prefix of what was appended (PROTOCOL.md section 2).
+//! Records are numbered from 1 without gaps (*LSN*). They are appended without waiting, written in groups, stored as
+//! *entries*, and **durable** only after a flush and our own fdatasync (a *force*). The *position* is the LSN of the
+//! last durable record. What `wait_durable` or `durable` reports survives a power cut, and a crash keeps a prefix of
+//! what was appended (PROTOCOL.md section 2). A force that fails or times out has an unknown result and ends the
+//! process.
 //!
-//! What a [`Checkpoint`] folds leaves the log, and what must be looked up goes to the *archive* with it; both
-//! are replaced whole or not at all. What must never go is a [`Link`] of the *chain*, written with its record. A failed or late force has an unknown result and ends the process.
-//! Start-up reads only what is on the disk for sure, and
-//! says when the log ends below what was forced in it ([`LostTail`]). Payloads are opaque: what a record means, which of them make
-//! a lineage or an incarnation, and when to checkpoint are the caller's.
+//! A [`Checkpoint`] replaces the older part of the log and, in the same atomic step, adds items for later lookup to the
+//! *archive*. The *feed* and the ended *sagas* are two more archives, each with its own numbers and retention. Data
+//! that must be kept for ever is a [`Link`] of the *chain*, written with its record.
 //!
-//! [`Journal::open`] works on a directory ([`SledImage`]), [`Journal::open_image`] on any [`Image`], such as
-//! [`MemoryImage`], which can crash. Everything between is the same code.
+//! Start-up reads only what is certainly on disk, and reports forced records missing from the log's end ([`LostTail`]).
+//! Payloads are opaque: the caller decides what records mean, which make a lineage or an incarnation, and when to
+//! checkpoint.
 //!
-//! The *feed* and the ended *sagas* are two more archives, each with numbers and a retention of its own.
+//! [`Journal::open`] works on a directory ([`SledImage`]). [`Journal::open_image`] runs the same code on any [`Image`],
+//! such as [`MemoryImage`], which can simulate crashes.
 //!
-//! [`Journal::backup`] copies a running journal to one file, and [`BackupFile::restore`] makes a directory of it.
+//! [`Journal::backup`] copies a running journal to one file, and [`BackupFile::restore`] makes a directory from it.
 
 mod archive;
 mod backup;

@@ -1,7 +1,8 @@
-//! Every bound of the journal, in one place, with its reason.
+//! The journal's main limits, with their reasons.
 
-/// Bytes of the largest stored value. sled writes a page above 128 KiB to `blobs/`, which nothing syncs; a page holds some
-/// 20 values at the most, so with values of this size it stays far below that. Smaller ones cost more: sled's work is per key.
+/// Maximum bytes of a stored value. sled writes pages above 128 KiB to `blobs/`, which nothing syncs; a page holds at
+/// most about 20 values, so this size keeps it well below that. Smaller values would be slower, because sled's cost is
+/// per key.
 pub const CHUNK_BYTES: usize = 4096;
 
 /// Bytes of the longest key; sled keeps keys of this length inline.
@@ -10,11 +11,11 @@ pub const KEY_BYTES_MAX: usize = 20;
 /// Bytes of the largest encoded record (see `Records`), 48 KiB.
 pub const MAX_RECORD_BYTES: usize = 48 * 1024;
 
-/// Bytes of records that are forced together, in one entry or in several, and of one slice of a checkpoint: it bounds the
-/// time of one force and the memory of one batch.
+/// Maximum bytes of records in one forced group, and in one slice of a checkpoint. It bounds the time of one force and
+/// the memory of one batch.
 pub const MAX_ENTRY_BYTES: usize = 60_000;
 
-/// Records that are forced together.
+/// Maximum records in one forced group, and in one slice of a checkpoint.
 pub const MAX_ENTRY_RECORDS: usize = 4096;
 
 /// Bytes of the longest transaction id that an envelope can carry.
@@ -23,8 +24,7 @@ pub const MAX_TRANSACTION_ID_BYTES: usize = 255;
 /// Milliseconds within which a lazy record is forced.
 pub const LAZY_FORCE_MS: u64 = 5;
 
-/// Bytes of appended records that wait for their force, above which `Journal::is_backlogged` asks callers
-/// to shed work.
+/// Bytes of appended but not yet durable records above which `Journal::is_backlogged` asks callers to shed work.
 pub const MAX_BACKLOG_BYTES: usize = 16 * 1024 * 1024;
 
 /// Bytes of the largest archive item.
@@ -33,19 +33,20 @@ pub const MAX_ITEM_BYTES: usize = 48 * 1024;
 /// Bytes of the largest item of the chain.
 pub const MAX_LINK_BYTES: usize = 32 * 1024;
 
-/// Items in one block of the archive.
+/// Maximum items in one block of the archive.
 pub const MAX_BLOCK_ITEMS: usize = 512;
 
-/// Blocks of the archive that `ArchiveReader::read_all` hands from thread to thread together.
+/// Blocks in one batch that `ArchiveReader::read_all` passes between its threads.
 pub const READ_BATCH_BLOCKS: usize = 32;
 
-/// Such batches that were read and wait to be looked at, at the most.
+/// Maximum batches that `read_all` has read but not yet decoded.
 pub const READ_AHEAD_BATCHES: usize = 8;
 
-/// Such batches that were looked at and wait, at the most: an index takes them in bursts, and the disk is read meanwhile.
+/// Maximum decoded batches that wait for the caller of `read_all`. An index takes them in bursts, while reading goes
+/// on.
 pub const SEEN_AHEAD_BATCHES: usize = 64;
 
-/// Blocks that a reader of the archive keeps for the next items that are asked for.
+/// Blocks that an archive reader caches.
 pub const KEPT_BLOCKS: usize = 8;
 
 /// Keys deleted in one slice: large batches collapse sled's throughput and memory.
@@ -54,17 +55,16 @@ pub const DELETE_KEYS_PER_SLICE: usize = 64;
 /// Bytes of sled's page cache.
 pub const SLED_CACHE_BYTES: u64 = 8 * 1024 * 1024;
 
-/// Further look-ups of each item that an ascending scan of sled reads, so that sled's cache evicts; a page
-/// holds about 17 items.
+/// Extra lookups of each item in an ascending scan, which make sled's cache evict. A page holds about 17 items.
 pub(crate) const SCAN_TOUCHES: u32 = 2;
 
 /// The same for a descending scan, which reads one item of a page.
 pub(crate) const LOOKUP_TOUCHES: u32 = 16;
 
-/// Attempts, 10 ms apart, to get sled's own lock from the rest of a sled that this process dropped.
+/// Attempts, 10 ms apart, to take sled's own lock while threads of a dropped sled instance still hold it.
 pub const SLED_LOCK_ATTEMPTS: u32 = 500;
 
-/// Forces after which the image verifies itself again.
+/// Forces between two calls of `Image::verify`.
 pub const FORCES_PER_VERIFY: u64 = 1024;
 
 /// Attempts to drop the log file from the page cache.

@@ -1,8 +1,8 @@
-//! The image in memory, with a live and a durable state: what tests and simulations crash.
+//! An in-memory image on which tests and simulations can simulate crashes.
 //!
-//! It behaves as the disk does where it matters: `apply` changes the live state, only `sync` makes the
-//! batches flushed before it durable, and a crash keeps the durable state and a prefix of the other batches.
-//! It does not tear a batch: sled's batches are atomic, which the crash images of real files showed.
+//! As on disk, `apply` changes the live state, only `sync` makes the flushed batches durable, and a crash keeps the
+//! durable state and a prefix of the other batches. It never tears a batch: crash images of real files showed that
+//! sled's batches are atomic.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -46,9 +46,9 @@ impl MemoryImage {
         self.shared.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a crash now would leave, as a new store of its own: the durable state and the first
-    /// `keep_batches` of the batches that were applied and not yet forced. What `note_end` kept stays, as it does when a
-    /// process dies: an older one would only find less.
+    /// Returns, as a separate store, what a crash now would leave: the durable state and the first `keep_batches`
+    /// unforced batches. The end mark keeps its latest value, as after a process crash; an older mark would only detect
+    /// less.
     pub fn crash(&self, keep_batches: usize) -> Self {
         let state = self.state();
         let mut durable = state.durable.clone();
@@ -82,22 +82,22 @@ impl MemoryImage {
         self.state().forces
     }
 
-    /// What `force_end` made durable: the mark of the log's end that a loss of power would leave at least.
+    /// The end mark as of the last `force_end`: the oldest value that a power cut could leave.
     pub fn forced_end(&self) -> Option<u64> {
         self.state().forced_end
     }
 
-    /// Lets the next `sync` fail; what it should have made durable stays unforced.
+    /// Makes the next `sync` fail, leaving its batches unforced.
     pub fn fail_next_force(&self) {
         self.state().fail_next_force = true;
     }
 
-    /// Lets the next `apply` fail and change nothing.
+    /// Makes the next `apply` fail and change nothing.
     pub fn fail_next_apply(&self) {
         self.state().fail_next_apply = true;
     }
 
-    /// Lets every `sync` wait until [`MemoryImage::resume`].
+    /// Makes every `sync` block until [`MemoryImage::resume`].
     pub fn hang(&self) {
         self.state().hung = true;
     }

@@ -1,4 +1,4 @@
-//! Reading the journal of a process that has stopped, without a write to its directory.
+//! Reads the journal of a stopped process without writing to its directory.
 //!
 //! sled changes what it opens. So the files are copied under the directory's lock, and the copy is opened. Only
 //! [`Stopped::retire`] writes to the original.
@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::open::{Opened, open_directory};
 use crate::options::Options;
 
-/// Whose journal a directory holds: what `format` says, if it can be read. `None` also if it holds none at all.
+/// The role that owns a directory's journal; `None` if its `format` file is missing or damaged.
 ///
 /// # Errors
 /// [`Error::NotADirectory`], [`Error::NewerFormat`], [`Error::Io`].
@@ -28,7 +28,7 @@ pub fn owner(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// A data directory that no server uses, and on which none starts while this value lives.
+/// A data directory that no server uses. If it has a lock file, no server can start on it while this value lives.
 pub struct Stopped {
     path: PathBuf,
     _lock: Option<File>,
@@ -41,12 +41,12 @@ impl Stopped {
         let lock_path = path.join(LOCK);
         let lock = match File::open(&lock_path) {
             Ok(lock) => Some(lock),
-            // A copy need not have it.
+            // A copied directory may have no lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(Error::io("open", &lock_path)(error)),
         };
         if let Some(lock) = &lock {
-            // Shared: several may look, and none of them starts anything.
+            // A shared lock: several readers may hold it, but no server can start.
             match lock.try_lock_shared() {
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => {
@@ -100,8 +100,8 @@ fn copy(from: &Path, into: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a journal in which records were forced says how far: without that, nobody can tell that its end is missing.
-/// A copy must be asked before it is opened, which writes it anew.
+/// Whether a lost tail could be detected here: the end mark is readable, or no record was ever forced. For a copy, call
+/// this before opening it, which can rewrite the mark.
 ///
 /// # Errors
 /// [`Error::Io`].
@@ -111,10 +111,10 @@ pub fn knows_its_end(path: &Path) -> Result<bool, Error> {
     Ok(noted.is_some() || !directory::has_begun(path))
 }
 
-/// Opens a copy that [`copy_stopped`] made. It need not lie on a disk, because nothing is promised there.
+/// Opens a copy that [`copy_stopped`] made. The copy need not be on a disk, because nothing in it must be durable.
 ///
 /// # Errors
-/// As `Journal::open`, which would say the same of the original.
+/// The errors that `Journal::open` would return for the original.
 pub fn open_copy(path: &Path, options: Options) -> Result<Opened, Error> {
     open_directory(directory::prepare_copy(path, &options.role)?, options)
 }

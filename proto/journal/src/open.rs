@@ -1,9 +1,12 @@
-//! Opening a journal, in the order that section 2 asks for.
+//! Opens a journal, in the order that section 2 requires.
 //!
-//! Lock, sync and drop the log file, look at its end, remove snapshots (`directory`, `tail`), then sled, under a watchdog, because
-//! damaged bytes can make it panic or spin for ever; then one walk over everything, which refuses a gap before
-//! anything is changed; then the sweep of what a crash left. Records come back by [`Replay`]; which of them make
-//! a lineage or an incarnation, and that one must be appended and forced before acting, is the caller's.
+//! 1. Lock the directory, sync the log file, drop it from the page cache, and pick a snapshot (`directory`, `tail`).
+//! 2. Open sled under a watchdog, because damaged bytes can make it panic or spin for ever.
+//! 3. Scan the checkpoint, the log and the archive, and refuse a gap before anything is changed.
+//! 4. Delete the stale keys that a crash left.
+//!
+//! [`Replay`] then returns the records. The caller decides which of them make a lineage or an incarnation, and must
+//! append and force its incarnation before it acts.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -35,11 +38,11 @@ pub struct Opened {
     pub archive: ArchiveReader,
     /// What the start did on disk; all zero for an image in memory.
     pub report: StartReport,
-    /// The records that were forced here and are gone, if any are known to be.
+    /// Forced records that are known to be missing from the end of the log.
     ///
-    /// Every open says it again, until records are forced: the mark of the log's end is overwritten with their LSN. So
-    /// whoever goes on with what is left must first append a record of its own that says so, and wait for it. Who
-    /// cannot go on calls [`Opened::refuse_lost_tail`].
+    /// Every open reports the loss until a new force overwrites the end mark. So a caller that continues must first
+    /// append a record about the loss, and wait until it is durable. A caller that cannot continue calls
+    /// [`Opened::refuse_lost_tail`].
     pub lost_tail: Option<LostTail>,
 }
 
@@ -52,12 +55,12 @@ impl Opened {
 }
 
 impl Journal {
-    /// Opens the journal of a data directory, which it makes if there is none.
+    /// Opens the journal of a data directory, creating it if there is none.
     ///
     /// After [`Error::OpenHung`] a thread of this process may spin and keep the lock: end the process.
     ///
     /// # Errors
-    /// All that [`Error`] says of directories and of damaged bytes.
+    /// Any error of [`Error`] about directories or damaged data.
     pub fn open(path: &Path, options: Options) -> Result<Opened, Error> {
         let directory = directory::prepare(path, &options.role)?;
         let tail = TailCopy::read(&directory.log_file).map_err(Error::io("read", path))?;
@@ -75,7 +78,8 @@ impl Journal {
     /// Opens the journal that an image holds, for example a `MemoryImage`.
     ///
     /// # Errors
-    /// [`Error::Gap`], [`Error::CheckpointIncomplete`], [`Error::Corrupted`], [`Error::Image`], the watchdog's.
+    /// [`Error::Gap`], [`Error::CheckpointIncomplete`], [`Error::Corrupted`], [`Error::Image`], and the watchdog's
+    /// `OpenHung` and `OpenPanicked`.
     pub fn open_image(image: Arc<dyn Image>, options: Options) -> Result<Opened, Error> {
         let (image, survey) = watched("the image".to_owned(), &options, move || {
             let survey = survey_and_sweep(&image)?;
@@ -85,7 +89,7 @@ impl Journal {
     }
 }
 
-/// Opens the store of a data directory, which it makes if there is none, without reading or changing its journal.
+/// Opens the store of a data directory, creating it if there is none, without reading or changing its journal.
 ///
 /// # Errors
 /// As [`Journal::open`].
@@ -93,7 +97,7 @@ pub fn open_store(path: &Path, options: &Options) -> Result<Arc<dyn Image>, Erro
     store(directory::prepare(path, &options.role)?, options)
 }
 
-/// The same for a copy that `copy_stopped` made.
+/// As `open_store`, for a copy that `copy_stopped` made.
 ///
 /// # Errors
 /// As `open_copy`.
@@ -106,7 +110,7 @@ fn store(directory: Directory, options: &Options) -> Result<Arc<dyn Image>, Erro
     Ok(Arc::new(watched(what, options, || SledImage::open(directory))?))
 }
 
-/// Opens the journal of a directory that is ready for it.
+/// Opens the journal of a prepared directory.
 pub(crate) fn open_directory(directory: Directory, options: Options) -> Result<Opened, Error> {
     let report = directory.report;
     let what = directory.path.display().to_string();
@@ -125,7 +129,7 @@ pub(crate) fn open_directory(directory: Directory, options: Options) -> Result<O
     start(image, survey, options, report)
 }
 
-/// Calls the first probe, then runs `open` on a thread of its own, within the bound.
+/// Calls the first probe, then runs `open` on its own thread for at most `open_timeout`.
 fn watched<T: Send + 'static>(
     what: String,
     options: &Options,
@@ -138,7 +142,7 @@ fn watched<T: Send + 'static>(
     let thread = thread::Builder::new()
         .name(OPEN_THREAD.to_owned())
         .spawn(move || {
-            // The receiver goes only after its timeout, and then nobody needs the result.
+            // The receiver is dropped only after its timeout, when the result is no longer needed.
             let _ = sender.send(open());
         })
         .map_err(Error::io("start a thread for", Path::new(&what)))?;
@@ -168,7 +172,7 @@ fn survey_and_sweep(image: &Arc<dyn Image>) -> Result<Survey, Error> {
     Ok(survey)
 }
 
-/// Removes what the checkpoint left stale before a crash; how many keys.
+/// Deletes the stale keys that a crash left, and returns their count.
 fn sweep(image: &dyn Image, survey: &Survey) -> Result<usize, ImageError> {
     let mut sweep = Sweep::new(image, &survey.manifest, false)?;
     let mut keys = 0;

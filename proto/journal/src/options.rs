@@ -8,11 +8,11 @@ use crate::image::ImageError;
 /// How to open a journal.
 #[derive(Clone)]
 pub struct Options {
-    /// Who the directory belongs to, for example `coordinator`; another role refuses it.
+    /// The directory's owner, for example `coordinator`. A directory of another role is refused.
     pub role: String,
-    /// Longest time of one round of write and force; default 30 s.
+    /// Timeout for one round of writing and forcing; default 30 s.
     pub force_timeout: Duration,
-    /// Longest time that sled may take to open and to be walked over once; default 60 s.
+    /// Timeout for opening sled and scanning it once; default 60 s.
     pub open_timeout: Duration,
     /// Called once when the journal cannot go on; default: an error line on the log, then `abort()`.
     pub on_fatal: OnFatal,
@@ -67,9 +67,9 @@ pub enum Stage {
     /// At open: about half of the records were replayed; called once, if there is any record. LSNs: those
     /// of the record that comes next (0 for one of the checkpoint).
     ReplayMid,
-    /// An entry with these records is in the file and not yet durable.
+    /// These records are written to the file but not yet durable.
     Written,
-    /// The entry is durable and nobody was told.
+    /// These records are durable, but no waiter has been notified.
     Forced,
     /// Between two slices of a checkpoint; both LSNs are the checkpoint's.
     CheckpointMid,
@@ -81,7 +81,7 @@ pub type Probe = Arc<dyn Fn(Stage, u64, u64) + Send + Sync>;
 /// What to do when the journal cannot go on.
 pub type OnFatal = Arc<dyn Fn(FatalCause) + Send + Sync>;
 
-/// The default of `Options::on_fatal`: says why on the log, and aborts.
+/// The default of `Options::on_fatal`.
 fn abort_process(cause: FatalCause) {
     tracing::error!(%cause, "the journal cannot go on");
     std::process::abort();

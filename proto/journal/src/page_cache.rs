@@ -1,17 +1,16 @@
-//! Dropping a file from the page cache, and making sure that it is gone (section 2).
+//! Drops a file from the page cache and verifies that it is gone (section 2).
 //!
-//! `fadvise` drops what it can and says nothing. So the whole file is read, and the bytes that the kernel fetched from storage
-//! for this thread are compared with those of the file: if they are as many, nothing had stayed, and what is cached
-//! from now on is what the disk has. That is as quick as the disk reads.
+//! `fadvise` does not report what it dropped. So the whole file is read, and its size is compared with the bytes that
+//! the kernel fetched from storage for this thread (`/proc/thread-self/io`, see proc(5)). If they are equal, no page
+//! had stayed, and the cache now matches the disk. This runs at the disk's read speed.
 //!
-//! Where they differ, or the kernel does not count for the thread that reads, each page is asked for by a read that does not
-//! wait: one that has to wait was gone. But that read also makes the kernel fetch the page, and where the disk is quicker than the thread, as
-//! on a busy machine, it finds what it has just fetched. What the thread fetched from storage is counted by the kernel
-//! (proc(5), `/proc/thread-self/io`), and tells such a page from one that had stayed. A page that was once gone is
-//! from the disk from then on: nobody else writes the file.
+//! If they differ, or the kernel keeps no such count, each page is probed with a non-blocking read: a page that would
+//! block was gone. The probe also makes the kernel fetch the page, so on a busy machine it can find the page it has
+//! just fetched. The same counter tells such a page from one that had stayed. A page that was gone once matches the
+//! disk from then on, because no other process writes the file.
 //!
-//! Both checks are exact on ext4 and XFS. ZFS has a cache of its own, and btrfs may compress or inline data: there a failed
-//! check is only a warning. Nothing can tell what a disk has in its own cache.
+//! Both checks are exact on ext4 and XFS. ZFS has its own cache, and btrfs may compress or inline data, so there a
+//! failed check is only a warning. The disk's own cache cannot be checked.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut, Read, Seek};
@@ -45,7 +44,8 @@ pub(crate) enum FileSystem {
 }
 
 impl FileSystem {
-    /// That of a path, or of the nearest directory above it that exists. The numbers are from statfs(2) and OpenZFS.
+    /// The file system of a path, or of its nearest existing ancestor. The magic numbers are from statfs(2) and
+    /// OpenZFS.
     pub(crate) fn of(path: &Path) -> Self {
         let found = Path::new(".")
             .join(path)
@@ -70,7 +70,7 @@ impl FileSystem {
         }
     }
 
-    /// Drops a synced file from the page cache; how many pages are surely gone, and the attempts that it took.
+    /// Drops a synced file from the page cache. Returns the number of pages verified to be gone, and the attempts made.
     pub(crate) fn drop_from_cache(self, file: &File, path: &Path) -> Result<(u64, u32), Error> {
         let attempts = if self == Self::Exact {
             DROP_CACHE_ATTEMPTS
@@ -93,7 +93,7 @@ impl FileSystem {
     }
 }
 
-/// Drops the file from the page cache; how many pages it has, and the attempts that it took.
+/// Drops the file from the page cache. Returns its number of pages, and the attempts made.
 ///
 /// # Errors
 /// [`Error::StillCached`], [`Error::CannotTellCached`], [`Error::Io`].
@@ -134,9 +134,10 @@ fn drop_from_cache(file: &File, path: &Path, attempts: u32) -> Result<(u64, u32)
     })
 }
 
-/// Reads the file; whether all of it came from storage.
+/// Reads the whole file, and returns whether all of it came from storage.
 fn is_read_from_storage(file: &File) -> io::Result<bool> {
-    // Holes come from nowhere. Looking for them first also fetches what the file system needs to find the rest.
+    // Holes are not read from storage. Listing the extents first also loads the file system's metadata, which must not
+    // be counted.
     let extents = extents(file)?;
     fadvise(file, 0, None, Advice::Sequential)?;
     let mut storage = StorageReads::of_this_thread();
@@ -157,7 +158,7 @@ fn is_read_from_storage(file: &File) -> io::Result<bool> {
     Ok(fetched == expected)
 }
 
-/// Where something is allocated.
+/// The byte ranges of the file that are not holes.
 fn extents(file: &File) -> io::Result<Vec<Range<u64>>> {
     let mut extents = Vec::new();
     let mut end = 0;
@@ -172,7 +173,7 @@ fn extents(file: &File) -> io::Result<Vec<Range<u64>>> {
     }
 }
 
-/// Those of the pages that were in the page cache when they were asked for.
+/// Which of these pages were in the page cache when probed.
 fn still_cached(file: &File, pages: &[u64]) -> io::Result<Vec<u64>> {
     // Without this the probe of one page would read its neighbours ahead, and find them cached.
     fadvise(file, 0, None, Advice::Random)?;
@@ -187,7 +188,7 @@ fn still_cached(file: &File, pages: &[u64]) -> io::Result<Vec<u64>> {
         match read {
             Ok(0) | Err(Errno::AGAIN) => {}
             Ok(_) if fetched > before => {}
-            // sled frees segments by punching holes, and a hole is read without waiting wherever it is.
+            // sled frees segments by punching holes, and reading a hole never blocks, cached or not.
             Ok(_) if is_hole(file, page * PAGE_BYTES)? => {}
             Ok(_) => cached.push(page),
             Err(error) => return Err(error.into()),
@@ -206,8 +207,8 @@ fn is_hole(file: &File, offset: u64) -> io::Result<bool> {
     }
 }
 
-/// What this thread made the kernel read from storage. Where that is not counted it stays 0, and a page may then
-/// need more attempts.
+/// Counts the bytes that the kernel read from storage for this thread. Without the kernel's counter it stays 0, and a
+/// page may need more attempts.
 struct StorageReads(Option<File>);
 
 impl StorageReads {
@@ -236,8 +237,7 @@ mod tests {
 
     use super::*;
 
-    /// The story: on a busy machine a start was refused with "pages stayed in the page cache" or "not on a disk",
-    /// because the probe found the pages that it had fetched itself.
+    /// On a busy machine the probe can find pages that it fetched itself. That must not make a start fail.
     #[test]
     fn a_busy_machine_does_not_make_dropped_pages_look_cached() {
         let stop = AtomicBool::new(false);

@@ -1,8 +1,8 @@
-//! What waits for the committer: appended records in groups, and at most one checkpoint.
+//! Queues work for the committer: groups of appended records, and at most one checkpoint.
 //!
-//! Records keep the order in which they were appended, in groups that each become one entry. The queue
-//! decides when the front group is due: at once if a record at or behind it must be forced or another group
-//! waits behind it, else when its oldest record has waited for `LAZY_FORCE_MS`. It neither locks nor waits.
+//! Records keep their append order, and each group gets one force. The front group is due at once if it holds a record
+//! that must be forced or another group follows it, otherwise when its oldest record has waited `LAZY_FORCE_MS`. The
+//! queue itself neither locks nor waits.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::checkpoint::{Checkpoint, FeedUpdate};
 use crate::envelope::{Force, Records};
 use crate::limits::{LAZY_FORCE_MS, MAX_ENTRY_BYTES, MAX_ENTRY_RECORDS, SPARE_GROUPS_MAX};
 
-/// Records that become one entry.
+/// Records that are forced together.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) first: u64,
@@ -37,24 +37,23 @@ impl Group {
 pub(crate) enum Due {
     /// Write this group.
     Group(Group),
-    /// Nothing must be written yet; look again when woken, or after this time.
+    /// Nothing is due yet; check again when woken, or after this time.
     Wait(Option<Duration>),
     /// Everything was written and no more will come.
     Stop,
 }
 
-/// See the module's documentation.
 #[derive(Debug)]
 pub(crate) struct Queue {
     groups: VecDeque<Group>,
     spare: Vec<Group>,
     next: u64,
     forced_up_to: u64,
-    /// The last durable LSN and the length of the chain at it: one value, so that a backup sees both of one moment.
+    /// The last durable LSN and the chain's length at that LSN, in one value so that a backup sees a consistent pair.
     pub(crate) durable: (u64, u64),
     /// Whether the committer sleeps and must be woken.
     pub(crate) asleep: bool,
-    /// Whether the journal closes: write what waits, then end.
+    /// Whether the journal is closing: write the queued groups, then stop.
     pub(crate) closing: bool,
     /// Why nothing will be written any more.
     pub(crate) stopped: Option<String>,
@@ -63,7 +62,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// An empty queue behind a log that ends at `last`.
+    /// An empty queue for a log that ends at `last`.
     pub(crate) fn new(last: u64, links: u64) -> Self {
         Self {
             groups: VecDeque::new(),
@@ -83,7 +82,7 @@ impl Queue {
         self.next
     }
 
-    /// Takes over the records; whether the committer may have something new to do or to wait for.
+    /// Queues the records. Returns whether the committer should be woken, for new work or a new deadline.
     pub(crate) fn append(&mut self, records: &Records) -> bool {
         let mut news = false;
         let mut kept = records.kept().iter().peekable();
@@ -127,7 +126,7 @@ impl Queue {
         self.groups.push_back(group);
     }
 
-    /// What is due. `ride`: a force happens anyway, so the front group goes with it.
+    /// The committer's next task. `ride` says that a force happens anyway, so the front group is due at once.
     pub(crate) fn due(&mut self, ride: bool) -> Due {
         let Some(front) = self.groups.front() else {
             return if self.closing { Due::Stop } else { Due::Wait(None) };
@@ -154,7 +153,7 @@ impl Queue {
         }
     }
 
-    /// Drops everything and refuses more: nothing is completed any more.
+    /// Drops all queued work and refuses more.
     pub(crate) fn stop(&mut self, why: &str) {
         self.groups.clear();
         self.checkpoint = None;

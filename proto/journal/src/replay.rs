@@ -1,7 +1,7 @@
-//! What an open journal gives back: the checkpoint's records, then the log's above it, in order.
+//! Checks a journal at open, and replays its records in order: the checkpoint's, then those of the log above it.
 //!
-//! Records stream from the image; memory holds one entry at a time. A record that does not decode comes as
-//! [`Damaged`], and the rest follows. That the log has no gap was checked before (`survey`).
+//! Records are streamed one entry at a time. A record that does not decode is returned as [`Damaged`], and the replay
+//! continues. `Survey` has already checked that the log has no gap.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -20,7 +20,7 @@ use crate::options::{Probe, Stage};
 /// One record of the replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replayed {
-    /// The LSNs that it covers: one, or for damage all of its entry; `None` for the checkpoint's records.
+    /// Its LSN, or all LSNs of a damaged entry; `None` for the checkpoint's records.
     pub lsns: Option<RangeInclusive<u64>>,
     /// The record, or what is left of it.
     pub record: Result<Envelope, Damaged>,
@@ -28,7 +28,7 @@ pub struct Replayed {
 
 /// Iterates over the records; it ends after an error.
 pub struct Replay {
-    // While scans live, so does the store below: its lock must not go before them.
+    // Keeps the store open and its directory locked while the scans live.
     _image: Arc<dyn Image>,
     checkpoint: Assembler<SliceKey>,
     log: Assembler<LogKey>,
@@ -58,7 +58,7 @@ impl Replay {
         }
     }
 
-    /// How many records there are, damaged ones among them.
+    /// The number of records, including damaged ones.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -68,7 +68,7 @@ impl Replay {
         self.manifest.lsn
     }
 
-    /// Reads the next entry; whether there was one.
+    /// Reads the next entry, and returns whether there was one.
     fn refill(&mut self) -> Result<bool, Error> {
         if self.in_checkpoint {
             match self.checkpoint.next().transpose()? {
@@ -88,7 +88,7 @@ impl Replay {
         for record in decode_records(entry.bytes, entry.key.count, entry.whole) {
             let records = record.as_ref().map_or_else(|damaged| damaged.records, |_| 1);
             let last = first + records - 1;
-            // An entry may reach over the checkpoint.
+            // An entry may span the checkpoint's LSN.
             if last > self.manifest.lsn {
                 self.ready.push_back(Replayed {
                     lsns: Some(first.max(self.manifest.lsn + 1)..=last),
@@ -141,7 +141,7 @@ impl Iterator for Replay {
     }
 }
 
-/// What one walk over all keys found, before anything is changed.
+/// The result of the scan at open, which runs before anything is changed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Survey {
     pub(crate) manifest: Manifest,
@@ -150,7 +150,8 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Walks over the whole image, so that damage shows here, under the open's watchdog, and refuses gaps.
+    /// Scans the checkpoint, the log and the archive, so that their damage shows under the open's watchdog. Refuses
+    /// gaps.
     pub(crate) fn of(image: &Arc<dyn Image>) -> Result<Self, Error> {
         let manifest = Manifest::load(&**image)?;
         survey_checkpoint(&**image, &manifest)?;
@@ -164,7 +165,7 @@ impl Survey {
     }
 }
 
-/// Reads the whole archive, both halves at once: nothing else on the disk is as large.
+/// Reads the whole archive, on two threads because it is the largest part of the store.
 fn survey_archive(image: &dyn Image, manifest: &Manifest) -> Result<(), ImageError> {
     let items = manifest.archive_end.saturating_sub(manifest.archive_start);
     let middle = BlockKey {
@@ -191,7 +192,7 @@ fn survey_checkpoint(image: &dyn Image, manifest: &Manifest) -> Result<(), Error
         match SliceKey::parse(&item?.0) {
             Some((slice, _)) if slice.generation != manifest.generation => break,
             Some((slice, _)) if u64::from(slice.first) == found => found += u64::from(slice.count),
-            // A further part of the slice before, or one behind a missing slice, which leaves `found` short.
+            // Another chunk of the previous slice, or a slice after a missing one, which leaves `found` too low.
             Some(_) | None => {}
         }
     }
@@ -205,7 +206,7 @@ fn survey_checkpoint(image: &dyn Image, manifest: &Manifest) -> Result<(), Error
     })
 }
 
-/// The last LSN, and the bytes of the entries that stay.
+/// Returns the last LSN, and the bytes of the entries above the checkpoint.
 fn survey_log(image: &dyn Image, manifest: &Manifest) -> Result<(u64, u64), Error> {
     let mut last = manifest.lsn;
     let mut bytes = 0;

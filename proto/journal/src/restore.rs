@@ -25,15 +25,15 @@ use crate::sled_image::SledImage;
 /// The longest header line.
 const MAX_HEADER_BYTES: u64 = 1024;
 
-/// A backup file whose checksum holds.
+/// A backup file whose checksum was verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupFile {
     path: PathBuf,
-    /// What it says about itself.
+    /// The file's header.
     pub header: BackupHeader,
     /// The SHA-256 of the whole file in hexadecimal, as `sha256sum` prints it.
     pub sha256: String,
-    /// Its size.
+    /// The file's size.
     pub bytes: u64,
 }
 
@@ -128,7 +128,7 @@ fn bad(path: &Path, why: &'static str) -> Error {
     Error::BadBackup { path, why }
 }
 
-/// A failed write here is no damaged log: mostly the disk is full.
+/// Reports a failed write as an I/O error, not as a damaged log: usually the disk is full.
 fn unwritten(path: &Path, error: crate::image::ImageError) -> Error {
     Error::io("write to", path)(io::Error::other(error))
 }
@@ -191,7 +191,7 @@ impl Reader<'_> {
     }
 }
 
-/// A restored journal on which no server starts yet.
+/// A restored journal that servers refuse until `finish` is called.
 pub struct Restore {
     image: Arc<SledImage>,
     path: PathBuf,

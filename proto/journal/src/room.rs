@@ -1,7 +1,7 @@
-//! Whether the disk of a log has room for new work.
+//! Checks whether a log's disk has enough free space for new work.
 //!
-//! A write that fails for want of room has an unknown result, so the process must end (section 2). That is avoided as long as it
-//! can be: whoever takes new work asks here first, and what is under way ends in the room that is left.
+//! A write that fails on a full disk has an unknown result, so the process must end (section 2). To avoid that, servers
+//! check here before they accept new work, and work in progress finishes in the remaining space.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,27 +10,27 @@ use std::time::Instant;
 
 use rustix::fs::statvfs;
 
-/// Bytes that are free on the disk of a log that takes new work, 64 MiB: what is under way, and the next checkpoint, have room.
+/// Minimum free bytes for accepting new work, 64 MiB. It leaves room for work in progress and the next checkpoint.
 pub const MIN_ROOM_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Bytes with which a start begins: it writes a snapshot and a record, and ends what was under way.
+/// Minimum free bytes for a start, which writes a snapshot and a record and finishes interrupted work.
 const MIN_START_BYTES: u64 = MIN_ROOM_BYTES / 2;
 
-/// How long an answer counts, in milliseconds: a look costs a system call.
+/// Milliseconds for which a result is cached, because each check costs a system call.
 const LOOK_MS: u64 = 200;
 
-/// The disk under a data directory.
+/// Watches the free space on the disk of a data directory.
 #[derive(Debug)]
 pub struct Room {
     path: PathBuf,
     epoch: Instant,
-    /// Milliseconds from `epoch` to the next look.
+    /// Milliseconds from `epoch` to the next check.
     look_at_ms: AtomicU64,
     is_full: AtomicBool,
 }
 
 impl Room {
-    /// The disk on which this directory is, or will be.
+    /// Watches the disk of this directory, which need not exist yet.
     #[must_use]
     pub fn of(directory: &Path) -> Self {
         Self {
@@ -41,13 +41,14 @@ impl Room {
         }
     }
 
-    /// The directory whose disk this is.
+    /// The data directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether fewer than [`MIN_ROOM_BYTES`] are free: then no new work is taken. Where nobody can tell, there is room.
+    /// Whether fewer than [`MIN_ROOM_BYTES`] are free, so that new work must be refused; false if the free space is
+    /// unknown. The result is cached for 200 ms, and changes are logged.
     pub fn is_full(&self) -> bool {
         let now = u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
         if now >= self.look_at_ms.load(Ordering::Relaxed) {
@@ -65,21 +66,21 @@ impl Room {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Whether new work finds room, looked at now and without a line in the log: for who asks from outside.
+    /// The opposite of `is_full`, but uncached and without logging, for status requests.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.free_bytes().map_or(true, |free| free >= MIN_ROOM_BYTES)
     }
 
-    /// Whether a start would have room to end what was under way.
+    /// Whether a start has enough free space to finish interrupted work; true if the free space is unknown.
     #[must_use]
     pub fn lets_start(&self) -> bool {
         self.free_bytes().map_or(true, |free| free >= MIN_START_BYTES)
     }
 
-    /// What is free for the process's user, in bytes.
+    /// Free bytes available to an unprivileged user.
     fn free_bytes(&self) -> io::Result<u64> {
-        // A new directory is made on the disk of the first one above it that exists.
+        // A new directory will be on the disk of its nearest existing ancestor.
         let there = self.path.ancestors().find(|path| path.exists());
         let there = there.filter(|path| !path.as_os_str().is_empty());
         let disk = statvfs(there.unwrap_or(Path::new(".")))?;

@@ -15,19 +15,19 @@ use crate::error::Error;
 use crate::limits::MAX_RECORD_BYTES;
 use crate::tail::SAVED_TAIL_PREFIX;
 
-/// Bytes of the log file that are looked at at a time.
+/// Bytes of the log file that are read at a time.
 const WINDOW_BYTES: usize = 1024 * 1024;
 
-/// A record that was found at a byte of the log file.
+/// A record found in the log file, with its offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Salvaged {
-    /// Where it begins. Tails that a start saved count as if they followed the file.
+    /// Its byte offset. Saved tails count as if they were appended to the log file.
     pub position: u64,
-    /// The record, or its head if the payload does not check.
+    /// The record, or only its head if the payload is damaged.
     pub record: Result<Envelope, Damaged>,
 }
 
-/// Iterates over the records in a data directory's log file and saved tails; each content comes once. It only reads.
+/// Iterates over the records in a data directory's log file and saved tails, skipping duplicates. It writes nothing.
 pub struct Salvage {
     files: Box<dyn Read + Send + Sync>,
     window: Vec<u8>,
@@ -74,11 +74,11 @@ impl Salvage {
     /// Tries `find` at each position from here on, and moves past the length of what it finds.
     fn search<T>(&mut self, mut find: impl FnMut(&[u8], u64) -> Option<(usize, T)>) -> io::Result<Option<T>> {
         loop {
-            // Twice the largest payload: its head comes before it.
+            // Keep twice the largest record in the window, so that a head and its payload always fit.
             if !self.ended && self.window.len() - self.at <= 2 * MAX_RECORD_BYTES {
                 self.window.drain(..self.at);
                 self.start += self.at as u64;
-                // An error ends the reading, too.
+                // Set `ended` first, so that a read error also ends the search.
                 (self.at, self.ended) = (0, true);
                 let mut next = (&mut self.files).take(WINDOW_BYTES as u64);
                 self.ended = next.read_to_end(&mut self.window)? < WINDOW_BYTES;

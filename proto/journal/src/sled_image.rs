@@ -1,9 +1,9 @@
-//! The image on disk: one sled tree, and an own file handle that syncs what sled only writes.
+//! Implements the image on disk, with one sled tree and a separate file handle for fdatasync.
 //!
-//! sled's `flush` ends in `sync_file_range`, which makes nothing durable, so `sync` calls fdatasync on
-//! `<dir>/db` through a handle opened before sled's first write: an error of any write since then is seen
-//! by it. All spaces share one tree (their number is the first byte of the key), because sled's batches are
-//! atomic per tree. A panic inside sled, which damaged bytes can cause, comes back as an error.
+//! sled's `flush` ends in `sync_file_range`, which makes nothing durable, so `sync` calls fdatasync on `<dir>/db`. The
+//! handle is opened before sled's first write, so it sees the error of any later write. All spaces share one tree (the
+//! space is the key's first byte), because sled's batches are atomic per tree. A panic inside sled, which damaged bytes
+//! can cause, is returned as an error.
 
 use std::any::Any;
 use std::fs::File;
@@ -29,7 +29,7 @@ const SLED_LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A store in a directory; it holds the directory's lock until it is dropped.
 pub struct SledImage {
-    // Fields drop in this order: the lock goes last.
+    // Fields drop in this order, so the lock is released last.
     db: sled::Db,
     log_file: File,
     end: EndMark,
@@ -96,8 +96,8 @@ impl SledImage {
     }
 }
 
-/// A thread of a sled that this process dropped may keep sled's own lock for a moment; ours is held, so
-/// nobody else can have it and waiting is safe.
+/// Opens sled, retrying while a thread of a dropped sled instance still holds sled's own lock. We hold the directory's
+/// lock, so no other process can be the holder and waiting is safe.
 pub(crate) fn open_sled(path: &Path) -> Result<sled::Db, Error> {
     let config = sled::Config::new()
         .path(path)
@@ -118,7 +118,7 @@ pub(crate) fn open_sled(path: &Path) -> Result<sled::Db, Error> {
                 thread::sleep(SLED_LOCK_PAUSE);
             }
             Err(sled::Error::Io(source)) => return Err(Error::io("open sled in", path)(source)),
-            // It seldom knows where, and its own words for that are for its authors.
+            // sled seldom knows the location, and its own message means nothing to an operator.
             Err(sled::Error::Corruption { .. }) => {
                 return Err(Error::Corrupted {
                     what: path.join(directory::LOG_FILE).display().to_string(),
@@ -185,10 +185,10 @@ fn caught<T>(action: &'static str, run: impl FnOnce() -> sled::Result<T>) -> Res
     }
 }
 
-/// Ends after the first error, so that a broken page is reported once.
+/// A scan that catches panics and ends after the first error, so that a broken page is reported once.
 ///
-/// sled evicts only once a shard of its cache was accessed 64 times, which lets 16,384 pages, 500 MB, pile up
-/// that were read once each. So each item is looked up `touches` times more: its shard fills, and evicts.
+/// sled evicts from a cache shard only after 64 accesses to it, so 16,384 pages (500 MB) can pile up if each is read
+/// once. Looking up each item `touches` more times triggers eviction.
 struct CaughtScan<I> {
     db: sled::Db,
     touches: u32,
@@ -225,7 +225,7 @@ impl<I: Iterator<Item = sled::Result<(IVec, IVec)>>> Iterator for CaughtScan<I> 
 
 impl Image for SledImage {
     fn apply(&self, batch: &Batch<'_>) -> Result<(), ImageError> {
-        // One key is changed whole anyway, and sled writes a batch to the file in two steps, each of which waits for the disk.
+        // A single change is atomic anyway, and a sled batch would wait for the disk twice.
         if let [change] = batch.changes() {
             let key = sled_key(change.space, &change.key);
             let changed = || match change.value {

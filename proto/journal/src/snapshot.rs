@@ -1,10 +1,12 @@
-//! The snapshot of a start, durable before sled clears anything.
+//! Makes sled's start-up snapshot durable before sled clears any segment.
 //!
-//! sled opens a log by making a snapshot of it, and then clears the segments in which nothing is alive. A log cleared so
-//! may need that snapshot (`tail`), but sled syncs no directory: a power cut could keep the clearing and lose
-//! the snapshot. So sled first opens the log in `start`, a directory whose `blobs` is a file: it makes its
-//! snapshot there and gives up before it clears anything. The snapshot is moved to the data directory and made
-//! durable, and only then the others go and the real open begins with it, as does the next start.
+//! When sled opens a log, it writes a snapshot and then clears the segments without live data. The cleared log may be
+//! unreadable without that snapshot (`tail`), but sled syncs no directory, so a power cut could keep the clearing and
+//! lose the snapshot.
+//!
+//! So sled first opens the log from `start`, a directory whose `blobs` is a file. There it writes its snapshot and
+//! fails before it clears anything. The snapshot is moved to the data directory and made durable. Only then are the
+//! other snapshots removed and the log really opened.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,13 +20,13 @@ use crate::tail::Tail;
 const SNAPSHOT_PREFIX: &str = "snap.";
 const START: &str = "start";
 
-/// What is there of sled's snapshots.
+/// The sled snapshots found in a directory.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
-    /// The newest that fits the log. A segment before it may be cleared in parts, which its header does not tell, so it is
-    /// always used; `None` only for a log that is whole without.
+    /// The newest snapshot that fits the log. It is always used, because an earlier segment may be partly cleared and
+    /// its header would not show that. `None` only if the log is complete without a snapshot.
     pub(crate) newest: Option<String>,
-    /// The others, not used.
+    /// The number of other snapshots.
     pub(crate) unused: u32,
 }
 
@@ -62,7 +64,7 @@ fn lsn(name: &str) -> Option<i64> {
     i64::from_str_radix(name.strip_prefix(SNAPSHOT_PREFIX)?, 16).ok()
 }
 
-/// Whether what it holds checks, as sled will ask: content, its length, CRC-32.
+/// Whether the snapshot's checksum is right. sled's layout is content, length, CRC-32.
 fn is_whole(snapshot: &Path) -> bool {
     let Ok(bytes) = fs::read(snapshot) else {
         return false;
@@ -88,7 +90,7 @@ pub(crate) fn remove_others(path: &Path, kept: Option<&str>) -> Result<(), Error
     Ok(())
 }
 
-/// Leaves the log with the one snapshot that sled makes of it, durable. `open` opens sled in a directory.
+/// Has sled write a snapshot of the log, makes it durable, and removes all others. `open` opens sled in a directory.
 pub(crate) fn make_durable<T>(
     path: &Path,
     newest: Option<&str>,
@@ -98,9 +100,9 @@ pub(crate) fn make_durable<T>(
     remove_if_there(&start, |start| fs::remove_dir_all(start))?;
     lay_out(&start, newest).map_err(Error::io("make", &start))?;
     match open(&start) {
-        // It came to the blobs, which is past the snapshot.
+        // sled failed at `blobs`, as intended, so it has already written the snapshot.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotADirectory => {}
-        // That directory is gone with the next start: what is damaged lies in the log's own.
+        // Name the real log file in the error: `start` is temporary.
         Err(Error::Corrupted { why, .. }) => {
             let what = path.join(LOG_FILE).display().to_string();
             return Err(Error::Corrupted { what, why });
@@ -109,13 +111,13 @@ pub(crate) fn make_durable<T>(
         // An empty log: there is nothing to make a snapshot of.
         Ok(opened) => drop(opened),
     }
-    // Without one, nothing came after the newest.
+    // sled makes no snapshot if nothing was written after the newest one.
     let made = all(&start)?.into_iter().filter(|name| lsn(name).is_some()).max();
     if let Some(made) = made.as_deref().filter(|made| Some(*made) != newest) {
         let from = start.join(made);
         fs::rename(&from, path.join(made)).map_err(Error::io("rename", &from))?;
     }
-    // Also where nothing was made: a start that was killed may have named the newest without getting here.
+    // Sync even without a new snapshot: a killed start may have renamed the newest one without syncing.
     sync_directory(path)?;
     remove_others(path, made.as_deref().or(newest))?;
     remove_if_there(&start, |start| fs::remove_dir_all(start))
@@ -146,7 +148,7 @@ mod tests {
         db.flush().unwrap();
     }
 
-    /// The story: sled had cleared dead segments when the power went, and the snapshot that made them dead had no durable name.
+    /// Otherwise a power cut could keep the cleared segments and lose the snapshot that the log then needs.
     #[test]
     fn the_snapshot_is_in_its_place_before_sled_clears_a_segment() {
         let place = tempfile::tempdir().unwrap();
@@ -182,7 +184,8 @@ mod tests {
         assert_eq!(found.as_deref(), Some(&b"one value"[..]));
     }
 
-    /// A cut while sled cleared a dead segment leaves its header and zeros; without the snapshot sled takes that for the log's end.
+    /// A power cut while sled clears a segment leaves its header and zeros; without the snapshot sled takes that for
+    /// the log's end.
     #[test]
     fn the_newest_snapshot_that_checks_is_used_even_where_every_header_is_there() {
         let place = tempfile::tempdir().unwrap();

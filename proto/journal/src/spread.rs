@@ -1,20 +1,21 @@
-//! How values are spread by powers of two, counted by the committer and read by anybody, without a lock.
+//! A lock-free histogram with power-of-two buckets, written by the committer and read by any thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How many powers of two are told apart.
+/// The number of buckets.
 pub const SPREAD_PLACES: usize = 24;
 
-/// Counts of values by their size.
+/// A histogram with power-of-two buckets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Spread {
-    /// How many values were at most 2^i and, but for the first place, above 2^(i-1); the last place has all others.
+    /// Bucket i counts values above 2^(i-1) and at most 2^i. The first bucket also counts 0, and the last all larger
+    /// values.
     pub counts: [u64; SPREAD_PLACES],
-    /// All values together.
+    /// The sum of all values.
     pub sum: u64,
 }
 
-/// A [`Spread`] that grows.
+/// The atomic counters behind a [`Spread`].
 #[derive(Debug, Default)]
 pub(crate) struct Spreading {
     counts: [AtomicU64; SPREAD_PLACES],

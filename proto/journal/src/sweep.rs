@@ -1,8 +1,8 @@
-//! Removing what the current checkpoint made stale, a bounded number of keys at a time.
+//! Deletes the keys that the current checkpoint made stale, a bounded number at a time.
 //!
-//! Stale are: log entries up to the checkpoint's L, records of every other generation, archive blocks wholly
-//! below the archive's start, and blocks from its end on, which a half-written checkpoint left. The same
-//! sweep runs after a switch and at every open; it is safe to stop and begin again anywhere.
+//! These are log entries up to the checkpoint's LSN, records of other generations, archive blocks wholly below the
+//! archive's start, and blocks from its end on, which an unfinished checkpoint left. The sweep runs after each switch
+//! and at every open, and can be interrupted and restarted at any point.
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ use crate::limits::DELETE_KEYS_PER_SLICE;
 struct Stale {
     space: Space,
     from: Key,
-    /// The first key that stays; `None`: the whole rest of the space goes.
+    /// The first key to keep; `None` deletes the rest of the space.
     to: Option<Key>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Sweep {
 pub(crate) struct Swept {
     /// Keys deleted.
     pub(crate) keys: usize,
-    /// Bytes that left the log.
+    /// Bytes deleted from the log.
     pub(crate) log_bytes: u64,
     /// Whether nothing stale is left.
     pub(crate) ended: bool,
@@ -70,7 +70,7 @@ impl Sweep {
                 if stale.to.is_some_and(|to| key >= to) {
                     break;
                 }
-                // Beginning here again next time spares walking over what was deleted.
+                // Resume here next time, to avoid scanning deleted keys.
                 stale.from = key;
                 if swept.keys == DELETE_KEYS_PER_SLICE {
                     left = true;
@@ -95,7 +95,7 @@ impl Sweep {
     }
 }
 
-/// First LSN of the first entry with a record above `lsn`: an entry may reach over a checkpoint.
+/// First LSN of the first entry with a record above `lsn`. An entry may span a checkpoint's LSN.
 pub(crate) fn first_kept_entry(image: &dyn Image, lsn: u64) -> Result<u64, ImageError> {
     let last_key = LogKey {
         first: lsn,
@@ -109,7 +109,7 @@ pub(crate) fn first_kept_entry(image: &dyn Image, lsn: u64) -> Result<u64, Image
         .map_or(lsn + 1, |(entry, _)| entry.first))
 }
 
-/// First item of the block that holds the archive's start; `None` if every block may go.
+/// First item of the block that holds the archive's start; `None` if no block is needed.
 pub(crate) fn first_kept_block(
     image: &dyn Image,
     space: Space,

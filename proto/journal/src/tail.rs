@@ -1,11 +1,12 @@
-//! Whether sled would find the end of its log, asked before it is opened.
+//! Checks, before sled opens its log, that sled would find the log's end. It also saves the end of a damaged log.
 //!
-//! sled takes the highest *stable LSN* of any segment header and expects every segment from the one that holds it
-//! to the last one; it treats what lies behind a missing one as torn and forgets it, up to the whole log. After a
-//! power cut that is right. But a segment just before the last may have been freed because nothing in it was alive
-//! any more: then durable records would go. A snapshot moves the beginning of that stretch up to its own LSN,
-//! which is that of the next segment where the log ends with one.
-//! So a start looks first, keeps the snapshot where the log needs it, and refuses where nothing helps.
+//! sled takes the highest *stable LSN* in any segment header, and expects every segment from the one with that LSN to
+//! the last. It treats everything after a missing segment as torn and drops it, up to the whole log. That is right
+//! after a power cut. But a segment just before the last may have been freed because it held no live data, and then
+//! durable records would be lost.
+//!
+//! A snapshot moves the start of the expected range up to its own LSN. If the log ends exactly at a segment's end, that
+//! is the next segment's LSN. So a start checks first, keeps the snapshot that the log needs, and refuses if none fits.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,25 +21,23 @@ const SEGMENT_BYTES: i64 = 512 * 1024;
 const HEADER_BYTES: usize = 20;
 const LSN_MASK: i64 = 0x7FFF_FFFF_FFFF_FFFF;
 
-/// What the segment headers of a log file say: LSN to highest stable LSN.
+/// The segment headers of a log file, as a map from each segment's LSN to its highest stable LSN.
 pub(crate) struct Tail {
     segments: BTreeMap<i64, i64>,
 }
 
 impl Tail {
-    /// Reads every segment header; those that do not check are no segments, as for sled.
+    /// Reads every segment header. Like sled, it ignores those with a bad checksum.
     pub(crate) fn read(file: &File) -> io::Result<Self> {
         let segments = headers(file)?.into_keys().collect();
         Ok(Self { segments })
     }
 
-    /// How many segments there are.
     #[cfg(test)]
     pub(crate) fn segments(&self) -> usize {
         self.segments.len()
     }
 
-    /// Whether there is no segment at all.
     pub(crate) fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }
@@ -57,14 +56,15 @@ impl Tail {
                 let expected = (last - lowest) / SEGMENT_BYTES + 1;
                 self.segments.range(lowest..).count() as i64 == expected
             }
-            // The snapshot of a log that ends with a segment: sled makes the next when it writes there.
+            // If the log ends exactly at a segment's end, its snapshot names the next segment, which sled creates
+            // later.
             Some((last, _)) => lsn == last + SEGMENT_BYTES,
             None => false,
         }
     }
 }
 
-/// The offsets of all segments, by what their headers say.
+/// The file offset of each segment, keyed by its header's LSN and stable LSN.
 fn headers(file: &File) -> io::Result<BTreeMap<(i64, i64), u64>> {
     let last = file.metadata()?.len().saturating_sub(HEADER_BYTES as u64 - 1);
     let mut found = BTreeMap::new();
@@ -76,14 +76,14 @@ fn headers(file: &File) -> io::Result<BTreeMap<(i64, i64), u64>> {
     Ok(found)
 }
 
-/// How the names of the files that [`TailCopy::save`] writes begin.
+/// The name prefix of the files that [`TailCopy::save`] writes.
 pub(crate) const SAVED_TAIL_PREFIX: &str = "damaged-tail.";
 
 /// How many of the newest segments a [`TailCopy`] holds.
 const SAVED_SEGMENTS: usize = 4;
 
-/// The newest segments as they were before the open. sled overwrites what follows a damaged byte there, and those are the
-/// decisions that an operator needs most.
+/// The newest segments as they were before the open. sled overwrites what follows a damaged byte in them, and they hold
+/// the decisions that an operator needs most.
 pub(crate) struct TailCopy(Vec<u8>);
 
 impl TailCopy {
@@ -97,7 +97,8 @@ impl TailCopy {
         Ok(Self(bytes))
     }
 
-    /// Writes it beside the log that was forced up to this LSN. The first copy stays: later starts see less.
+    /// Saves the copy beside the log, named after the last forced LSN. An existing file is kept, because later starts
+    /// see less.
     pub(crate) fn save(&self, directory: &Path, forced: u64) {
         let path = directory.join(format!("{SAVED_TAIL_PREFIX}{forced}"));
         let write = |mut file: File| file.write_all(&self.0).and_then(|()| file.sync_all());
@@ -136,7 +137,7 @@ mod tests {
         assert!(tail(&[(3, 0), (7, 3 * SEGMENT_BYTES), (8, 7 * SEGMENT_BYTES + 9)]).is_whole_from(0));
     }
 
-    /// The story: segment 155 was freed, 156 is the last and says that 155 was stable; sled forgot everything.
+    /// Segment 155 was freed, but the last one, 156, names it as stable. Without a snapshot sled would drop everything.
     #[test]
     fn a_freed_segment_before_the_last_needs_the_snapshot() {
         let freed = tail(&[

@@ -1,7 +1,7 @@
-//! Who waits for which LSN, in order, so that a force wakes exactly those it completes.
+//! Keeps the tasks that wait for an LSN in order, so that a force wakes exactly those whose records it made durable.
 //!
-//! After `freeze` nothing is ever completed: the result of a failed force is unknown. The number of waiters
-//! is bounded by the callers: each is one call in flight.
+//! After `freeze` no waiter completes, because the result of a failed force is unknown. Callers bound the number of
+//! waiters: each is one call in flight.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -18,13 +18,12 @@ struct State {
     arrivals: u64,
 }
 
-/// The ordered queue of waiters.
 #[derive(Debug)]
 pub(crate) struct Waiters {
     state: Mutex<State>,
 }
 
-/// Waiters whose LSN is durable, to be told without any lock held.
+/// Waiters whose LSN is durable, to be woken after the lock is released.
 #[derive(Debug)]
 pub(crate) struct Woken(BTreeMap<(u64, u64), oneshot::Sender<()>>);
 
@@ -76,13 +75,13 @@ impl Waiters {
             if let Some(receiver) = receiver
                 && receiver.await.is_err()
             {
-                // The journal is gone and never forced it: that is no completion.
+                // The journal was dropped without forcing the record, so never complete.
                 pending::<()>().await;
             }
         }
     }
 
-    /// Takes out everybody who waits for `durable` or less; `None` once frozen.
+    /// Raises the position to `durable` and removes the waiters up to it; `None` once frozen.
     pub(crate) fn take(&self, durable: u64) -> Option<Woken> {
         let mut state = self.state();
         if state.frozen {
@@ -98,7 +97,7 @@ impl Waiters {
         Some(Woken(std::mem::replace(&mut state.waiting, later)))
     }
 
-    /// From here on nobody is completed.
+    /// Stops completing waiters, permanently.
     pub(crate) fn freeze(&self) {
         self.state().frozen = true;
     }

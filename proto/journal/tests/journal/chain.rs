@@ -13,7 +13,7 @@ fn keep(journal: &Journal, number: u64, item: &[u8], force: Force) -> u64 {
     journal.append(&records)
 }
 
-/// All links; each must stand on the one before it.
+/// Reads all items of the chain, and checks each link's number and hash.
 fn links(journal: &Journal) -> Vec<Vec<u8>> {
     let (mut hash, mut items) = (ChainHash::default(), Vec::new());
     loop {
@@ -54,7 +54,7 @@ fn links_last_over_checkpoints_and_starts(store: &Store) {
 
 on_both!(links_last_over_checkpoints_and_starts);
 
-/// A crash keeps a link exactly if it keeps the record that it came with, and the next one stands on what was kept.
+/// A crash keeps a link exactly if it keeps the link's record, and the next link continues from the last one kept.
 #[test]
 fn a_link_is_lost_with_its_record_and_only_with_it() {
     let store = Store::default();

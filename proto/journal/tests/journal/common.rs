@@ -1,4 +1,4 @@
-//! What the journal's tests share: the two stores, short ways to append and to read back.
+//! Shared test helpers: a store on disk or in memory, and short ways to append and read back.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,12 @@ use covenant_journal::{
     Records, Replay, SledImage, Space, Stage, prepare,
 };
 
-/// Longest that a test waits for what must happen.
+/// Timeout for anything that must happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) const ROLE: &str = "tester";
 
-/// Bytes of a segment of sled's log, as the journal leaves it.
+/// sled's default segment size, which the journal uses.
 pub(crate) const SEGMENT_BYTES: usize = 512 * 1024;
 
 /// A place on which journals are opened: a directory, or else an image in memory.
@@ -44,7 +44,7 @@ impl Store {
         }
     }
 
-    /// What a process that dies at this moment leaves.
+    /// A copy of the directory, as a process that died now would leave it.
     pub(crate) fn copy(&self) -> Self {
         let copy = Self::on_disk();
         copy_directory(&self.path, &copy.path);
@@ -62,7 +62,7 @@ impl Store {
         self.open_with(options()).unwrap()
     }
 
-    /// Opening fails with an error whose `Debug` form contains this.
+    /// Asserts that opening fails with an error that contains `why`.
     #[track_caller]
     pub(crate) fn is_refused(&self, why: &str) {
         fails(self.open_with(options()), why);
@@ -99,7 +99,7 @@ impl Store {
     }
 }
 
-/// The result is an error whose `Debug` form or message contains this.
+/// Asserts that the result is an error whose `Debug` form or message contains `why`.
 #[track_caller]
 pub(crate) fn fails<T>(result: Result<T, Error>, why: &str) {
     let error = result.err().expect("it must fail");
@@ -142,7 +142,7 @@ pub(crate) fn push(records: &mut Records, number: u64, padding: usize, force: Fo
     });
 }
 
-/// The number that a record of `push` carries; it checks all the rest of it.
+/// Checks a record that `push` made, and returns its number.
 pub(crate) fn number_of(envelope: &Envelope) -> u64 {
     let (number, padding) = envelope.payload.split_first_chunk::<8>().unwrap();
     let number = u64::from_le_bytes(*number);
@@ -205,7 +205,7 @@ pub(crate) fn checkpoint(journal: &Journal, checkpoint: Checkpoint) {
     assert_eq!(checkpoint_done(journal), lsn);
 }
 
-/// Waits until no checkpoint is being written, and returns the LSN of the one in force.
+/// Waits until no checkpoint is being written, and returns the current checkpoint's LSN.
 pub(crate) fn checkpoint_done(journal: &Journal) -> u64 {
     let mut status = journal.checkpoints();
     let done = block_on(status.wait_for(|status| status.running.is_none()));

@@ -1,7 +1,6 @@
-//! The contract of a journal, on both images: order, durability, checkpoints, archive.
+//! Tests the journal's contract on disk and in memory: order, durability, checkpoints, archive.
 //!
-//! It cannot show what a power cut does to a file (a replay of recorded writes does that), and no crash
-//! between two batches (`crash.rs` does).
+//! Crashes between batches are tested in `crash.rs`, and power cuts by replaying recorded writes (tests/src/power).
 
 use crate::common::*;
 use covenant_journal::{ArchiveReader, Checkpoint, Force, Records, Space, limits};
@@ -90,7 +89,7 @@ fn close_forces_what_waits_and_takes_no_more(store: &Store) {
     assert_eq!(reopened_numbers(store), (1..=100).collect::<Vec<_>>());
 }
 
-/// Bytes of a record of `push` around its padding, for numbers of one digit.
+/// Bytes that a record of `push` has besides its padding, for one-digit numbers.
 const AROUND: usize = 8 + 40 + 2 + 8 + 8;
 
 fn records_of_every_size_come_back(store: &Store) {

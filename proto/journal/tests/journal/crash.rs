@@ -1,4 +1,4 @@
-//! Crashes and failures at every batch, on the image in memory: what was told durable is there again.
+//! Crashes or fails the in-memory image at every batch, and checks that every record reported durable survives.
 //!
 //! It cannot show torn pages of a real file.
 
@@ -193,7 +193,7 @@ fn surviving(mut options: Options) -> (MemoryImage, Journal, mpsc::Receiver<Stri
     (store.memory, journal, causes)
 }
 
-/// Record 3 meets a fault: that is reported once, and no waiter completes any more.
+/// Injects a fault at record 3, and checks that it is reported once and that no waiter completes afterwards.
 fn is_fatal(cause: &str, options: Options, break_it: fn(&MemoryImage)) {
     let (image, journal, causes) = surviving(options);
     force_all(&journal, [1, 2]);

@@ -12,7 +12,7 @@ fn used() -> Store {
     store
 }
 
-/// With this in place of a file (`None`: without it) a start is refused and changes nothing.
+/// Replaces a file by `content` (`None` deletes it), and checks that a start is refused and changes nothing.
 #[track_caller]
 fn is_refused_with(file: &str, content: Option<&[u8]>, why: &str) {
     let store = used();
@@ -82,7 +82,7 @@ fn a_newer_format_another_role_and_a_damaged_format_are_refused() {
     is_refused_with("format", None, "NotCovenant");
 }
 
-/// Taken for a new log, it would let a ledger open its accounts again.
+/// If such a file were taken for a new log, a ledger would open its accounts again.
 #[test]
 fn a_log_file_that_is_missing_or_has_no_records_is_refused() {
     is_refused_with("db", None, "Corrupted");
@@ -202,7 +202,7 @@ fn the_lock_goes_with_the_last_reader() {
     assert!(!store.open().journal.is_backlogged());
 }
 
-/// Not only at the second start, when it holds data.
+/// At the second start it would be too late: the directory would already hold data.
 #[test]
 fn a_file_system_in_memory_is_refused_at_the_first_start() {
     // POSIX shared memory of Linux is a tmpfs.
@@ -232,7 +232,7 @@ fn a_directory_that_was_made_and_never_written_opens_again() {
     assert!(numbers(store.open().replay).is_empty());
 }
 
-/// This frees the segment before the last one, without which sled alone finds an empty log.
+/// This pattern frees the segment before the last one. Without its snapshot, sled would then find an empty log.
 #[test]
 fn starts_and_stops_with_frequent_checkpoints_lose_nothing() {
     let store = Store::on_disk();

@@ -1,6 +1,6 @@
 //! A damaged log file never loses forced records silently: an open has them all, reports the loss, or fails.
 //!
-//! After a power cut the mark of the log's end may be older than the log; a loss behind that mark is not seen.
+//! After a power cut the end mark may be older than the log; a loss after that mark is not detected.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::common::*;
 use covenant_journal::{Error, Force, Image, Journal, LostTail, MemoryImage, Opened, Options, Space, Stage};
 
-/// Places in each of the last segments.
+/// Positions to damage in each of the last segments.
 const PARTS: usize = 40;
 const RECORDS: u64 = 3_000;
 /// Items that each of the two checkpoints adds to the archive.
@@ -47,7 +47,7 @@ fn killed() -> Store {
     living.copy()
 }
 
-/// What the segments at the end of the log occupy, up to their last byte that is not zero.
+/// The byte ranges of the log's last segments, without trailing zeros.
 fn last_segments(db: &[u8], count: usize) -> Vec<std::ops::Range<usize>> {
     segments(db)
         .iter()
@@ -136,7 +136,7 @@ fn flipped_bytes_end_in_an_error_or_in_what_is_right() {
     }
 }
 
-/// Opens a copy of the directory with this done to its log.
+/// Applies `damage` to the log file in a copy of the directory, and opens the copy.
 fn damaged(killed: &Store, damage: impl Fn(&mut Vec<u8>)) -> Found {
     let store = killed.copy();
     let mut db = fs::read(store.path.join("db")).unwrap();
@@ -209,7 +209,7 @@ fn a_log_that_ends_below_what_was_forced_says_so(store: &Store) {
 
 on_both!(a_log_that_ends_below_what_was_forced_says_so);
 
-/// The mark in the directory: its magic, the LSN, a checksum.
+/// The LSN in the directory's end mark, whose layout is magic, LSN, checksum.
 fn mark(directory: &Path) -> u64 {
     let bytes = fs::read(directory.join("end")).unwrap();
     bytes
@@ -251,7 +251,7 @@ fn the_mark_is_forced_at_checkpoints_at_a_clean_stop_and_where_it_falls() {
     assert_eq!(image.forced_end(), Some(3));
     drop(opened);
     assert_eq!(image.forced_end(), Some(5));
-    // A loss that somebody goes on after.
+    // A loss that the caller accepts by appending.
     image.note_end(9).unwrap();
     let opened = store.open();
     assert_eq!(opened.lost_tail, lost(5, 9));

@@ -58,7 +58,7 @@ fn a_damaged_archive_block_hides_only_its_items(store: &Store) {
     }
 }
 
-/// The number of each record of a replay; for damage, its LSNs and the id that it still shows. Then it appends 77.
+/// Replays the store, then appends 77. Returns each record's number or, for damage, its LSNs and any readable id.
 fn replayed(store: &Store) -> String {
     let opened = store.open();
     let shown = opened.replay.map(Result::unwrap).map(|one| match one.record {

@@ -1,4 +1,4 @@
-//! A log that ends exactly at the end of one of sled's segments.
+//! Tests a log that ends exactly at the end of one of sled's segments.
 //!
 //! A start's snapshot then points at the next segment, which does not exist yet. The segment before the last one has been freed, so the
 //! log cannot be read without that snapshot.
@@ -9,26 +9,27 @@ use std::path::Path;
 use crate::common::*;
 use covenant_journal::{Force, Journal, Opened};
 
-/// sled begins no message in the last bytes of a segment.
+/// sled starts no message within this many bytes of a segment's end.
 const LEFT_MAX: usize = 32;
 
-/// Payloads: of a record that takes many chunks, and of two that take one.
+/// Payload sizes: a large record takes many chunks, the other two take one.
 const LARGE: usize = 20_000;
 const MIDDLE: usize = 1_500;
 const SMALL: usize = 200;
-/// About what one chunk takes more; the last records are measured.
+/// Approximate bytes that sled adds to a one-chunk record. For the last records it is measured.
 const OVERHEAD: usize = 131;
 
-/// The room at which filling changes to small records, and then to middle ones. sled rewrites a page once in nine changes, with an
-/// unpredictable size, so the last records are written just after it did.
+/// The remaining room at which filling switches to small records, and then to middle ones. sled rewrites a page once in
+/// nine changes, with an unpredictable size, so the last records are written just after a rewrite.
 const AFTER_LARGE: usize = 100_000;
 const AFTER_SMALL: usize = 6 * MIDDLE;
 
-/// Attempts to fill a segment, and starts of one attempt.
+/// Maximum attempts to fill a segment, and starts per attempt.
 const ATTEMPTS: usize = 5;
 const STARTS: usize = 40;
 
-/// The last segments of the log, by number, and where the last one ends. What is behind is zero: a start cleared it.
+/// The numbers of the log's segments, and the used length of the last one. The rest of it is zeros, because a start
+/// cleared it.
 fn log_end(path: &Path) -> (Vec<usize>, usize) {
     let db = fs::read(path.join("db")).unwrap();
     let segments = segments(&db);
@@ -52,7 +53,7 @@ fn append(journal: &Journal, bytes: usize) {
     block_on(journal.wait_durable(lsn));
 }
 
-/// A journal whose last segment has room, and the one before is gone.
+/// A journal whose last segment has room, and whose previous segment was freed.
 fn with_a_dead_segment(store: &Store) -> Opened {
     for _ in 0..STARTS {
         let opened = store.open();
@@ -71,7 +72,7 @@ fn with_a_dead_segment(store: &Store) -> Opened {
     panic!("no segment before the last one died");
 }
 
-/// Fills the last segment until so much is left; whether it did not overflow.
+/// Fills the last segment until exactly `left` bytes remain. Returns false if it missed that.
 fn fill(journal: &Journal, path: &Path, left: usize) -> bool {
     let (numbers, mut end) = log_end(path);
     let (mut rewritten, mut overhead) = (false, OVERHEAD);
@@ -99,7 +100,7 @@ fn fill(journal: &Journal, path: &Path, left: usize) -> bool {
     }
 }
 
-/// A directory with such a log, as a process leaves it that dies there, and the same after a clean stop.
+/// A log that ends at a segment's end, as left by a killed process and by a clean stop.
 struct Corner {
     killed: Store,
     stopped: Store,
@@ -140,7 +141,7 @@ impl Corner {
         assert_eq!(numbers(opened.replay), self.records);
     }
 
-    /// What a start left that was killed before anything was written.
+    /// The directory after a start that was killed before it appended anything.
     fn started(&self) -> Store {
         let starting = self.killed.copy();
         let opened = starting.open();
@@ -173,7 +174,8 @@ fn a_log_that_ends_with_a_segment_opens_however_often_nothing_is_written() {
     }
 }
 
-/// The log is cleared or not yet; the older snapshot has gone, or its removal, which nothing syncs, was lost with the power.
+/// Covers four cases: the dead segments are cleared or not, and the older snapshot is gone or back, since its removal
+/// is not synced.
 #[test]
 fn a_start_that_was_cut_short_after_its_snapshot_begins_again_from_it() {
     let corner = Corner::new(LEFT_MAX / 2);

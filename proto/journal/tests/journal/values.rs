@@ -1,4 +1,4 @@
-//! Properties of the values: records, damage, the index, keys.
+//! Property tests of record encoding, damage detection, the index and keys.
 
 use std::collections::BTreeSet;
 
