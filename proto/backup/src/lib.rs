@@ -1,6 +1,6 @@
 //! `covenant.v1.BackupService`: streams a backup of a running journal, for the coordinator and the ledger alike.
 //!
-//! The file's content and its consistency are the journal's (`Journal::backup`).
+//! The journal defines the file's content and makes it consistent (`Journal::backup`).
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// How long a caller may read nothing. Only one backup runs at a time, so a stalled one must not keep the place.
+/// Timeout for a caller that stops reading. Only one backup runs at a time, so a stalled one would block the next.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The service as a gRPC router takes it.
+/// The service, ready to add to a gRPC router.
 pub type Server = BackupServiceServer<Service>;
 
 type Piece = Result<BackupResponse, Status>;
@@ -58,7 +58,7 @@ impl BackupService for Service {
                 Ok(()) => tracing::info!("a backup was sent"),
                 Err(status) => {
                     tracing::warn!(why = status.message(), "a backup was cut short");
-                    // A caller that is gone needs no reason.
+                    // The send fails only if the caller is gone.
                     let _ = pieces.send(Err(status)).await;
                 }
             }
