@@ -7,19 +7,19 @@ use crate::crash_point::abort_at;
 pub enum ConsumerPoint {
     /// The event was read from its source, and not sent yet.
     EventRead,
-    /// The sink has confirmed it, and the source does not know yet.
+    /// The sink has confirmed the event, and the source does not know yet.
     EventPublished,
-    /// The source has stored that it is done.
+    /// The source has stored the acknowledgement.
     EventAcknowledged,
-    /// It is stored as a dead letter, and the source does not know yet.
+    /// The event is stored as a dead letter, and the source does not know yet.
     LetterStored,
-    /// The inbox has it, and no message was sent yet.
+    /// The event is in the inbox, and no message was sent yet.
     InboxWritten,
-    /// The SMTP server took the mail, which is not noted yet.
+    /// The SMTP server accepted the mail, and that is not recorded yet.
     MailAccepted,
-    /// The push service took the message, which is not noted yet.
+    /// The push service accepted the message, and that is not recorded yet.
     PushAccepted,
-    /// A message is noted as sent.
+    /// A message is recorded as sent.
     MessageNoted,
 }
 

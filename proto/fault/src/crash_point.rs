@@ -1,4 +1,4 @@
-//! Where a process can be made to end: the list of section 9, with what holds at each point.
+//! Lists the crash points of section 9, with the state of the process at each.
 
 use std::fmt;
 use std::io::Write;
@@ -8,7 +8,7 @@ use crate::Error;
 
 macro_rules! crash_points {
     ($($(#[$doc:meta])* $point:ident = $name:literal,)*) => {
-        /// A point of section 9 at which a process can be made to end; `C` of a coordinator, `P` of a participant.
+        /// A crash point of section 9. Names begin with `C` for a coordinator and `P` for a participant.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum CrashPoint {
             $($(#[$doc])* $point,)*
@@ -30,7 +30,7 @@ macro_rules! crash_points {
 }
 
 crash_points! {
-    /// An Execute has come in; nothing of it has left.
+    /// An Execute was received; nothing was sent for it.
     CExecuteReceived = "c.execute.received",
     /// A PREPARE has left to one participant; later messages have not.
     CPrepareSentSome = "c.prepare.sent_some",
@@ -58,13 +58,13 @@ crash_points! {
     CForgetForced = "c.forget.forced",
     /// RETAINED is forced and no outcome below it is gone.
     CRetainedForced = "c.retained.forced",
-    /// The log that was found is synced and not opened.
+    /// The existing log is synced and not yet opened.
     CStartSynced = "c.start.synced",
     /// Some records are replayed, others not.
     CReplayMid = "c.replay.mid",
     /// A checkpoint is written in part.
     CCheckpointMid = "c.checkpoint.mid",
-    /// A PREPARE has come in; nothing of it is written.
+    /// A PREPARE was received; nothing was written for it.
     PPrepareReceived = "p.prepare.received",
     /// PREPARED is written and not forced.
     PPreparedAppended = "p.prepared.appended",
@@ -72,7 +72,7 @@ crash_points! {
     PPreparedForced = "p.prepared.forced",
     /// A vote has left; later messages have not.
     PVoteSent = "p.vote.sent",
-    /// A decision has come in; nothing of it is written.
+    /// A decision was received; nothing was written for it.
     PDecisionReceived = "p.decision.received",
     /// COMMITTED and the effect are written and not forced.
     PCommittedAppended = "p.committed.appended",
@@ -86,7 +86,7 @@ crash_points! {
     PHeuristicForced = "p.heuristic.forced",
     /// FORGOTTEN is forced and not acknowledged.
     PForgottenForced = "p.forgotten.forced",
-    /// The log that was found is synced and not opened.
+    /// The existing log is synced and not yet opened.
     PStartSynced = "p.start.synced",
     /// Some records are replayed, others not.
     PReplayMid = "p.replay.mid",
@@ -94,7 +94,7 @@ crash_points! {
     PCheckpointMid = "p.checkpoint.mid",
 }
 
-/// Whose process a point ends.
+/// The kind of process that a point belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Side {
     /// The coordinator's: the points whose names begin with `c.`.
@@ -113,7 +113,7 @@ impl fmt::Display for Side {
 }
 
 impl CrashPoint {
-    /// Whose process the point ends.
+    /// The kind of process that the point belongs to.
     #[must_use]
     pub fn side(self) -> Side {
         if self.name().starts_with("c.") {
@@ -123,7 +123,7 @@ impl CrashPoint {
         }
     }
 
-    /// The names of one side, or all, for messages to people.
+    /// The names of one side's points, or of all, for error messages.
     pub(crate) fn names(of: Option<Side>) -> String {
         let asked = Self::ALL
             .iter()
@@ -157,7 +157,7 @@ pub fn crash(point: CrashPoint) -> ! {
 
 /// As [`crash`], at a point that is given by its name.
 pub fn abort_at(point: &str) -> ! {
-    // A stderr that is closed must not turn the crash into a panic, which would unwind.
+    // Ignore errors: a closed stderr must not turn the crash into a panic, which would unwind.
     let _ = writeln!(std::io::stderr(), "crash point {point} reached");
     std::process::abort()
 }
@@ -191,7 +191,7 @@ mod tests {
         }
     }
 
-    /// Runs itself once more, as a process of its own, with the point in the environment.
+    /// Runs itself again as a child process, with the point in the environment.
     #[test]
     fn crash_says_where_and_ends_by_abort() {
         const POINT: &str = "COVENANT_FAULT_TEST_POINT";

@@ -1,4 +1,4 @@
-//! Why a plan was refused.
+//! The errors of parsing and checking a crash plan.
 
 use crate::{CrashPoint, Side};
 
@@ -16,7 +16,7 @@ pub enum Error {
         /// The name given.
         name: String,
     },
-    /// The point is one of the other side's: the process would never reach it.
+    /// The point belongs to the other side, so this process would never reach it.
     #[error(
         "{point} is a crash point of a {}, and this is a {side}, which never reaches it; its points are: {}",
         point.side(),
@@ -25,7 +25,7 @@ pub enum Error {
     OtherSide {
         /// The point.
         point: CrashPoint,
-        /// Whose process it was given to.
+        /// The side of the process that was given the point.
         side: Side,
     },
     /// A saga's point was given to a participant.
@@ -34,7 +34,7 @@ pub enum Error {
         /// The point.
         point: &'static str,
     },
-    /// A colon with nothing behind it.
+    /// The text has a colon but no id after it.
     #[error("{given:?} has an empty transaction id; write NAME or NAME:TRANSACTION_ID")]
     EmptyTransactionId {
         /// The text given.

@@ -1,11 +1,12 @@
 //! Ends a process at a named crash point, for tests and drills.
 //!
-//! A [`CrashPlan`] says at which of the points of section 9 a process shall end; [`crash`] ends it there as a
-//! power switch would, without unwinding and without flushing. Release builds carry it too, so that what is tested
-//! is what runs: an empty plan costs one comparison. [`metered`] counts what has left through a socket, so that at
-//! a *sent* point the named message has left and later ones have not.
+//! A [`CrashPlan`] lists the points of section 9 at which a process must end, and [`crash`] aborts it there, without
+//! unwinding or flushing. Release builds include this, so that tests run what ships; an empty plan costs one
+//! comparison. [`metered`] counts the bytes written to a socket, so that at a *sent* point the named message has left
+//! and later ones have not.
 //!
-//! What is not here: where the points lie (the drivers, the journal's probe), and losing unsynced data.
+//! Not here: the checks at each point (in the drivers and the journal's probe), and simulating the loss of unsynced
+//! data.
 
 mod consumer;
 mod crash_point;

@@ -1,13 +1,13 @@
-//! Counts the bytes of gRPC messages that have really left through a socket.
+//! Counts the bytes of gRPC messages that were really written to a socket.
 //!
-//! A frame given to tonic lies in queues for a while. At a *sent* crash point the process must not end before the
-//! named message has left, and nothing behind it may leave. A [`MeteredStream`] reads the HTTP/2 frame headers that
-//! pass through it and counts the payload of DATA frames only: on a connection that carries one session that is the
-//! sum of [`frame_bytes`] of the session's frames, in order, whatever headers, pings and window updates pass between.
+//! tonic queues a frame for a while before it writes it. At a *sent* crash point the process must end after the named
+//! message has left and before any later one does. A [`MeteredStream`] parses the HTTP/2 frame headers written through
+//! it and counts only the payload of DATA frames. On a connection with one session, that is the sum of [`frame_bytes`]
+//! over the session's frames, regardless of headers, pings and window updates.
 //!
-//! Guaranteed: [`Meter::data_written`] is never ahead of what the kernel took. It counts plaintext HTTP/2 without
-//! compression and padding, which is what tonic sends by default; TLS belongs below it. Over HTTP/1 the count
-//! means nothing, and does no harm.
+//! [`Meter::data_written`] is never ahead of what the kernel accepted. It assumes plaintext HTTP/2 without compression
+//! or padding, which is tonic's default, so TLS must be below the meter. Over HTTP/1 the count is meaningless but
+//! harmless.
 
 mod connector;
 mod data_bytes;
@@ -53,11 +53,11 @@ impl Meter {
         self.data_written.load(Ordering::Acquire)
     }
 
-    /// Waits until at least so many bytes have left. False: the connection was gone first, so they never will.
+    /// Waits until `at_least` bytes were written. Returns false if the connection closed first.
     pub async fn wait_data_written(&self, at_least: u64) -> bool {
         loop {
             let mut changed = pin!(self.changed.notified());
-            // From here on a change wakes this wait, also one between the looks below and the await.
+            // Register before the checks below, so that a change between them and the await is not missed.
             changed.as_mut().enable();
             let gone = self.gone.load(Ordering::Acquire);
             if self.data_written() >= at_least {
@@ -89,7 +89,7 @@ pub struct MeteredStream<S> {
     stream: S,
     data_bytes: DataBytes,
     meter: Arc<Meter>,
-    /// Only over a stream with a buffer: the bytes that count at the next flush.
+    /// Bytes that will be counted at the next flush; `None` if the inner stream does not buffer.
     unflushed: Option<u64>,
 }
 
@@ -114,7 +114,7 @@ impl<S> MeteredStream<S> {
         }
     }
 
-    /// Says whether the stream below may keep what it is given until a flush, as TLS does.
+    /// Sets whether the inner stream may buffer data until a flush, as TLS does.
     #[must_use]
     pub fn buffered(mut self, is_buffered: bool) -> Self {
         self.unflushed = is_buffered.then_some(0);

@@ -2,7 +2,7 @@
 
 use crate::{CrashPoint, Error, Side};
 
-/// The coordinator's points at a saga's records: each after it is written, and after it is forced.
+/// The coordinator's crash points for sagas. Each record has two: after it is written, and after it is forced.
 pub const SAGA_POINTS: [[&str; 2]; 5] = [
     ["s.start.appended", "s.start.forced"],
     ["s.step.appended", "s.step.forced"],
@@ -22,7 +22,7 @@ impl CrashPlan {
     /// Reads texts of the form `NAME[:TRANSACTION_ID]`, as `--crash-at` takes them. An id may contain colons.
     ///
     /// # Errors
-    /// The first text with an unknown name, listing the names there are, or with an empty id.
+    /// The first text with an empty id or an unknown name. For the latter, the error lists the valid names.
     pub fn parse<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Result<Self, Error> {
         let mut plan = Self::default();
         for text in texts {
@@ -51,10 +51,10 @@ impl CrashPlan {
         armed.any(|(armed, only)| *armed == point && only.as_ref().is_none_or(|only| only == saga_id))
     }
 
-    /// The plan, if every point of it is one that a process of this side can reach.
+    /// Returns the plan if a process of this side can reach all its points.
     ///
     /// # Errors
-    /// The first one that is not, listing those that are.
+    /// The first point that belongs to the other side.
     pub fn of_side(self, side: Side) -> Result<Self, Error> {
         if let (Some((point, _)), Side::Participant) = (self.sagas.first(), side) {
             return Err(Error::SagaPoint { point });
@@ -65,7 +65,7 @@ impl CrashPlan {
         }
     }
 
-    /// Whether nothing is armed: the only question to ask on a hot path.
+    /// Whether no point is armed. On a hot path, check this first.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.armed.is_empty() && self.sagas.is_empty()

@@ -1,5 +1,5 @@
-//! The meter over a real connection of tonic, both ends: at every frame it stands exactly at the sum of the frames
-//! that were handed over. That the kernel's peer has read them it does not show.
+//! Tests the meter on both ends of a real tonic connection: after each frame it must equal the sum of the frames sent.
+//! It does not test that the peer has read them.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -34,10 +34,10 @@ impl MeteredConnector {
     }
 }
 
-/// Host without the brackets of an IPv6 address, and port.
+/// The URI's host, without the brackets of an IPv6 address, and its port: by default 443 for https, otherwise 80.
 ///
 /// # Errors
-/// If it names no host.
+/// If the URI has no host.
 pub fn host_and_port(uri: &Uri) -> io::Result<(&str, u16)> {
     let host = uri.host().ok_or_else(|| {
         let message = format!("{uri} names no host; give an endpoint such as http://127.0.0.1:7400");

@@ -1,5 +1,4 @@
-//! Tells the payload of DATA frames from everything else that one side of an HTTP/2 connection writes (RFC 9113,
-//! section 4.1).
+//! Counts the payload bytes of DATA frames in what one side of an HTTP/2 connection writes (RFC 9113, section 4.1).
 
 /// "PRI * HTTP/2.0", two line ends, "SM", two line ends: what a client writes first (RFC 9113, section 3.4).
 const PREFACE_BYTES: usize = 24;
@@ -10,15 +9,15 @@ const HEADER_BYTES: usize = 9;
 /// The type of a DATA frame.
 const DATA: u8 = 0;
 
-/// Where in the written bytes the connection is.
+/// The parser's state between writes.
 #[derive(Debug)]
 pub(super) struct DataBytes {
     header: [u8; HEADER_BYTES],
-    /// How much of the header has passed.
+    /// Bytes of the current header seen so far.
     header_len: usize,
-    /// How much of the preface, or of the payload behind the header, is still to pass.
+    /// Bytes remaining of the preface or of the current payload.
     left: usize,
-    /// Whether what is left counts.
+    /// Whether the current frame is a DATA frame.
     is_data: bool,
 }
 
@@ -39,7 +38,7 @@ impl DataBytes {
         }
     }
 
-    /// How many of these bytes, which follow those of the call before, are payload of DATA frames.
+    /// Parses the next written bytes, and returns how many of them are DATA payload.
     pub(super) fn passed(&mut self, mut bytes: &[u8]) -> u64 {
         let mut data_bytes = 0;
         while !bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! Accepting connections, in spite of errors.
+//! Accepts TCP connections, and keeps accepting after errors.
 
 use std::io;
 use std::pin::Pin;
@@ -11,18 +11,18 @@ use tokio::time::{Sleep, sleep};
 
 use super::MeteredStream;
 
-/// How long accepting pauses after an error, in milliseconds: long enough not to spin, short enough not to be missed.
+/// The pause after a failed accept, in milliseconds: long enough not to spin, too short for clients to notice.
 pub const ACCEPT_PAUSE_MS: u64 = 50;
 
-/// The connections of a listener, without end, for `serve_with_incoming`; each sends small frames at once (`TCP_NODELAY`).
+/// An endless stream of a listener's connections, with `TCP_NODELAY` set, for `serve_with_incoming`.
 ///
-/// An error of accepting, such as too many open files, is logged once, accepting goes on after [`ACCEPT_PAUSE_MS`],
-/// and the stream never yields an error: what is connected keeps working and the listener recovers by itself.
+/// It never yields an error. A failed accept, such as too many open files, is logged once and retried after
+/// [`ACCEPT_PAUSE_MS`], so open connections keep working and the listener recovers by itself.
 pub fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<MeteredStream<TcpStream>>> {
     accepted(listener).map(|connection| Ok(MeteredStream::server(connection)))
 }
 
-/// The same without a meter.
+/// As `incoming`, without a meter.
 pub fn accepted(listener: TcpListener) -> impl Stream<Item = TcpStream> {
     connections(move |cx| {
         let (connection, _) = ready!(listener.poll_accept(cx))?;
@@ -47,7 +47,7 @@ fn connections(
                         tracing::info!("connections are accepted again");
                         is_failing = false;
                     }
-                    // Fails only where the peer is gone already, which its first read will say.
+                    // Fails only if the peer is already gone, which the first read reports.
                     let _ = connection.set_nodelay(true);
                     return Poll::Ready(Some(connection));
                 }
