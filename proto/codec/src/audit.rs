@@ -1,4 +1,5 @@
-//! An operator's order as the audit keeps it: who, what, when, why, before and after. No payloads.
+//! Encodes operators' orders for the audit: who, what, when, why, and the states before and after. It stores no
+//! payloads.
 
 use covenant_proto::v1;
 use covenant_rules::{Decision, Name, Operator, TransactionId, UnixMillis, Xid};
@@ -21,9 +22,9 @@ pub struct Audited<'a> {
     pub xid: Option<Xid>,
     /// The participants that it names.
     pub participants: &'a [Name],
-    /// The state that it found.
+    /// The state before the order.
     pub before: &'a str,
-    /// The state that it brings.
+    /// The state after the order.
     pub after: &'a str,
 }
 
@@ -48,12 +49,13 @@ impl Audited<'_> {
     }
 }
 
-/// The text for [`Operator::who`]. With the name and proof of a known peer it is `NAME (PROOF; typed: TYPED)`.
+/// The text for [`Operator::who`]. For an authenticated peer, `known` is its name and proof, and the text is `NAME
+/// (PROOF; typed: TYPED)`.
 ///
-/// One text, so that every resource stores the identity without a change, in the formats that it has.
+/// It is a single string so that every resource can store the identity in its existing formats.
 ///
 /// # Errors
-/// Why an anonymous peer may not type this.
+/// An explanation, if an anonymous peer typed a text that looks like a verified identity.
 pub fn actor(known: Option<(&str, &str)>, typed: &str) -> Result<String, &'static str> {
     match known {
         Some((name, proof)) => {
@@ -84,7 +86,7 @@ fn by_hand(what: Decision) -> &'static str {
     }
 }
 
-/// The order that decided a prepared branch by hand (P14), as every participant's audit keeps it.
+/// The encoded audit entry for deciding a prepared branch by hand (P14), the same at every participant.
 #[must_use]
 pub fn resolved_by_hand(
     at: UnixMillis,
@@ -106,7 +108,7 @@ pub fn resolved_by_hand(
     .encode()
 }
 
-/// The order that lets such a branch be forgotten at its participant (P19).
+/// The encoded audit entry for forgetting a branch that was decided by hand, at its participant (P19).
 #[must_use]
 pub fn forgotten_by_hand(
     at: UnixMillis,
@@ -140,7 +142,8 @@ pub struct AuditLink {
 }
 
 impl AuditLink {
-    /// The link as it is told; bytes that are no order become an empty one, which matches no hash.
+    /// Converts the link to its wire type. An order that does not decode becomes an empty one, which fails
+    /// verification.
     #[must_use]
     pub fn to_wire(&self) -> v1::AuditEntry {
         v1::AuditEntry {

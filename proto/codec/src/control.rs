@@ -1,4 +1,4 @@
-//! The record CONTROL: an operator's order, as a payload.
+//! Encodes and decodes the payload of a CONTROL record, which holds an operator's order.
 
 use covenant_proto::log::v1::{self as stored, ControlKind};
 use covenant_rules::{Control, Name, Record, RetentionLimits, Xid};

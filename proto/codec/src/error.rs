@@ -13,10 +13,10 @@ pub enum Error {
     Payload {
         /// The message's name.
         message: &'static str,
-        /// What prost says.
+        /// prost's error.
         source: prost::DecodeError,
     },
-    /// A field without which the message means nothing.
+    /// A required field is missing.
     #[error("{field} is missing; it is required")]
     Missing {
         /// The field, with its message.
@@ -30,7 +30,7 @@ pub enum Error {
         /// The rule.
         why: &'static str,
     },
-    /// A number that no value of an enumeration has, or one that may not stand in this field.
+    /// An enumeration value that is unknown, or not allowed in this field.
     #[error(
         "{field} has the value {value}, which is not one of those allowed there; a newer version may be in use"
     )]
@@ -55,14 +55,14 @@ pub enum Error {
         field: &'static str,
         /// How long it is.
         found: usize,
-        /// Of what: bytes, branches, and so on.
+        /// The unit of `found`: bytes, branches, and so on.
         unit: &'static str,
         /// The name of the bound.
         bound: &'static str,
         /// The bound itself.
         value: usize,
     },
-    /// The code of a NO that is no upper snake case.
+    /// A NO's code is not upper snake case.
     #[error(
         "{field} is {code:?}; a code is A to Z, 0 to 9 and '_', begins with a letter and has at most \
          MAX_REASON_CODE_BYTES = {MAX_REASON_CODE_BYTES} bytes, e.g. INSUFFICIENT_FUNDS"
@@ -78,7 +78,7 @@ pub enum Error {
         "Hello offers the protocol versions {offered:?}; this side speaks {PROTOCOL_VERSION} only: use releases that share one"
     )]
     Version {
-        /// What it speaks.
+        /// The versions that the participant offered.
         offered: Vec<u32>,
     },
     /// The coordinator chose a version that was not offered (section 8).
@@ -86,10 +86,10 @@ pub enum Error {
         "Welcome chooses the protocol version {version}; this side speaks {PROTOCOL_VERSION} only: use releases that share one"
     )]
     Chosen {
-        /// What it chose.
+        /// The version that the coordinator chose.
         version: u32,
     },
-    /// A kind byte that no record has.
+    /// An unknown record kind.
     #[error("the record kind {kind} is not known; a newer version may have written it")]
     Kind {
         /// The byte.

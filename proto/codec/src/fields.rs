@@ -1,12 +1,12 @@
 //! Writes and reads single protobuf fields, for hot paths on which a generated message costs too much.
 //!
-//! As proto3 has it, a field that is 0 or empty is left out. Numbers of fields are below 16.
+//! As in proto3, a field that is 0 or empty is left out. Field numbers must be below 16.
 
 use prost::Message;
 
 const VARINT: u8 = 0;
 const FIXED64: u8 = 1;
-/// The kind of `bytes`, `string`, and messages.
+/// The wire type of `bytes`, `string`, and messages.
 pub const LENGTH_DELIMITED: u8 = 2;
 
 /// `bytes`, `string`, or an encoded message.
@@ -19,7 +19,7 @@ pub fn put_bytes(buffer: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     }
 }
 
-/// A message, which is there although it is empty.
+/// A message, written even if it is empty.
 #[inline]
 pub fn put_message(buffer: &mut Vec<u8>, field: u8, message: &impl Message) {
     buffer.push(field << 3 | LENGTH_DELIMITED);
@@ -27,7 +27,7 @@ pub fn put_message(buffer: &mut Vec<u8>, field: u8, message: &impl Message) {
     buffer.extend(message.encode_to_vec());
 }
 
-/// A message whose fields `write` appends; it is there even if it is empty.
+/// A message whose fields `write` appends, written even if it is empty.
 #[inline]
 pub(crate) fn put_nested(buffer: &mut Vec<u8>, field: u8, write: impl FnOnce(&mut Vec<u8>)) {
     // The length nearly always fits the one byte reserved for it.
@@ -58,7 +58,7 @@ pub fn put_signed(buffer: &mut Vec<u8>, field: u8, number: i64) {
     put_number(buffer, field, (number << 1 ^ number >> 63) as u64);
 }
 
-/// `optional uint64`, which is there although it is 0.
+/// `optional uint64`, written even if it is 0.
 #[inline]
 pub fn put_optional(buffer: &mut Vec<u8>, field: u8, number: Option<u64>) {
     if let Some(number) = number {
@@ -67,14 +67,14 @@ pub fn put_optional(buffer: &mut Vec<u8>, field: u8, number: Option<u64>) {
     }
 }
 
-/// `fixed64`, which is there although it is 0.
+/// `fixed64`, written even if it is 0.
 #[inline]
 pub fn put_fixed64(buffer: &mut Vec<u8>, field: u8, number: u64) {
     buffer.push(field << 3 | FIXED64);
     buffer.extend_from_slice(&number.to_le_bytes());
 }
 
-/// A number without its field.
+/// A varint without a field key.
 #[inline]
 pub fn put_varint(buffer: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -84,14 +84,14 @@ pub fn put_varint(buffer: &mut Vec<u8>, mut number: u64) {
     buffer.push(number as u8);
 }
 
-/// Reads a message field by field, in the order of their numbers, as this module writes them.
+/// Reads a message field by field, in ascending field order, as this module writes them.
 ///
-/// A field that was left out is 0 or empty. `None` comes of bytes that end early, and says nothing of a message that was
-/// written in another way: a generated one reads all of them.
+/// A missing field reads as 0 or empty. `None` means that the bytes are truncated or were written in another way. They
+/// may still be valid protobuf, which the generated type can read.
 pub struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    /// Before the first field.
+    /// Starts before the first field.
     #[must_use]
     pub fn of(message: &'a [u8]) -> Self {
         Self(message)
@@ -160,7 +160,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Passes over the rest, in which no field may come up to this number.
+    /// Skips the remaining fields; `None` if one is malformed or numbered `last` or lower.
     #[inline]
     pub fn end(mut self, last: u8) -> Option<()> {
         while let Some(&key) = self.0.first() {

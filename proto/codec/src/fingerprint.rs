@@ -5,8 +5,8 @@ use sha2::{Digest, Sha256};
 
 /// The first 16 bytes of SHA-256 over the sorted list of (participant, operation).
 ///
-/// The number of branches and every text go in behind their length as 8 big-endian bytes, so no two lists share
-/// an input.
+/// The number of branches, and each name's and operation's length, are hashed too, as 8 big-endian bytes. So different
+/// lists never give the same input.
 #[must_use]
 pub fn fingerprint<'a>(branches: impl IntoIterator<Item = (&'a Name, &'a [u8])>) -> Fingerprint {
     let mut branches: Vec<_> = branches.into_iter().collect();
@@ -23,7 +23,7 @@ pub fn fingerprint<'a>(branches: impl IntoIterator<Item = (&'a Name, &'a [u8])>)
     finish(hash)
 }
 
-/// The fingerprint of the same branches with these encoded events, in this order. Without events it stays what it was.
+/// Extends the branches' fingerprint with these encoded events, in order. Without events it is unchanged.
 #[must_use]
 pub fn fingerprint_with_events(branches: Fingerprint, events: &[impl AsRef<[u8]>]) -> Fingerprint {
     if events.is_empty() {

@@ -1,9 +1,10 @@
 //! Converts the messages of a session to and from wire types (section 8).
 //!
-//! `to_participant` and `from_coordinator` are the two ends of one direction, `to_coordinator` and
-//! `from_participant` of the other. A frame is cut by the drivers, with [`to_participant_bytes`] and
-//! [`to_coordinator_bytes`]: start at [`FRAME_OVERHEAD_BYTES`](crate::FRAME_OVERHEAD_BYTES), add each message's
-//! bound, and begin the next frame before the sum passes [`MAX_FRAME_BYTES`](crate::MAX_FRAME_BYTES).
+//! `to_participant` encodes what `from_coordinator` decodes, and `to_coordinator` what `from_participant` decodes.
+//!
+//! The drivers split messages into frames with [`to_participant_bytes`] and [`to_coordinator_bytes`]: start at
+//! [`FRAME_OVERHEAD_BYTES`](crate::FRAME_OVERHEAD_BYTES), add each message's bound, and begin the next frame before the
+//! sum exceeds [`MAX_FRAME_BYTES`](crate::MAX_FRAME_BYTES).
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ const TEXT_OVERHEAD_BYTES: usize = 16;
 
 /// A message to a participant, for the wire.
 ///
-/// The operation is copied; it was bounded by [`MAX_OPERATION_BYTES`](crate::MAX_OPERATION_BYTES) where it came in.
+/// The operation is copied. It was checked against [`MAX_OPERATION_BYTES`](crate::MAX_OPERATION_BYTES) when it was
+/// received.
 #[must_use]
 pub fn to_participant(message: &ToParticipant) -> v1::CoordinatorMessage {
     use coordinator::Content;
@@ -108,8 +110,8 @@ pub fn to_participant_bytes(message: &ToParticipant) -> usize {
     }
 }
 
-/// A message to the coordinator, for the wire; the texts of a NO are cut to their bounds, and a code that is none is
-/// not sent ([`words::INVALID_REASON_CODE`]).
+/// A message to the coordinator, for the wire. A NO's texts are truncated to their bounds, and an invalid code is
+/// replaced by [`words::INVALID_REASON_CODE`].
 #[must_use]
 pub fn to_coordinator(message: &ToCoordinator) -> v1::ParticipantMessage {
     use participant::Content;
@@ -134,8 +136,8 @@ pub fn to_coordinator(message: &ToCoordinator) -> v1::ParticipantMessage {
 /// What a participant sent, from the wire.
 ///
 /// # Errors
-/// A missing xid or content, a vote that is none, a report of anything but COMMIT or ABORT, a reason beyond its
-/// bounds or whose code is none.
+/// A missing xid or content, an invalid vote, a report of anything but COMMIT or ABORT, or a reason that is too long or
+/// has an invalid code.
 pub fn from_participant(message: v1::ParticipantMessage) -> Result<ToCoordinator, Error> {
     use participant::Content;
 
@@ -182,7 +184,7 @@ pub fn to_coordinator_bytes(message: &ToCoordinator) -> usize {
 
 /// The first message of a session, for the wire, with the versions that this side speaks.
 ///
-/// Of more than [`MAX_SEEN_POSITIONS`] positions the first ones are said.
+/// Only the first [`MAX_SEEN_POSITIONS`] positions are sent.
 #[must_use]
 pub fn hello(hello: &Hello) -> v1::Hello {
     let positions = hello
@@ -207,8 +209,8 @@ pub fn hello(hello: &Hello) -> v1::Hello {
 /// The first message of a session, from the wire, and the version that both sides speak.
 ///
 /// # Errors
-/// [`Error::Version`] if there is none, which is looked at first, for all else may mean something else in another
-/// version; then a missing lineage or incarnation, a name or a list beyond its bounds.
+/// [`Error::Version`] if no version is shared. This is checked first, because the other fields may differ between
+/// versions. Also a missing lineage or incarnation, or a name or list beyond its bounds.
 pub fn from_hello(hello: &v1::Hello) -> Result<(Hello, u32), Error> {
     PROTOCOL_VERSIONS.check("Hello.protocol_versions", hello.protocol_versions.len())?;
     if !hello.protocol_versions.contains(&PROTOCOL_VERSION) {
@@ -241,7 +243,7 @@ pub struct Welcome {
     pub version: u32,
     /// The coordinator's lineage.
     pub lineage: Lineage,
-    /// The coordinator's start.
+    /// The coordinator's incarnation.
     pub incarnation: Incarnation,
     /// The longest frame that the coordinator takes, in bytes.
     pub max_frame_bytes: u32,

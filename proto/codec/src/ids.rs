@@ -1,6 +1,6 @@
 //! Converts lineages, incarnations, xids and floors to and from wire types.
 //!
-//! Each `x` gives the wire type and each `from_x` the plain one; none of them can fail, for every number is one.
+//! Each `x` returns the wire type and each `from_x` the plain type. They cannot fail, because every number is valid.
 
 use covenant_proto::v1;
 use covenant_rules::{Floor, Incarnation, Lineage, Name, TransactionId, Xid};
@@ -75,7 +75,7 @@ pub fn from_xid(xid: v1::Xid) -> Xid {
     }
 }
 
-/// An attempt as it is written everywhere here, where it never is nothing; `None` for other bytes.
+/// Reads an xid in the field order that this crate writes; `None` for empty or other bytes.
 pub(crate) fn read_xid(bytes: &[u8]) -> Option<v1::Xid> {
     if bytes.is_empty() {
         return None;

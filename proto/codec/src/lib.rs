@@ -1,12 +1,12 @@
 //! Encodes and decodes what a session sends and what the coordinator's log stores.
 //!
-//! The coordinator and participants never import each other; what both must agree on about bytes is here, once.
-//! [`frame`] turns the messages of a session into wire types and back, [`record`] the coordinator's log records
-//! and [`outcome`] the archived outcomes. Turning a plain value into bytes cannot fail: texts of our own that are
-//! too long are cut at a character, and a NO whose code is none says so instead. Turning bytes into a plain value
-//! checks every bound, never panics, and says which field was wrong and what its bound is.
+//! The coordinator and participants never import each other, so the encodings that they share are here. [`frame`]
+//! converts the messages of a session, [`record`] the coordinator's log records, and [`outcome`] the archived outcomes.
 //!
-//! What is not here: the view of a transaction that callers get (the coordinator's doors), and the envelope and
+//! Encoding cannot fail: texts that are too long are truncated at a character boundary, and an invalid code in a NO is
+//! replaced. Decoding checks every bound, never panics, and names the wrong field and its bound.
+//!
+//! Not here: the view of a transaction that callers get (the coordinator's gRPC services), and the envelope and
 //! checksum around a stored payload (covenant-journal).
 
 mod audit;

@@ -1,4 +1,4 @@
-//! The bounds of what is sent and stored, each with its name, and how texts and lists meet them.
+//! Defines the size limits of what is sent and stored, and checks or truncates values against them.
 
 use crate::Error;
 
@@ -8,7 +8,7 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The longest frame of a session, in encoded bytes: 1 MiB.
 pub const MAX_FRAME_BYTES: usize = 1 << 20;
 
-/// What a frame may take besides its messages, in bytes: the floor, the position, and room to spare.
+/// Bytes reserved in a frame besides its messages: the floor, the position, and a margin.
 pub const FRAME_OVERHEAD_BYTES: usize = 64;
 
 /// The longest operation of one branch, in bytes: 32 KiB.
@@ -32,7 +32,7 @@ pub const MAX_OPERATOR_WHY_BYTES: usize = 1024;
 /// The most protocol versions that one Hello offers.
 pub const MAX_PROTOCOL_VERSIONS: usize = 16;
 
-/// The most coordinator lineages of which one Hello says a position.
+/// The most coordinator lineages for which one Hello reports a position.
 pub const MAX_SEEN_POSITIONS: usize = 1024;
 
 /// The most branches of one stored outcome.
@@ -41,7 +41,7 @@ pub const MAX_BRANCHES: usize = 128;
 /// The most former lineages that one log continues.
 pub const MAX_FORMER_LINEAGES: usize = 1024;
 
-/// A bound together with what an error says about it.
+/// A limit, with its name and unit for error messages.
 #[derive(Clone, Copy)]
 pub(crate) struct Bound {
     pub(crate) name: &'static str,
@@ -69,7 +69,7 @@ bounds! {
 }
 
 impl Bound {
-    /// Refuses what others wrote beyond the bound.
+    /// Refuses a received length above the limit.
     pub(crate) fn check(self, field: &'static str, found: usize) -> Result<(), Error> {
         let Self {
             name: bound,
@@ -89,7 +89,7 @@ impl Bound {
         }
     }
 
-    /// Cuts a text of our own to the bound, at a character.
+    /// Truncates an outgoing text to the limit, at a character boundary.
     pub(crate) fn cut(self, text: &str) -> String {
         text[..text.floor_char_boundary(self.value)].to_owned()
     }

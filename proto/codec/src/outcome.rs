@@ -31,7 +31,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
 /// The inverse of [`encode_outcome`].
 ///
 /// # Errors
-/// Bytes that are no such outcome, or one with a field beyond its bounds.
+/// The bytes do not decode, or a field exceeds its bounds.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, Error> {
     let record: stored::OutcomeRecord = read("OutcomeRecord", bytes)?;
     let xid = ids::from_xid(required("OutcomeRecord.xid", record.xid)?);
@@ -39,14 +39,14 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, Error> {
     from_payload(xid, transaction_id, &record)
 }
 
-/// What an archive's indexes are built from; reading it costs a fraction of the whole outcome.
+/// The fields of an outcome that the archive's indexes need. They are much cheaper to read than the whole outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Summary<'a> {
     /// The attempt.
     pub xid: Xid,
     /// The caller's id; not checked against its bounds.
     pub transaction_id: Cow<'a, str>,
-    /// max(created, decided): by what retention goes (PROTOCOL.md section 6).
+    /// max(created, decided), the time from which retention counts (PROTOCOL.md section 6).
     pub retained_by: u64,
     /// When the coordinator decided, in Unix milliseconds.
     pub decided: u64,
@@ -66,8 +66,8 @@ impl<'a> Summary<'a> {
         }
     }
 
-    /// For an outcome as [`encode_outcome`] writes it; `None` for all else. A start reads a million of them, and the
-    /// generated message takes three times as long.
+    /// The fast path for bytes exactly as [`encode_outcome`] writes them; otherwise `None`. A start reads a million
+    /// outcomes, and the generated decoder takes three times as long.
     fn of_written(bytes: &'a [u8]) -> Option<(Self, bool)> {
         const FENCE: u64 = AbortCause::Fence as u64;
         let mut fields = Fields::of(bytes);
@@ -87,15 +87,15 @@ impl<'a> Summary<'a> {
 /// The summary of an outcome that [`encode_outcome`] wrote.
 ///
 /// # Errors
-/// Bytes that are no such outcome.
+/// The bytes do not decode as an outcome.
 pub fn summarize_outcome(bytes: &[u8]) -> Result<Summary<'_>, Error> {
     summarize_with_abort(bytes).map(|(summary, _)| summary)
 }
 
-/// The same, and whether the outcome is an ABORT.
+/// As `summarize_outcome`, and also returns whether the outcome is an ABORT.
 ///
 /// # Errors
-/// Bytes that are no such outcome.
+/// The bytes do not decode as an outcome.
 pub fn summarize_with_abort(bytes: &[u8]) -> Result<(Summary<'_>, bool), Error> {
     if let Some(summary) = Summary::of_written(bytes) {
         return Ok(summary);
@@ -142,7 +142,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
         put_halves(bytes, 3, u128::from_be_bytes(fingerprint));
     }
     put_number(bytes, 5, outcome.created);
-    // A difference that wraps gives the same time back by wrapping again.
+    // The difference may wrap; decoding wraps it back.
     let after = outcome.decided.wrapping_sub(outcome.created).cast_signed();
     put_signed(bytes, 6, after);
     if let Some(reason) = &outcome.aborted {
@@ -240,7 +240,7 @@ pub(crate) fn from_payload(
     })
 }
 
-/// Two halves that are there both or not at all.
+/// Joins two halves, which must be both present or both absent.
 fn pair(field: &'static str, high: Option<u64>, low: Option<u64>) -> Result<Option<u128>, Error> {
     match (high, low) {
         (Some(high), Some(low)) => Ok(Some(ids::joined(high, low))),

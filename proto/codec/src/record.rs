@@ -1,7 +1,7 @@
-//! The records of the coordinator's log as payloads (section 2), one protobuf message per kind.
+//! Encodes and decodes the payloads of the coordinator's log records (section 2), one protobuf message per kind.
 //!
-//! The journal's envelope carries the kind, the attempt and the transaction id, as [`Record::xid`] and
-//! [`Record::transaction_id`] give them; payloads leave them out and [`decode`] takes them back.
+//! The journal's envelope carries the kind, the attempt ([`Record::xid`]) and the transaction id
+//! ([`Record::transaction_id`]). So payloads leave them out, and [`decode`] takes them as arguments.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{Error, control, fields, ids, outcome, words};
 /// The kind byte and the payload of a record.
 ///
 /// # Panics
-/// A COMMIT with a reason to abort, or an ABORT without one: no decision is both.
+/// On a COMMIT with an abort reason, or an ABORT without one.
 #[must_use]
 pub fn encode(record: &Record) -> (u8, Vec<u8>) {
     (kind(record) as u8, payload(record))
@@ -113,11 +113,11 @@ fn payload(record: &Record) -> Vec<u8> {
     }
 }
 
-/// The record of a kind byte and a payload, with the attempt and the transaction id of its envelope.
+/// Decodes a record from its payload and its envelope's kind, attempt and transaction id.
 ///
 /// # Errors
-/// An unknown kind, a payload that does not decode or has a field beyond its bounds, or an envelope without the
-/// attempt or the id that the kind needs. Whoever reads a log quarantines such a record and goes on (section 2).
+/// An unknown kind, a payload that does not decode or has a field beyond its bounds, or an envelope without the attempt
+/// or the id that the kind needs. The caller quarantines such a record and continues (section 2).
 pub fn decode(
     kind: u8,
     xid: Option<Xid>,
@@ -127,7 +127,7 @@ pub fn decode(
     let known = Kind::try_from(i32::from(kind)).map_err(|_| Error::Kind { kind })?;
     let attempt = || required("the envelope's xid", xid);
     match known {
-        // CONSUMER belongs to the feed, and never reaches the rules.
+        // CONSUMER and SAGA records belong to the feed and the sagas, and never reach the rules.
         Kind::Unspecified | Kind::Consumer | Kind::Saga => Err(Error::Kind { kind }),
         Kind::Lineage => from_lineage_record(&read("LineageRecord", payload)?),
         Kind::Incarnation => from_incarnation_record(read("IncarnationRecord", payload)?),
@@ -213,7 +213,7 @@ fn from_participant_record(message: &stored::ParticipantRecord) -> Result<Record
     })
 }
 
-/// COMMIT and ABORT have one payload: a reason without which an ABORT is none, and with which a COMMIT is none.
+/// COMMIT and ABORT share a payload type. An ABORT must have a reason, and a COMMIT must not.
 fn from_decision(
     kind: Kind,
     xid: Xid,

@@ -1,7 +1,7 @@
-//! W3C Trace Context: the two texts that callers and systems pass on, and the plain value that the rules carry.
+//! Parses and formats the W3C Trace Context headers, `traceparent` and `tracestate`.
 //!
-//! Whatever does not fit is ignored, as the recommendation has it: a caller's broken trace is no reason to refuse its
-//! transaction. A version above 00 is read as 00, and goes on as that.
+//! Invalid values are ignored, as the recommendation says: a caller's broken trace is no reason to refuse its
+//! transaction. A version above 00 is read and passed on as 00.
 
 use std::sync::Arc;
 
@@ -14,23 +14,23 @@ pub const TRACE_PARENT_BYTES: usize = 55;
 /// The longest `tracestate` that is passed on, in bytes.
 pub const MAX_TRACE_STATE_BYTES: usize = 512;
 
-/// The most that a place in a trace adds to a message, in bytes.
+/// The most bytes that a trace context adds to a message.
 pub const MAX_TRACE_BYTES: usize = TRACE_PARENT_BYTES + MAX_TRACE_STATE_BYTES + TAGS_AND_LENGTHS;
 
-/// Of the message and its two texts.
+/// Protobuf overhead of the message and its two strings, in bytes.
 const TAGS_AND_LENGTHS: usize = 8;
 
 /// The most members of a `tracestate`.
 const MAX_STATE_MEMBERS: usize = 32;
 
-/// The place in a trace that the two headers name, if they do.
+/// Parses the two headers; `None` if `parent` is invalid.
 #[must_use]
 pub fn parse(parent: &str, state: &str) -> Option<TraceContext> {
     let bytes = parent.as_bytes();
     let version = hexadecimal(parent.get(..2)?)?;
     let is_whole = match bytes.get(TRACE_PARENT_BYTES) {
         None => bytes.len() == TRACE_PARENT_BYTES,
-        // A later version may bring more behind one more dash.
+        // A later version may add fields after another dash.
         Some(next) => version > 0 && *next == b'-',
     };
     let dashes = [2, 35, 52].iter().all(|at| bytes.get(*at) == Some(&b'-'));
@@ -48,7 +48,7 @@ pub fn parse(parent: &str, state: &str) -> Option<TraceContext> {
     })
 }
 
-/// The `traceparent` of a place, in version 00.
+/// Formats a context's `traceparent`, in version 00.
 #[must_use]
 pub fn parent(context: &TraceContext) -> String {
     let TraceContext {
@@ -60,7 +60,7 @@ pub fn parent(context: &TraceContext) -> String {
     )
 }
 
-/// A note of the rules, for the wire and for logs.
+/// Converts the rules' trace context to the type that is sent and stored.
 #[must_use]
 pub fn context(trace: &Trace) -> Option<v1::TraceContext> {
     trace.0.as_ref().map(|context| v1::TraceContext {
@@ -69,13 +69,13 @@ pub fn context(trace: &Trace) -> Option<v1::TraceContext> {
     })
 }
 
-/// The inverse of [`context`]; a text that names no place is none.
+/// The inverse of [`context`]. An invalid context becomes no context.
 #[must_use]
 pub fn from_context(given: Option<&v1::TraceContext>) -> Trace {
     Noted(given.and_then(|given| parse(&given.parent, &given.state).map(Arc::new)))
 }
 
-/// An upper bound of what a note adds to a message, in bytes.
+/// An upper bound of the bytes that this context adds to a message.
 pub(crate) fn context_bytes(trace: &Trace) -> usize {
     let context = trace.0.as_ref();
     context.map_or(0, |context| {
@@ -90,7 +90,8 @@ fn hexadecimal(text: &str) -> Option<u128> {
     digits.then(|| u128::from_str_radix(text, 16).ok()).flatten()
 }
 
-/// The members as they came, the last ones left out where all are too long; empty if one is none.
+/// Normalises a `tracestate`: drops the last members if it is too long, and all if one is invalid or there are too
+/// many.
 fn state(text: &str) -> String {
     let members = text.split(',').map(|member| member.trim_matches([' ', '\t']));
     let members: Vec<&str> = members.filter(|member| !member.is_empty()).collect();

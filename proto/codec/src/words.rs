@@ -57,7 +57,7 @@ pub fn from_decision(field: &'static str, value: i32) -> Result<Decision, Error>
     }
 }
 
-/// The code of a NO whose own code is none: what a participant sends in its place.
+/// The code that a participant sends in place of a NO's invalid code.
 pub const INVALID_REASON_CODE: &str = "INVALID_REASON_CODE";
 
 /// Whether a text can be the code of a NO: upper snake case, `[A-Z][A-Z0-9_]*`, of at most
@@ -73,7 +73,7 @@ pub fn is_reason_code(text: &str) -> bool {
         && text.bytes().all(upper_snake)
 }
 
-/// The reason as it may be sent: one whose code is none becomes [`INVALID_REASON_CODE`], with the code in its detail.
+/// Replaces an invalid code by [`INVALID_REASON_CODE`], and moves the original code into the detail.
 pub(crate) fn sendable(reason: &NoReason) -> Cow<'_, NoReason> {
     if is_reason_code(&reason.code) {
         return Cow::Borrowed(reason);
@@ -95,7 +95,7 @@ pub fn no_reason(reason: &NoReason) -> v1::NoReason {
 /// The reason of a NO from the wire.
 ///
 /// # Errors
-/// [`Error::Beyond`] for a text that is too long, [`Error::ReasonCode`] for a code that is none.
+/// [`Error::Beyond`] for a text that is too long, [`Error::ReasonCode`] for an invalid code.
 pub fn from_no_reason(reason: &v1::NoReason) -> Result<NoReason, Error> {
     let field = "NoReason.code";
     let plain = bounded_reason(field, &reason.code, "NoReason.detail", &reason.detail)?;
@@ -106,7 +106,7 @@ pub fn from_no_reason(reason: &v1::NoReason) -> Result<NoReason, Error> {
     Err(Error::ReasonCode { field, code })
 }
 
-/// A reason within its bounds; its code is not looked at, so that whatever a log holds can be read.
+/// Checks only a reason's lengths, not its code's syntax, so that any stored reason can be read.
 pub(crate) fn bounded_reason(
     code_field: &'static str,
     code: &str,
@@ -118,7 +118,7 @@ pub(crate) fn bounded_reason(
     Ok(NoReason::new(code, detail))
 }
 
-/// A vote for the wire; a NO whose code is none becomes one with [`INVALID_REASON_CODE`].
+/// A vote for the wire. A NO's invalid code is replaced by [`INVALID_REASON_CODE`].
 #[must_use]
 pub fn vote(vote: &Vote) -> v1::Vote {
     let (kind, reason) = match vote {
@@ -136,7 +136,7 @@ pub fn vote(vote: &Vote) -> v1::Vote {
 /// A vote from the wire.
 ///
 /// # Errors
-/// An unknown kind, NO without a reason, another vote with one, a reason beyond its bounds, or a code that is none.
+/// An unknown kind, NO without a reason, another vote with one, a reason beyond its bounds, or an invalid code.
 pub fn from_vote(vote: &v1::Vote) -> Result<Vote, Error> {
     let plain = match v1::VoteKind::try_from(vote.kind) {
         Ok(v1::VoteKind::Yes) => Vote::Yes,

@@ -1,5 +1,5 @@
-//! No bytes from outside panic, whether random or nearly right, and what is taken from them is written and read again as
-//! the same value: nothing is taken that could not have been sent or stored.
+//! Feeds random and slightly damaged bytes to the decoders. They must not panic, and whatever they accept must encode
+//! and decode to the same value again.
 
 use covenant_proto::v1;
 use covenant_rules::{Record, TransactionId};

@@ -1,5 +1,5 @@
-//! Properties of the codec. They show that bytes come back as what they were made of and that no bytes panic; that
-//! two releases understand each other they cannot show.
+//! Property tests of the codec: values survive a round trip, and no input panics. They do not test compatibility
+//! between releases.
 
 mod bytes;
 mod refusals;

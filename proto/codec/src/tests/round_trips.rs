@@ -249,7 +249,7 @@ fn fingerprint_is_of_the_sorted_list_and_nothing_else() {
     assert_ne!(print(&[(&a, b"1"), (&b, b"2")]), print(&[(&a, b"2"), (&b, b"1")]));
     assert_ne!(print(&[(&a, b"b1")]), print(&[(&name("ab"), b"1")]));
     assert_ne!(print(&[(&a, b"")]), print(&[]));
-    // A stored fingerprint outlives releases: the function is pinned.
+    // Fingerprints are stored, so the function must never change between releases.
     assert_eq!(
         print(&[(&a, b"1"), (&b, b"2")]),
         Fingerprint([
@@ -258,7 +258,7 @@ fn fingerprint_is_of_the_sorted_list_and_nothing_else() {
     );
 }
 
-/// The story: a code with a line break in it reached a caller's terminal.
+/// An invalid code, such as one with a line break, must not reach a caller's terminal.
 #[test]
 fn a_no_whose_code_is_none_is_sent_as_one_that_says_so() {
     for code in [

@@ -1,4 +1,4 @@
-//! W3C Trace Context: what is a place in a trace, and what is ignored.
+//! Tests which W3C Trace Context headers are accepted and which are ignored.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::round_trips::{longest_prepare, usual_outcome};
 use crate::trace::{MAX_TRACE_BYTES, MAX_TRACE_STATE_BYTES, context, from_context, parent, parse};
 use crate::{frame, outcome, record};
 
-/// The example of the recommendation.
+/// The example from the W3C recommendation.
 const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 fn example() -> TraceContext {
