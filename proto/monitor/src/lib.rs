@@ -1,10 +1,10 @@
-//! What a process says to those who watch it: `/metrics` for Prometheus, `/livez` and `/readyz` for whoever starts and
-//! routes to processes.
+//! Serves a process's monitoring pages: `/metrics` for Prometheus, and `/livez` and `/readyz` for supervisors and load
+//! balancers.
 //!
-//! A process answers one question, [`Monitored::report`], and [`serve`] makes the three pages of the answer. Nothing is
-//! kept here and nothing is asked between two requests, so a process that nobody watches pays nothing.
+//! A process implements [`Monitored::report`], and [`serve`] builds all three pages from that report. Reports are made
+//! only on request, so an unmonitored process pays nothing.
 //!
-//! With TLS, metrics need a role. Probes have no identity, so they get the status of the other two pages without the reasons.
+//! With TLS, `/metrics` requires a role. Anonymous probes get the status of the other two pages, without the reasons.
 
 mod process;
 mod report;

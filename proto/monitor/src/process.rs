@@ -1,6 +1,4 @@
-//! What the kernel says of a process: CPU time and resident memory.
-//!
-//! A process that is gone, or whose figures cannot be read, has none.
+//! Reads a process's CPU time and resident memory from `/proc`.
 
 /// The kernel's unit of CPU time in `/proc`, which is the same on every Linux that this runs on.
 const TICK_US: u64 = 10_000;
@@ -8,16 +6,16 @@ const TICK_US: u64 = 10_000;
 /// CPU time and memory of one process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProcessFigures {
-    /// Microseconds in user and kernel mode since its start, to 10 ms.
+    /// CPU time in user and kernel mode since the process started, in microseconds, with a resolution of 10 ms.
     pub cpu_us: u64,
-    /// KiB that are resident.
+    /// Resident memory in KiB.
     pub resident_kib: u64,
-    /// The most KiB that were resident since its start.
+    /// Peak resident memory in KiB.
     pub peak_kib: u64,
 }
 
 impl ProcessFigures {
-    /// Of the process of this id; `None` if there is none, or if it cannot be read.
+    /// Reads the figures of the process with this id; `None` if it does not exist or cannot be read.
     #[must_use]
     pub fn of(process: u32) -> Option<Self> {
         let read = |file: &str| std::fs::read_to_string(format!("/proc/{process}/{file}")).ok();
@@ -31,7 +29,7 @@ impl ProcessFigures {
 }
 
 fn cpu_us(stat: &str) -> Option<u64> {
-    // The name in parentheses may hold anything: the fields are counted from its end.
+    // The name in parentheses may contain anything, so count the fields from the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let ticks = |index: usize| fields.get(index)?.parse::<u64>().ok();

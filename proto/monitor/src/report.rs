@@ -12,7 +12,7 @@ use crate::Spread;
 /// A label without a name: the metric has one sample.
 const NO_LABEL: &str = "";
 
-/// One thing that must be so before a process is ready.
+/// A readiness check and its result.
 #[derive(Debug)]
 struct Check {
     name: &'static str,
@@ -26,10 +26,10 @@ pub struct Report {
     registry: Registry,
 }
 
-/// A force that takes longer means that nothing becomes durable now.
+/// A force that takes longer than this fails the readiness check.
 const SLOW_FORCE: Duration = Duration::from_secs(1);
 
-/// How a log is, and what was written to it since its open.
+/// A log's state, and its counters since it was opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogFigures {
     /// Records written.
@@ -38,9 +38,9 @@ pub struct LogFigures {
     pub bytes: u64,
     /// Bytes that the next start reads.
     pub replay_bytes: u64,
-    /// For how long the present force has been under way, if one is.
+    /// How long the current force has been running, if there is one.
     pub under_way: Option<Duration>,
-    /// More waits to be written than is taken.
+    /// Whether so much waits to be written that new work is refused.
     pub is_backlogged: bool,
     /// Microseconds that each force took.
     pub force_us: Spread,
@@ -49,7 +49,7 @@ pub struct LogFigures {
 }
 
 impl LogFigures {
-    /// A force that fails ends the process, so what can be seen is one that does not come back.
+    /// A failed force ends the process, so only a hanging force or a backlog can be observed.
     fn writable(&self) -> Result<(), String> {
         match self.under_way.filter(|took| *took > SLOW_FORCE) {
             Some(took) => {
@@ -67,7 +67,7 @@ impl LogFigures {
 }
 
 impl Report {
-    /// A report that says which program this is.
+    /// A report with the program's version as its first metric.
     #[must_use]
     pub fn new(version: &'static str) -> Self {
         let mut report = Self::default();
@@ -76,24 +76,24 @@ impl Report {
         report
     }
 
-    /// Says where the process keeps its state. `location` must hold no password.
+    /// Adds a metric that shows where the process keeps its state. `location` must hold no password.
     pub fn store(&mut self, location: &str) {
         let help = "Always 1; where the process keeps its state.";
         self.gauges("covenant_store_info", help, "store", [(location, 1.0)]);
     }
 
-    /// Says whether something is as a ready process needs it; if not, why, and what to do about it.
+    /// Adds a readiness check. The error should say what is wrong and what to do.
     pub fn check(&mut self, name: &'static str, result: Result<(), String>) {
         let failed = result.err();
         self.checks.push(Check { name, failed });
     }
 
-    /// A number that only rises. The name goes without its `_total`.
+    /// Adds a counter. Give the name without `_total`.
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
         self.counters(name, help, NO_LABEL, [("", value)]);
     }
 
-    /// The same by the values of a label. The caller bounds how many there are.
+    /// Adds a counter with one sample per label value. The caller must bound their number.
     pub fn counters(
         &mut self,
         name: &'static str,
@@ -106,18 +106,18 @@ impl Report {
         self.add(name, help, MetricType::Counter, label, values.collect());
     }
 
-    /// Seconds that only rise. The name goes without its `_total`.
+    /// Adds a counter of seconds. Give the name without `_total`.
     pub(crate) fn seconds(&mut self, name: &'static str, help: &'static str, value: f64) {
         let samples = vec![(String::new(), Value::Counter(value))];
         self.add(name, help, MetricType::Counter, NO_LABEL, samples);
     }
 
-    /// A number that rises and falls, and may be absent.
+    /// Adds a gauge; `None` gives it no sample.
     pub fn gauge(&mut self, name: &'static str, help: &'static str, value: impl Into<Option<f64>>) {
         self.gauges(name, help, NO_LABEL, value.into().map(|value| ("", value)));
     }
 
-    /// The same by the values of a label. The caller bounds how many there are.
+    /// Adds a gauge with one sample per label value. The caller must bound their number.
     pub fn gauges(
         &mut self,
         name: &'static str,
@@ -130,7 +130,7 @@ impl Report {
         self.add(name, help, MetricType::Gauge, label, values.collect());
     }
 
-    /// How values are spread that were counted in parts of `unit`: 0.001 for milliseconds that are shown in seconds.
+    /// Adds a histogram. Values are multiplied by `unit`, for example 0.001 to show milliseconds as seconds.
     pub fn histogram(&mut self, name: &'static str, help: &'static str, unit: f64, spread: &Spread) {
         let value = Value::Spread(unit, Box::new(*spread));
         self.add(
@@ -142,7 +142,7 @@ impl Report {
         );
     }
 
-    /// The metrics of a log, and the check that it can be written.
+    /// Adds a log's metrics, and the check that it is writable.
     pub fn log(&mut self, log: &LogFigures) {
         self.check("log_writable", log.writable());
         let help = "Records written to the log.";
@@ -169,7 +169,7 @@ impl Report {
         samples: Vec<(String, Value)>,
     ) {
         let family = Family { kind, label, samples };
-        // The registry ends the sentence itself.
+        // The registry appends its own full stop.
         self.registry.register(name, help.trim_end_matches('.'), family);
     }
 
@@ -178,7 +178,7 @@ impl Report {
         self.checks.iter().all(|check| check.failed.is_none())
     }
 
-    /// The checks that fail with their reasons, or all checks, a line each.
+    /// One line for each failed check with its reason, and if verbose for each passed check too.
     pub(crate) fn readiness(&self, is_verbose: bool) -> String {
         let mut text = String::new();
         for Check { name, failed } in &self.checks {

@@ -19,27 +19,28 @@ use tokio::time::{Instant, timeout};
 
 use crate::{ProcessFigures, Report};
 
-/// The most connections that are answered at a time; others wait.
+/// Maximum authorised requests that are answered at a time; others wait.
 pub const MAX_CONNECTIONS: usize = 16;
 
-/// The longest head of a request; a body is not read.
+/// Maximum bytes of a request's head. The body is not read.
 pub const MAX_REQUEST_BYTES: usize = 16 * 1024;
 
 /// How long a connection may last: one request and its answer.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a process may take to say how it is. One that takes longer does not live.
+/// Timeout for a process's report. A slower process is reported as not alive.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Unknown peers share one answer for this long, so that they cannot keep the process busy.
+/// Anonymous probes share one cached result for this long, so that they cannot keep the process busy.
 const PROBE_PERIOD: Duration = Duration::from_millis(100);
 
 const PAGES: &str = "/metrics for Prometheus; /livez: does it run; /readyz: does it do its work, and if not why \
                      (/readyz?verbose: every check)\n";
 
-/// A process that can say how it is.
+/// A process that can report its state.
 pub trait Monitored: Clone + Send + Sync + 'static {
-    /// How it is now. What is behind the process' own queues answers within [`REPORT_TIMEOUT`], or is taken for dead.
+    /// The current checks and metrics. If they take longer than [`REPORT_TIMEOUT`], for example behind a stuck queue,
+    /// the process counts as dead.
     fn report(&self) -> impl Future<Output = Report> + Send;
 }
 
@@ -48,7 +49,7 @@ pub async fn serve(listener: TcpListener, monitored: impl Monitored) -> Infallib
     serve_behind(Gate::default(), listener, monitored).await
 }
 
-/// Serves the pages to those whom the gate lets in, and adds the gate's metrics.
+/// Serves the pages to the peers that the gate admits, and adds the gate's metrics.
 pub async fn serve_behind(gate: Gate, listener: TcpListener, monitored: impl Monitored) -> Infallible {
     let mut connections = gate.incoming_http(listener);
     let (started, places) = (SystemTime::now(), Semaphore::new(MAX_CONNECTIONS));
@@ -60,7 +61,7 @@ pub async fn serve_behind(gate: Gate, listener: TcpListener, monitored: impl Mon
         probed: Mutex::default(),
     });
     while let Some(stream) = connections.next().await {
-        // Whoever is too slow is cut, and told nothing.
+        // A connection that is too slow is closed without an answer.
         tokio::spawn(timeout(REQUEST_TIMEOUT, connection(stream, Arc::clone(&pages))));
     }
     std::future::pending().await
@@ -71,12 +72,12 @@ struct Pages<M> {
     monitored: M,
     started: SystemTime,
     places: Semaphore,
-    /// When an unknown peer last made the process report, and whether it was ready.
+    /// The time of the last report made for an anonymous probe, and whether the process was ready.
     probed: Mutex<Option<(Instant, bool)>>,
 }
 
 impl<M: Monitored> Pages<M> {
-    /// A process that hangs gives no answer: the probe's connection is cut first.
+    /// Answers an anonymous probe. If the process hangs, the connection times out without an answer.
     async fn probe(&self, path: &str) -> Response<Full<Bytes>> {
         let mut probed = self.probed.lock().await;
         if probed.is_none_or(|(at, _)| at.elapsed() > PROBE_PERIOD) {
@@ -213,7 +214,7 @@ fn security(report: &mut Report, gate: Overview) {
     );
 }
 
-/// What every process of Prometheus' world says of itself.
+/// Adds Prometheus' standard `process_*` metrics.
 fn process(report: &mut Report, started: SystemTime) {
     let started = started.duration_since(UNIX_EPOCH).unwrap_or_default();
     let help = "When the process began to listen, in Unix time.";
@@ -240,7 +241,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
-    /// Answers, or never does.
+    /// A process whose report returns at once, or hangs.
     #[derive(Clone)]
     struct Process {
         hangs: bool,

@@ -1,14 +1,15 @@
-//! How values are spread, by powers of two.
+//! A histogram with power-of-two buckets.
 
-/// How many powers of two are told apart.
+/// The number of buckets.
 pub const PLACES: usize = 24;
 
-/// Counts of values by their size: two additions for each, and no lock, because whoever counts owns it.
+/// A histogram with power-of-two buckets. It has one owner, so counting a value costs two additions and no lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Spread {
-    /// How many values were at most 2^i and, but for the first place, above 2^(i-1); the last place has all others.
+    /// Bucket i counts values above 2^(i-1) and at most 2^i. The first bucket also counts 0, and the last all larger
+    /// values.
     pub counts: [u64; PLACES],
-    /// All values together.
+    /// The sum of all values.
     pub sum: u64,
 }
 
