@@ -23,12 +23,12 @@ const WARNING_PERIOD: Duration = Duration::from_secs(600);
 /// The longest pause that a collector may ask for.
 const MAX_THROTTLE: Duration = Duration::from_secs(3_600);
 
-/// A shorter word in a header, such as `Bearer`, is not taken for a secret.
+/// Minimum length of a header word that is masked in warnings. Shorter words, such as `Bearer`, are not secrets.
 const MIN_KEY_BYTES: usize = 8;
 
 /// The result of one export.
 pub(crate) enum Export {
-    /// The collector has the batch, except so many spans. Those must not be sent again.
+    /// The collector accepted the batch, except for `rejected` spans, which must not be sent again.
     Accepted { rejected: u64 },
     /// The batch may be sent again, but not sooner than this.
     Retry { after: Duration },
@@ -115,11 +115,11 @@ impl Client {
     }
 }
 
-/// The least pause before a retry; `None` if a retry is not allowed.
+/// The minimum pause before a retry; `None` if a retry is not allowed.
 fn retry_after(status: &Status) -> Option<Duration> {
     let info = status.get_details_retry_info();
     let asked = info.map(|info| info.retry_delay.unwrap_or_default()).or_else(|| {
-        // An HTTP proxy before the collector gives seconds or a date.
+        // An HTTP proxy in front of the collector gives seconds or a date.
         let header = status.metadata().get("retry-after")?.to_str().ok()?;
         header.parse().map(Duration::from_secs).ok().or_else(|| {
             let date = httpdate::parse_http_date(header).ok()?;
@@ -133,9 +133,9 @@ fn retry_after(status: &Status) -> Option<Duration> {
         | Code::OutOfRange
         | Code::Unavailable
         | Code::DataLoss => Some(asked.unwrap_or_default()),
-        // The connection broke: the collector said nothing.
+        // The connection broke before the collector answered.
         _ if status.source().is_some() => Some(Duration::ZERO),
-        // tonic makes INTERNAL of a proxy's error page.
+        // tonic maps a proxy's error page to INTERNAL.
         Code::ResourceExhausted | Code::Internal => asked,
         _ => None,
     }

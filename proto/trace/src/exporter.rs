@@ -13,47 +13,47 @@ use tokio::task::JoinHandle;
 use crate::client::{Client, Export};
 use crate::{Span, Variables, new_span_id};
 
-/// The most spans that wait for the collector, by default: a few MiB.
+/// The default maximum of queued spans, which take a few MiB.
 pub const MAX_QUEUED: usize = 8_192;
 
-/// The most spans that are sent together, by default.
+/// The default maximum of spans in one batch.
 pub const MAX_BATCH: usize = 512;
 
-/// How long a span waits at most for others to be sent with it, by default.
+/// The default maximum time that a span waits for its batch to fill.
 pub const PERIOD: Duration = Duration::from_millis(500);
 
 /// The pause before the first retry of a batch; it doubles up to the maximum.
 const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// In the place of a collector's address: there is none.
+/// The value that turns exporting off, given in place of a collector's address.
 pub const OFF: &str = "off";
 
-/// Why nothing can be sent to an address.
+/// An invalid collector address.
 #[derive(Debug, thiserror::Error)]
 #[error("'{endpoint}' is no address of an OTLP/gRPC collector, such as http://127.0.0.1:4317")]
 pub struct Error {
-    /// What was given.
+    /// The address that was given.
     pub endpoint: String,
-    /// Why.
+    /// The cause, if there is one.
     #[source]
     pub source: Option<ExporterBuildError>,
 }
 
-/// What became of the spans of this process; both only rise.
+/// Counters of this process's spans.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
-    /// Those that the collector has taken.
+    /// Spans that the collector accepted.
     pub sent: u64,
-    /// Those that it did not take, or that came while too many waited.
+    /// Spans that the collector did not accept, or that found the queue full.
     pub dropped: u64,
 }
 
 impl Figures {
-    /// What a metric of them says of itself.
+    /// The help text of the metric for these counters.
     pub const HELP: &str = "Spans for callers who record a trace, by whether the collector took them.";
 
-    /// Each with its label.
+    /// Each counter with its label value.
     #[must_use]
     pub fn by_result(&self) -> [(&'static str, u64); 2] {
         [("SENT", self.sent), ("DROPPED", self.dropped)]
@@ -66,7 +66,7 @@ struct Counts {
     dropped: AtomicU64,
 }
 
-/// Where spans go; cheap to clone.
+/// A handle for queueing spans; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Spans {
     queue: mpsc::Sender<SpanData>,
@@ -74,14 +74,14 @@ pub struct Spans {
 }
 
 impl Spans {
-    /// Takes a span, or drops it if the queue is full. Never waits itself.
+    /// Queues a span, or drops it if the queue is full. Never waits.
     pub fn add(&self, span: Span) {
         if self.queue.try_send(span.0).is_err() {
             self.counts.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// What became of them so far.
+    /// The spans sent and dropped so far.
     #[must_use]
     pub fn figures(&self) -> Figures {
         Figures {
@@ -91,7 +91,7 @@ impl Spans {
     }
 }
 
-/// Whether spans can be sent there: an `http://` or `https://` URL.
+/// Whether the text is a valid `http://` or `https://` URL for a collector.
 #[must_use]
 pub fn is_endpoint(text: &str) -> bool {
     matches!(text.split_once("://"), Some(("http" | "https", _))) && text.parse::<Uri>().is_ok()
@@ -106,11 +106,11 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// Begins to send to the collector at `endpoint`, in a task of the present tokio runtime; `service` and `instance` are
-    /// the names of its spans there, unless [`Variables`] give others. It does not wait for the collector, which may come later.
+    /// Starts a task on the current tokio runtime that sends spans to the collector at `endpoint`. `service` and
+    /// `instance` identify the process, unless [`Variables`] override them. The collector need not be running yet.
     ///
     /// # Errors
-    /// [`Error`] for an address that is none.
+    /// [`Error`] if `endpoint` is invalid.
     pub fn start(endpoint: &str, service: &str, instance: &str) -> Result<Self, Error> {
         let address = endpoint.parse::<Uri>().ok().filter(|_| is_endpoint(endpoint));
         let address = address.ok_or_else(|| Error {
@@ -132,13 +132,13 @@ impl Exporter {
         Ok(Self { spans, end, task })
     }
 
-    /// Where to put them.
+    /// A handle for queueing spans.
     #[must_use]
     pub fn spans(&self) -> Spans {
         self.spans.clone()
     }
 
-    /// Sends what waits, for so long at most.
+    /// Sends the queued spans and stops, waiting at most `patience`.
     pub async fn end(self, patience: Duration) {
         drop(self.end);
         let mut task = self.task;
@@ -181,7 +181,7 @@ impl Sender {
         }
     }
 
-    /// Retries for as long as the queue has room. Then newer spans get their turn.
+    /// Sends a batch. It retries until the queue is full or the exporter ends, and then drops the batch.
     async fn send(&mut self, batch: Vec<SpanData>) {
         let spans = batch.len() as u64;
         let request = self.client.request(batch);
@@ -193,7 +193,7 @@ impl Sender {
                 Export::Refused => break spans,
                 Export::Retry { after } => tokio::time::sleep(after).await,
             }
-            // Between half of it and all, so that many processes do not come back at once.
+            // Wait 50% to 100% of the backoff, so that many processes do not retry at once.
             let jittered = backoff.mul_f64(0.5 + (new_span_id() % 500) as f64 / 1_000.0);
             let _ = tokio::time::timeout(jittered, self.ending.changed()).await;
             backoff = MAX_BACKOFF.min(backoff * 2);
@@ -217,7 +217,7 @@ mod tests {
 
     #[tokio::test]
     async fn while_a_collector_hangs_so_many_spans_wait_and_the_others_are_counted() {
-        // Its connections are taken by the kernel, and nobody answers.
+        // The kernel accepts its connections, but nothing answers.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
         let exporter = Exporter::start(&endpoint, "test", "1").unwrap();
@@ -228,7 +228,7 @@ mod tests {
             sampled: true,
             state: "a=1".into(),
         };
-        // Nothing is taken from the queue in between: this does not wait once.
+        // This loop never awaits, so the sender task cannot drain the queue meanwhile.
         for _ in 0..MAX_QUEUED + 100 {
             spans.add(Span::new(&context, Kind::Internal, "a part", SystemTime::now()));
         }

@@ -1,12 +1,12 @@
-//! Spans of a process, for an OpenTelemetry collector.
+//! Exports a process's spans to an OpenTelemetry collector.
 //!
-//! Whoever knows what happened says so when it is over, with its times: a [`Span`] is made at its end, so nothing is begun,
-//! entered or carried along for it, and a process without a collector has no [`Spans`] at all.
+//! A [`Span`] is created when its work has ended, with its start time. So no span is opened, entered or passed around,
+//! and a process without a collector has no [`Spans`] at all.
 //!
-//! [`Spans::add`] never waits. One task sends what it is given, in batches over OTLP/gRPC; while the collector is away or slow,
-//! [`MAX_QUEUED`] spans wait, and those beyond are dropped and counted. A span that a kill takes with it is lost.
+//! [`Spans::add`] never waits. One task sends the spans in batches over OTLP/gRPC. While the collector is down or slow,
+//! up to [`MAX_QUEUED`] spans wait; further ones are dropped and counted. A killed process loses its unsent spans.
 //!
-//! What is not here: who is recorded (callers decide that, by the sampled flag of their trace), metrics and logs.
+//! Not here: sampling (callers decide it with their trace's sampled flag), metrics and logs.
 
 mod client;
 mod exporter;

@@ -7,21 +7,21 @@ use opentelemetry::trace::{Link, SpanContext, SpanId, SpanKind, Status, TraceFla
 use opentelemetry::{InstrumentationScope, KeyValue, Value};
 use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator, SpanData, SpanEvents, SpanLinks};
 
-/// Whose request a span is.
+/// Whether a span serves a request from another process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// That of another process: what is above it in the trace is that process's.
+    /// It serves a request; the parent span is in another process.
     Served,
-    /// Nobody's: it is a part of what this process does.
+    /// It is a part of this process's own work.
     Internal,
 }
 
-/// Something that took its time and is over.
+/// A finished span.
 #[derive(Clone, Debug)]
 pub struct Span(pub(crate) SpanData);
 
 impl Span {
-    /// A part of what this place in a trace stands for, from `start` until now.
+    /// A child span of `under` that lasted from `start` until now.
     #[must_use]
     pub fn new(under: &TraceContext, kind: Kind, name: &'static str, start: SystemTime) -> Self {
         Self(SpanData {
@@ -34,7 +34,7 @@ impl Span {
             },
             name: name.into(),
             start_time: start,
-            // A clock that was set back meanwhile is no reason for a span that ends before it began.
+            // The clock may have been set back, but a span must not end before it starts.
             end_time: SystemTime::now().max(start),
             attributes: Vec::new(),
             dropped_attributes_count: 0,
@@ -47,28 +47,28 @@ impl Span {
         })
     }
 
-    /// With this id, under which others have put theirs already.
+    /// Sets the span's id, for a span whose children already refer to that id.
     #[must_use]
     pub fn with_id(mut self, under: &TraceContext, id: u64) -> Self {
         self.0.span_context = context(under, id);
         self
     }
 
-    /// One more fact about it. No payload, and nothing without a bound.
+    /// Adds an attribute. The value must be of bounded size and must not be a payload.
     #[must_use]
     pub fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {
         self.0.attributes.push(KeyValue::new(key, value));
         self
     }
 
-    /// It did not come to its end, in a few words.
+    /// Marks the span as failed, with a short reason.
     #[must_use]
     pub fn failed(mut self, why: impl Into<String>) -> Self {
         self.0.status = Status::error(why.into());
         self
     }
 
-    /// What it waited for was begun elsewhere.
+    /// Adds a link to another span, such as the one that began the work this span waited for.
     #[must_use]
     pub fn linked_to(mut self, other: &TraceContext) -> Self {
         let other = context(other, other.span_id);
@@ -77,7 +77,7 @@ impl Span {
     }
 }
 
-/// A new name for a span; never 0.
+/// A new random span id; never 0.
 #[must_use]
 pub fn new_span_id() -> u64 {
     u64::from_be_bytes(RandomIdGenerator::default().new_span_id().to_bytes())

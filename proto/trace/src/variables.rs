@@ -22,20 +22,21 @@ const SIZES: RangeInclusive<u32> = 1..=1_000_000;
 pub struct Variables(BTreeMap<String, String>);
 
 impl Variables {
-    /// Those among these names and values.
+    /// Picks the `OTEL_*` variables from these names and values.
     pub fn new(all: impl IntoIterator<Item = (String, String)>) -> Self {
         let is_set = |(name, value): &(String, String)| name.starts_with("OTEL_") && !value.trim().is_empty();
         Self(all.into_iter().filter(is_set).collect())
     }
 
-    /// Those of this process.
+    /// Reads this process's environment.
     #[must_use]
     pub fn of_process() -> Self {
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
         Self::new(std::env::vars_os().map(|(name, value)| (text(name), text(value))))
     }
 
-    /// The variable that says where spans go, and the collector's address or [`OFF`].
+    /// The name of the variable that sets the endpoint, and the collector's address or [`OFF`]. `None` if it is unset
+    /// or invalid.
     #[must_use]
     pub fn endpoint(&self) -> Option<(String, String)> {
         for (name, off) in [("OTEL_SDK_DISABLED", "true"), ("OTEL_TRACES_EXPORTER", "none")] {
