@@ -1,7 +1,7 @@
-//! How messages stand on the wire: as tonic's own codec writes and reads them, but read at half the cost.
+//! A gRPC codec with the same bytes as tonic's own, which decodes at half the cost.
 //!
-//! A message is read a few bytes at a time, and tonic hands over its connection's buffer, which looks at its own state for
-//! each of them. So a message is taken out of it whole first, without a copy.
+//! prost reads a few bytes at a time, and tonic's connection buffer checks its state on every read. So each message is
+//! first taken out of that buffer in one piece, without a copy.
 
 use std::marker::PhantomData;
 
@@ -10,7 +10,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// The codec of all services of this crate: `T` goes out, `U` comes in.
+/// The codec of all services of this crate. It encodes `T` and decodes `U`.
 #[derive(Debug)]
 pub struct WholeMessages<T, U>(PhantomData<(T, U)>);
 

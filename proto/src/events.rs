@@ -1,4 +1,4 @@
-//! The bounds of events, checked alike by callers, participants, outboxes and the coordinator.
+//! Checks events against their limits, in the same way for callers, participants, outboxes and the coordinator.
 
 use prost::Message;
 

@@ -1,11 +1,11 @@
 //! The wire types and stored types of Covenant, generated from the .proto files, and their descriptor set.
 //!
-//! [`v1`] is what callers, operators and participants speak; [`ledger::v1`] is the demo participant's own
-//! service; [`log::v1`] is what logs store. The .proto files beside this crate say what each field means, its
-//! unit and its bound, and those sentences stand here too.
+//! [`v1`] is the API of callers, operators and participants; [`ledger::v1`] is the demo participant's own service;
+//! [`log::v1`] is what logs store. Each field's meaning, unit and bound are copied from the .proto files beside this
+//! crate.
 //!
-//! Only [`events`] checks bounds here: a value of these types is what somebody else wrote. `covenant-codec` turns it
-//! into the types of `covenant-rules`, or says what is wrong with it.
+//! Values of these types are unchecked input; only [`events`] checks bounds here. `covenant-codec` validates them and
+//! converts them to the types of `covenant-rules`.
 
 pub mod codec;
 pub mod events;
@@ -39,7 +39,7 @@ pub mod ledger {
     }
 }
 
-/// What is stored.
+/// The types that logs store.
 pub mod log {
     /// The package `covenant.log.v1`: payloads of log records.
     #[allow(
