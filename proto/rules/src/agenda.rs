@@ -4,7 +4,8 @@ use alloc::collections::{BTreeMap, VecDeque, btree_map};
 
 use crate::Millis;
 
-/// A set of things with their times, in the order of both. A queue for each time: after a start all doubts may have one.
+/// A set of timers, ordered by due time and then by value. Each time has its own queue, because after a start all
+/// branches in doubt may share one time.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Agenda<T>(BTreeMap<Millis, VecDeque<T>>);
 
@@ -13,12 +14,12 @@ impl<T: Ord> Agenda<T> {
         Self(BTreeMap::new())
     }
 
-    /// When the first of them is due.
+    /// The earliest due time.
     pub(crate) fn next(&self) -> Option<Millis> {
         self.0.first_key_value().map(|(at, _)| *at)
     }
 
-    /// Mostly it comes behind all others of its time.
+    /// Usually the timer sorts after all others of its time.
     pub(crate) fn insert(&mut self, at: Millis, due: T) {
         let together = self.0.entry(at).or_default();
         if together.back().is_none_or(|last| *last < due) {
@@ -28,7 +29,7 @@ impl<T: Ord> Agenda<T> {
         }
     }
 
-    /// Mostly it is the first one of its time.
+    /// Usually the timer is the first of its time.
     pub(crate) fn remove(&mut self, at: Millis, due: &T) {
         let btree_map::Entry::Occupied(mut together) = self.0.entry(at) else {
             return;
@@ -43,7 +44,7 @@ impl<T: Ord> Agenda<T> {
         }
     }
 
-    /// Takes out the first one, if it is due by now.
+    /// Removes and returns the earliest timer, if it is due at `now`.
     pub(crate) fn pop_due(&mut self, now: Millis) -> Option<T> {
         let mut first = self.0.first_entry().filter(|first| *first.key() <= now)?;
         let due = first.get_mut().pop_front();
@@ -53,7 +54,6 @@ impl<T: Ord> Agenda<T> {
         due
     }
 
-    /// Forgets all of them.
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }

@@ -2,7 +2,7 @@
 
 use crate::{Millis, Xid};
 
-/// A schedule of pauses: `base * 2^delivery`, at most `cap`, less up to a quarter of jitter.
+/// A schedule of pauses: `base * 2^delivery`, at most `cap`, minus a jitter of up to a quarter.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Backoff {
     /// The first pause.
@@ -12,7 +12,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The pause after the given delivery (from 0) of something about `xid` to `whom`.
+    /// The pause after delivery number `delivery` (from 0) of a message about `xid` to `whom`. At least 1 ms.
     #[must_use]
     pub fn pause(&self, xid: Xid, whom: &str, delivery: u32) -> Millis {
         let full = self
@@ -23,7 +23,7 @@ impl Backoff {
     }
 }
 
-/// A hash of what the delivery is about, a word at a time: well spread, and the same everywhere.
+/// Hashes the arguments, 64 bits at a time. The result is the same on every platform.
 fn spread(xid: Xid, whom: &str, delivery: u32) -> u64 {
     let mix = |hash: u64, word: u64| {
         let hash = (hash ^ word).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -4,13 +4,13 @@ use alloc::collections::{BTreeMap, BTreeSet, btree_map};
 
 use crate::{Incarnation, Lineage, TransactionId, Xid};
 
-/// A set of attempts with their ids. It is looked up by a digest of the id: numbers stand close together and are compared
-/// faster than texts.
+/// A set of (id, attempt) pairs, keyed by a digest of the id: integer keys are more compact and compare faster than
+/// strings.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct ById(BTreeMap<u64, OfDigest>);
 
-/// The attempts whose ids have one digest. Callers choose the ids, and can make as many with one digest as they like: those
-/// are searched by the id.
+/// The attempts whose ids share a digest. Callers choose the ids and can make any number collide, so colliding ids are
+/// kept in a sorted set.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum OfDigest {
     One(TransactionId, Xid),
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn ids_that_were_made_to_have_one_digest_are_told_apart() {
-        // Such ids are easily found; here one is put where the other belongs.
+        // Simulates a collision by inserting both ids under one digest.
         let [one, other] = ["a", "b"].map(|text| TransactionId::new(text).expect("an id"));
         let xid = |seq| Xid { seq, ..FIRST_XID };
         let mut ids = ById::default();
@@ -128,7 +128,7 @@ mod tests {
         ids.remove(&one, xid(1));
         ids.remove(&one, xid(3));
         assert_eq!(ids.attempts(&one).collect::<Vec<_>>(), []);
-        // What is left is the same, whatever was there before.
+        // Equality depends on the content, not on the history.
         let mut alone = ById::default();
         alone.insert_as(digest(&one), other, xid(2));
         assert_eq!(ids, alone);

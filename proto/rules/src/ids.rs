@@ -1,6 +1,6 @@
 //! Identifiers and units of time: lineages, incarnations, xids, transaction ids and names.
 //!
-//! All of them are plain values that somebody outside made; this crate only compares them.
+//! They are plain values that come from outside; this crate only compares them.
 
 use alloc::sync::Arc;
 use core::cmp::Ordering;
@@ -23,7 +23,7 @@ pub type Lsn = u64;
 pub struct Lineage(pub u128);
 
 impl Lineage {
-    /// Holds the name of a participant that an operator retired. No log has it: lineages are random UUIDs.
+    /// The holder of a retired participant name. No log has this lineage, since lineages are random UUIDs.
     pub const NOBODY: Self = Self(0);
 }
 
@@ -55,7 +55,7 @@ impl fmt::Debug for Lineage {
 /// derived `Ord` is for sorted containers only.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation {
-    /// Rises by one at every start of a lineage.
+    /// Rises at every start of a lineage: by one, or by more if starts may have been lost (S12).
     pub counter: u64,
     /// Random; tells two copies of one directory apart.
     pub bits: u64,
@@ -87,7 +87,7 @@ impl Xid {
         (self.incarnation.counter, self.seq) < (floor.counter, floor.seq)
     }
 
-    /// The attempt as 40 bytes, big-endian: lineage, counter, bits, seq. What stored envelopes carry.
+    /// The attempt as stored in envelopes: 40 bytes, big-endian, with lineage, counter, bits and seq.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; 40] {
         let mut bytes = [0; 40];
@@ -203,7 +203,7 @@ macro_rules! text_id {
         pub struct $type(Arc<str>);
 
         impl Ord for $type {
-            /// By the text, which copies share.
+            /// Compares the texts. Clones share one allocation, so equal pointers skip the comparison.
             fn cmp(&self, other: &Self) -> Ordering {
                 if Arc::ptr_eq(&self.0, &other.0) {
                     Ordering::Equal
@@ -220,7 +220,7 @@ macro_rules! text_id {
         }
 
         impl $type {
-            /// Takes the text if it is within the bounds of its kind.
+            /// Checks the text's length and characters, and copies it.
             ///
             /// # Errors
             /// [`IdError`] names what is wrong and the bound.
@@ -262,7 +262,7 @@ text_id!(
 );
 
 impl Name {
-    /// Sorts before every name that can be made: where a range over all names begins.
+    /// Sorts before every valid name, to start a range over all names.
     pub(crate) fn lowest() -> Self {
         Self(Arc::from(""))
     }

@@ -7,8 +7,8 @@
 //! caller of this crate can send before the force (S5), and every crash between two effects can be written
 //! down in a test.
 //!
-//! *Architecture invariant:* nothing here returns `Result`. Nonsense from a peer is an `Alarm` effect; an
-//! impossible state of our own is an `assert!`, on in release.
+//! *Architecture invariant:* a step never fails. An invalid message from a peer gives an `Alarm` effect. An impossible
+//! internal state fails an `assert!`, also in release builds.
 //!
 //! What is not here: bytes (covenant-codec), disks (covenant-journal), sockets (the two drivers).
 

@@ -1,4 +1,4 @@
-//! The bounds of both machines, each with its name. Sizes of payloads are bounded where bytes come in.
+//! The named bounds of both machines. Payload sizes are bounded elsewhere, where bytes come in.
 
 use crate::Millis;
 
@@ -13,11 +13,11 @@ pub struct Limits {
     pub max_branches: usize,
     /// The most transactions that are not finished, in all.
     pub max_in_progress: usize,
-    /// The most transactions not finished in which one participant has a branch. Less than all of them by
-    /// default, so that one that is away does not fill the coordinator for everybody.
+    /// The most unfinished transactions in which one participant has a branch. The default is below `max_in_progress`,
+    /// so that one absent participant cannot fill the coordinator.
     pub max_in_progress_per_participant: usize,
-    /// The most bytes of operations that undecided transactions hold, in all. An operation is held until its branch
-    /// has voted or the transaction is decided: so long PREPARE may have to be sent again.
+    /// The most bytes of operations that undecided transactions hold, in all. An operation is held until its branch has
+    /// voted or the transaction is decided, because PREPARE may have to be sent again until then.
     pub max_in_progress_bytes: usize,
     /// The most callers attached to one transaction.
     pub max_attached_callers: usize,
@@ -25,17 +25,17 @@ pub struct Limits {
     pub max_participants: usize,
     /// The most outcomes retained, unfinished ones included (section 6).
     pub max_retained_outcomes: u64,
-    /// The most fences among them (section 7, R7).
+    /// The most fences among the retained outcomes (section 7, R7).
     pub max_fences: u64,
-    /// How long an outcome is retained at the longest.
+    /// The maximum time for which an outcome is retained.
     pub retention_ms: Millis,
     /// How far a caller's `created` may lie ahead of the coordinator's clock (R5).
     pub max_created_ahead_ms: Millis,
-    /// How often retention is looked at.
+    /// The interval between checks for expired outcomes.
     pub retention_check_ms: Millis,
-    /// The most heuristics not forgotten and the most quarantined records kept in memory.
+    /// The most heuristics that are not yet forgotten.
     pub max_heuristics: usize,
-    /// The most transactions that ended last and whose times are still shown.
+    /// How many recently ended transactions keep their timeline.
     pub max_timelines: usize,
     /// First pause before COMMIT, FORGET or an inquiry is sent again.
     pub retry_base_ms: Millis,
@@ -43,7 +43,7 @@ pub struct Limits {
     pub retry_cap_ms: Millis,
     /// How long a participant's branch may be in doubt before an alarm (P13).
     pub in_doubt_alarm_ms: Millis,
-    /// How long a coordinator that is asked for an operator may be silent before the operator may decide (P14).
+    /// How long a participant waits for the coordinator's answer before an operator may decide by hand (P14).
     pub answer_silence_ms: Millis,
     /// The most PREPAREs of a participant that wait for another attempt of their transaction (P3).
     pub max_waiting_prepares: usize,
@@ -51,19 +51,19 @@ pub struct Limits {
     pub max_participant_branches: usize,
 }
 
-/// How much is kept of transactions that ended (section 6).
+/// The limits on retained outcomes (section 6).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RetentionLimits {
-    /// How long an outcome is retained at the longest.
+    /// The maximum time for which an outcome is retained.
     pub retention_ms: Millis,
     /// The most outcomes retained, unfinished ones included.
     pub max_outcomes: u64,
-    /// The most fences among them.
+    /// The most fences among the retained outcomes.
     pub max_fences: u64,
 }
 
 impl Limits {
-    /// Those that may change while a coordinator runs.
+    /// The retention limits, which may change while a coordinator runs.
     #[must_use]
     pub const fn retention(&self) -> RetentionLimits {
         RetentionLimits {

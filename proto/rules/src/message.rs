@@ -1,7 +1,7 @@
 //! The messages of a session, as plain values (sections 3, 4 and 8).
 //!
-//! A frame carries a list of them in order; beside them, from the coordinator, its floor for this
-//! participant and its position, which apply after the messages of the frame.
+//! A frame carries an ordered list of messages. A coordinator's frame also carries its position and its floor for this
+//! participant; both apply after the messages.
 
 use alloc::sync::Arc;
 
@@ -25,27 +25,27 @@ pub struct Hello {
 /// What a participant knows of one coordinator log when it joins.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Seen {
-    /// Whose log.
+    /// The coordinator log's lineage.
     pub lineage: Lineage,
-    /// The highest position seen of it (section 5).
+    /// The highest position that the participant has seen of that log (section 5).
     pub position: Lsn,
-    /// Above every attempt of it that the participant knows to have promised: above each branch that it keeps, and not
-    /// below its floor (section 8).
+    /// A floor above every branch of that log that the participant keeps, and not below the participant's own floor
+    /// (section 8).
     pub promised: Floor,
 }
 
 /// From the coordinator to one participant.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum ToParticipant {
-    /// Do the operation so far that it can be committed or aborted, and vote.
+    /// Prepare the operation so that it can be either committed or aborted, and vote.
     Prepare {
         /// The attempt.
         xid: Xid,
-        /// The caller's id: the unit of "once" at the resource (P2).
+        /// The caller's id. A resource applies at most one effect per id (P2).
         transaction_id: TransactionId,
         /// The opaque payload.
         operation: Arc<[u8]>,
-        /// Whose work it is a part of.
+        /// The caller's trace context.
         trace: Trace,
     },
     /// The decision COMMIT, first sent, sent again, or as the answer to an inquiry.
@@ -54,7 +54,7 @@ pub enum ToParticipant {
     Abort(Xid),
     /// The answer PENDING to an inquiry: not decided.
     Pending(Xid),
-    /// The answer UNKNOWN to an inquiry: nobody may say; keep everything.
+    /// The answer UNKNOWN to an inquiry: the coordinator cannot tell, so the branch keeps its holds.
     Unknown(Xid),
     /// A heuristic report is durable at the coordinator (C13).
     ReportRecorded(Xid),

@@ -11,41 +11,41 @@ use core::fmt;
 
 pub use states::*;
 
-/// An order, and the state of what it is about: one cell of the table.
+/// An order and the state of its subject: one cell of the table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Case {
-    /// Abort what is undecided.
+    /// Abort an undecided transaction.
     Abort(TransactionAt),
     /// Send COMMIT again now.
     Retry(TransactionAt),
-    /// Repeat COMMIT no more.
+    /// Stop repeating COMMIT.
     Pause(TransactionAt),
-    /// Repeat it again.
+    /// Resume repeating COMMIT.
     Resume(TransactionAt),
     /// Let a heuristic be forgotten.
     Forget(HeuristicAt),
     /// Decide an attempt whose record does not decode.
     Decide(RecordAt),
-    /// Presume again, although the end of the log was lost.
+    /// Take new work again, although the end of the log was lost.
     ClearSuspect(LogAt),
-    /// Let no new work in.
+    /// Refuse new work.
     Drain(DoorAt),
-    /// Let new work in again.
+    /// Accept new work again.
     Undrain(DoorAt),
     /// Take the name from a participant that will not come back.
     Retire(NameAt),
-    /// Keep outcomes for another time, or others of them.
+    /// Change the retention limits.
     Retain(KeptAt),
-    /// Need nobody any more for records that show no attempt.
+    /// Mark the quarantined records that show no attempt as needing no operator.
     Dismiss(NamelessAt),
     /// Commit or abort a prepared branch by hand, at its participant (P14).
     Resolve(BranchAt),
-    /// Forget at its participant what was decided by hand, because no coordinator can say so (P19).
+    /// Forget a heuristic at its participant, because no coordinator can send FORGET (P19).
     ForgetBranch(ByHandAt),
 }
 
 impl Case {
-    /// The order and the state, as the page in the specification names them.
+    /// The names of the order and the state, as in the table of section 11.
     #[must_use]
     pub fn words(self) -> (String, String) {
         let text = format!("{self:?}");
@@ -53,7 +53,7 @@ impl Case {
         words.map_or_else(Default::default, |(order, state)| (order.into(), state.into()))
     }
 
-    /// The state that the order brings, where it may be given.
+    /// The same order, with the state that results from carrying it out.
     #[must_use]
     pub const fn after(self) -> Self {
         match self {

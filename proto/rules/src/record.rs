@@ -24,19 +24,19 @@ pub enum Control {
     Abort(Xid),
     /// Send COMMIT of an attempt again now.
     Retry(Xid),
-    /// Repeat COMMIT of an attempt no more; its participants are still answered when they ask.
+    /// Stop repeating COMMIT of an attempt. Inquiries are still answered.
     Pause(Xid),
-    /// Repeat it again.
+    /// Resume repeating COMMIT.
     Resume(Xid),
-    /// Let no new work in: for this participant, or none at all.
+    /// Refuse new work for this participant, or with `None` for all.
     Drain(Option<Name>),
-    /// Let it in again.
+    /// Accept new work again.
     Undrain(Option<Name>),
     /// Take the name from a participant that is gone for good.
     Retire(Name),
-    /// Keep outcomes so, until the next start reads its configuration.
+    /// Use these retention limits until the next start reads its configuration.
     Retain(RetentionLimits),
-    /// Nobody is needed any more for the quarantined records that show no attempt. What they may be about stays UNKNOWN.
+    /// Mark the quarantined records that show no attempt as needing no operator. What they may hide stays UNKNOWN.
     Dismiss,
 }
 
@@ -51,7 +51,7 @@ impl Control {
     }
 }
 
-/// One branch as a decision record knows it.
+/// One branch in a decision record.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct BranchRecord {
     /// Whose branch.
@@ -60,23 +60,23 @@ pub struct BranchRecord {
     pub lineage: Option<Lineage>,
     /// The counted vote, if there was one.
     pub vote: Option<Vote>,
-    /// What was decided by hand at the branch and is forgotten since; never `Mixed`.
+    /// The branch's heuristic, once it is forgotten; never `Mixed`.
     pub forgotten: Option<Heuristic>,
 }
 
 /// A decided attempt: the content of COMMIT and ABORT records and of retained outcomes.
 ///
-/// The specification asks a COMMIT for its YES voters only; the others stand here too, so that an outcome can
-/// be shown with all its branches after a restart. Only YES voters are ever sent a COMMIT.
+/// It lists all branches, so that the outcome can be shown in full after a restart. Only YES voters are ever sent a
+/// COMMIT.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Outcome {
     /// The attempt.
     pub xid: Xid,
     /// The caller's id.
     pub transaction_id: TransactionId,
-    /// What was asked; `None` for a fence, which matches everything.
+    /// The fingerprint of the request; `None` for a fence, which matches everything.
     pub fingerprint: Option<Fingerprint>,
-    /// The caller's first time for the id.
+    /// When the caller first used the id.
     pub created: UnixMillis,
     /// When the coordinator decided; never runs backwards within a log.
     pub decided: UnixMillis,
@@ -84,9 +84,9 @@ pub struct Outcome {
     pub aborted: Option<AbortReason>,
     /// All branches, sorted by participant.
     pub branches: Vec<BranchRecord>,
-    /// What was decided by hand beside it, of all branches.
+    /// The forgotten heuristics of all branches, merged.
     pub heuristic: Option<Heuristic>,
-    /// Whose work it was a part of. Kept with a COMMIT until END, for what is still to do.
+    /// The caller's trace context. A COMMIT keeps it until END, for the remaining work.
     pub trace: Trace,
 }
 
@@ -109,7 +109,7 @@ impl Outcome {
         }
     }
 
-    /// The YES voters with their lineages: whom a COMMIT names (Q1).
+    /// The YES voters with their lineages: the branches that a COMMIT names (Q1).
     pub fn yes_voters(&self) -> impl Iterator<Item = (&Name, Lineage)> {
         self.branches
             .iter()
@@ -125,14 +125,14 @@ impl Outcome {
         self.aborted.is_none() && self.yes_voters().any(|(_, voter)| voter == lineage)
     }
 
-    /// The time by which retention goes: max(created, decided) (section 6).
+    /// The time from which retention counts: max(created, decided) (section 6).
     #[must_use]
     pub fn retained_by(&self) -> UnixMillis {
         self.created.max(self.decided)
     }
 }
 
-/// A stored record that did not decode: kept, shown, and in the way of presumption (Q5, R3).
+/// A stored record that did not decode. It is kept and shown, and what it may concern gets UNKNOWN (Q5, R3).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Quarantined {
     /// The attempt, if the envelope still shows it.
@@ -150,7 +150,7 @@ pub enum Record {
     Lineage {
         /// This log.
         lineage: Lineage,
-        /// 5 s before the making, for clocks that lag.
+        /// 5 s before the log was created, for clocks that lag.
         birth: UnixMillis,
         /// Lineages whose records this log continues (a restore).
         former: Vec<Lineage>,
@@ -163,12 +163,12 @@ pub enum Record {
         name: Name,
         /// Its lineage from here on.
         lineage: Lineage,
-        /// Above every attempt whose COMMIT that lineage acknowledged (section 8).
+        /// A floor above every attempt whose COMMIT that lineage acknowledged (section 8).
         acknowledged: Floor,
     },
-    /// **Forced** before anything says so: COMMIT (C6).
+    /// **Forced** before it is announced. The decision COMMIT (C6).
     Commit(Arc<Outcome>),
-    /// Appended with a force at once (C4): ABORT.
+    /// **Forced** before callers are told. The decision ABORT (C4).
     Abort(Arc<Outcome>),
     /// Lazy. Every YES voter is resolved (C10).
     End(Xid),
@@ -193,7 +193,7 @@ pub enum Record {
         xid: Xid,
         /// Whose branch.
         participant: Name,
-        /// Who said so; `None` when there was no damage.
+        /// The operator who ordered it; `None` for the automatic FORGET of a heuristic without damage.
         by: Option<Operator>,
     },
     /// Lazy. The branch acknowledged FORGET, or a hazard was cleared by a late ACK.
@@ -207,39 +207,39 @@ pub enum Record {
     Resolved {
         /// The attempt.
         xid: Xid,
-        /// What participants are answered from here on.
+        /// The answer that participants get from now on.
         decision: Decision,
-        /// With COMMIT: the lineages of the branches that it commits, and no other one is answered COMMIT.
+        /// With COMMIT, the only lineages that are answered COMMIT.
         voters: Vec<Lineage>,
         /// Who and why.
         by: Operator,
     },
-    /// **Forced** before an outcome below it goes (section 6).
+    /// **Forced** before any outcome older than this time is deleted (section 6).
     Retained(UnixMillis),
     /// **Forced.** A position beyond this log's end is known: its tail was lost (section 5).
     Suspect {
-        /// Who knows it; `None`: the data directory itself, beside the log.
+        /// The participant that knew the position; `None` if the data directory did.
         participant: Option<Name>,
         /// The position.
         position: u64,
     },
     /// **Forced.** An operator cleared SUSPECT. What the lost tail may have held stays unknown.
     SuspectCleared {
-        /// When.
+        /// When the operator cleared it.
         at: UnixMillis,
-        /// The counter of the start that did it: only earlier ones may have lost records.
+        /// The incarnation counter at the clearing. Only earlier starts may have lost records.
         start: u64,
         /// Who and why.
         by: Operator,
     },
     /// **Forced** before it has any effect. An operator's order.
     Control {
-        /// What.
+        /// The order.
         what: Control,
         /// Who and why.
         by: Operator,
     },
-    /// Only in checkpoints: bytes that did not decode are carried on.
+    /// Only in checkpoints: carries forward a record that did not decode.
     Quarantined(Quarantined),
 }
 
@@ -265,7 +265,7 @@ impl Record {
         }
     }
 
-    /// Who ordered what it records, if an operator did.
+    /// The operator whose order this records, if any.
     #[must_use]
     pub fn by(&self) -> Option<&Operator> {
         match self {

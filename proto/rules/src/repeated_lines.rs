@@ -1,14 +1,14 @@
 //! Limits the rate of log lines that a peer can cause again and again.
 //!
-//! A peer may repeat what raises an alarm with every frame, ten thousand branches that nobody knows ask again with
-//! every back-off, and a participant that is refused dials for ever. Of each code at most [`RepeatedLines::MAX`] lines are written in [`RepeatedLines::PERIOD_MS`]; the next
-//! line of that code says how many were held back.
+//! A peer may raise an alarm with every frame, thousands of unknown branches may inquire after every back-off, and a
+//! refused participant dials for ever. At most [`RepeatedLines::MAX`] lines per code are written in
+//! [`RepeatedLines::PERIOD_MS`]. The next line of that code says how many were held back.
 
 use alloc::collections::BTreeMap;
 
 use crate::Millis;
 
-/// The lines of each code. `C` says what a line is about; there are few of them.
+/// Counts log lines per code `C`. Codes are never removed, so there must be few of them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct RepeatedLines<C> {
     codes: BTreeMap<C, Lines>,
@@ -28,7 +28,7 @@ impl<C: Ord> RepeatedLines<C> {
     /// The period, in milliseconds.
     pub const PERIOD_MS: Millis = 60_000;
 
-    /// None was written yet.
+    /// A limiter that has counted no lines.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -36,7 +36,8 @@ impl<C: Ord> RepeatedLines<C> {
         }
     }
 
-    /// Counts one. `None`: it gets no line. `Some`: it does, and so many of its code were held back before it.
+    /// Counts one line. Returns `None` if it must be held back, or else how many lines of this code were held back
+    /// since the last written one.
     pub fn count(&mut self, now: Millis, code: C) -> Option<u64> {
         let lines = self.codes.entry(code).or_default();
         if now.saturating_sub(lines.since) >= Self::PERIOD_MS {

@@ -1,6 +1,6 @@
 //! Reads the tables of state against event in the tests of both machines.
 
-/// Each unindented line of the table, with what the indented `states: expected` lines below it say of this state.
+/// Pairs each unindented line of the table with what its indented `states: expected` lines expect in `state`.
 pub(crate) fn column<'a>(table: &'a str, state: &str) -> alloc::vec::Vec<(&'a str, &'a str)> {
     let lines: alloc::vec::Vec<&str> = table.trim().lines().collect();
     let cell = |row: &[&'a str]| {

@@ -4,8 +4,8 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::hash::{Hash, Hasher};
 
-/// A note beside what the rules know: it takes no part in comparing and hashing. Two machines that differ in their notes
-/// alone are the same machine, a model checker does not tell them apart, and a request with another note is the same request.
+/// A value that no rule depends on: comparing and hashing ignore it. So two machines or requests that differ only in
+/// such values are equal, also for the model checker.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Noted<T>(pub T);
 
@@ -21,18 +21,18 @@ impl<T> Hash for Noted<T> {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-/// A place in a trace, as W3C Trace Context describes it. Whoever makes one has checked it.
+/// A W3C Trace Context. The code that builds one must check the bounds below.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TraceContext {
-    /// The trace; never 0.
+    /// The trace id; never 0.
     pub trace_id: u128,
-    /// The span under which what follows belongs; never 0.
+    /// The id of the parent span; never 0.
     pub span_id: u64,
-    /// Whether its caller records the trace.
+    /// Whether the caller records the trace.
     pub sampled: bool,
-    /// What the systems before this one noted (`tracestate`); at most 512 bytes.
+    /// The `tracestate` of upstream systems; at most 512 bytes.
     pub state: Box<str>,
 }
 
-/// The place of a transaction in its caller's trace, if it has one.
+/// The trace context of a transaction, if its caller gave one.
 pub type Trace = Noted<Option<Arc<TraceContext>>>;

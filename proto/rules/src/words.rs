@@ -1,10 +1,11 @@
-//! The words of section 1 that are plain values: votes, decisions, outcomes, reasons, states of a branch.
+//! Defines the terms of section 1 as plain values: votes, decisions, outcomes, reasons and branch states.
 
 use alloc::sync::Arc;
 
 use crate::Name;
 
-/// The first 128 bits of SHA-256 over the sorted list of (participant, operation): what an id stands for.
+/// Identifies a request's content: the first 128 bits of SHA-256 over the sorted list of (participant, operation), and
+/// the caller's events if there are any (E2).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Fingerprint(pub [u8; 16]);
 
@@ -20,11 +21,11 @@ pub struct NoReason {
 impl NoReason {
     /// NO to a PREPARE below the floor (P1).
     pub const BELOW_FLOOR: &'static str = "BELOW_FLOOR";
-    /// Another attempt of the transaction has its effect here (P2). The only code the coordinator reads:
-    /// such an abort is told as UNKNOWN (C8).
+    /// Another attempt of the transaction took effect here (P2). It is the only code that the coordinator reads:
+    /// callers are told UNKNOWN for such an abort (C8).
     pub const DUPLICATE_TRANSACTION: &'static str = "DUPLICATE_TRANSACTION";
 
-    /// A reason from its two texts.
+    /// Builds a reason. The lengths are not checked.
     #[must_use]
     pub fn new(code: &str, detail: &str) -> Self {
         Self {
@@ -74,7 +75,7 @@ pub enum AbortReason {
 }
 
 impl AbortReason {
-    /// Stands for every NO of a participant, whatever code that gave.
+    /// The general code for a NO vote, whatever code the participant gave.
     pub const VOTE_NO: &'static str = "VOTE_NO";
 
     /// The stable code that callers see: a participant's own code for a NO vote.
@@ -106,15 +107,15 @@ impl AbortReason {
     }
 }
 
-/// What somebody did to a prepared branch without the coordinator, or that its state was lost. A field of
-/// its own beside the outcome; it never replaces it.
+/// How a prepared branch was decided without the coordinator, or that its state was lost. It is a separate field and
+/// never replaces the outcome.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Heuristic {
     /// Committed by hand.
     Commit,
     /// Aborted by hand.
     Abort,
-    /// A transaction with branches of both kinds. Never of one branch.
+    /// The transaction's branches have different heuristics. Never used for a single branch.
     Mixed,
     /// The branch's state was lost: nobody knows which way it went.
     Hazard,
@@ -129,7 +130,7 @@ pub enum OutcomeKind {
     Aborted,
     /// Not decided, or the decision is not durable yet.
     InProgress,
-    /// Nobody may say; never a failure.
+    /// The coordinator cannot tell. This never means failure.
     Unknown,
     /// Not committed here as of now.
     NotFound,
@@ -137,14 +138,14 @@ pub enum OutcomeKind {
     Expired,
 }
 
-/// Why nobody may say what became of an id or an attempt.
+/// Why the outcome of an id or an attempt is UNKNOWN.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum UnknownCause {
     /// The caller first used the id before this log was made (R4).
     BeforeBirth,
     /// The log's tail was lost (R3).
     Suspect,
-    /// It was lost, an operator has cleared that since, and the id is from before (R3).
+    /// An operator has cleared SUSPECT, and the id may have been in the lost tail (R3).
     TailLost,
     /// A record that does not decode is, or may be, about this id (R3).
     Quarantined,
@@ -184,6 +185,6 @@ pub enum BranchState {
     HeuristicCommit,
     /// Aborted by hand, not forgotten.
     HeuristicAbort,
-    /// A heuristic that an operator or the coordinator had forgotten.
+    /// The branch had a heuristic, which is now forgotten.
     Forgotten,
 }

@@ -1,8 +1,8 @@
 //! An ordered map keyed by xid, with constant-time access to the latest attempts.
 //!
-//! A coordinator numbers the attempts of one start without gaps, and those under way are mostly the latest. They stand in
-//! a *row*, each at the place of its number. Those that others left far behind, and those of earlier starts, stand beside
-//! it in an ordered map. Nobody can tell the two apart: iterating, comparing and hashing see one map.
+//! A coordinator numbers the attempts of one start without gaps, and the running ones are mostly the latest. These are
+//! kept in the *row*, a deque indexed by sequence number. Much older attempts, and those of earlier starts, are kept in
+//! a B-tree. Iterating, comparing and hashing see one map.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -12,27 +12,27 @@ use core::ops::Bound;
 
 use crate::{Incarnation, Lineage, Xid};
 
-/// The most places of the row for each that is taken, beside [`SPARE_PLACES`]: 128 bytes for each attempt.
+/// The most slots in the row per occupied slot, not counting [`SPARE_PLACES`]: 128 bytes per attempt.
 const PLACES_PER_ATTEMPT: usize = 16;
 
-/// The row may always have so many places more.
+/// The extra slots that the row may always have.
 const SPARE_PLACES: usize = 64;
 
-/// See the module's documentation.
+/// An ordered map from xid to `T`, with constant-time access to the latest attempts.
 #[derive(Clone)]
 pub struct XidMap<T> {
-    /// The attempt of the first place; any, while the row is empty.
+    /// The xid of the row's first slot; arbitrary while the row is empty.
     first: Xid,
-    /// A place for each number from `first` on. The first one is taken.
+    /// A slot for each sequence number from `first` on. The first slot is always occupied.
     row: VecDeque<Option<Box<T>>>,
-    /// How many places are taken.
+    /// How many slots are occupied.
     taken: usize,
-    /// All others; none of the start of `first` from its number on.
+    /// All other entries. None has the incarnation of `first` with the same or a higher sequence number.
     others: BTreeMap<Xid, Box<T>>,
 }
 
 impl<T> XidMap<T> {
-    /// An empty one.
+    /// An empty map.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -47,19 +47,19 @@ impl<T> XidMap<T> {
         }
     }
 
-    /// How many attempts it has.
+    /// The number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.taken + self.others.len()
     }
 
-    /// Whether it has none.
+    /// Whether the map has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What is kept of an attempt.
+    /// The value for an attempt.
     #[must_use]
     pub fn get(&self, xid: &Xid) -> Option<&T> {
         match self.place(xid) {
@@ -68,7 +68,7 @@ impl<T> XidMap<T> {
         }
     }
 
-    /// The same, to change it.
+    /// The value for an attempt, mutably.
     pub fn get_mut(&mut self, xid: &Xid) -> Option<&mut T> {
         match self.place(xid) {
             Some(place) => self.row[place].as_deref_mut(),
@@ -76,16 +76,16 @@ impl<T> XidMap<T> {
         }
     }
 
-    /// Whether anything is kept of an attempt.
+    /// Whether the map has an entry for an attempt.
     #[must_use]
     pub fn contains_key(&self, xid: &Xid) -> bool {
         self.get(xid).is_some()
     }
 
-    /// Keeps this of an attempt, and gives back what was kept before.
+    /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, xid: Xid, kept: T) -> Option<Box<T>> {
         let kept = Box::new(kept);
-        // Nearly always it is the next one.
+        // Nearly always `xid` follows the row's last slot.
         let next = self.first.seq.checked_add(self.row.len() as u64);
         if !self.row.is_empty() && next == Some(xid.seq) && self.may_reach(&xid) {
             self.row.push_back(Some(kept));
@@ -101,7 +101,7 @@ impl<T> XidMap<T> {
         before
     }
 
-    /// Takes an attempt out.
+    /// Removes an attempt, and returns its value.
     pub fn remove(&mut self, xid: &Xid) -> Option<Box<T>> {
         let Some(place) = self.place(xid) else {
             return self.others.remove(xid);
@@ -112,17 +112,17 @@ impl<T> XidMap<T> {
         Some(kept)
     }
 
-    /// All of them, in the order of their xids.
+    /// All entries, in xid order.
     pub fn iter(&self) -> impl Iterator<Item = (Xid, &T)> {
         self.range(Bound::Unbounded)
     }
 
-    /// What is kept of all of them, in the order of their xids.
+    /// All values, in xid order.
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.iter().map(|(_, kept)| kept)
     }
 
-    /// Those from an attempt on, in the order of their xids.
+    /// The entries from a lower bound on, in xid order.
     pub fn range(&self, from: Bound<Xid>) -> impl Iterator<Item = (Xid, &T)> {
         let first = self.first;
         let (place, behind) = match from {
@@ -143,7 +143,7 @@ impl<T> XidMap<T> {
         before.chain(row).chain(others(behind))
     }
 
-    /// Where in the row an attempt stands, or would.
+    /// The index of the attempt's slot, if the row covers it.
     fn place(&self, xid: &Xid) -> Option<usize> {
         let place = xid.seq.wrapping_sub(self.first.seq);
         let is_there = place < self.row.len() as u64 && self.is_of_the_row(xid);
@@ -154,7 +154,7 @@ impl<T> XidMap<T> {
         xid.incarnation == self.first.incarnation && xid.lineage == self.first.lineage
     }
 
-    /// Makes the row reach to an attempt that is not in the map; whether it may stand there.
+    /// Extends the row to a new attempt. Returns `false` if the attempt must go into `others`.
     fn make_place(&mut self, xid: Xid) -> bool {
         if !self.row.is_empty() && xid < self.first {
             let more = self.first.seq.wrapping_sub(xid.seq);
@@ -167,7 +167,7 @@ impl<T> XidMap<T> {
             }
             return may;
         }
-        // Whoever stays behind, or is of an earlier start, makes room.
+        // Move entries that are too old, or of an earlier start, to `others`.
         while !self.row.is_empty() && !self.may_reach(&xid) {
             self.set_first_aside();
         }
@@ -182,12 +182,12 @@ impl<T> XidMap<T> {
         true
     }
 
-    /// Whether an attempt behind the first one may stand in the row.
+    /// Whether the row may extend to an attempt after `first`.
     fn may_reach(&self, xid: &Xid) -> bool {
         self.is_of_the_row(xid) && self.may_have((xid.seq - self.first.seq).saturating_add(1))
     }
 
-    /// Whether the row may have so many places, with one more that is taken.
+    /// Whether the row may have this many slots once one more is occupied.
     fn may_have(&self, places: u64) -> bool {
         places <= (SPARE_PLACES + PLACES_PER_ATTEMPT * (self.taken + 1)) as u64
     }
@@ -288,7 +288,7 @@ mod tests {
                 let range: Vec<_> = range.map(|(xid, number)| (*xid, number)).collect();
                 prop_assert_eq!(map.range(from).collect::<Vec<_>>(), range);
             }
-            // Another history, the same value.
+            // The same content, inserted in another order, is equal.
             let mut again = XidMap::new();
             plain.iter().rev().for_each(|(xid, number)| drop(again.insert(*xid, *number)));
             prop_assert_eq!(&again, &map);

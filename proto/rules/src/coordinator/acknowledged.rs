@@ -1,9 +1,9 @@
 //! Tracks what each participant acknowledged, to refuse one that comes back with an older state (section 8).
 //!
-//! ACK leaves after COMMITTED is forced, and a participant keeps that until its floor has passed the attempt. So its
-//! Hello always lies above all that it acknowledged. One below was restored from a backup, or is an older copy: what
-//! committed since is missing in it, and nobody would send it again. What it had not acknowledged is sent again, and
-//! found by LOST_STATE (C12).
+//! A participant sends ACK after it forced COMMITTED, and keeps that record until its floor passes the attempt. So
+//! `promised` in its Hello is always above every attempt that it acknowledged. A lower value means a restored backup or
+//! an older copy: it lacks later commits, and the coordinator would not send them again. COMMITs that it had not
+//! acknowledged are sent again, and LOST_STATE reveals the missing ones (C12).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,21 +12,21 @@ use core::hash::{Hash, Hasher};
 use super::{Coordinator, Fold};
 use crate::{Floor, Hello, Lineage, Name, Record, Xid};
 
-/// The most lineages of one name of which this is remembered; each is a data directory of its own.
+/// The maximum number of lineages (data directories) remembered per name.
 const MAX_REMEMBERED: usize = 16;
 
-/// Of each lineage of one name, what lies above every attempt whose COMMIT it acknowledged.
+/// For each lineage of one participant name, a floor above every attempt whose COMMIT it acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Acknowledged(BTreeMap<Lineage, Floor>);
 
 impl Hash for Acknowledged {
-    /// Nothing: only older states of a participant meet it, and an exploration without them would visit every state
-    /// several times for it.
+    /// Hashes nothing. The value matters only for rolled-back participants, which the model lacks, and hashing it would
+    /// multiply the model's states.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 impl Acknowledged {
-    /// What lies above all that this lineage acknowledged; zero for nothing.
+    /// The floor above every attempt that this lineage acknowledged; zero if it acknowledged none.
     #[must_use]
     pub fn of(&self, lineage: Lineage) -> Floor {
         self.0.get(&lineage).copied().unwrap_or_default()
@@ -37,7 +37,7 @@ impl Acknowledged {
         self.0.iter().map(|(lineage, above)| (*lineage, *above))
     }
 
-    /// Of too many lineages the one is dropped that stopped first.
+    /// Beyond `MAX_REMEMBERED` lineages, drops the other lineage with the lowest floor.
     pub(super) fn raise(&mut self, lineage: Lineage, above: Floor) {
         if above == Floor::default() {
             return;
@@ -54,7 +54,7 @@ impl Acknowledged {
 }
 
 impl Fold {
-    /// END: whoever voted YES acknowledged, but for branches that an operator's FORGET resolved.
+    /// On END: every YES voter has acknowledged, except branches that an operator's FORGET resolved.
     pub(super) fn all_acknowledged(&mut self, xid: Xid) {
         let Some(open) = self.open.get(&xid).filter(|_| self.lineage == Some(xid.lineage)) else {
             return;
@@ -62,9 +62,9 @@ impl Fold {
         let branches = open.outcome.branches.iter();
         let mut retired = Vec::new();
         for branch in branches.filter(|branch| branch.voted_yes() && branch.forgotten.is_none()) {
-            // In a checkpoint participants come after it, and say it themselves.
+            // In a checkpoint the PARTICIPANT records come after END, and carry these floors themselves.
             match (self.participants.get_mut(&branch.participant), branch.lineage) {
-                // Whoever joins next under the name is taken as he is.
+                // Record nothing for a retired name: the next lineage to join is accepted in any state.
                 (Some(holder), _) if holder.is_nobody() => retired.push(branch.participant.clone()),
                 (Some(holder), Some(voter)) => holder.acknowledged.raise(voter, Floor::above(xid)),
                 (Some(_), None) | (None, _) => {}
@@ -75,7 +75,8 @@ impl Fold {
         }
     }
 
-    /// Who holds which name, for a checkpoint. The last record of a name says it; those before it, what others acknowledged.
+    /// Adds the PARTICIPANT records of a checkpoint. The last record of a name gives its holder; earlier ones give what
+    /// other lineages acknowledged.
     pub(super) fn participant_records(&self, records: &mut Vec<Record>) {
         for (name, holder) in &self.participants {
             let acknowledged = &holder.acknowledged;
@@ -97,7 +98,8 @@ impl Fold {
 }
 
 impl Coordinator {
-    /// ACK of a branch that was not resolved. It counts at once: this process sends no COMMIT again.
+    /// Notes the ACK of an unresolved branch. It counts before END is durable, since this process will not resend
+    /// COMMIT.
     pub(super) fn acknowledged(&mut self, participant: &Name, lineage: Lineage, xid: Xid) {
         if xid.lineage == self.lineage
             && let Some(known) = self.participants.get_mut(participant)
@@ -106,7 +108,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether this participant acknowledged what it does not know any more.
+    /// Whether this participant has lost an attempt that it acknowledged.
     pub(super) fn is_rolled_back(&self, hello: &Hello) -> bool {
         let known = self.participants.get(&hello.name);
         let acknowledged = known.map_or(Floor::default(), |known| known.acknowledged.of(hello.lineage));

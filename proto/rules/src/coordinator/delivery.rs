@@ -4,7 +4,7 @@ use super::{Coordinator, Effect, State};
 use crate::{Backoff, Name, ToParticipant, Xid};
 
 impl Coordinator {
-    /// C9, C11: COMMIT to the unresolved YES voters that are here (to one participant, or to all).
+    /// C9, C11: sends COMMIT to the unresolved YES voters that have a session, or to `only` one of them.
     pub(super) fn send_commits(&mut self, xid: Xid, only: Option<&Name>) {
         if self.is_paused(xid) {
             return;
@@ -34,13 +34,13 @@ impl Coordinator {
                 sent = true;
             }
         }
-        // One that joins again and again must not put off what the others are owed.
+        // Keep a running timer: a participant that rejoins repeatedly must not delay the others' retries.
         if sent && transaction.timer.is_none() {
             self.arm_retry(xid);
         }
     }
 
-    /// An operator does not wait for the back-off, which begins anew.
+    /// Sends COMMIT at once on an operator's order, and restarts the back-off.
     pub(super) fn deliver_now(&mut self, xid: Xid) {
         self.set_timer(xid, None);
         if let Some(transaction) = self

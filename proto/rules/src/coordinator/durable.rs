@@ -4,11 +4,12 @@ use super::notes::At;
 use super::{Coordinator, Effect, State, Timer, Transaction};
 use crate::{Decision, Lsn, Name, Outcome, Record, Wait, Xid};
 
-/// What one record mostly sets free: a reply, COMMIT to two participants, and who watches is told.
+/// The usual effects of one durable record: a reply, COMMIT to two participants, and `Changed`.
 const EFFECTS_PER_RECORD: usize = 4;
 
 impl Coordinator {
-    /// Takes the next LSN for a record that is none of the rules', such as a consumer's. The caller appends it at once.
+    /// Reserves the next LSN for a record that is not the machine's, such as a consumer's. The caller must append that
+    /// record at once.
     pub fn reserve_lsn(&mut self) -> Lsn {
         self.appended += 1;
         self.appended
@@ -21,7 +22,7 @@ impl Coordinator {
             "durable {lsn} beyond the last append {}",
             self.appended
         );
-        // One force releases the records of many transactions: growing step by step would copy their effects several times.
+        // One force releases many records. Reserve once, so that growing the list does not copy it repeatedly.
         let released = usize::try_from(lsn.saturating_sub(self.durable)).unwrap_or(0);
         self.effects
             .reserve(EFFECTS_PER_RECORD * released.min(self.pending.len()));
@@ -39,7 +40,7 @@ impl Coordinator {
                 ..
             } = &record
             {
-                // It opens again.
+                // The heuristic reopens a finished transaction.
                 self.ids.insert(finished.transaction_id.clone(), finished.xid);
             }
             let finished = self.fold.apply(record.clone());
@@ -77,7 +78,7 @@ impl Coordinator {
             }
             Record::SuspectCleared { .. } => {
                 self.ordered(None);
-                // What was reported meanwhile can be judged now.
+                // Heuristics reported during SUSPECT may be judged now.
                 self.walk(super::forgetting::Walk::Start(None));
             }
             Record::ForgetDone { participant, .. } => self.drop_retired(&participant),
@@ -90,7 +91,7 @@ impl Coordinator {
         }
     }
 
-    /// C9: the outcome to those who wait for the decision, COMMIT to the YES voters.
+    /// C9: replies to the callers that wait for the decision, and sends COMMIT to the YES voters.
     fn commit_durable(&mut self, outcome: &Outcome) {
         let xid = outcome.xid;
         let Some(transaction) = self.transactions.get_mut(&xid) else {
@@ -119,7 +120,7 @@ impl Coordinator {
         self.end_if_all_resolved(xid);
     }
 
-    /// C8: now, and not before, callers hear ABORTED, or UNKNOWN of a duplicate.
+    /// C8: only now are callers told ABORTED, or UNKNOWN for a duplicate.
     fn abort_durable(&mut self, outcome: &Outcome) {
         let xid = outcome.xid;
         self.judge(xid, Decision::Abort);
@@ -139,7 +140,7 @@ impl Coordinator {
         self.note_end(xid, transaction);
     }
 
-    /// Replay is over and what it read is forced: unfinished work goes on (section 2).
+    /// Resumes unfinished work, once the replayed log and INCARNATION are durable (section 2).
     fn serve(&mut self) {
         self.serving = true;
         self.effects.push(Effect::Serving);
@@ -176,7 +177,7 @@ impl Coordinator {
         self.walk(super::forgetting::Walk::Start(None));
     }
 
-    /// The voting lineages whose name is held by another one since (C12).
+    /// C12: records a hazard for each unresolved YES voter whose lineage no longer holds its name.
     pub(super) fn find_hazards(&mut self, xid: Xid) {
         let Some(transaction) = self.transactions.get(&xid) else {
             return;

@@ -11,30 +11,30 @@ use crate::{
     ToCoordinator, ToParticipant, Trace, TransactionId, UnixMillis, Wait, Xid,
 };
 
-/// Names one call of a caller; the machine's answer carries it back.
+/// Identifies one call; the machine's reply carries the same value.
 pub type RequestId = u64;
 
-/// A caller's Execute, within the bounds of sizes and counts.
+/// A caller's Execute request. The driver has already checked the bounds on sizes and counts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Execute {
     /// The caller's id.
     pub transaction_id: TransactionId,
-    /// The caller's first time for that id.
+    /// When the caller first used the id.
     pub created: UnixMillis,
-    /// Of the branches.
+    /// The fingerprint of the request's content.
     pub fingerprint: Fingerprint,
     /// At least one, at most one per participant, sorted by participant.
     pub branches: Vec<(Name, Arc<[u8]>)>,
-    /// The deadline as a duration; at most the limit.
+    /// The time allowed for the votes; at most `max_deadline_ms`.
     pub timeout_ms: Millis,
     /// When to answer.
     pub wait: Wait,
-    /// Whose work it is a part of; it does not make another request of it.
+    /// The caller's trace context. Two requests that differ only here are the same request.
     pub trace: Trace,
 }
 
 impl Execute {
-    /// The bytes of its operations together.
+    /// The total size of its operations, in bytes.
     #[must_use]
     pub fn operation_bytes(&self) -> usize {
         self.branches.iter().map(|(_, operation)| operation.len()).sum()
@@ -44,78 +44,79 @@ impl Execute {
 /// Everything that can happen to the coordinator.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
-    /// The wall clock, told now and then; only `decided`, R4 and R5 look at it.
+    /// The wall clock, reported from time to time. It is used for recorded times, R5 and retention, never for
+    /// deadlines.
     Clock(UnixMillis),
     /// A caller runs a transaction, or asks for its outcome again.
     Execute {
-        /// To answer.
+        /// Comes back in the reply.
         request: RequestId,
         /// What to run.
         execute: Execute,
-        /// What the archive has under this id.
+        /// The archived outcome of this id, if any.
         known: Option<Arc<Outcome>>,
     },
     /// A caller asks for an outcome.
     Get {
-        /// To answer.
+        /// Comes back in the reply.
         request: RequestId,
         /// The caller's id.
         transaction_id: TransactionId,
-        /// The caller's first time for it, if it still knows.
+        /// When the caller first used the id, if it still knows.
         created: Option<UnixMillis>,
-        /// What the archive has under this id.
+        /// The archived outcome of this id, if any.
         known: Option<Arc<Outcome>>,
     },
-    /// A caller or an operator aborts what is undecided.
+    /// A caller or an operator aborts an undecided transaction.
     Abort {
-        /// To answer.
+        /// Comes back in the reply.
         request: RequestId,
         /// The caller's id.
         transaction_id: TransactionId,
-        /// The caller's first time for it, if it still knows.
+        /// When the caller first used the id, if it still knows.
         created: Option<UnixMillis>,
         /// [`AbortReason::Caller`] or [`AbortReason::Operator`].
         by: AbortReason,
-        /// What the archive has under this id.
+        /// The archived outcome of this id, if any.
         known: Option<Arc<Outcome>>,
     },
     /// A participant dialled in and said Hello.
     Joined {
-        /// The stream.
+        /// The new session.
         session: SessionId,
-        /// What it said.
+        /// The participant's Hello.
         hello: Hello,
     },
-    /// The stream ended.
+    /// The session ended.
     Left(SessionId),
-    /// A message of a session.
+    /// A participant sent a message.
     Message {
-        /// The stream.
+        /// The session on which it arrived.
         session: SessionId,
-        /// What it said.
+        /// The message.
         message: ToCoordinator,
-        /// What the archive has under the message's attempt, if [`super::Coordinator::wants_archive`] said so.
+        /// The archived outcome of the message's attempt, if [`super::Coordinator::wants_archive`] asked for it.
         known: Option<Arc<Outcome>>,
     },
     /// An operator gives an order.
     Operate {
-        /// To answer.
+        /// Comes back in the reply.
         request: RequestId,
-        /// What.
+        /// The order.
         order: Order,
         /// Who and why.
         by: Operator,
     },
-    /// The caller of this request waits no more: it hung up, or its own deadline passed. Its place among the attached
-    /// callers is free; nothing else changes.
+    /// The caller stopped waiting: it hung up, or its own deadline passed. This frees its place among the attached
+    /// callers and changes nothing else.
     CallerLeft {
-        /// Which request.
+        /// The abandoned request.
         request: RequestId,
-        /// The id that it named.
+        /// The id in that request.
         transaction_id: TransactionId,
     },
-    /// An archived outcome was found not to decode: it stays in the archive, and in the way of its id and its
-    /// attempt (Q5, R3). Told before the event that it concerns.
+    /// An archived outcome does not decode. It stays in the archive, and its id and attempt get UNKNOWN (Q5, R3). The
+    /// driver reports this before the event that needed the outcome.
     Quarantined(Quarantined),
     /// All records up to this one are forced.
     Durable(Lsn),
@@ -123,7 +124,7 @@ pub enum Event {
     Tick,
 }
 
-/// Everything the coordinator asks of the world.
+/// An action that the driver must perform for the coordinator.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
     /// Append the record as this LSN; with `force`, force it at once. LSNs come without gaps, in order.
@@ -132,21 +133,21 @@ pub enum Effect {
         lsn: Lsn,
         /// What to store.
         record: Record,
-        /// Whether somebody waits for it.
+        /// Whether to force the log at once.
         force: bool,
     },
     /// Send on a session, in order.
     Send {
-        /// The stream.
+        /// The session.
         session: SessionId,
-        /// What to say.
+        /// The message.
         message: ToParticipant,
     },
     /// Answer a caller.
     Reply {
-        /// Whom.
+        /// The request that is answered.
         request: RequestId,
-        /// What to say.
+        /// The answer.
         reply: Reply,
     },
     /// The session is accepted: Welcome is the first thing sent on it.
@@ -157,20 +158,20 @@ pub enum Effect {
     Replaced(SessionId),
     /// Replay is over and the new incarnation is durable.
     Serving,
-    /// The outcome is finished: it is the archive's from here on.
+    /// The transaction is finished: store its outcome in the archive.
     Archive(Arc<Outcome>),
-    /// Outcomes with max(created, decided) below it go (RETAINED is durable).
+    /// Delete the outcomes whose max(created, decided) is below this time. RETAINED is already durable.
     Expire(UnixMillis),
-    /// The state of this attempt changed; for those who watch.
+    /// The state of this attempt changed: notify its watchers.
     Changed(Xid),
-    /// Somebody should know.
+    /// Report a problem to operators.
     Alarm(Alarm),
 }
 
-/// What a call is answered with.
+/// The answer to a call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Reply {
-    /// The transaction as it stands: outcome, branches, heuristic.
+    /// The current outcome, branches and heuristic of the transaction.
     Transaction(Box<View>),
     /// The call ran nothing.
     Refused(Refusal),
@@ -189,14 +190,14 @@ pub enum Refusal {
     OtherContent,
     /// `created` lies further ahead of the coordinator's clock than the bound (R5).
     CreatedAhead {
-        /// What the caller said.
+        /// The request's `created`.
         created: UnixMillis,
         /// The coordinator's clock.
         now: UnixMillis,
         /// The bound.
         max_ahead_ms: Millis,
     },
-    /// R6.
+    /// No participant holds this name (R6).
     ParticipantUnknown(Name),
     /// A bound is reached.
     Exhausted {
@@ -205,14 +206,14 @@ pub enum Refusal {
         /// Its value.
         value: u64,
     },
-    /// An operator drains the coordinator, or this participant.
+    /// An operator has drained this participant, or with `None` the whole coordinator.
     Drained(Option<Name>),
     /// An operator's order that may not be given in this state.
     Denied(Denial),
 }
 
 impl Refusal {
-    /// Too many callers wait for the same thing.
+    /// The refusal when `max_attached_callers` is reached.
     pub(super) fn attached_callers(max: usize) -> Self {
         Self::Exhausted {
             bound: "max_attached_callers",
@@ -221,12 +222,12 @@ impl Refusal {
     }
 }
 
-/// What somebody should know. The code is stable.
+/// A problem that operators should know about. Its code is stable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Alarm {
-    /// What.
+    /// The kind of problem.
     pub code: AlarmCode,
-    /// Who said or caused it, if it was a participant.
+    /// The participant that caused it, if any.
     pub participant: Option<Name>,
     /// The attempt it is about.
     pub xid: Option<Xid>,
@@ -249,19 +250,19 @@ pub enum AlarmCode {
     NeverMinted,
     /// A heuristic differs from the decision (C13).
     HeuristicDamage,
-    /// A start of a participant's lineage that is older than one that joined, or another one with its counter: the
-    /// data directory was copied, or an older copy put back (section 8).
+    /// A participant joined with an older incarnation than before, or with the same counter and other bits: its data
+    /// directory was copied, or an older copy was put back (section 8).
     IncarnationConflict,
-    /// A participant acknowledged what it does not know any more: a backup or an older copy was put back (section 8).
+    /// A participant has lost an attempt that it acknowledged: a backup or an older copy was put back (section 8).
     RolledBack,
-    /// A participant knows a position beyond this log's end (section 5).
+    /// A participant or the data directory knows a position beyond this log's end (section 5).
     Suspect,
-    /// A heuristic report was not taken because too many wait to be forgotten.
+    /// A heuristic was not recorded because of the bound `max_heuristics`.
     TooManyHeuristics,
 }
 
 impl AlarmCode {
-    /// All of them.
+    /// Every code.
     pub const ALL: [Self; 11] = [
         Self::ContraryVote,
         Self::FitsNoRow,

@@ -1,4 +1,4 @@
-//! The fold: the state that the coordinator's durable records add up to.
+//! Builds the *fold*: the state that results from applying the coordinator's durable records in order.
 //!
 //! Replay, the running machine and checkpoints all use this one type. The machine applies a record when it
 //! is durable, so a checkpoint taken from here is the fold of durable records, never of the live machine
@@ -20,7 +20,7 @@ use crate::{
 pub struct Open {
     /// The decision record.
     pub outcome: Arc<Outcome>,
-    /// Branches that a FORGET resolved; acknowledgements of COMMIT are volatile.
+    /// The branches that a FORGET resolved. ACKs of COMMIT are not logged, so they do not appear here.
     pub resolved: BTreeSet<Name>,
     /// Whether ABORT or END is durable.
     pub ended: bool,
@@ -35,7 +35,7 @@ pub struct HeuristicEntry {
     pub what: Heuristic,
     /// Whether it differs from the decision; `None` while that is not known.
     pub damage: Option<bool>,
-    /// Whether FORGET is durable, and who said so.
+    /// `Some` once FORGET is durable. The inner value is the operator, or `None` for an automatic FORGET.
     pub forget: Option<Option<Operator>>,
 }
 
@@ -44,14 +44,14 @@ pub struct HeuristicEntry {
 pub struct Resolved {
     /// COMMIT or ABORT.
     pub decision: Decision,
-    /// Whom a COMMIT commits; any other branch aborts, as one that a COMMIT record does not name.
+    /// The lineages that a COMMIT commits. Any other branch aborts, like one that a COMMIT record does not name.
     pub voters: Vec<Lineage>,
     /// Who said so, and why.
     pub by: Operator,
 }
 
 impl Resolved {
-    /// What this lineage is answered (Q1, Q3).
+    /// The decision that an inquiry from this lineage gets (Q1, Q3).
     #[must_use]
     pub fn answer(&self, asker: Lineage) -> Decision {
         match self.decision {
@@ -61,25 +61,26 @@ impl Resolved {
     }
 }
 
-/// An operator cleared SUSPECT: new work is taken, but what the lost tail may have held is still nobody's to presume.
+/// An operator cleared SUSPECT. New work runs again, but nothing is presumed about attempts that the lost tail may have
+/// held.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Cleared {
     /// The highest position that was known to be lost.
     pub position: u64,
-    /// When.
+    /// When the operator cleared it.
     pub at: UnixMillis,
-    /// The counter of the start that did it: only earlier ones may have lost records.
+    /// The incarnation counter at the clearing. Only earlier starts may have lost records.
     pub start: u64,
     /// Who said so, and why.
     pub by: Operator,
 }
 
-/// Who holds a name.
+/// The lineage that holds a participant's name.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Holder {
-    /// The lineage; [`Lineage::NOBODY`] of a retired name.
+    /// The lineage, or [`Lineage::NOBODY`] if the name is retired.
     pub lineage: Lineage,
-    /// What it acknowledged, and what others did that held the name before.
+    /// What this lineage and earlier holders of the name acknowledged.
     pub acknowledged: Acknowledged,
 }
 
@@ -103,38 +104,40 @@ pub struct Fold {
     pub lineage: Option<Lineage>,
     /// The log's birth.
     pub birth: UnixMillis,
-    /// Lineages whose records it continues.
+    /// The lineages that this log had before a restore.
     pub former: Vec<Lineage>,
     /// All starts.
     pub starts: BTreeSet<Incarnation>,
-    /// Who holds which name.
+    /// The holder of each participant name.
     pub participants: BTreeMap<Name, Holder>,
-    /// Decided and not finished.
+    /// Transactions that are decided and not finished.
     pub open: XidMap<Open>,
     /// Heuristics not forgotten.
     pub heuristics: BTreeMap<(Xid, Name), HeuristicEntry>,
-    /// Whose they are.
+    /// An index of `heuristics` by participant and lineage.
     pub(super) reporters: Reporters,
     /// Operators' decisions over quarantined records.
     pub resolved: BTreeMap<Xid, Resolved>,
-    /// Outcomes below it are gone (section 6).
+    /// Outcomes older than this time have expired (section 6).
     pub retained_since: UnixMillis,
-    /// Who knew a position beyond the log's end (`None`: the data directory), until an operator clears it.
+    /// While SUSPECT: the participant (`None`: the data directory) that knew a position beyond the log's end, and that
+    /// position.
     pub suspect: Option<(Option<Name>, u64)>,
-    /// The last time that one did.
+    /// The latest clearing of SUSPECT.
     pub cleared: Option<Cleared>,
     /// Attempts whose deliveries an operator paused.
     pub paused: BTreeMap<Xid, Operator>,
-    /// Whom an operator drains; `None`: everybody.
+    /// The drained participants; the key `None` is the whole coordinator.
     pub drained: BTreeMap<Option<Name>, Operator>,
     /// Records that did not decode, in the order of the log.
     pub quarantined: Vec<Quarantined>,
-    /// For how many of them, from the first on, an operator said that nobody is needed if they show no attempt.
+    /// How many `quarantined` records existed at the latest Dismiss order, and who gave it. Those among them that show
+    /// no attempt need no operator any more.
     pub dismissed: Option<(usize, Operator)>,
 }
 
 impl Fold {
-    /// Takes one durable record. Returns the outcome that it finished, for the archive.
+    /// Applies one durable record. If that finishes a transaction, returns its outcome for the archive.
     pub fn apply(&mut self, record: Record) -> Option<Arc<Outcome>> {
         match record {
             Record::Lineage {
@@ -194,7 +197,7 @@ impl Fold {
                 voters,
                 by,
             } => {
-                // What did not decode stays in the way of its id (R3): its outcome is not known here.
+                // The record stays in `quarantined`, because its id still falls under R3.
                 let resolved = Resolved { decision, voters, by };
                 self.resolved.insert(xid, resolved);
             }
@@ -210,7 +213,7 @@ impl Fold {
         None
     }
 
-    /// The highest position that is known of a lost tail; 0: none ever was.
+    /// The highest position known to have been in a lost tail; 0 if no tail was ever lost.
     #[must_use]
     pub fn known_lost(&self) -> u64 {
         let cleared = self.cleared.as_ref().map_or(0, |cleared| cleared.position);
@@ -240,7 +243,7 @@ impl Fold {
 
     fn control(&mut self, what: Control, by: Operator) {
         match what {
-            // They have their effect once; what is retained is the configuration's at every start.
+            // Nothing to keep: Abort and Retry act once, and every start reads retention from the configuration.
             Control::Abort(_) | Control::Retry(_) | Control::Retain(_) => {}
             Control::Pause(xid) => {
                 if self.open.get(&xid).is_some_and(|open| !open.ended) {
@@ -253,7 +256,7 @@ impl Fold {
             Control::Dismiss => self.dismissed = Some((self.quarantined.len(), by)),
             Control::Retire(name) => {
                 self.drained.remove(&Some(name.clone()));
-                // Whoever joins next is taken as he is.
+                // Forget what was acknowledged, so that the next lineage to join is accepted in any state.
                 self.participants.insert(name.clone(), Holder::nobody());
                 self.drop_retired(&name);
             }
@@ -288,13 +291,13 @@ impl Fold {
         self.finish(xid)
     }
 
-    /// A branch with a heuristic is not resolved before that is forgotten.
+    /// A branch with a heuristic is unresolved until the heuristic is forgotten.
     fn heuristic_found(&mut self, xid: Xid, participant: Name, mut entry: HeuristicEntry) {
         if let Some(open) = self.open.get_mut(&xid) {
             open.resolved.remove(&participant);
         }
         let key = (xid, participant);
-        // Judging it later changes nothing of what was forgotten; another content must be forgotten itself.
+        // A record that only judges the same heuristic keeps its FORGET. A different heuristic needs its own.
         if let Some(before) = self.heuristics.get(&key) {
             self.reporters.remove(&key.1, before.lineage, xid);
             if before.what == entry.what {
@@ -317,7 +320,7 @@ impl Fold {
         };
         let owes = |lineage| !open.outcome.branches.iter().any(|branch| asked(branch, lineage));
         let by_another_lineage = entry.as_ref().is_some_and(|entry| owes(entry.lineage));
-        // A hazard that nobody had forgotten was cleared by the branch's own ACK (C12).
+        // A hazard without FORGET was cleared by the branch's own ACK, and leaves no mark (C12).
         if let Some(entry) = entry.filter(|entry| entry.what != Heuristic::Hazard || entry.forget.is_some()) {
             let outcome = Arc::make_mut(&mut open.outcome);
             outcome.heuristic = merge(outcome.heuristic, entry.what);
@@ -344,7 +347,7 @@ impl Fold {
 
     /// The heuristics of one attempt that are not forgotten.
     pub fn heuristics_of(&self, xid: Xid) -> impl Iterator<Item = (&Name, &HeuristicEntry)> {
-        // Nearly always there are none at all, and a name to begin with is an allocation.
+        // There are nearly always no heuristics; then skip the allocation in `Name::lowest`.
         let first = (!self.heuristics.is_empty()).then(|| (xid, Name::lowest()));
         first
             .into_iter()
@@ -362,7 +365,7 @@ impl Fold {
         self.heuristics.get(&(xid, participant.clone()))
     }
 
-    /// The heuristic field of an attempt: what is forgotten of it and what is not.
+    /// The heuristic field of an attempt: its open heuristics merged with the forgotten ones in `archived`.
     #[must_use]
     pub fn heuristic(&self, xid: Xid, archived: Option<Heuristic>) -> Option<Heuristic> {
         self.heuristics_of(xid)
@@ -370,7 +373,7 @@ impl Fold {
     }
 }
 
-/// When a record's transaction was decided; 0 if it says nothing of that.
+/// The decision time in a record; 0 if it has none.
 pub(super) fn decided(record: &Record) -> UnixMillis {
     match record {
         Record::Commit(outcome) | Record::Abort(outcome) => outcome.decided,
@@ -390,7 +393,7 @@ pub(super) fn decided(record: &Record) -> UnixMillis {
     }
 }
 
-/// The heuristic field of a transaction whose branches had these.
+/// Merges one branch's heuristic into the heuristic field of its transaction.
 fn merge(sum: Option<Heuristic>, next: Heuristic) -> Option<Heuristic> {
     match sum {
         None => Some(next),

@@ -1,7 +1,7 @@
 //! Records, sends and repeats FORGET, and resumes open heuristics at a start.
 //!
-//! There may be as many heuristics as `max_heuristics`, all of one participant. Whatever looks at more than one of
-//! them does so in slices with a pause between: neither a start nor a participant that joins holds up the others.
+//! One participant may have up to `max_heuristics` heuristics. So every *walk* over them works in slices with a pause
+//! between, and neither a start nor a join delays other participants.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -15,19 +15,19 @@ const MAX_SLICE: usize = 256;
 /// The pause between two steps of a walk.
 const SLICE_PAUSE_MS: Millis = 1;
 
-/// A walk over many heuristics, with where it stands.
+/// A walk over many heuristics, with the last item that it handled.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) enum Walk {
-    /// All of them, at a start; after this branch.
+    /// All heuristics, at a start.
     Start(Option<(Xid, Name)>),
-    /// Those with a FORGET of the lineage that joined; after this attempt. It ends with the session.
+    /// The heuristics with a FORGET whose lineage joined in this session. The walk ends with the session.
     Joined(SessionId, Option<Xid>),
-    /// Those with a FORGET of lineages that no longer hold this name; after this one.
+    /// The heuristics with a FORGET whose lineage no longer holds this name.
     Taken(Name, Option<(Lineage, Xid)>),
 }
 
 impl Coordinator {
-    /// Appends FORGET, unless one is on its way.
+    /// Appends FORGET, unless one is already appended.
     pub(super) fn append_forget(&mut self, xid: Xid, participant: &Name, by: Option<Operator>) {
         let entry = self.fold.heuristic_entry(xid, participant);
         let wanted = entry.is_some_and(|entry| entry.forget.is_none());
@@ -58,7 +58,8 @@ impl Coordinator {
         self.append_forget(xid, participant, Some(by));
     }
 
-    /// FORGET is durable: send it; where nobody is left to acknowledge, it resolves by itself.
+    /// Sends a FORGET that became durable. For a hazard, or a lineage that lost its name, resolves the branch without
+    /// an acknowledgement.
     pub(super) fn forget_durable(&mut self, xid: Xid, participant: &Name) {
         let waiting = self.forgetting.remove(&(xid, participant.clone()));
         for request in waiting.into_iter().flatten() {
@@ -70,7 +71,7 @@ impl Coordinator {
         let holder = self.participants.get(participant).map(|known| known.lineage);
         let gone = holder != Some(entry.lineage);
         if entry.what == Heuristic::Hazard {
-            // A report that came meanwhile takes the hazard's place, and must be forgotten itself.
+            // A report that arrived meanwhile replaces the hazard, and needs its own FORGET.
             if self.unforced.heuristic(xid, participant).is_none() {
                 self.forgotten(xid, participant);
             }
@@ -82,16 +83,16 @@ impl Coordinator {
         }
     }
 
-    /// Sends FORGET if the participant is here, and again with back-off until it is acknowledged.
+    /// Sends FORGET if the participant has a session, and repeats it with back-off until it is acknowledged.
     pub(super) fn forget_due(&mut self, xid: Xid, participant: Name, delivery: u32) {
         let Some(entry) = self.fold.heuristic_entry(xid, &participant) else {
             return;
         };
-        // Acknowledged, though that is not durable: only a crash that loses FORGET_DONE makes it due again.
+        // Already acknowledged. FORGET is due again only if a crash loses FORGET_DONE.
         if self.unforced.has_forget_done(xid, &participant) {
             return;
         }
-        // A hazard was found here: its branch may be prepared, and knows nothing to forget.
+        // Only the coordinator knows of a hazard: the branch may still be prepared, and has nothing to forget.
         if entry.forget.is_none() || entry.what == Heuristic::Hazard {
             return;
         }
@@ -148,12 +149,12 @@ impl Coordinator {
         self.walk(Walk::Joined(session, None));
     }
 
-    /// Another lineage took the name: nobody is left to acknowledge what may be forgotten.
+    /// Another lineage took the name: completes the FORGETs that earlier holders will not acknowledge.
     pub(super) fn forget_the_gone(&mut self, participant: &Name) {
         self.walk(Walk::Taken(participant.clone(), None));
     }
 
-    /// Takes the next slice of a walk; another step takes the one after it.
+    /// Handles the next slice of a walk, and sets a timer for the following one.
     pub(super) fn walk(&mut self, walk: Walk) {
         let next = match walk {
             Walk::Start(after) => self.resume(after.as_ref()).map(|last| Walk::Start(Some(last))),
@@ -190,7 +191,7 @@ impl Coordinator {
         slice.get(MAX_SLICE - 1).copied()
     }
 
-    /// At start: judge by section 5 what was not judged, and forget what has no damage.
+    /// At a start: judges unjudged heuristics by section 5, and forgets those without damage.
     fn resume(&mut self, after: Option<&(Xid, Name)>) -> Option<(Xid, Name)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let entries = self.fold.heuristics.range((from, Bound::Unbounded));

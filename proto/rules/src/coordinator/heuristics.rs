@@ -1,4 +1,4 @@
-//! Heuristics: C12 and C13. A heuristic stands beside the outcome and never replaces it.
+//! Records heuristics and judges whether they are damage (C12, C13). A heuristic never replaces the outcome.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ impl Coordinator {
     ) {
         match what {
             Heuristic::Commit | Heuristic::Abort => {}
-            // Of one branch nobody can report these.
+            // These values are not valid in the report of a single branch.
             Heuristic::Mixed | Heuristic::Hazard => {
                 return self.alarm(AlarmCode::FitsNoRow, Some(participant), Some(xid));
             }
@@ -102,7 +102,7 @@ impl Coordinator {
             return;
         }
         let kept = self.fold.heuristics.len() + self.unforced.heuristics();
-        // Reports about attempts that nobody here knows cost a forger nothing: half of the room is not theirs.
+        // Reports about unknown attempts are easy to forge, so they may fill only half of the bound.
         let is_known = self.transactions.contains_key(&xid)
             || self.fold.open.contains_key(&xid)
             || archived.is_some_and(|outcome| outcome.xid == xid);
@@ -121,7 +121,7 @@ impl Coordinator {
         self.append(record, true);
     }
 
-    /// The outcome of a transaction that may be finished before a heuristic appended here is durable.
+    /// The outcome to store in a HEURISTIC record, in case the transaction finishes before that record is durable.
     fn reopened(&self, xid: Xid, archived: Option<&Outcome>) -> Option<Arc<Outcome>> {
         if let Some(transaction) = self.transactions.get(&xid) {
             return (transaction.state == State::Aborting).then(|| Arc::new(transaction.outcome(xid)));
@@ -132,7 +132,7 @@ impl Coordinator {
         open.or(archived.filter(retained)).cloned().map(Arc::new)
     }
 
-    /// The decision is durable: judge what was reported before it (C13).
+    /// C13: judges the heuristics that were reported before the decision became durable.
     pub(super) fn judge(&mut self, xid: Xid, decision: Decision) {
         let unjudged: Vec<(Name, Lineage, Heuristic)> = self
             .fold
@@ -154,7 +154,7 @@ impl Coordinator {
         }
     }
 
-    /// HEURISTIC is durable: acknowledge, and let it be forgotten or raise the alarm.
+    /// HEURISTIC is durable: acknowledges it, then forgets it, raises the alarm, or tries to judge it.
     pub(super) fn heuristic_durable(
         &mut self,
         xid: Xid,
@@ -169,7 +169,7 @@ impl Coordinator {
             self.send(session, ToParticipant::ReportRecorded(xid));
         }
         if self.fold.decided_by_hand(xid, participant, lineage) && self.is_committing(xid) {
-            // No COMMIT goes to it any more, so it holds no floor back; FORGET needs none (section 6).
+            // The branch gets no more COMMITs, so it must not hold the floor back. FORGET ignores floors (section 6).
             self.no_longer_owed(participant, xid);
         }
         match damage {
@@ -180,7 +180,7 @@ impl Coordinator {
         self.changed(xid);
     }
 
-    /// A report of the time before the decision has become durable.
+    /// Handles a report that was appended unjudged and is now durable.
     fn judge_late(&mut self, xid: Xid, participant: &Name, lineage: Lineage, what: Heuristic) {
         let Some(transaction) = self.transactions.get_mut(&xid) else {
             if let Some(decision) = self.fold.open.get(&xid).map(|open| open.outcome.decision()) {
@@ -226,7 +226,7 @@ impl Coordinator {
         }
     }
 
-    /// The voting lineage acknowledged after all: the hazard is over (C12).
+    /// C12: clears the hazard of a branch whose voting lineage acknowledged after all.
     pub(super) fn clear_hazard(&mut self, xid: Xid, participant: &Name) {
         let entry = self
             .fold

@@ -6,21 +6,20 @@ use super::sessions::{Member, SessionId};
 use super::{AlarmCode, Coordinator, State, Timer};
 use crate::{AbortReason, Floor, Lineage, Millis, Name, Record, Xid};
 
-/// How long operators are shown that a name was taken from one that had acknowledged transactions, in milliseconds: a day.
+/// How long operators are shown that a lineage lost its name after it had acknowledged transactions: one day.
 const EXCHANGE_SHOWN_MS: Millis = 24 * 60 * 60 * 1_000;
 
-/// From whom a name was taken although he had acknowledged transactions under it, and when.
+/// The lineage that lost its name after it had acknowledged transactions, and when it lost it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Exchange(Option<(Lineage, Millis)>);
 
 impl Exchange {
-    /// Whether that is still shown.
     pub(super) fn is_shown(self, now: Millis) -> bool {
         self.0.is_some_and(|(_, since)| now < since + EXCHANGE_SHOWN_MS)
     }
 
-    /// `lineage` takes the name, from `mistaken` if that one had acknowledged transactions. Whoever was the first to lose it
-    /// is the one to wait for, also when several wrong ones follow.
+    /// Notes that `lineage` takes the name. `mistaken` is the previous holder, if it had acknowledged transactions.
+    /// Only the first lineage to lose the name is remembered, even if several wrong ones follow.
     fn taken(&mut self, lineage: Lineage, mistaken: Option<Lineage>, now: Millis) {
         if self.0.is_some_and(|(former, _)| former == lineage) {
             self.0 = None;
@@ -31,8 +30,8 @@ impl Exchange {
 }
 
 impl Coordinator {
-    /// Whoever is here for decisions only waits for the holder of the name as long as that may take to dial again. Each time
-    /// that the holder is away counts by itself.
+    /// Sets or cancels the timer after which a lineage that joined for decisions only takes the name. The holder gets
+    /// the longest back-off to dial again, counted anew for each absence.
     pub(super) fn wait_for_holder(&mut self, name: &Name) {
         let Some(known) = self.participants.get_mut(name) else {
             return;
@@ -48,7 +47,7 @@ impl Coordinator {
         }
     }
 
-    /// The holder of a name did not come back: somebody else who is here takes the name, as he could by joining now.
+    /// The holder did not come back in time: another joined lineage takes the name, as it could by joining now.
     pub(super) fn holder_due(&mut self, name: &Name) {
         let Some(known) = self.participants.get_mut(name) else {
             return;
@@ -65,13 +64,13 @@ impl Coordinator {
         }
     }
 
-    /// Somebody who is here already takes the name.
+    /// Gives the name to a lineage that already has a session.
     pub(super) fn take_in_full(&mut self, name: &Name, lineage: Lineage, session: SessionId) {
         self.take_name(name, lineage);
         self.send_due(session, name, false);
     }
 
-    /// A new lineage takes the name: branches that asked the old one abort, or are hazards (C4, C12).
+    /// A new lineage takes the name. Transactions that asked the old one abort, or get a hazard (C4, C12).
     pub(super) fn take_name(&mut self, name: &Name, lineage: Lineage) {
         let known = self.participants.get(name);
         let of = |lineage| known.map_or(Floor::default(), |known| known.acknowledged.of(lineage));
@@ -86,7 +85,8 @@ impl Coordinator {
             },
             false,
         );
-        // What the holder did is missing here, unless somebody brought it over: a wrong directory or database looks the same.
+        // The new lineage lacks the old holder's commits, unless they were migrated. It may be a wrong directory or
+        // database.
         if mistaken.is_some() {
             self.alarm(AlarmCode::LineageChanged, Some(name), None);
         }
@@ -96,7 +96,7 @@ impl Coordinator {
         self.name_taken(name, lineage);
     }
 
-    /// This lineage holds the name now, or nobody does.
+    /// Makes `lineage`, which may be `NOBODY`, the holder of the name.
     pub(super) fn name_taken(&mut self, name: &Name, lineage: Lineage) {
         let known = self
             .participants

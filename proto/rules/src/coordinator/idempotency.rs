@@ -9,13 +9,13 @@ use crate::{
     Wait, Xid,
 };
 
-/// What section 7 says of an id before it looks at the call.
+/// What section 7 says about an id, whichever call asks.
 enum Found {
     /// R1: an attempt is under way (PREPARING, DECIDING or ABORTING).
     Running(Xid),
     /// R2: a retained outcome; still COMMITTING if an attempt is given.
     Decided(Box<View>, Option<Xid>),
-    /// R3, R4: nothing may be said or run.
+    /// R3, R4: the answer is UNKNOWN, and nothing is run.
     Unknown(UnknownCause),
     /// R4: it is older than what is retained.
     Expired,
@@ -24,7 +24,6 @@ enum Found {
 }
 
 impl Coordinator {
-    /// Execute.
     pub(super) fn execute(&mut self, request: RequestId, mut execute: Execute, known: Option<&Outcome>) {
         let sorted = execute.branches.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let within = !execute.branches.is_empty() && execute.branches.len() <= self.limits.max_branches;
@@ -57,7 +56,6 @@ impl Coordinator {
         }
     }
 
-    /// GetTransaction.
     pub(super) fn get(
         &mut self,
         request: RequestId,
@@ -114,7 +112,7 @@ impl Coordinator {
         }
     }
 
-    /// R7: an ABORT of an id that never ran, against an Execute still under way.
+    /// R7: aborts an id that never ran, to stop an Execute that may still arrive.
     fn fence(&mut self, request: RequestId, id: &TransactionId, created: UnixMillis) {
         if let Some(refusal) = self.ahead(created) {
             return self.reply(request, Reply::Refused(refusal));
@@ -156,7 +154,7 @@ impl Coordinator {
         attempts.max_by_key(|xid| (self.transactions.contains_key(xid), *xid))
     }
 
-    /// Compared first, with what is known of the id; a fence matches everything.
+    /// Whether the id is known with another fingerprint. A fence matches every fingerprint.
     fn is_other_content(
         &self,
         id: &TransactionId,
@@ -210,7 +208,7 @@ impl Coordinator {
         if let Some(view) = self.resolved_view(id) {
             return Found::Decided(Box::new(view), None);
         }
-        // R5 let it be that far ahead of the clock when it was asked for before this start.
+        // Whether an earlier start may have run the id. R5 allows `created` to be ahead of the clock.
         let earlier = created.is_none_or(|created| created <= self.latest_of_earlier);
         let behind_quarantine = self.quarantine.shows_id(id) || (self.quarantine.hides_an_id() && earlier);
         if behind_quarantine {
@@ -233,11 +231,11 @@ impl Coordinator {
     #[must_use]
     pub fn new_ids_unknown_until(&self) -> Option<UnixMillis> {
         let cleared = self.fold.cleared.as_ref()?;
-        // R5 lets it be that far ahead of the clock.
+        // R5 allows `created` to be this far ahead of the clock.
         Some(cleared.at.saturating_add(self.limits.max_created_ahead_ms))
     }
 
-    /// R3 after SUSPECT was cleared. Once such an id would be EXPIRED anyway, nothing is hidden any more.
+    /// R3 after SUSPECT was cleared. It stops applying once such an id would be EXPIRED anyway.
     fn may_be_of_the_lost_tail(&self, created: Option<UnixMillis>) -> bool {
         self.new_ids_unknown_until().is_some_and(|last| {
             last >= self.fold.retained_since && created.is_none_or(|created| created <= last)
@@ -250,7 +248,7 @@ impl Coordinator {
             return Err(refusal);
         }
         let max_bytes = self.limits.max_in_progress_bytes;
-        // One that does not answer must leave room for the others.
+        // A participant that does not answer must leave room for the others.
         let max_bytes_of_one = max_bytes.div_ceil(2);
         let max_owed = self.limits.max_in_progress_per_participant;
         let (mut holds_too_much, mut owes_too_much) = (false, false);
@@ -261,7 +259,7 @@ impl Coordinator {
             };
             holds_too_much |= known.operation_bytes + operation.len() > max_bytes_of_one;
             owes_too_much |= known.owed.len() >= max_owed;
-            // The names of the request are gone with it: those of the participants are shared, and near at hand.
+            // Use the participant table's shared name, which is likely in the cache, and free the request's copy.
             *name = shared.clone();
         }
         if let Some(refusal) = self.drain_refusal(execute.branches.iter().map(|(name, _)| name)) {
@@ -297,7 +295,7 @@ impl Coordinator {
         })
     }
 
-    /// Whether the caller is attached; if not, it was refused.
+    /// Attaches the caller to a running attempt. At `max_attached_callers`, refuses the call and returns `false`.
     pub(super) fn attach(&mut self, request: RequestId, xid: Xid, wait: Wait) -> bool {
         let max = self.limits.max_attached_callers;
         let Some(transaction) = self.transactions.get_mut(&xid) else {

@@ -1,4 +1,4 @@
-//! Inquiry (section 5): what a participant is told of its branch. First match wins, Q1 to Q7.
+//! Answers a participant that asks for the decision on its branch (section 5). The first match of Q1 to Q7 wins.
 
 use super::{AlarmCode, Coordinator, State};
 use crate::{Decision, Lineage, Name, Outcome, ToCoordinator, ToParticipant, Xid};
@@ -27,7 +27,7 @@ impl InquiryAnswer {
 }
 
 impl Coordinator {
-    /// Whether the archive must be asked about this message's attempt before it is given to `step`.
+    /// The attempt that the driver must look up in the archive before it passes this message to `step`, if any.
     #[must_use]
     pub fn wants_archive(&self, message: &ToCoordinator) -> Option<Xid> {
         let xid = match message {
@@ -42,7 +42,7 @@ impl Coordinator {
         (!self.transactions.contains_key(&xid) && !self.fold.open.contains_key(&xid)).then_some(xid)
     }
 
-    /// What the asker's lineage is told of `xid`. `known` is what the archive has.
+    /// The answer to the lineage `asker` about `xid`. `known` is the archived outcome.
     pub(super) fn answer(&self, xid: Xid, asker: Lineage, known: Option<&Outcome>) -> InquiryAnswer {
         let resolved = self
             .fold
@@ -107,7 +107,8 @@ impl Coordinator {
         known: Option<&Outcome>,
     ) {
         let answer = self.answer(xid, asker, known);
-        // What a quarantined record hides is decided here, and asks for somebody by itself (Q5).
+        // Q5 does not count as undecidable: an operator can decide it here, and the quarantined record already asks for
+        // one.
         self.note_undecidable(
             participant,
             xid,

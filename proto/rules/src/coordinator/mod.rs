@@ -1,4 +1,4 @@
-//! The coordinator: the table of all transactions, sessions and what is durable (sections 3, 5, 6, 7, 8).
+//! The coordinator's state machine: transactions, sessions and durable state (sections 3 and 5 to 8).
 //!
 //! Start with `event.rs`, the interface, and `transaction.rs`, the life of one transaction.
 //!
@@ -59,7 +59,7 @@ use sessions::{Member, Session};
 use transaction::Transaction;
 use unforced::Unforced;
 
-/// What a start brings along beside the records.
+/// The inputs of a start, other than the log's records.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Identity {
     /// The lineage to take if the log is new.
@@ -68,7 +68,7 @@ pub struct Identity {
     pub bits: u64,
     /// The wall clock at this start; `now` of every step counts from here.
     pub started: UnixMillis,
-    /// What the archive holds.
+    /// The archive's outcome counts.
     pub archived: Archived,
     /// The log ends below this LSN, which was once known to be forced: its tail was lost (section 5).
     pub tail_lost: Option<Lsn>,
@@ -83,13 +83,13 @@ enum Timer {
     Forget(Xid, Name, u32),
     /// The next slice of heuristics.
     Walk(Walk),
-    /// The next look at retention.
+    /// The next retention check.
     Retention,
-    /// How long the holder of a name is waited for while another lineage is here for decisions only.
+    /// The end of the wait for a name's holder, while another lineage is joined for decisions only.
     Holder(Name),
 }
 
-/// The coordinator's machine. See the module's documentation.
+/// The coordinator's state machine. See the module's documentation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Coordinator {
     limits: Limits,
@@ -102,38 +102,38 @@ pub struct Coordinator {
     serving: bool,
     fold: Fold,
     quarantine: Quarantine,
-    /// Appended and not durable, oldest first.
+    /// Records that are appended and not durable, oldest first.
     pending: VecDeque<(Lsn, Record)>,
-    /// What of `pending` is about single branches.
+    /// An index of `pending` by branch.
     unforced: Unforced,
     appended: Lsn,
     durable: Lsn,
     next_seq: u64,
     last_decided: UnixMillis,
-    /// No id of an earlier start has a later `created` (R3, R5).
+    /// The latest `created` that an earlier start may have accepted (R3, R5).
     latest_of_earlier: UnixMillis,
-    /// PREPARING to COMMITTING; ends with durable ABORT or appended END.
+    /// The running transactions. One leaves when its ABORT is durable or its END is appended.
     transactions: XidMap<Transaction>,
-    /// The attempts that are running, and those that the fold has open.
+    /// An index by id of the attempts that are running, or open in the fold.
     ids: ById,
-    /// How many of them are COMMITTING.
+    /// How many transactions are COMMITTING.
     committing: usize,
-    /// Bytes of the operations that they hold.
+    /// The size of the operations that running transactions hold.
     operation_bytes: usize,
     participants: BTreeMap<Name, Member>,
     sessions: BTreeMap<SessionId, Session>,
-    /// Of transactions: the deadline while PREPARING, the next delivery of COMMIT while COMMITTING.
+    /// Each transaction's timer: its deadline while PREPARING, the next delivery of COMMIT while COMMITTING.
     deadlines: Agenda<Xid>,
-    /// Everything else that is due at some time.
+    /// All other timers.
     timers: Agenda<Timer>,
     /// Branches whose next FORGET has a timer.
     forget_timers: BTreeSet<(Xid, Name)>,
-    /// Operators who wait for a FORGET to be durable.
+    /// Operators' requests that wait for a FORGET to be durable.
     forgetting: BTreeMap<(Xid, Name), Vec<RequestId>>,
-    /// Operators who wait for the record of another order.
+    /// Operators' requests that wait for the record of any other order, by its LSN.
     ordered: BTreeMap<Lsn, RequestId>,
     retention: Retention,
-    /// SUSPECT is appended and not durable: already nothing may be presumed.
+    /// SUSPECT is appended but not durable. Presumption stops already.
     suspecting: bool,
     ended: Noted<Ended>,
     effects: Vec<Effect>,
@@ -159,7 +159,7 @@ impl Coordinator {
             effects.extend(fold.apply(record).map(Effect::Archive));
         }
         let mut quarantine = Quarantine::default();
-        // The wall clock may have been set back since: an earlier start decided by its own.
+        // The wall clock may have been set back since the last decision.
         let last_started = identity.started.max(last_decided);
         let latest_of_earlier = last_started.saturating_add(limits.max_created_ahead_ms);
         for quarantined in fold.quarantined.iter().chain(&identity.quarantined) {
@@ -235,7 +235,7 @@ impl Coordinator {
         if let Some(position) = tail_lost
             && self.fold.suspect.is_none()
         {
-            // Before INCARNATION: what forces that overwrites what is known of the lost tail.
+            // SUSPECT must precede INCARNATION, whose force overwrites the evidence of the lost tail.
             self.suspect(None, position);
         }
         self.incarnation.counter = self.next_counter(tail_lost);
@@ -245,7 +245,7 @@ impl Coordinator {
     /// The counter of this start, whose INCARNATION is the next record (S12).
     fn next_counter(&self, tail_lost: Option<Lsn>) -> u64 {
         let last = self.fold.starts.last().map_or(0, |start| start.counter);
-        // What a participant said of a lost tail is hearsay.
+        // Trust only the data directory's position here, not a participant's.
         let noted = match &self.fold.suspect {
             Some((None, position)) => Some(*position),
             Some((Some(_), _)) | None => None,
@@ -254,8 +254,8 @@ impl Coordinator {
         let hides_a_start = quarantined.any(|quarantined| quarantined.xid.is_none());
         match tail_lost.max(noted).max(hides_a_start.then_some(self.appended)) {
             None => last + 1,
-            // Up to there may be starts that are not seen. A start is a record at least, so none of them has a higher
-            // counter, but for those that began here as well: they are earlier by the clock.
+            // Starts may be hidden up to this LSN. Each start takes a record, so none has a higher counter, unless it
+            // jumped here too. Such a start was earlier by the wall clock.
             Some(hidden) => last.max(hidden).max(self.started).saturating_add(1),
         }
     }
@@ -315,7 +315,7 @@ impl Coordinator {
         core::mem::take(&mut self.effects)
     }
 
-    /// Takes back the list of a step whose effects are performed: the next step needs no new one.
+    /// Hands back the list of a performed step, so that the next step reuses its allocation.
     pub fn reuse(&mut self, mut performed: Vec<Effect>) {
         performed.clear();
         self.effects = performed;
@@ -419,7 +419,7 @@ impl Coordinator {
         }));
     }
 
-    /// The wall clock as last told, moved on by the monotonic clock.
+    /// The last reported wall clock, advanced by the monotonic clock.
     fn wall(&self) -> UnixMillis {
         u64::try_from(self.clock_offset.saturating_add_unsigned(self.now)).unwrap_or(0)
     }
@@ -445,7 +445,7 @@ impl Coordinator {
             if !self.serving {
                 return;
             }
-            // In the order of their times; of one time transactions come first.
+            // Timers fire in time order. At equal times, transactions go first.
             let until = self.timers.next().map_or(self.now, |next| next.min(self.now));
             if let Some(xid) = self.deadlines.pop_due(until) {
                 self.transaction_due(xid);
@@ -467,10 +467,10 @@ impl Coordinator {
     }
 }
 
-/// The most timers that one step fires; the others are due at the next `Tick`, at once.
+/// The most timers that one step fires. The rest stay due, so the next `Tick` follows at once.
 const MAX_FIRED: usize = 1_024;
 
-/// A new log's birth lies this far before its making, for callers whose clocks lag (section 2).
+/// A new log's birth is dated back by this much, for callers whose clocks lag (section 2).
 const BIRTH_MARGIN_MS: Millis = 5_000;
 
 fn archived(effect: &Effect) -> Option<&Arc<Outcome>> {

@@ -12,10 +12,10 @@ use super::transaction::{Branch, Transaction};
 use super::{Coordinator, State};
 use crate::{Millis, Name, Noted, TraceContext, UnixMillis, Xid};
 
-/// The most repeated deliveries of one branch whose times are kept: the latest.
+/// How many of a branch's latest repeated deliveries keep their time.
 pub const MAX_NOTED_RETRIES: usize = 16;
 
-/// When something happened, if it did, in 8 bytes: each transaction has a dozen of these.
+/// An optional time in 8 bytes, because each transaction has a dozen of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct At(Option<NonZero<u64>>);
 
@@ -29,7 +29,6 @@ impl At {
     }
 }
 
-/// Of one transaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TransactionTimes {
     pub(super) executed: At,
@@ -38,7 +37,6 @@ pub(super) struct TransactionTimes {
     pub(super) ended: At,
 }
 
-/// Of one branch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BranchTimes {
     asked: At,
@@ -73,14 +71,14 @@ impl Noted<BranchTimes> {
         self.0.told_again.push(now);
     }
 
-    /// It owes nothing any more.
+    /// The branch is resolved.
     pub(super) fn acknowledged(&mut self, now: Millis) {
         self.0.acknowledged = At::some(now);
     }
 }
 
 impl Noted<Option<Millis>> {
-    /// Takes another duration into a smoothed one, kept in sixteenths of a millisecond.
+    /// Adds a branch's time from PREPARE to vote to the moving average, kept in sixteenths of a millisecond.
     pub(super) fn smooth(&mut self, Noted(times): &Noted<BranchTimes>) {
         if let (Some(asked), Some(voted)) = (times.asked.get(), times.voted.get()) {
             let took = (voted - asked) * 16;
@@ -89,7 +87,7 @@ impl Noted<Option<Millis>> {
     }
 }
 
-/// What happened at a moment.
+/// One entry of a transaction's timeline.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Moment {
     /// The caller's Execute was taken.
@@ -100,11 +98,11 @@ pub enum Moment {
     Voted(Name),
     /// The decision was made; its record was handed to the log.
     Decided,
-    /// The decision was durable: from here on it is told.
+    /// The decision became durable.
     Durable,
     /// COMMIT was sent to this participant for the first time.
     Told(Name),
-    /// COMMIT was sent to it again.
+    /// COMMIT was sent to this participant again.
     ToldAgain(Name),
     /// The branch of this participant was resolved.
     Acknowledged(Name),
@@ -112,19 +110,19 @@ pub enum Moment {
     Ended,
 }
 
-/// What is known of the times of one transaction.
+/// The known times of one transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Timeline {
-    /// In the order of their times.
+    /// The entries, oldest first.
     pub moments: Vec<(UnixMillis, Moment)>,
-    /// Something happened before this start of the coordinator, or so long ago that its times are forgotten.
+    /// Some times are missing: they precede this start of the coordinator, or are no longer kept.
     pub is_partial: bool,
-    /// When COMMIT is sent again to the branches that are here, or the deadline while votes are awaited.
+    /// When COMMIT is next sent to the joined branches, or the deadline while votes are awaited.
     pub next: Option<UnixMillis>,
 }
 
 impl Transaction {
-    /// Since when it is as it is: decided or, without a decision, first asked for.
+    /// The decision time or, without a durable decision, `created`.
     pub(super) fn since(&self) -> UnixMillis {
         match self.state {
             State::Preparing | State::Deciding | State::Aborting => self.created,
@@ -133,11 +131,11 @@ impl Transaction {
     }
 }
 
-/// Transactions that ended last, with their times; and how many ended.
+/// The most recently ended transactions, and the count of all that ended.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ended(VecDeque<(Xid, Box<Transaction>)>, u64);
 
-/// How long a transaction that ended took, as far as this start saw it.
+/// The durations of an ended transaction, as far as this start saw them.
 #[derive(Clone, Copy, Debug)]
 pub struct Took<'a>(&'a Transaction);
 
@@ -157,13 +155,13 @@ impl Took<'_> {
 }
 
 impl Coordinator {
-    /// Where an attempt that is not finished stands in its caller's trace.
+    /// The caller's trace context of a running attempt.
     #[must_use]
     pub fn trace(&self, xid: Xid) -> Option<&Arc<TraceContext>> {
         self.transactions.get(&xid)?.trace.0.as_ref()
     }
 
-    /// The transaction is over: its times stay until `max_timelines` others are.
+    /// Keeps the times of an ended transaction until `max_timelines` others have ended.
     pub(super) fn note_end(&mut self, xid: Xid, mut transaction: Box<Transaction>) {
         let max = self.limits.max_timelines;
         if max == 0 {
@@ -178,13 +176,13 @@ impl Coordinator {
         ended.push_back((xid, transaction));
     }
 
-    /// How many transactions ended in this start; 0 if `max_timelines` is.
+    /// How many transactions ended since this start; always 0 if `max_timelines` is 0.
     #[must_use]
     pub fn ended(&self) -> u64 {
         self.ended.0.1
     }
 
-    /// What the last of them took, the latest first; at most `max_timelines`.
+    /// The durations of the last `max_timelines` ended transactions, newest first.
     pub fn last_ended(&self) -> impl Iterator<Item = Took<'_>> {
         self.ended
             .0

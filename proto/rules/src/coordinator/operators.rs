@@ -1,7 +1,7 @@
-//! What operators order: judged by the one table, recorded with force, and only then carried out.
+//! Handles operators' orders: checks each against the table of section 11, forces its record, then carries it out.
 //!
-//! FORGET, RESOLVED and SUSPECT_CLEARED are records of their own; CONTROL is that of every other order. An order that
-//! lost its point between its record and its effect is refused then: the record says only that it was given.
+//! FORGET, RESOLVED and SUSPECT_CLEARED have their own records; every other order is a CONTROL record. An Abort order
+//! that no longer applies once its record is durable is refused then. The record says only that it was given.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use crate::orders::{
 };
 use crate::{AbortReason, Control, Decision, Lineage, Name, Operator, Outcome, Record, Wait, Xid};
 
-/// What an operator orders.
+/// An operator's order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Order {
     /// Let the heuristic of a branch be forgotten (C13).
@@ -26,21 +26,20 @@ pub enum Order {
     Decide {
         /// The attempt.
         xid: Xid,
-        /// What its participants are answered from here on.
+        /// The answer that its participants get from now on.
         decision: Decision,
-        /// With COMMIT, whom it commits; all others are answered ABORT.
+        /// With COMMIT, the participants that commit. All others are answered ABORT.
         participants: Vec<Name>,
-        /// What the archive has under the attempt.
+        /// The archived outcome of the attempt, if any.
         known: Option<Arc<Outcome>>,
     },
     /// Take new work again, although the end of the log was lost.
     ClearSuspect,
-    /// Anything else.
+    /// An order whose record is CONTROL.
     Control(Control),
 }
 
 impl Coordinator {
-    /// An operator gives an order.
     pub(super) fn operate(&mut self, request: RequestId, order: Order, by: Operator) {
         if !self.serving {
             return self.reply(request, Reply::Refused(Refusal::Recovering));
@@ -72,15 +71,15 @@ impl Coordinator {
         self.ordered.insert(self.appended, request);
     }
 
-    /// Whether an order may be carried out now: the one table.
+    /// Checks whether an order is allowed now, by the table of section 11.
     ///
     /// # Errors
-    /// Why not, and what to do instead.
+    /// The reason for the refusal, and what to do instead.
     pub fn may(&self, order: &Order) -> Result<(), Denial> {
         judge(self.case(order))
     }
 
-    /// The order with the state that it finds.
+    /// Pairs the order with the current state of its subject.
     #[must_use]
     pub fn case(&self, order: &Order) -> Case {
         match order {
@@ -107,11 +106,11 @@ impl Coordinator {
         }
     }
 
-    /// The record of an order is durable: now it has its effect.
+    /// Carries out an order whose record became durable.
     pub(super) fn ordered(&mut self, what: Option<&Control>) {
         let request = self.ordered.remove(&self.durable);
         match what {
-            // Their record is their effect.
+            // Applying the record to the fold was the whole effect.
             None | Some(Control::Drain(_) | Control::Undrain(_) | Control::Dismiss) => {}
             Some(Control::Abort(xid)) => return self.abort_ordered(request, *xid),
             Some(Control::Retry(xid) | Control::Resume(xid)) => self.deliver_now(*xid),
@@ -136,8 +135,8 @@ impl Coordinator {
         }
     }
 
-    /// Nobody holds the name any more: as when another lineage took it (C4, C12). Who joined as its holder while the order was
-    /// being forced has it as if he had joined after.
+    /// Takes the name from its holder, as if another lineage took it (C4, C12). A holder that joined while the order
+    /// was being forced keeps the name, as if it had joined afterwards.
     fn retired(&mut self, name: &Name) {
         let joined = self.participants.get(name).and_then(Member::full_session);
         self.name_taken(name, Lineage::NOBODY);
@@ -151,7 +150,7 @@ impl Coordinator {
         self.drop_retired(name);
     }
 
-    /// A retired name goes when nothing refers to it any more.
+    /// Removes a retired name once nothing refers to it.
     pub(super) fn drop_retired(&mut self, name: &Name) {
         let is_free = |known: &Member| known.is_retired() && known.is_idle();
         if self.participants.get(name).is_some_and(is_free) && !self.fold.participants.contains_key(name) {
@@ -159,9 +158,9 @@ impl Coordinator {
         }
     }
 
-    /// The same for the participants of a finished transaction.
+    /// Calls `drop_retired` for the participants of a finished transaction.
     pub(super) fn drop_left_over(&mut self, finished: &Outcome) {
-        // Nearly always the fold knows all of them, and nobody has to be looked for.
+        // Nearly always the fold has every name, so there is none to drop.
         if self.participants.len() > self.fold.participants.len() {
             for branch in &finished.branches {
                 self.drop_retired(&branch.participant);
@@ -169,7 +168,7 @@ impl Coordinator {
         }
     }
 
-    /// Whom an operator drains: `None` is everybody.
+    /// The drained participants; `None` is the whole coordinator.
     pub fn drained(&self) -> impl Iterator<Item = Option<&Name>> {
         self.fold.drained.keys().map(Option::as_ref)
     }
@@ -180,7 +179,7 @@ impl Coordinator {
         !self.fold.paused.is_empty() && self.fold.paused.contains_key(&xid)
     }
 
-    /// What keeps new work of these participants out.
+    /// The refusal for new work, if the coordinator or one of these participants is drained.
     pub(super) fn drain_refusal<'a>(&self, mut names: impl Iterator<Item = &'a Name>) -> Option<Refusal> {
         if self.fold.drained.is_empty() {
             return None;

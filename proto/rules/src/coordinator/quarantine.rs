@@ -1,23 +1,22 @@
 //! Says which inquiries (Q5) and calls (R3) get UNKNOWN because a stored record does not decode.
 //!
-//! Derived from the fold's quarantined records and from what the archive found damaged; a question costs a look-up,
-//! however many there are. Nothing leaves here while the process lives: only an operator's RESOLVED decides for an
-//! attempt, and it is looked at first.
+//! This is an index of the fold's quarantined records and the archive's damaged outcomes, so each query is one look-up.
+//! Nothing is removed while the process lives: only an operator's RESOLVED decides such an attempt, and it is checked
+//! first.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::Fold;
 use crate::{Quarantined, TransactionId, Xid};
 
-/// See the module's documentation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Quarantine {
     attempts: BTreeSet<Xid>,
-    /// The attempts that are shown with each id; `None`: one is not shown.
+    /// The attempts that quarantined records show with each id; `None` for a record without an attempt.
     ids: BTreeMap<TransactionId, BTreeSet<Option<Xid>>>,
-    /// One shows no attempt: it may be about any.
+    /// Some record shows no attempt, so it may concern any.
     without_attempt: bool,
-    /// One shows no id: it may be about any.
+    /// Some record shows no id, so it may concern any.
     without_id: bool,
 }
 
@@ -33,27 +32,23 @@ impl Quarantine {
         }
     }
 
-    /// Whether one shows this attempt.
     pub(super) fn shows_attempt(&self, xid: Xid) -> bool {
         self.attempts.contains(&xid)
     }
 
-    /// Whether one shows this id.
     pub(super) fn shows_id(&self, id: &TransactionId) -> bool {
         self.ids.contains_key(id)
     }
 
-    /// The attempts that are shown with this id; `None`: one is not shown.
+    /// The attempts shown with this id; `None` for a record without an attempt.
     pub(super) fn attempts_of(&self, id: &TransactionId) -> impl Iterator<Item = Option<Xid>> {
         self.ids.get(id).into_iter().flatten().copied()
     }
 
-    /// Whether one shows no attempt.
     pub(super) fn hides_an_attempt(&self) -> bool {
         self.without_attempt
     }
 
-    /// Whether one shows no id.
     pub(super) fn hides_an_id(&self) -> bool {
         self.without_id
     }
@@ -70,7 +65,7 @@ impl Fold {
             .map(|(_, one)| one)
     }
 
-    /// Whether a record that did not decode still needs an operator; `at` is its place among them.
+    /// Whether a quarantined record still needs an operator. `at` is its index in `quarantined`.
     #[must_use]
     pub fn is_waiting(&self, at: usize, quarantined: &Quarantined) -> bool {
         match quarantined.xid {

@@ -1,7 +1,6 @@
 //! An index of open heuristics by participant lineage, and of those with a durable FORGET.
 //!
-//! Derived from the fold's heuristics, so that a participant that joins, or a lineage that takes a name, is not
-//! answered by a look at everybody's.
+//! It is derived from the fold, so that a join or a change of holder need not scan all participants' heuristics.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
@@ -10,7 +9,6 @@ use crate::{Lineage, Name, Xid};
 
 type ByReporter = BTreeMap<(Name, Lineage), BTreeSet<Xid>>;
 
-/// See the module's documentation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Reporters {
     all: ByReporter,
@@ -29,19 +27,19 @@ impl Reporters {
         self.all.entry(reporter).or_default().insert(xid);
     }
 
-    /// Its heuristic is forgotten, or another lineage's took its place.
+    /// Removes a heuristic that was forgotten, or replaced by another lineage's.
     pub(super) fn remove(&mut self, participant: &Name, lineage: Lineage, xid: Xid) {
         let reporter = (participant.clone(), lineage);
         remove(&mut self.all, &reporter, xid);
         remove(&mut self.to_forget, &reporter, xid);
     }
 
-    /// Whether the lineage has any.
+    /// Whether the lineage has an open heuristic.
     pub(super) fn has(&self, participant: &Name, lineage: Lineage) -> bool {
         self.all.contains_key(&(participant.clone(), lineage))
     }
 
-    /// The attempts with a durable FORGET of one lineage, above `after`.
+    /// One lineage's attempts that have a durable FORGET, above `after`.
     pub(super) fn to_forget(
         &self,
         participant: &Name,
@@ -54,7 +52,7 @@ impl Reporters {
             .flat_map(move |attempts| above(attempts, after))
     }
 
-    /// The attempts with a durable FORGET of all lineages of a name but its holder's, above `after`.
+    /// The attempts that have a durable FORGET, of every lineage of this name except `holder`, above `after`.
     pub(super) fn to_forget_of_others(
         &self,
         participant: &Name,

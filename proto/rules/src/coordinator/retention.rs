@@ -1,8 +1,7 @@
-//! Retention (section 6): how long the outcomes of finished transactions stay.
+//! Decides when the outcomes of finished transactions expire (section 6).
 //!
-//! The archive outside holds them; here is only how many there are for each second of
-//! max(created, decided), which is what the bound needs to know how far to jump. One second is the step of
-//! a jump: "just far enough for one more" means to the end of the oldest second.
+//! The archive outside holds the outcomes. This module only counts them per second of max(created, decided). When the
+//! bound is reached, the *mark* (`retained_since`) jumps to the end of the first second that makes room for one more.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -13,9 +12,9 @@ use crate::{AbortReason, Limits, Millis, Outcome, Record, RetentionLimits, UnixM
 /// How many outcomes an archive holds, by the second of max(created, decided).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Archived {
-    /// Outcomes and, among them, fences.
+    /// For each second since the Unix epoch: the number of outcomes, and how many of them are fences.
     pub seconds: BTreeMap<u64, (u32, u32)>,
-    /// The latest `decided` among them.
+    /// The latest `decided` of all outcomes.
     pub last_decided: UnixMillis,
 }
 
@@ -28,7 +27,7 @@ impl Archived {
         self.last_decided = self.last_decided.max(decided);
     }
 
-    /// Takes back an outcome that was counted.
+    /// Removes a counted outcome from the counts.
     pub fn remove(&mut self, outcome: &Outcome) {
         let second = outcome.retained_by() / 1_000;
         if let Some((outcomes @ 2.., fences)) = self.seconds.remove(&second) {
@@ -47,7 +46,7 @@ pub(super) struct Retention {
     fences_begun: u64,
     /// The highest RETAINED that was appended.
     marked: UnixMillis,
-    /// Outcomes of whole seconds below it: they go when it is durable.
+    /// How many outcomes lie in whole seconds below `marked`. They expire when that RETAINED is durable.
     freeing: u64,
     max_outcomes: u64,
     max_fences: u64,
@@ -80,8 +79,8 @@ impl Retention {
         self.fences_begun += 1;
     }
 
-    /// Drops the count of whole seconds below the mark, and of what lies below it in its own second not:
-    /// the archive drops by outcome, so the count may run high by less than a second's worth.
+    /// Drops the counts of whole seconds below `since`. The archive expires single outcomes, so the total may be too
+    /// high by up to one second's outcomes.
     fn expire(&mut self, since: UnixMillis) {
         while let Some(entry) = self.archived.seconds.first_entry() {
             if (entry.key() + 1) * 1_000 > since {
@@ -95,19 +94,19 @@ impl Retention {
         self.marked = self.marked.max(since);
     }
 
-    /// RETAINED was appended: what it frees is room for others at once.
+    /// RETAINED was appended. The room that it frees counts at once, before it is durable.
     fn mark(&mut self, until: UnixMillis) {
         let below = self.archived.seconds.range(self.marked / 1_000..until / 1_000);
         self.freeing += below.map(|(_, n)| u64::from(n.0)).sum::<u64>();
         self.marked = until;
     }
 
-    /// Whether one more has room beside so many unfinished ones.
+    /// Whether one more outcome fits, counting the unfinished transactions.
     fn has_room(&self, unfinished: u64) -> bool {
         self.total - self.freeing + unfinished < self.max_outcomes
     }
 
-    /// The end of the first second behind which one more has room.
+    /// The earliest end of a second to which the mark must jump so that one more outcome fits.
     fn makes_room(&self, unfinished: u64) -> Option<UnixMillis> {
         let mut kept = self.total - self.freeing + unfinished;
         let mut seconds = self.archived.seconds.range(self.marked / 1_000..);
@@ -119,7 +118,7 @@ impl Retention {
 }
 
 impl Coordinator {
-    /// Whether one more transaction has room among the retained outcomes; jumps ahead if that makes room.
+    /// Checks that one more outcome fits, and moves the mark ahead if that makes room.
     pub(super) fn admit_outcome(&mut self, fence: bool) -> Result<(), Refusal> {
         let fences = self.retention.fences + self.retention.fences_begun;
         if fence && fences >= self.retention.max_fences {
@@ -135,8 +134,8 @@ impl Coordinator {
         // The earlier of two clocks: a wall clock set ahead must not empty the archive.
         let now = self.wall().min(self.started + self.now);
         let latest = now.saturating_sub(self.limits.max_deadline_ms + MARGIN_MS);
-        // It does not wait for a RETAINED that is on its way: after a quiet time every second holds few outcomes, and one
-        // jump for each force would refuse nearly all of a sudden load.
+        // Do not wait for an earlier RETAINED to be durable. After a quiet time each second holds few outcomes, and one
+        // jump per force would refuse nearly all of a sudden load.
         match self.retention.makes_room(unfinished) {
             Some(until) if until <= latest => {
                 self.retention.mark(until);
@@ -155,13 +154,13 @@ impl Coordinator {
         (self.fold.open.len() + self.transactions.len() - self.committing) as u64
     }
 
-    /// How much is kept from here on.
+    /// The current retention limits.
     #[must_use]
     pub fn retention(&self) -> RetentionLimits {
         self.limits.retention()
     }
 
-    /// Outcomes are kept so from here on. More than fit now go when the next transaction needs room, as always.
+    /// Changes the retention limits. Excess outcomes expire when the next transaction needs room, as usual.
     pub(super) fn retain(&mut self, asked: RetentionLimits) {
         let RetentionLimits {
             retention_ms,
@@ -175,7 +174,7 @@ impl Coordinator {
         self.retention.max_fences = max_fences;
     }
 
-    /// An outcome is finished and leaves for the archive.
+    /// Hands a finished outcome to the archive.
     pub(super) fn archive(&mut self, outcome: Arc<Outcome>) {
         if outcome.aborted == Some(AbortReason::Fence) {
             self.retention.fences_begun = self.retention.fences_begun.saturating_sub(1);
@@ -187,7 +186,7 @@ impl Coordinator {
         self.effects.push(Effect::Archive(outcome));
     }
 
-    /// At start: what the archive still holds below the mark counts no more.
+    /// At a start: stops counting archived outcomes below the mark.
     pub(super) fn forget_expired(&mut self) {
         self.retention.expire(self.fold.retained_since);
     }
@@ -218,5 +217,5 @@ impl Coordinator {
     }
 }
 
-/// Added to the longest deadline: how near to now the bound may push the mark (section 6).
+/// The bound may push the mark no closer to now than the longest deadline plus this margin (section 6).
 const MARGIN_MS: Millis = 60_000;

@@ -14,13 +14,13 @@ use crate::{
     Xid, XidMap,
 };
 
-/// Names one stream of one connection, given by whoever owns the socket; never used again.
+/// Identifies one participant stream. The driver assigns it and never reuses it.
 pub type SessionId = u64;
 
 /// Why a session was refused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum JoinRefusal {
-    /// Replay is not over: come again.
+    /// Replay is not over; the participant should dial again.
     Recovering,
     /// Another lineage of this name is joined and alive.
     OtherLineageJoined,
@@ -28,13 +28,13 @@ pub enum JoinRefusal {
     Outdated,
     /// A later start of this data directory, or another one with the same counter, joined before: this is a copy.
     IncarnationConflict,
-    /// It acknowledged what it does not know any more: a backup or an older copy was put back.
+    /// The participant has lost an attempt that it acknowledged: a backup or an older copy was put back.
     RolledBack,
     /// The bound `max_participants` is reached.
     TooManyParticipants,
 }
 
-/// The most lineages of one name of which the highest start is remembered; each is a data directory of its own.
+/// The maximum number of lineages (data directories) per name whose highest start is remembered.
 const MAX_REMEMBERED_LINEAGES: usize = 16;
 
 /// One live session.
@@ -51,19 +51,19 @@ pub(super) struct Session {
 struct Starts(BTreeMap<Lineage, Incarnation>);
 
 impl Hash for Starts {
-    /// Nothing: only copies of a data directory meet it, and an exploration without them would visit every state several
-    /// times for it.
+    /// Hashes nothing. The value matters only for copied data directories, which the model lacks, and hashing it would
+    /// multiply the model's states.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 impl Starts {
-    /// Whether a higher start of its lineage joined, or another one with its counter.
+    /// Whether this lineage joined before with a higher counter, or with the same counter and other bits.
     fn show_a_copy(&self, lineage: Lineage, said: Incarnation) -> bool {
         let highest = self.0.get(&lineage);
         highest.is_some_and(|highest| said != *highest && said.counter <= highest.counter)
     }
 
-    /// This one joined; the lineage that holds the name is never left out for others.
+    /// Notes a start that joined. At the bound, drops a lineage other than this one and the holder.
     fn remember(&mut self, lineage: Lineage, incarnation: Incarnation, holder: Lineage) {
         self.0.insert(lineage, incarnation);
         if self.0.len() > MAX_REMEMBERED_LINEAGES {
@@ -82,9 +82,9 @@ pub(super) struct Member {
     pub(super) lineage: Lineage,
     /// Live sessions, by lineage.
     pub(super) sessions: BTreeMap<Lineage, SessionId>,
-    /// Until when its holder is waited for while another lineage is here for decisions only.
+    /// When the wait for the holder ends, while another lineage is joined for decisions only.
     pub(super) holder_awaited: Option<Millis>,
-    /// The highest start of each lineage that joined since this coordinator's own, also when its session has ended.
+    /// The highest start of each lineage that joined since the coordinator started. It outlives the session.
     starts: Starts,
     /// What was acknowledged under this name.
     pub(super) acknowledged: Acknowledged,
@@ -94,11 +94,11 @@ pub(super) struct Member {
     pub(super) operation_bytes: usize,
     /// From PREPARE to the vote, smoothed, in sixteenths of a millisecond.
     pub(super) round_trip: Noted<Option<Millis>>,
-    /// The last that dialled under this name was refused as rolled back.
+    /// The last Hello under this name was refused as rolled back.
     rolled_back: Noted<bool>,
-    /// Who should have the name.
+    /// The lineage that lost the name and should probably have it back.
     pub(super) exchange: Noted<Exchange>,
-    /// What it holds and nobody here can decide.
+    /// The participant's branches that this coordinator cannot decide.
     pub(super) undecidable: Noted<Undecidable>,
 }
 
@@ -125,12 +125,12 @@ impl Member {
         Some((*session, self.lineage))
     }
 
-    /// Whether an operator took the name from whoever held it.
+    /// Whether an operator retired the name.
     pub(super) fn is_retired(&self) -> bool {
         self.lineage == Lineage::NOBODY
     }
 
-    /// Nobody holds the name: whoever joins next is taken as he is.
+    /// Forgets the name's history, so that the next lineage to join is accepted in any state.
     pub(super) fn retire(&mut self) {
         self.starts = Starts::default();
         self.acknowledged = Acknowledged::default();
@@ -158,33 +158,35 @@ pub struct ParticipantView {
     pub lineage: Lineage,
     /// Its live session and start, if it is joined.
     pub session: Option<(SessionId, Incarnation)>,
-    /// Branches not resolved.
+    /// The number of unresolved branches.
     pub in_progress: usize,
-    /// Those in doubt, as seen from here.
+    /// How many of them the coordinator sees as in doubt.
     pub in_doubt: usize,
-    /// When the oldest of their transactions was decided or, without a decision, first asked for.
+    /// The oldest decision time among the branches in doubt; `created` stands in where there is no decision.
     pub oldest_in_doubt: Option<UnixMillis>,
-    /// Those to which COMMIT was sent more than once.
+    /// How many branches in doubt were sent COMMIT more than once.
     pub retries: usize,
-    /// From PREPARE to the vote, smoothed.
+    /// The moving average of the time from PREPARE to the vote.
     pub round_trip_ms: Option<Millis>,
-    /// Branches that it holds and nobody here can decide, as far as they are counted: it was told UNKNOWN, or reported in vain.
+    /// How many of its branches this coordinator cannot decide: it answered UNKNOWN, or dropped their report. The count
+    /// is capped.
     pub undecidable: usize,
-    /// It is away, and the last that dialled under its name was refused because it lacks what it acknowledged.
+    /// The participant is away, and its last Hello was refused because it lacks what it acknowledged.
     pub rolled_back: bool,
-    /// Less than a day ago another lineage took its name, which lacks what was acknowledged; not after a restart of the coordinator.
+    /// Within the last day, another lineage took the name from one that had acknowledged transactions. A restart of the
+    /// coordinator clears this.
     pub exchanged: bool,
 }
 
 impl Coordinator {
-    /// All participants after this one, or all, sorted by name.
+    /// The participants whose names sort after `after`, or all of them, in order.
     pub fn participants_after(&self, after: Option<&Name>) -> impl Iterator<Item = ParticipantView> + '_ {
         let from = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.clone()));
         let range = self.participants.range((from, Bound::Unbounded));
         range.map(|(name, known)| self.participant_view(name, known))
     }
 
-    /// Those who hold a name and have no session, sorted.
+    /// The names whose holder has no session, sorted.
     pub fn away(&self) -> impl Iterator<Item = &Name> {
         let is_away = |known: &Member| !known.is_retired() && !known.sessions.contains_key(&known.lineage);
         let participants = self.participants.iter();
@@ -296,7 +298,7 @@ impl Coordinator {
             .entry(name.clone())
             .or_insert_with(|| Member::new(lineage));
         known.starts.remember(lineage, incarnation, known.lineage);
-        // It asks again at once.
+        // The participant repeats its inquiries and reports right after joining.
         known.undecidable = Noted::default();
         known.rolled_back = Noted::default();
         if let Some(replaced) = known.sessions.insert(lineage, session) {
@@ -308,7 +310,7 @@ impl Coordinator {
         self.wait_for_holder(&name);
     }
 
-    /// A position beyond this log's end: its tail was lost (section 5).
+    /// Becomes SUSPECT if the participant has seen a position beyond this log's end (section 5).
     fn look_at_positions(&mut self, hello: &Hello) {
         let said = hello.positions.iter().find(|seen| seen.lineage == self.lineage);
         if let Some(Seen { position, .. }) = said
@@ -319,7 +321,7 @@ impl Coordinator {
         }
     }
 
-    /// Nothing is presumed from here on, also before SUSPECT is durable.
+    /// Appends SUSPECT. Presumption stops at once, before the record is durable.
     pub(super) fn suspect(&mut self, participant: Option<Name>, position: Lsn) {
         self.alarm(AlarmCode::Suspect, participant.as_ref(), None);
         self.suspecting = true;

@@ -1,4 +1,4 @@
-//! The life of one transaction: C1 to C11.
+//! Moves one transaction from Execute to its outcome (C1 to C11).
 //!
 //! ```text
 //! Execute -> PREPARING -- all votes in --> DECIDING -- COMMIT durable --> COMMITTING -- END --> COMMITTED
@@ -44,9 +44,9 @@ const MAX_SHOWN_BYTES: usize = 256;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Branch {
     pub(super) participant: Name,
-    /// Until no PREPARE can be sent any more: the vote is counted, or the decision made.
+    /// Kept while PREPARE may be sent again: until the vote is counted or the decision is made.
     pub(super) operation: Option<Arc<[u8]>>,
-    /// A short operation moves here afterwards, to tell operators what is held.
+    /// A short operation moves here afterwards, to show operators what the branch holds.
     pub(super) shown: Noted<Option<Arc<[u8]>>>,
     /// The lineage that was asked first, and the only one whose vote counts.
     pub(super) lineage: Option<Lineage>,
@@ -72,7 +72,7 @@ impl Branch {
         self.vote == Some(Vote::Yes)
     }
 
-    /// C1, C3: PREPARE for this lineage, unless the vote is in or another one was asked before.
+    /// C1, C3: builds PREPARE for the lineage `to`, unless the vote is in or another lineage was asked before.
     fn prepare(
         &mut self,
         xid: Xid,
@@ -95,7 +95,7 @@ impl Branch {
         })
     }
 
-    /// No PREPARE of it is sent any more: what that would bring is not held.
+    /// Releases the operation and its share of the byte bounds, once PREPARE cannot be sent again.
     pub(super) fn free_operation(&mut self, participants: &mut BTreeMap<Name, Member>, held: &mut usize) {
         let Some(operation) = self.operation.take() else {
             return;
@@ -191,7 +191,7 @@ impl Transaction {
 }
 
 impl Coordinator {
-    /// C1: PREPARE to every branch whose participant is here; the others get it when they join.
+    /// C1: sends PREPARE to every joined participant. The others get it when they join.
     pub(super) fn begin(&mut self, request: RequestId, execute: super::Execute) {
         let xid = self.mint();
         self.effects.push(Effect::Changed(xid));
@@ -244,7 +244,7 @@ impl Coordinator {
         self.transactions.insert(xid, transaction);
     }
 
-    /// C3: PREPARE to one that joined, if it is here with the lineage that was asked before.
+    /// C3: sends PREPARE to a participant that joined, unless another lineage was asked before.
     pub(super) fn send_prepare(&mut self, xid: Xid, participant: &Name) {
         let Some((session, lineage)) = self.full_session(participant) else {
             return;
@@ -330,7 +330,7 @@ impl Coordinator {
         self.append(Record::Commit(outcome), true);
     }
 
-    /// C4: append ABORT with force; the messages to participants wait for nothing, callers for the force.
+    /// C4: appends ABORT with force. Participants are told at once, callers only after the force.
     pub(super) fn abort(&mut self, xid: Xid, reason: AbortReason) {
         let decided = self.decide_time();
         let Some(transaction) = self.transactions.get_mut(&xid) else {
@@ -399,7 +399,7 @@ impl Coordinator {
         }
     }
 
-    /// The branch owes nothing any more; END when none does (C10).
+    /// C10: marks the branch as resolved, and appends END if it was the last one.
     pub(super) fn resolve_branch(&mut self, xid: Xid, participant: &Name) {
         let branch = self
             .transactions
@@ -434,7 +434,8 @@ impl Coordinator {
         self.note_end(xid, transaction);
     }
 
-    /// Answers these callers with their transaction. Mostly there is one, or none any more, and a view is no small thing.
+    /// Replies to these callers. A view is costly, so it is built only if there is a caller, and cloned only for
+    /// several.
     pub(super) fn tell(&mut self, callers: &[(RequestId, Wait)], view: impl FnOnce(&Self) -> View) {
         let Some(((last, _), others)) = callers.split_last() else {
             return;

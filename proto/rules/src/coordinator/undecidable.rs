@@ -1,16 +1,16 @@
-//! What participants hold and nobody here can decide: they are told UNKNOWN, and a person is needed (section 5).
+//! Counts the branches that participants hold and this coordinator cannot decide, so an operator must (section 5).
 //!
-//! Most often the log of their coordinator was lost, and this one has taken its place. No rule looks at it.
+//! Usually their coordinator's log was lost, and this coordinator replaced it. No rule depends on the count.
 
 use alloc::collections::BTreeMap;
 
 use super::Coordinator;
 use crate::{Limits, Millis, Name, Xid};
 
-/// The most attempts of one participant that are noted: as many branches as it can keep.
+/// The most attempts noted per participant: as many branches as a participant can keep.
 const MAX_NOTED: usize = Limits::DEFAULT.max_participant_branches;
 
-/// The attempts about which a participant was told UNKNOWN, or reported in vain.
+/// The attempts for which a participant was told UNKNOWN, or whose report was dropped.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Undecidable {
     last_mentioned: BTreeMap<Xid, Millis>,
@@ -18,26 +18,26 @@ pub(super) struct Undecidable {
 }
 
 impl Undecidable {
-    /// How many there are.
+    /// Counts the recently mentioned attempts, or all of them while the participant is away.
     pub(super) fn count(&self, now: Millis, is_joined: bool) -> usize {
         let spoken_of = self.last_mentioned.values();
         spoken_of.filter(|at| !is_joined || is_fresh(**at, now)).count()
     }
 
-    /// Who is joined and speaks no more of an attempt is done with it.
+    /// A joined participant that stops mentioning an attempt has finished it.
     pub(super) fn drop_stale(&mut self, now: Millis) {
         self.swept_at = now;
         self.last_mentioned.retain(|_, at| is_fresh(*at, now));
     }
 }
 
-/// Participants speak by back-off of their own, whatever this coordinator's is.
+/// Uses the default back-off, because participants repeat by their own limits, not by this coordinator's.
 fn is_fresh(spoken_at: Millis, now: Millis) -> bool {
     now.saturating_sub(spoken_at) <= 2 * Limits::DEFAULT.retry_cap_ms
 }
 
 impl Coordinator {
-    /// A participant spoke of an attempt: is it one that nobody here can decide?
+    /// Notes that a participant mentioned an attempt. `is_so` says whether the attempt is undecidable here.
     pub(super) fn note_undecidable(&mut self, participant: &Name, xid: Xid, is_so: bool) {
         let Some(known) = self.participants.get_mut(participant) else {
             return;

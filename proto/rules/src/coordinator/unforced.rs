@@ -1,23 +1,20 @@
 //! An index by branch of the records that are appended and not yet durable.
 //!
-//! The machine asks here before it appends a HEURISTIC, FORGET or FORGET_DONE once more. It is derived from the
-//! pending records and costs a look-up per record, however many wait: a flood of reports stays linear. Other kinds
-//! of records leave no trace here.
+//! The machine checks it to avoid appending a HEURISTIC, FORGET or FORGET_DONE twice. Each check is one look-up however
+//! many records are pending, so a flood of reports takes linear time. Other kinds of records are not indexed.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::{Heuristic, Name, Record, Xid};
 
-/// Names one branch.
 type Branch = (Xid, Name);
 
-/// See the module's documentation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Unforced {
-    /// What was done, and whether it is damage, oldest first; at most one of each content.
+    /// Each pending heuristic and whether it is damage, oldest first, without duplicates.
     heuristics: BTreeMap<Branch, VecDeque<(Heuristic, Option<bool>)>>,
     forgets: BTreeSet<Branch>,
-    /// How many FORGET_DONEs: a late ACK may clear a hazard that is also being forgotten.
+    /// A count, because a late ACK may clear a hazard that is also being forgotten.
     done: BTreeMap<Branch, u32>,
 }
 
@@ -56,7 +53,6 @@ fn said(record: &Record) -> Option<(Branch, Said)> {
 }
 
 impl Unforced {
-    /// The record was appended.
     pub(super) fn appended(&mut self, record: &Record) {
         let Some((branch, said)) = said(record) else {
             return;
@@ -73,7 +69,7 @@ impl Unforced {
         }
     }
 
-    /// The record is durable. Records become so in the order in which they were appended.
+    /// Removes a record that became durable. Records become durable in append order.
     pub(super) fn durable(&mut self, record: &Record) {
         let Some((branch, said)) = said(record) else {
             return;
@@ -108,7 +104,7 @@ impl Unforced {
         contents.back().map(|(what, _)| *what)
     }
 
-    /// Whether a heuristic of the branch with this content is on its way.
+    /// Whether the branch has a pending heuristic with this content.
     pub(super) fn has_heuristic(
         &self,
         xid: Xid,
@@ -120,17 +116,15 @@ impl Unforced {
         contents.is_some_and(|contents| contents.contains(&(what, damage)))
     }
 
-    /// Branches with a heuristic on its way.
+    /// How many branches have a pending heuristic.
     pub(super) fn heuristics(&self) -> usize {
         self.heuristics.len()
     }
 
-    /// Whether a FORGET of the branch is on its way.
     pub(super) fn has_forget(&self, xid: Xid, participant: &Name) -> bool {
         self.forgets.contains(&(xid, participant.clone()))
     }
 
-    /// Whether a FORGET_DONE of the branch is on its way.
     pub(super) fn has_forget_done(&self, xid: Xid, participant: &Name) -> bool {
         self.done.contains_key(&(xid, participant.clone()))
     }

@@ -1,4 +1,4 @@
-//! A transaction as callers and operators see it.
+//! Builds the views of transactions that callers and operators see.
 
 use alloc::vec::Vec;
 
@@ -22,9 +22,9 @@ pub struct BranchView {
     pub deliveries: u32,
     /// The lineage that was asked.
     pub lineage: Option<Lineage>,
-    /// What was decided by hand at it, forgotten or not; never `Mixed`.
+    /// The branch's heuristic, forgotten or not; never `Mixed`.
     pub heuristic: Option<Heuristic>,
-    /// Whether that differs from the decision; `None` without one, or while that is not known.
+    /// Whether the heuristic differs from the decision; `None` without a heuristic, or while that is not known.
     pub damage: Option<bool>,
 }
 
@@ -42,7 +42,7 @@ impl BranchView {
     }
 }
 
-/// A transaction as it stands: what every call is answered with.
+/// The current state of a transaction, as calls return it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct View {
     /// The caller's id.
@@ -51,23 +51,23 @@ pub struct View {
     pub xid: Option<Xid>,
     /// What callers are told.
     pub outcome: OutcomeKind,
-    /// Why that is UNKNOWN; `None` with every other outcome.
+    /// Why the outcome is UNKNOWN; `None` with every other outcome.
     pub unknown: Option<UnknownCause>,
-    /// Where it is; `None` if nothing is known of it.
+    /// The transaction's state; `None` if nothing is known of it.
     pub state: Option<State>,
     /// Why it was aborted.
     pub aborted: Option<AbortReason>,
-    /// Whose votes were missing when the deadline passed, sorted; empty unless it was aborted for that.
+    /// The participants that had not voted at the deadline, sorted. Empty unless the deadline aborted it.
     pub missing_votes: Vec<Name>,
-    /// What was decided by hand beside it.
+    /// The heuristics of all branches, merged.
     pub heuristic: Option<Heuristic>,
     /// Its branches, sorted by participant.
     pub branches: Vec<BranchView>,
-    /// The caller's first time for the id.
+    /// When the caller first used the id.
     pub created: Option<UnixMillis>,
     /// When the coordinator decided.
     pub decided: Option<UnixMillis>,
-    /// Outcomes below it are gone.
+    /// Outcomes older than this time have expired.
     pub retained_since: UnixMillis,
 }
 
@@ -90,7 +90,7 @@ impl View {
         }
     }
 
-    /// The answer about an id of which nobody may say anything, for this reason.
+    /// The answer UNKNOWN for an id, with its cause.
     #[must_use]
     pub fn unknown(id: TransactionId, cause: UnknownCause, retained_since: UnixMillis) -> Self {
         Self {
@@ -107,14 +107,14 @@ impl View {
     }
 }
 
-/// All that is not finished, in numbers.
+/// Counts of the running transactions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Overview {
     /// Transactions in each state that has any, sorted by state.
     pub states: Vec<(State, usize)>,
     /// Branches in doubt, as seen from here.
     pub in_doubt: usize,
-    /// When the oldest of their transactions was decided or, without a decision, first asked for.
+    /// The oldest decision time among the branches in doubt; `created` stands in where there is no decision.
     pub oldest_in_doubt: Option<UnixMillis>,
 }
 
@@ -131,7 +131,7 @@ impl Coordinator {
             .clone()
     }
 
-    /// Counts what is not finished, in one pass over it.
+    /// Counts the running transactions, in one pass.
     #[must_use]
     pub fn overview(&self) -> Overview {
         let mut states = alloc::collections::BTreeMap::new();
@@ -165,7 +165,7 @@ impl Coordinator {
         self.attempt_of(id).map(|xid| self.view(xid))
     }
 
-    /// All that is running after this attempt, in the order of their attempts.
+    /// The running transactions after this attempt, or all of them, in xid order.
     pub fn running_after(&self, after: Option<Xid>) -> impl Iterator<Item = View> + '_ {
         use core::ops::Bound;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -236,7 +236,7 @@ impl Coordinator {
         }
     }
 
-    /// The view of a decided transaction that runs no more.
+    /// The view of a decided transaction that is no longer running.
     #[must_use]
     pub fn view_of_outcome(&self, outcome: &Outcome) -> View {
         let state = if outcome.aborted.is_some() {
@@ -276,7 +276,7 @@ impl Coordinator {
         }
     }
 
-    /// The view of an id whose record does not decode and whose every attempt shown an operator decided (R3).
+    /// The view of an id with quarantined records, once an operator has decided every attempt that they show (R3).
     #[must_use]
     pub fn resolved_view(&self, id: &TransactionId) -> Option<View> {
         let mut found = None;
@@ -304,7 +304,7 @@ impl Coordinator {
         })
     }
 
-    /// `forgotten`: what was decided by hand at it and is forgotten since.
+    /// `forgotten` is the branch's forgotten heuristic, if any.
     fn branch_view(
         &self,
         xid: Xid,
@@ -315,7 +315,7 @@ impl Coordinator {
         let entry = self.fold.heuristic_entry(xid, &branch.participant);
         let (branch_state, heuristic, damage) = match (entry, forgotten) {
             (Some(entry), _) => (by_hand(entry.what), Some(entry.what), entry.damage),
-            // It ended by hand, and must not pass for one that ended by the decision.
+            // A branch that ended by hand must not look as if the decision ended it.
             (None, Some(what)) => {
                 let damage = decision(state).map(|decision| differs(what, decision));
                 (BranchState::Forgotten, Some(what), damage)
@@ -343,7 +343,7 @@ fn by_hand(what: Heuristic) -> BranchState {
     }
 }
 
-/// The state of a branch at which nobody decided anything by hand.
+/// The state of a branch without a heuristic.
 fn ordinary(branch: &Branch, state: State) -> BranchState {
     match (&branch.vote, state) {
         (Some(Vote::ReadOnly), _) => BranchState::ReadOnly,
@@ -367,7 +367,7 @@ fn decision(state: State) -> Option<Decision> {
     }
 }
 
-/// What is forgotten of the branch of this participant.
+/// The forgotten heuristic of this participant's branch.
 fn forgotten(outcome: &Outcome, participant: &Name) -> Option<Heuristic> {
     let at = outcome
         .branches
@@ -376,7 +376,7 @@ fn forgotten(outcome: &Outcome, participant: &Name) -> Option<Heuristic> {
     outcome.branches.get(at)?.forgotten
 }
 
-/// Whose votes are not there, if it was aborted because the deadline passed.
+/// The participants that did not vote, if the deadline aborted the transaction.
 fn missing_votes<'a>(
     aborted: Option<&AbortReason>,
     votes: impl Iterator<Item = (&'a Name, Option<&'a Vote>)>,
@@ -388,7 +388,7 @@ fn missing_votes<'a>(
     missing.map(|(name, _)| name.clone()).collect()
 }
 
-/// Why an outcome of which the attempt is known is UNKNOWN (C8).
+/// A known attempt is UNKNOWN only if another attempt took effect (C8).
 fn unknown_cause(outcome: OutcomeKind) -> Option<UnknownCause> {
     (outcome == OutcomeKind::Unknown).then_some(UnknownCause::OtherAttempt)
 }

@@ -13,14 +13,14 @@ pub enum TransactionAt {
     Aborting,
     /// COMMIT is durable and on its way.
     Committing,
-    /// The same, and an operator paused it.
+    /// COMMIT is durable, and an operator paused its delivery.
     Paused,
 }
 
 /// Where the heuristic of a branch stands at its coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum HeuristicAt {
-    /// There is none.
+    /// The branch has no heuristic.
     Nothing,
     /// The transaction is not decided yet, so nobody can know whether it is damage.
     Undecided,
@@ -30,45 +30,45 @@ pub enum HeuristicAt {
     Damage,
     /// The branch's state was lost.
     Hazard,
-    /// It may be forgotten already; its participant has not acknowledged that.
+    /// FORGET is durable, and the participant has not acknowledged it.
     Forgetting,
 }
 
-/// What stored bytes that do not decode stand in the way of, for one attempt.
+/// Whether a quarantined record may hide the decision of an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RecordAt {
-    /// Nothing: its participants are answered.
+    /// No record hides it: its participants get their answer.
     Legible,
-    /// Its decision, perhaps: its participants are told UNKNOWN.
+    /// A record may hide it: its participants are told UNKNOWN.
     Quarantined,
-    /// An operator decided it.
+    /// An operator decided the attempt.
     Decided,
 }
 
-/// Whether the end of the log is there.
+/// Whether the log has lost its tail.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum LogAt {
-    /// As far as anybody knows.
+    /// No loss is known, or an operator has cleared it.
     Whole,
-    /// It was lost (section 5).
+    /// The tail was lost (section 5).
     Suspect,
 }
 
-/// Whether new work is let in: by the coordinator, or for one participant.
+/// Whether new work is accepted, by the whole coordinator or for one participant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum DoorAt {
-    /// No participant of that name ever joined.
+    /// No participant holds that name.
     Unknown,
-    /// It is.
+    /// New work is accepted.
     Open,
-    /// An operator drains it.
+    /// An operator drained it: new work is refused.
     Drained,
 }
 
 /// Who holds a participant's name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum NameAt {
-    /// Nobody ever did, or it was retired.
+    /// Nobody: the name never joined, or was retired.
     Unknown,
     /// A participant with a session.
     Joined,
@@ -76,21 +76,21 @@ pub enum NameAt {
     Away,
 }
 
-/// Whether outcomes are kept as the order says.
+/// Whether an order's retention limits equal the current ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum KeptAt {
-    /// They are.
+    /// They are equal.
     Same,
-    /// They are kept otherwise.
+    /// They differ.
     Other,
 }
 
 /// Whether a record that does not decode and shows no attempt waits for an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum NamelessAt {
-    /// There is none, or an operator dismissed it.
+    /// No such record exists, or an operator dismissed it.
     Nothing,
-    /// One does.
+    /// Such a record waits.
     Waiting,
 }
 
@@ -115,17 +115,17 @@ pub enum BranchAt {
     Silence,
 }
 
-/// Where a branch that was decided by hand stands at its participant, for an order to forget it there.
+/// The state of a branch at its participant, for an order to forget its heuristic there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum ByHandAt {
     /// No such branch is known here.
     Unknown,
     /// Nobody decided it by hand, or it is forgotten already.
     NotByHand,
-    /// No coordinator is joined: the one that will say FORGET may come back.
+    /// No coordinator is joined. The one that can send FORGET may come back.
     Away,
-    /// The coordinator that is joined has the log of the attempt: it says FORGET.
+    /// The joined coordinator has the attempt's log, and will send FORGET.
     Home,
-    /// The coordinator that is joined has another log, and can never say FORGET.
+    /// The joined coordinator has another log, and can never send FORGET.
     Foreign,
 }

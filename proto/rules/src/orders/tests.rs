@@ -1,4 +1,4 @@
-//! The whole table, cell by cell, and its page in the specification.
+//! Tests every cell of the table of orders, and compares the table with section 11 of PROTOCOL.md.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -42,7 +42,7 @@ const BY_HAND: [ByHandAt; 5] = {
     [Unknown, NotByHand, Away, Home, Foreign]
 };
 
-/// Every cell, in the order of the page.
+/// Every cell, in the order of section 11.
 fn cells() -> Vec<Case> {
     let mut cells = Vec::new();
     for order in [Case::Abort, Case::Retry, Case::Pause, Case::Resume] {
@@ -61,7 +61,7 @@ fn cells() -> Vec<Case> {
     cells
 }
 
-/// A row of the page: its state, what it allows, and what is refused by reason.
+/// A row of section 11: the order, the states that allow it, and the refused states by code.
 type Row = (String, Vec<String>, BTreeMap<&'static str, Vec<String>>);
 
 /// One row for each order: where it may be given, and what any other state is refused with.
@@ -143,7 +143,7 @@ fn what_was_done_is_not_done_again() {
 
 #[test]
 fn the_table_has_every_state() {
-    // Derived numbers are without holes, so the last one says how many there are.
+    // Discriminants have no gaps, so the last one gives the number of variants.
     assert_eq!(TRANSACTION.map(|at| at as usize), [0, 1, 2, 3, 4, 5]);
     assert_eq!(HEURISTIC.map(|at| at as usize), [0, 1, 2, 3, 4, 5]);
     assert_eq!(BRANCH.map(|at| at as usize), [0, 1, 2, 3, 4, 5, 6, 7]);

@@ -4,42 +4,42 @@ use alloc::sync::Arc;
 
 use crate::{BranchState, Decision, Millis, Trace, TransactionId};
 
-/// One branch and its clock.
+/// One branch and its timers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Entry {
     pub(super) transaction_id: TransactionId,
     pub(super) state: State,
     /// When it became PREPARED in this start.
     pub(super) since: Millis,
-    /// When its inquiry or report goes next; its key in `asks`.
+    /// When its next inquiry or report is due; its key in `asks`.
     pub(super) ask_at: Millis,
-    /// How often that went, or the vote, in this session.
+    /// How often its vote, inquiry or report was sent in this session.
     pub(super) deliveries: u32,
-    /// The coordinator has recorded the report (P18), which is not urgent any more.
+    /// The coordinator has recorded the report, so it is repeated only at the slowest pace (P18).
     pub(super) is_recorded: bool,
     pub(super) trace: Trace,
 }
 
-/// The states of section 4, with what each needs, and the ones in which a resource call is under way.
+/// The states of section 4, plus the states in which a resource call is under way.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum State {
-    /// P3: unknown to the resource; another attempt of the transaction holds here.
+    /// P3: waits because another attempt of the transaction has holds here. The resource does not know it yet.
     Waiting { operation: Arc<[u8]> },
     /// Prepare is under way; an ABORT meanwhile is remembered (P10).
     Preparing { operation: Arc<[u8]>, aborted: bool },
     /// In doubt.
     Prepared { operation: Arc<[u8]> },
-    /// Abort is under way; for the coordinator it is unknown already.
+    /// Abort is under way. To the coordinator the branch already counts as unknown.
     Aborting,
     /// Commit is under way.
     Committing,
     /// A tombstone.
     Committed,
-    /// Resolve is under way for this operator.
+    /// Resolve is under way for this operator's request.
     Resolving { what: Decision, request: u64 },
     /// Decided by hand.
     Heuristic { what: Decision },
-    /// Forget is under way; for this operator, if no coordinator said so.
+    /// Forget is under way. `request` is set if an operator ordered it, not a coordinator.
     Forgetting { what: Decision, request: Option<u64> },
     /// A tombstone.
     Forgotten { committed: bool },
@@ -58,7 +58,7 @@ impl Entry {
         }
     }
 
-    /// P2: it has its effect here. COMMIT arrived means that the decision is durable, so committing counts.
+    /// P2: whether the branch took effect here. Committing counts, because its decision is durable.
     pub(super) fn has_effect(&self) -> bool {
         match &self.state {
             State::Committing | State::Committed => true,
@@ -72,7 +72,7 @@ impl Entry {
         }
     }
 
-    /// P3: it may still hold here.
+    /// P3: whether the branch may still have holds.
     pub(super) fn may_hold(&self) -> bool {
         match &self.state {
             State::Preparing { .. } | State::Prepared { .. } | State::Aborting | State::Resolving { .. } => {
@@ -87,7 +87,7 @@ impl Entry {
         }
     }
 
-    /// Whether it has something to ask or to report on joining and with back-off (P13, P18).
+    /// Whether the branch sends an inquiry or a report, on joining and with back-off (P13, P18).
     pub(super) fn speaks(&self) -> bool {
         match &self.state {
             State::Prepared { .. } | State::Heuristic { .. } => true,

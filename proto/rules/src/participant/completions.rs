@@ -1,12 +1,12 @@
-//! The rows that a completed resource call moves: P9, P10, P15, P14 and P19. Each completion is the durable
-//! event. One that fits no state is a fault of ours, not of a peer: an assertion.
+//! Handles completed resource calls (P9, P10, P14, P15, P19). A completion is the participant's durability event. One
+//! that fits no state is our own bug, not a peer's, so it fails an assertion.
 
 use super::branch::State;
 use super::{Effect, Participant, Refusal, by_hand};
 use crate::{Decision, Millis, ToCoordinator, Trace, Vote, Xid};
 
 impl Participant {
-    /// P9; P4 and P5 leave no trace; an ABORT that came meanwhile acts now, and no vote leaves (P10).
+    /// P9. NO and READ_ONLY keep nothing (P4, P5). An ABORT that arrived meanwhile acts now, and no vote is sent (P10).
     pub(super) fn prepared(&mut self, now: Millis, xid: Xid, vote: Vote) {
         let entry = self.entry(xid);
         let state = core::mem::replace(&mut entry.state, State::Aborting);
@@ -55,7 +55,7 @@ impl Participant {
         self.wake(&entry.transaction_id);
     }
 
-    /// P14: the report goes whatever decision came meanwhile; it is the answer to both.
+    /// P14: sends the report, which also answers any COMMIT or ABORT that arrived meanwhile.
     pub(super) fn resolved(&mut self, now: Millis, xid: Xid) {
         let entry = self.entry(xid);
         let State::Resolving { what, request } = entry.state else {
@@ -65,7 +65,7 @@ impl Participant {
         self.report(now, xid, what);
     }
 
-    /// P14 done in the resource itself, behind its back; an operator who was about to decide is told that somebody has.
+    /// P14 when somebody ended the branch directly in the resource. An operator's pending Resolve is refused.
     pub(super) fn ended_by_hand(&mut self, now: Millis, xid: Xid, what: Decision) {
         let entry = self.entry(xid);
         let asked = if let State::Resolving { request, .. } = entry.state {
@@ -84,7 +84,7 @@ impl Participant {
         }
     }
 
-    /// The branch has a durable heuristic: its report goes, again and again until FORGET (P18).
+    /// P18: reports a durable heuristic, and repeats the report until FORGET.
     fn report(&mut self, now: Millis, xid: Xid, what: Decision) {
         self.entry(xid).state = State::Heuristic { what };
         self.entered(now, xid);

@@ -1,6 +1,7 @@
 //! Asks the coordinator before an operator may decide a branch by hand (P14); only UNKNOWN or silence allow it.
 //!
-//! The question is an ordinary inquiry, and an answered decision is carried out as always; the operator is told so.
+//! The question is an ordinary inquiry. If the answer is a decision, it is carried out as usual and the operator is
+//! told.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -12,14 +13,14 @@ use crate::{BranchState, Decision, Millis, Operator, ToCoordinator, TransactionI
 /// The most branches that operators ask about at the same time.
 pub const MAX_QUESTIONS: usize = 256;
 
-/// An operator who waits for the coordinator's answer.
+/// An operator's request that waits for the coordinator's answer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Question {
     request: u64,
     what: Decision,
-    /// `None`: the operator only wants to know whether it might be done.
+    /// `None` for a dry run.
     by: Option<Operator>,
-    /// From here on it is silence.
+    /// From this time on, the coordinator counts as silent.
     until: Millis,
 }
 
@@ -32,14 +33,14 @@ pub struct OpenBranch {
     pub transaction_id: TransactionId,
     /// PREPARED, RESOLVING, or decided by hand and not forgotten.
     pub state: BranchState,
-    /// When it became so, on the machine's clock; 0 if it was so at the start.
+    /// When it became PREPARED, on the machine's clock; 0 if that was before this start.
     pub since: Millis,
-    /// How often the coordinator was asked or told in this session; 0 once it has recorded a report, which is repeated seldom.
+    /// How often its vote, inquiry or report was sent in this session; 0 once the coordinator has recorded its report.
     pub attempts: u32,
 }
 
 impl Participant {
-    /// The branches from this attempt on, `None` for those of which nobody needs to know; in the order of their xids.
+    /// The branches from `from` on, in xid order. A branch that is not open yields `None`.
     pub fn open_branches(&self, from: Option<Xid>) -> impl Iterator<Item = (Xid, Option<OpenBranch>)> {
         let from = from.map_or(Bound::Unbounded, Bound::Included);
         let range = self.branches.range(from);
@@ -106,7 +107,7 @@ impl Participant {
         }
     }
 
-    /// Questions that nobody answered in time.
+    /// Treats the questions whose timeout has passed as answered by silence.
     pub(super) fn hear_silence(&mut self, now: Millis) {
         let due = self
             .questions
@@ -118,7 +119,7 @@ impl Participant {
         }
     }
 
-    /// When the next question becomes silence.
+    /// When the next question times out.
     pub(super) fn next_silence(&self) -> Option<Millis> {
         self.questions.values().map(|question| question.until).min()
     }
@@ -129,7 +130,7 @@ impl Participant {
 }
 
 impl Refusal {
-    /// Why the table refuses it; `None` for what is no state of the branch.
+    /// The matching refusal in the table of section 11; `None` if the branch's state is not the cause.
     #[must_use]
     pub fn denial(&self) -> Option<Denial> {
         let at = match self {

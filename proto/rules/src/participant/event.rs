@@ -9,10 +9,10 @@ use crate::{
     Trace, TransactionId, Vote, Xid,
 };
 
-/// Who this participant is in its present start.
+/// The identity of this participant and of its current start.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Identity {
-    /// Made with its data directory.
+    /// The lineage, made with the data directory.
     pub lineage: Lineage,
     /// This start, already forced by the resource.
     pub incarnation: Incarnation,
@@ -32,7 +32,7 @@ pub enum RecoveredState {
     Heuristic(Decision),
     /// A heuristic that was forgotten, its tombstone kept.
     Forgotten {
-        /// Whether it had its effect (P2).
+        /// Whether the branch was committed by hand (P2).
         committed: bool,
     },
 }
@@ -44,16 +44,16 @@ pub struct RecoveredBranch {
     pub xid: Xid,
     /// The caller's id.
     pub transaction_id: TransactionId,
-    /// Where it stands.
+    /// The branch's state.
     pub state: RecoveredState,
-    /// What PREPARED stored of [`Branch::trace`], if it did.
+    /// The [`Branch::trace`], if PREPARED stored it.
     pub trace: Trace,
 }
 
 /// Everything a participant knows after its start-up (section 2).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Recovered {
-    /// Who it is.
+    /// The participant's lineage and start.
     pub identity: Identity,
     /// The stored floor of each coordinator lineage, if one was stored.
     pub floors: Vec<(Lineage, Floor)>,
@@ -68,22 +68,22 @@ pub struct Recovered {
 pub struct Branch {
     /// The attempt.
     pub xid: Xid,
-    /// The caller's id: the unit of "once" at the resource (P2).
+    /// The caller's id. A resource applies at most one effect per id (P2).
     pub transaction_id: TransactionId,
     /// The opaque payload.
     pub operation: Arc<[u8]>,
     /// The highest position seen of `xid.lineage`; PREPARED stores it.
     pub position: Lsn,
-    /// Whose work it is a part of. PREPARED may store it, so that what follows a restart is seen there, too.
+    /// The caller's trace context. PREPARED may store it, so that the trace continues after a restart.
     pub trace: Trace,
 }
 
-/// What happened.
+/// An input to the participant's machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
-    /// The driver is about to dial: a new connection number, a [`Effect::Hello`]. No session is up.
+    /// The driver is about to dial, and gets an [`Effect::Hello`] with a new connection number. No session may be up.
     Dialed,
-    /// The Welcome of a coordinator: the session is up. No other one is.
+    /// A coordinator's Welcome arrived, so the session is up. No other session may be up.
     Welcomed {
         /// The coordinator's log.
         lineage: Lineage,
@@ -92,7 +92,8 @@ pub enum Event {
     },
     /// The session is over, or the dial failed.
     SessionEnded,
-    /// A frame of the session that is up. Without one it is of a replaced session and dropped (section 8).
+    /// A frame of the current session. If no session is up, the frame is from a replaced one and is dropped (section
+    /// 8).
     Frame {
         /// The messages, in their order.
         messages: Vec<ToParticipant>,
@@ -109,8 +110,8 @@ pub enum Event {
     Aborted(Xid),
     /// The resource completed [`Effect::Resolve`]: the heuristic is durable and done.
     Resolved(Xid),
-    /// In the place of one of those three: somebody had ended the branch in the resource itself, and unlike it was asked to. How
-    /// is durable as HEURISTIC_x, and done.
+    /// Replaces `Committed`, `Aborted` or `Resolved` when somebody had already ended the branch the other way, directly
+    /// in the resource. That decision is carried out, and durable as HEURISTIC_x.
     EndedByHand(Xid, Decision),
     /// The resource completed [`Effect::Forget`] or [`Effect::ForgetByHand`]: FORGOTTEN is durable.
     Forgotten(Xid),
@@ -120,43 +121,43 @@ pub enum Event {
         request: u64,
         /// The branch.
         xid: Xid,
-        /// Which way.
+        /// COMMIT or ABORT.
         what: Decision,
         /// Who and why.
         by: Operator,
     },
-    /// An operator lets a heuristic be forgotten that no coordinator can (P19).
+    /// An operator forgets a heuristic for which no coordinator can send FORGET (P19).
     Forget {
         /// Comes back in [`Effect::Answer`].
         request: u64,
         /// The branch.
         xid: Xid,
-        /// Who and why; `None`: only to know whether it may be done.
+        /// Who and why; `None` for a dry run.
         by: Option<Operator>,
     },
-    /// An operator wants to decide a prepared branch by hand, or to know whether that might be done: the coordinator is
-    /// asked first, and only its UNKNOWN or its silence leads to [`Event::Resolve`].
+    /// An operator wants to decide a prepared branch by hand. The coordinator is asked first, and only UNKNOWN or
+    /// silence leads to [`Event::Resolve`].
     Consult {
         /// Comes back in [`Effect::Answer`].
         request: u64,
         /// The branch.
         xid: Xid,
-        /// Which way.
+        /// COMMIT or ABORT.
         what: Decision,
-        /// Who and why; `None`: nothing is to be done yet.
+        /// Who and why; `None` for a dry run.
         by: Option<Operator>,
     },
     /// The clock reached [`next_deadline`](crate::Participant::next_deadline).
     Tick,
 }
 
-/// What the world is asked to do. At most one resource call per branch is under way: the next one is asked
-/// for only after the completion of the last.
+/// An action that the driver must perform. At most one resource call per branch is under way: the next is requested
+/// only after the last one completed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
-    /// The first message of the session to dial.
+    /// Dial, and send this as the first message.
     Hello(Hello),
-    /// Send in the session that is up.
+    /// Send on the current session.
     Send(ToCoordinator),
     /// Call the resource: validate, hold, append PREPARED, force (P6), or say NO or READ_ONLY (P4, P5).
     Prepare(Branch),
@@ -168,18 +169,18 @@ pub enum Effect {
     Resolve {
         /// The branch.
         xid: Xid,
-        /// Which way.
+        /// COMMIT or ABORT.
         what: Decision,
         /// Who and why.
         by: Operator,
     },
     /// Call the resource: append FORGOTTEN, force (P19).
     Forget(Xid),
-    /// The same by an operator's order, with who and why.
+    /// Like `Forget`, but ordered by this operator.
     ForgetByHand(Xid, Operator),
     /// Tell the resource that a floor rose: a lazy FLOOR record; tombstones below may go (section 6).
     Floor {
-        /// Whose floor.
+        /// The coordinator lineage.
         lineage: Lineage,
         /// The new floor.
         floor: Floor,
@@ -191,7 +192,7 @@ pub enum Effect {
         /// `Ok`: durable and done.
         result: Result<(), Refusal>,
     },
-    /// Something that people must look at.
+    /// Report a problem to operators.
     Alarm(Alarm),
 }
 
@@ -204,22 +205,22 @@ pub enum Refusal {
     NotPrepared(BranchState),
     /// This other attempt of the transaction is prepared or has an effect here.
     OtherAttempt(Xid),
-    /// The coordinator answers: COMMIT or ABORT, which was carried out, or PENDING.
+    /// The coordinator answered PENDING, or a decision that has now been carried out.
     Answered(BranchAt),
-    /// It was not decided by hand, or a coordinator will say FORGET.
+    /// The branch has no heuristic, or a coordinator may still send FORGET.
     Kept(ByHandAt),
-    /// [`MAX_QUESTIONS`](super::MAX_QUESTIONS) branches are being asked about.
+    /// [`MAX_QUESTIONS`](super::MAX_QUESTIONS) branches already wait for the coordinator's answer.
     TooManyQuestions,
 }
 
-/// A line for people, with a stable code.
+/// A problem that operators should know about. Its code is stable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Alarm {
-    /// What kind.
+    /// The kind of problem.
     pub code: AlarmCode,
     /// The branch, if it is about one.
     pub xid: Option<Xid>,
-    /// One sentence.
+    /// A description in one sentence.
     pub detail: &'static str,
 }
 
@@ -232,7 +233,7 @@ pub enum AlarmCode {
     LostState,
     /// The same xid with another operation or transaction id (P21).
     OperationDiffers,
-    /// Both decisions for one branch (P21, against S4).
+    /// Both COMMIT and ABORT arrived for one branch, which violates S4 (P21).
     ContraryDecision,
     /// A message that fits no row (P21).
     UnexpectedMessage,

@@ -1,4 +1,4 @@
-//! An operator lets a heuristic be forgotten at its participant, because no coordinator can say FORGET any more (P19).
+//! Lets an operator forget a heuristic at its participant, when no coordinator can send FORGET any more (P19).
 
 use super::branch::State;
 use super::{Effect, Participant, Refusal};
@@ -6,7 +6,7 @@ use crate::orders::{ByHandAt, Case, judge};
 use crate::{Operator, Xid};
 
 impl Participant {
-    /// Without `by` the operator only wants to know whether it may be done.
+    /// Without `by`, this is a dry run.
     pub(super) fn forget_by_hand(&mut self, request: u64, xid: Xid, by: Option<Operator>) {
         let at = self.by_hand_at(xid);
         if judge(Case::ForgetBranch(at)).is_err() {

@@ -1,14 +1,14 @@
-//! The participant's side: section 4 of PROTOCOL.md, with its share of 5 (inquiry), 6 (floor) and 8 (sessions).
+//! The participant's state machine: section 4 of PROTOCOL.md, with parts of 5 (inquiry), 6 (floor) and 8 (sessions).
 //!
-//! [`Participant`] keeps every branch of one participant. Messages and completions of resource calls come in
-//! through [`Participant::step`], and what is to be done comes out, in order. A completion *is* the durable
-//! event, so YES cannot leave before PREPARED is durable, nor ACK before COMMITTED (S5); nothing but a decision
-//! or an operator moves a branch out of PREPARED (S8); COMMIT is asked of the resource once per branch and start
-//! (S9). At most one call per branch is under way: an ABORT that comes while it prepares is remembered.
+//! [`Participant`] keeps every branch of one participant. [`Participant::step`] takes messages and completed resource
+//! calls, and returns effects in order. A completion *is* the durability event, so YES cannot leave before PREPARED is
+//! durable, nor ACK before COMMITTED (S5). Only a decision or an operator moves a branch out of PREPARED (S8). The
+//! resource is asked to commit once per branch and start (S9). At most one call per branch is under way: an ABORT that
+//! arrives during a prepare is remembered.
 //!
 //! Messages without a session are dropped: joining again repeats whatever is due, on both sides.
 //!
-//! What is not here: what an operation means, what it holds, and records; they are the resource's.
+//! The meaning of an operation, its holds and the records belong to the resource, not to this module.
 
 mod branch;
 mod completions;
@@ -59,7 +59,7 @@ pub struct Doubt {
     pub xid: Xid,
     /// The caller's id.
     pub transaction_id: TransactionId,
-    /// When it became PREPARED, on the machine's clock; 0 if it was so at the start.
+    /// When it became PREPARED, on the machine's clock; 0 if that was before this start.
     pub since: Millis,
 }
 
@@ -76,13 +76,13 @@ pub struct Participant {
     branches: XidMap<Entry>,
     by_transaction: ById,
     waiting: BTreeSet<Xid>,
-    /// When inquiries and reports go again; empty without a session.
+    /// When each inquiry or report is repeated; empty without a session.
     asks: Agenda<Xid>,
-    /// When a branch in doubt becomes an alarm (P13).
+    /// When each branch in doubt raises its alarm (P13).
     alarms: Agenda<Xid>,
     /// Branches that operators want to decide, until their coordinator answers or is silent.
     questions: BTreeMap<Xid, Question>,
-    /// What the present step asks for; empty between steps.
+    /// The effects of the current step; empty between steps.
     effects: Vec<Effect>,
 }
 
@@ -172,7 +172,7 @@ impl Participant {
         core::mem::take(&mut self.effects)
     }
 
-    /// Takes back the list of a step whose effects are performed: the next step needs no new one.
+    /// Hands back the list of a performed step, so that the next step reuses its allocation.
     pub fn reuse(&mut self, mut performed: Vec<Effect>) {
         performed.clear();
         self.effects = performed;
@@ -211,7 +211,7 @@ impl Participant {
         self.branches.get(&xid).map(|entry| &entry.transaction_id)
     }
 
-    /// Whose work a branch is a part of, until its tombstone.
+    /// The caller's trace context of a branch, until the branch is committed or removed.
     #[must_use]
     pub fn trace(&self, xid: Xid) -> Option<&Arc<TraceContext>> {
         self.branches.get(&xid)?.trace.0.as_ref()
@@ -250,7 +250,7 @@ impl Participant {
         self.effects.push(Effect::Hello(hello));
     }
 
-    /// What it knows of each coordinator log.
+    /// The position and promised floor of each coordinator log, for Hello.
     fn seen(&self) -> Vec<Seen> {
         let known = self.known.iter();
         let mut seen: BTreeMap<Lineage, (Lsn, Floor)> = known
@@ -295,7 +295,7 @@ impl Participant {
         }
     }
 
-    /// P3: what waits is dropped; the coordinator sends its PREPAREs again on joining (C3).
+    /// P3: drops the waiting PREPAREs. The coordinator sends them again on joining (C3).
     fn session_ended(&mut self) {
         self.session = None;
         self.asks.clear();
@@ -305,7 +305,7 @@ impl Participant {
     }
 
     fn frame(&mut self, now: Millis, messages: Vec<ToParticipant>, floor: Option<Floor>, position: Lsn) {
-        // Floor and position need no lineage of their own: a frame comes on the stream whose Welcome named this one.
+        // Floor and position belong to the lineage that this session's Welcome named.
         let Some(lineage) = self.session else { return };
         for message in messages {
             self.message(now, message);
@@ -337,7 +337,7 @@ impl Participant {
         self.effects.push(Effect::Resolve { xid, what, by });
     }
 
-    /// Why nobody may decide this branch by hand.
+    /// Why this branch may not be decided by hand, if it may not.
     fn refusal(&self, xid: Xid, what: Decision) -> Option<Refusal> {
         match self.state(xid) {
             BranchState::Unknown => Some(Refusal::NotFound),
@@ -357,7 +357,7 @@ impl Participant {
         }
     }
 
-    /// P13: time releases nothing. It only asks again and tells people.
+    /// P13: a timeout releases no holds. It only repeats inquiries and raises alarms.
     fn tick(&mut self, now: Millis) {
         while let Some(xid) = self.alarms.pop_due(now) {
             self.alarm(
@@ -384,7 +384,7 @@ impl Participant {
         self.ask_later(now, xid);
     }
 
-    /// Plans the next inquiry or report by the back-off; without a session, joining does it.
+    /// Schedules the next inquiry or report with back-off. Without a session, the next join sends it.
     fn ask_later(&mut self, now: Millis, xid: Xid) {
         if self.session.is_none() {
             return;
@@ -405,7 +405,7 @@ impl Participant {
         self.asks.insert(entry.ask_at, xid);
     }
 
-    /// What a new state plans: the alarm of a doubt, the next report, the end of a tombstone.
+    /// Schedules what a new state needs: the in-doubt alarm, the next inquiry or report, or a tombstone's removal.
     fn entered(&mut self, now: Millis, xid: Xid) {
         let alarm_at = now.saturating_add(self.limits.in_doubt_alarm_ms);
         let entry = self.entry(xid);
@@ -426,7 +426,7 @@ impl Participant {
         }
     }
 
-    /// A tombstone goes when the floor passes it (section 6), or at once if it has.
+    /// Keeps a tombstone until the floor passes it (section 6), or removes it if the floor already has.
     fn bury(&mut self, xid: Xid) {
         let known = self.known.entry(xid.lineage).or_default();
         if xid.is_below(known.floor) {
@@ -438,7 +438,7 @@ impl Participant {
         }
     }
 
-    /// Moves a branch out of PREPARED or HEURISTIC_x: no inquiry, report or alarm goes any more.
+    /// Moves a branch out of PREPARED or HEURISTIC_x, and cancels its inquiry, report and alarm.
     fn leave_doubt(&mut self, xid: Xid, state: State) {
         let alarm_ms = self.limits.in_doubt_alarm_ms;
         let entry = self.entry(xid);
@@ -449,7 +449,7 @@ impl Participant {
         self.asks.remove(ask_at, &xid);
     }
 
-    /// Another attempt of the same transaction that `is` so, the first by xid.
+    /// The first other attempt of the same transaction, by xid, for which `is` returns true.
     fn other_attempt(&self, xid: Xid, is: impl Fn(&Entry) -> bool) -> Option<Xid> {
         let id = &self.branches.get(&xid)?.transaction_id;
         self.by_transaction
@@ -489,7 +489,6 @@ impl Participant {
     }
 }
 
-/// A decision of an operator as the report of a branch.
 fn by_hand(what: Decision) -> Heuristic {
     match what {
         Decision::Commit => Heuristic::Commit,

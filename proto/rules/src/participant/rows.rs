@@ -1,4 +1,4 @@
-//! The rows P1 to P21 for what a coordinator sends. First match wins.
+//! Handles the coordinator's messages at a participant, by rows P1 to P21. The first match wins.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -151,7 +151,7 @@ impl Participant {
         }
     }
 
-    /// P3: attempts that waited for this transaction are looked at again, in the order of their xids.
+    /// P3: retries the waiting attempts of this transaction, in xid order.
     pub(super) fn wake(&mut self, transaction_id: &TransactionId) {
         if self.waiting.is_empty() {
             return;
@@ -170,7 +170,7 @@ impl Participant {
         }
     }
 
-    /// The same for the transaction of an attempt that is kept.
+    /// Calls `wake` for the transaction of a kept attempt.
     pub(super) fn wake_others(&mut self, xid: Xid) {
         if !self.waiting.is_empty() {
             let transaction_id = self.entry(xid).transaction_id.clone();
@@ -188,7 +188,7 @@ impl Participant {
             | State::Committing
             | State::Resolving { .. }
             | State::Forgetting { .. } => {}
-            // P20: the coordinator's disk lost what it had recorded, and would ask for ever.
+            // P20: the coordinator lost its HEURISTIC and FORGET, and would repeat COMMIT for ever.
             State::Forgotten { committed: true } => self.send(ToCoordinator::Ack(xid)),
             State::Forgotten { committed: false } => {
                 self.send(ToCoordinator::Report(xid, Heuristic::Abort));
@@ -281,7 +281,7 @@ impl Participant {
         }
     }
 
-    /// P18: the report is durable over there; it is repeated at the slowest pace only, until FORGET.
+    /// P18: the coordinator has recorded the report, so it is repeated only at the slowest pace, until FORGET.
     fn on_report_recorded(&mut self, now: Millis, xid: Xid) {
         let Some(entry) = self.branches.get_mut(&xid) else {
             return;

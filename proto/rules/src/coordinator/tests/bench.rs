@@ -51,7 +51,7 @@ pub(super) fn operator() -> Operator {
     }
 }
 
-/// What is left of a record that does not decode.
+/// A quarantined record that shows this attempt and id.
 pub(super) fn unreadable(xid: Option<Xid>, id: Option<&str>) -> Quarantined {
     Quarantined {
         xid,
@@ -99,18 +99,18 @@ pub(super) fn lineage_of(participant: &str) -> Lineage {
     Lineage(u128::from(participant.as_bytes()[0]) - 0x57)
 }
 
-/// What stands in for the archive: finished outcomes by attempt. What else a start finds beside the log stands here too.
+/// An in-memory archive of finished outcomes, plus the other inputs that a start finds outside the log.
 #[derive(Clone, Default)]
 pub(super) struct Archive {
     pub(super) outcomes: BTreeMap<Xid, Arc<Outcome>>,
-    /// What of it does not decode.
+    /// Archived outcomes that do not decode.
     pub(super) quarantined: Vec<Quarantined>,
-    /// What is known beside the log of where it ended.
+    /// The log's last known position, if its tail was lost.
     pub(super) tail_lost: Option<Lsn>,
 }
 
 impl Archive {
-    /// Performs an effect, if it is the archive's.
+    /// Performs `Archive` and `Expire`, and ignores other effects.
     pub(super) fn perform(&mut self, effect: &Effect) {
         if let Effect::Archive(outcome) = effect {
             self.outcomes.insert(outcome.xid, outcome.clone());
@@ -128,7 +128,7 @@ impl Archive {
             .cloned()
     }
 
-    /// What a start is told of it.
+    /// The counts that a start gets.
     pub(super) fn summary(&self) -> Archived {
         let mut summary = Archived::default();
         for outcome in self.outcomes.values() {
@@ -148,7 +148,7 @@ pub(super) struct Bench {
     /// All that was appended, from LSN 1.
     pub(super) log: Vec<Record>,
     pub(super) archive: Archive,
-    /// The effects of the last event, whole.
+    /// The effects of the last event, not rendered.
     pub(super) effects: Vec<Effect>,
 
     /// When each id was first used.
@@ -158,7 +158,7 @@ pub(super) struct Bench {
     connections: u64,
 }
 
-/// What a participant says of this log: that it has seen this position, and lacks nothing that it promised.
+/// Positions for a Hello: the participant has seen `position` of this log, and is not rolled back.
 pub(super) fn knows(position: Lsn) -> Vec<Seen> {
     let promised = Floor {
         counter: u64::MAX,
@@ -221,7 +221,7 @@ impl Bench {
         self.perform(effects)
     }
 
-    /// Takes an event without a word about it; how many effects it has.
+    /// Steps without rendering the effects, and returns their number.
     pub(super) fn takes(&mut self, event: Event) -> usize {
         self.effects = self.machine.step(self.now, event);
         self.keep();
@@ -234,7 +234,7 @@ impl Bench {
         self.shown()
     }
 
-    /// What the log and the archive get of the last event.
+    /// Stores the last event's effects in the log and the archive.
     fn keep(&mut self) {
         for effect in &self.effects {
             self.archive.perform(effect);
@@ -250,7 +250,7 @@ impl Bench {
         render(&self.effects, &self.labels)
     }
 
-    /// All that was appended becomes durable. In every test, a checkpoint of that must replay to the same state.
+    /// Makes all appended records durable, and checks that a checkpoint replays to the same state.
     pub(super) fn forces(&mut self) -> Vec<String> {
         let effects = self.step(Event::Durable(self.log.len() as Lsn));
         let mut replayed = Fold::default();
@@ -466,7 +466,7 @@ pub(super) fn recover(
         tail_lost: archive.tail_lost,
         quarantined: archive.quarantined.clone(),
     };
-    // Which start it is only the machine knows.
+    // The bits depend on the counter, which only a first recovery can tell.
     let (machine, _) = Coordinator::recover(limits.clone(), identity(0), records.clone(), last);
     let bits = bits(machine.incarnation().counter);
     Coordinator::recover(limits.clone(), identity(bits), records, last)

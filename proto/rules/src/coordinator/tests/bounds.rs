@@ -1,4 +1,4 @@
-//! What is in progress at once: each bound is refused by its name, runs nothing, and is given back.
+//! Tests the bounds on work in progress: a refusal names its bound and runs nothing, and finished work frees room.
 
 use super::*;
 
@@ -41,7 +41,7 @@ fn one_participant_that_does_not_answer_leaves_room_for_the_operations_of_others
 
 #[test]
 fn the_bytes_of_operations_are_bounded_until_no_prepare_can_be_sent_any_more() {
-    // The bench's operation of a participant is its name: a byte each.
+    // On the bench a participant's operation is its name, so each has one byte.
     let mut bench = Bench::with_limits("a b c", limits(|limits| limits.max_in_progress_bytes = 3));
     bench.play(
         "execute T1 a b

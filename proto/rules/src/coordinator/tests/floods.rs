@@ -1,5 +1,5 @@
-//! Floods: what one of many heuristics costs does not depend on how many there are, and no single event, a start
-//! included, asks for unbounded work.
+//! Tests floods of heuristics: the cost of each is independent of their number, and no single event, not even a start,
+//! causes unbounded work.
 
 use super::*;
 
@@ -7,20 +7,20 @@ extern crate std;
 
 use std::time::Duration;
 
-/// The most effects that one event may have beside those it is answered with: slices, timers, their records.
+/// The most effects that one event may cause through slices, timers and their records.
 const MOST_EFFECTS: usize = 4_096;
 
 /// A machine in its second start that `a` has joined, so that attempts of the first are judged by presumption.
 fn roomy() -> Bench {
-    // Nobody knows these attempts, so they may take half of the room.
+    // These attempts are unknown, so they may fill only half of the bound.
     let limits = limits(|limits| limits.max_heuristics = 2 * Limits::DEFAULT.max_heuristics);
     Bench::recovering(Bench::new("a b").log, Archive::default(), limits, START + 1_000)
         .after("force; join a; force")
 }
 
-/// How long this thread has been on a processor: unlike the clock it does not count what a busy machine did beside it.
+/// This thread's CPU time. Unlike wall time, it does not depend on the machine's load.
 fn cpu_time() -> Duration {
-    // The kernel counts up to the last time the thread left its processor.
+    // The kernel updates the counter when the thread leaves its processor.
     std::thread::sleep(Duration::from_nanos(1));
     let counters = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     let nanoseconds = counters.split_whitespace().next().unwrap();
@@ -50,7 +50,7 @@ fn forces(bench: &mut Bench) {
     }
 }
 
-/// Ticks until no walk is left; the most effects of one of them.
+/// Ticks until every walk has ended, and returns the most effects of one tick.
 fn ticks(bench: &mut Bench) -> usize {
     let mut most = 0;
     for _ in 0..2_000 {
@@ -69,7 +69,7 @@ fn report(what: Heuristic) -> impl Fn(Xid) -> ToCoordinator {
 fn a_report_costs_the_same_among_many() {
     let per_report = |count| {
         let mut bench = roomy();
-        // Said twice: the second time each is found among those on their way.
+        // The second flood finds each report among the pending records.
         let each = floods(&mut bench, count, report(Heuristic::Commit))
             + floods(&mut bench, count, report(Heuristic::Commit));
         assert_eq!(bench.log.len() as u64 - bench.machine.position(), count);
@@ -99,7 +99,7 @@ fn forgetting_costs_the_same_among_many() {
     assert!(many < 20 * few, "{many:?} among 100,000, {few:?} among 1,000");
 }
 
-/// A start with so many heuristics of `a` that agree with presumption; with a FORGET of each, or without one.
+/// A start with `count` heuristics of `a` that agree with presumption, each with a FORGET if `forget` is set.
 fn start_with(count: u64, forget: bool) -> Bench {
     let mut log = Bench::new("a b").log;
     for seq in 1..=count {
@@ -140,7 +140,7 @@ fn a_join_with_many_forgets_due_is_paced_and_gets_all_of_them() {
     bench.joins("a");
     let mut sent = forgets_sent(&bench.effects);
     assert!(sent > 0 && bench.effects.len() <= MOST_EFFECTS);
-    // Before the first of them is due again.
+    // Finish before the first FORGET is due again.
     for _ in 0..100 {
         bench.now += 1;
         let effects = bench.machine.step(bench.now, Event::Tick);

@@ -1,4 +1,4 @@
-//! C13 and FORGET: what was decided by hand stands beside the outcome until it is forgotten.
+//! Tests C13 and FORGET: a heuristic is kept apart from the outcome until it is forgotten.
 
 use super::*;
 

@@ -129,7 +129,7 @@ fn r3_what_an_operator_resolved_is_told_and_no_second_attempt_is_run() {
 fn r3_a_quarantined_record_without_an_id_hides_all_that_may_be_older_than_this_start() {
     let mut bench = second_start(vec![damaged(None, None)]);
     let ahead = Limits::DEFAULT.max_created_ahead_ms;
-    // It may have been asked for before this start, by a caller whose clock is as far ahead as R5 lets it be.
+    // An earlier start may have run this id, for a caller whose clock is as far ahead as R5 allows.
     let before = START + 60_000 + ahead;
     assert_eq!(bench.gets_of("T1", Some(before)), ["r1 = Unknown"]);
     bench.play("get T1 undated => r2 = Unknown");

@@ -1,4 +1,4 @@
-//! Rows Q1 to Q7 of section 5: what a participant is told of its branch. First match wins.
+//! Tests the answers to inquiries: rows Q1 to Q7 of section 5.
 
 use super::*;
 
@@ -81,8 +81,8 @@ fn q4_suspect_presumes_nothing_from_the_moment_it_is_found() {
     );
 }
 
-/// The tail may have held the COMMIT of any attempt of which there is no record, and a branch that was away when an operator
-/// looked would abort what the others committed.
+/// The lost tail may have held the COMMIT of any attempt without a record. Presumption would abort a branch that was
+/// away when the operator checked, although the other branches committed.
 #[test]
 fn q4_a_cleared_suspect_presumes_nothing_of_earlier_starts() {
     let mut bench = second_start(vec![]);
@@ -91,7 +91,7 @@ fn q4_a_cleared_suspect_presumes_nothing_of_earlier_starts() {
         bench.play("a: INQUIRE 1/6 => alarm SUSPECT a 1/6 | a < UNKNOWN 1/6");
         bench.play("crash; force; join a");
     }
-    // The start that cleared it lost nothing, nor did one after it.
+    // Neither the start that cleared SUSPECT nor a later one has lost records.
     for start in [2, 3] {
         let inquiry = format!("INQUIRE {start}/1");
         assert_eq!(bench.says("a", &inquiry), [format!("a < ABORT {start}/1")]);
@@ -164,7 +164,7 @@ fn q5_a_record_without_an_attempt_hides_all_unknown_ones_of_earlier_starts() {
     let mut bench = second_start(vec![commit, damaged(None, None)]);
     bench.play("a: INQUIRE 1/2 => a < UNKNOWN 1/2");
     bench.play("a: INQUIRE 1/1 => a < COMMIT 1/1  # known otherwise");
-    // Nobody can have asked for it before this start (R3).
+    // Wait, so that no earlier start can have run the new id (R3).
     bench.passes(Limits::DEFAULT.max_created_ahead_ms + 1);
     bench.execute("T9", "a b");
     let this = format!("{}/1", bench.machine.incarnation().counter);

@@ -1,4 +1,4 @@
-//! The times that people see, and that no rule does.
+//! Tests the timelines that operators see and no rule depends on.
 
 use super::*;
 

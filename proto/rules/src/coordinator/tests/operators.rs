@@ -1,4 +1,4 @@
-//! Orders of operators: recorded before they take effect, and there after a crash.
+//! Tests that operators' orders are recorded before they take effect, and survive a crash.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Recovery: the log becomes the machine again, and a checkpoint is the fold of durable records.
+//! Tests recovery from the log, and that a checkpoint is the fold of durable records.
 
 use super::*;
 
@@ -154,7 +154,7 @@ fn a_start_needs_no_time_but_what_it_is_given() {
 fn s12_a_start_whose_incarnation_does_not_decode_keeps_its_counter() {
     let mut used = BTreeSet::from([1]);
     let mut bench = Bench::new("a");
-    // Starts; then those after the first stop decoding one after the other, the latest first or last.
+    // Restart repeatedly, with some INCARNATION records after the first one damaged.
     for hidden in [vec![], vec![0], vec![], vec![0, 1], vec![]] {
         let mut log = bench.log.clone();
         let starts: Vec<usize> = (2..log.len())
@@ -219,7 +219,7 @@ fn s12_starts_that_went_with_a_second_lost_tail_keep_their_counters() {
     }
     let lost_at = bench.log.len() as u64;
     let used = bench.machine.incarnation().counter;
-    // Behind the first loss, or the same place again, with all that told of it.
+    // Lose the tail again: after the first loss, or at the same place, together with the records about that loss.
     for left in [kept, first] {
         let next = Bench::recovering(left, known(lost_at), Limits::DEFAULT, bench.wall() + 1);
         let counter = next.machine.incarnation().counter;

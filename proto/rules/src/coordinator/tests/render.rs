@@ -123,7 +123,7 @@ fn archived(outcome: &Outcome) -> String {
     )
 }
 
-/// One effect as a line; `Changed` is left out, and an `append!` is a forced one.
+/// Renders each effect as a line, except `Changed`. `append!` is a forced append.
 pub(super) fn render(effects: &[Effect], labels: &BTreeMap<SessionId, String>) -> Vec<String> {
     let at = |session: &SessionId| {
         labels

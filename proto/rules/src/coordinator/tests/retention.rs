@@ -1,4 +1,4 @@
-//! Section 6: how long outcomes stay, and the participants' floors.
+//! Tests the retention of outcomes and the participants' floors (section 6).
 
 use super::*;
 
@@ -99,7 +99,7 @@ fn at_the_bound_a_sudden_load_waits_for_no_force_while_there_is_anything_old() {
     );
 }
 
-/// A bound that was lowered, or unfinished ones that fill it.
+/// This matters when the bound was lowered, or unfinished transactions fill it.
 #[test]
 fn the_mark_jumps_as_far_as_it_must_and_not_at_all_if_that_is_not_enough() {
     let mut bench = Bench::with_limits("a", three());

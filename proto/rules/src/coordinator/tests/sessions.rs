@@ -1,4 +1,4 @@
-//! Section 8: who may join, who replaces whom, and what goes first.
+//! Tests section 8: which sessions are admitted or replaced, and the order of messages on joining.
 
 use super::*;
 
@@ -162,7 +162,7 @@ fn a_directory_in_the_place_of_another_is_shown_until_that_is_back_or_a_day_is_o
     assert!(!is_shown(&bench));
     exchanged(&mut bench, 0x98);
     assert!(is_shown(&bench));
-    // A second wrong one is not what is waited for.
+    // A second wrong lineage does not clear the warning.
     exchanged(&mut bench, 0x99);
     assert!(is_shown(&bench));
     exchanged(&mut bench, lineage_of("a").0);

@@ -1,4 +1,4 @@
-//! Meets every state of one transaction with every event. `T1` has branches at `a` and `b`.
+//! Tests every event in every state of one transaction. `T1` has branches at `a` and `b`.
 
 use super::*;
 

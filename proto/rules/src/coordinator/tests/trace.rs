@@ -1,4 +1,4 @@
-//! A caller's trace goes along, and changes nothing.
+//! Tests that a caller's trace context travels with its transaction and changes nothing else.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What callers and operators see beside the outcome: who did not vote, why nobody may say, what was done by hand.
+//! Tests the details in views: missing votes, the cause of UNKNOWN, and heuristics.
 
 use super::*;
 
@@ -61,7 +61,7 @@ fn a_branch_decided_by_hand_never_passes_for_an_ordinary_one() {
         let forgotten = (BranchState::Forgotten, Some(what), Some(damage));
         let still_committing = (BranchState::Committing, None, None);
         assert_eq!(branches(&bench), [forgotten, still_committing]);
-        // A checkpoint and a restart carry it on.
+        // It survives a checkpoint and a restart.
         let mut bench = Bench::recovering(
             bench.machine.fold().records(),
             Archive::default(),

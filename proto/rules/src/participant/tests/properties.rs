@@ -1,6 +1,5 @@
-//! Arbitrary messages, in any order and number, against a participant with a small resource behind it that
-//! may crash. The world is hostile: the "coordinator" here says anything about any attempt. What must hold
-//! anyway is the participant's own part: S5, S8, S9 and its side of S15 (P2, P3).
+//! Sends arbitrary messages, in any order and number, to a participant over a small resource that may crash. Whatever
+//! the "coordinator" sends, the participant must keep S5, S8, S9 and its side of S15 (P2, P3).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +22,7 @@ fn transaction_of(seq: u64) -> TransactionId {
 #[derive(Clone, Debug)]
 enum Step {
     Message(&'static str, u64),
-    /// The call at this place among those under way completes; a prepare so: 0 YES, 1 NO, 2 READ_ONLY.
+    /// Completes the pending call at this index. For a prepare, the second value is the vote: 0 YES, 1 NO, 2 READ_ONLY.
     Complete(usize, u8),
     Operator(u64, bool),
     Floor(u64),

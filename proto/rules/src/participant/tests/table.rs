@@ -1,4 +1,4 @@
-//! Meets every state of a branch with every event (P1 to P21). The branch is attempt 2 of `T1`.
+//! Tests every event in every state of a branch (P1 to P21). The branch is attempt 2 of `T1`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
