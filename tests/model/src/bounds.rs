@@ -1,38 +1,37 @@
 //! The bounds of a run: how many faults, calls and jumps of time may happen.
 //!
-//! Each is a budget that an action uses up, so a state space is finite, and two states that differ in what may
-//! still happen are two states.
+//! Each bound is a budget that actions use up, so the state space is finite. The remaining budget is part of the state.
 
 use covenant_rules::Limits;
 
-/// The most participants: histories keep one branch for each.
+/// The most participants. The history has a fixed array of this many branches.
 pub(crate) const MAX_PARTICIPANTS: usize = 3;
 
 /// The bounds of a run, and what its transactions do.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, clap::Args)]
 pub(crate) struct Bounds {
-    /// One initial state for each: what every participant does with its operation, one letter a participant.
-    /// `y` votes YES, `r` votes READ_ONLY.
+    /// The participants' votes, one letter each: `y` votes YES, `r` votes READ_ONLY. Each content gives one initial
+    /// state.
     #[arg(long = "content", value_delimiter = ',')]
     pub(crate) contents: Vec<String>,
-    /// How many participants, if no content says it: all vote YES.
+    /// The number of participants if there is no `--content`. All vote YES.
     #[arg(long, default_value_t = 2)]
     participants: usize,
-    /// How many callers' ids there are.
+    /// The number of transaction ids: 1 or 2.
     #[arg(long, default_value_t = 1)]
     pub(crate) transactions: u8,
     #[command(flatten)]
     pub(crate) budget: Budget,
-    /// Whether participants learn the coordinator's position. Without, no join says one, and SUSPECT is out
-    /// of the picture.
+    /// Send the coordinator's position to participants. Without this, no Hello carries a position and SUSPECT cannot
+    /// occur.
     #[arg(long)]
     pub(crate) positions: bool,
 }
 
-/// What may still happen.
+/// How many faults, calls and jumps of time may still happen.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, clap::Args)]
 pub(crate) struct Budget {
-    /// Crashes of the coordinator, a force that fails among them.
+    /// Crashes of the coordinator, including failed forces.
     #[arg(long, default_value_t = 0)]
     pub(crate) coordinator_crashes: u8,
     /// Crashes of each participant: one number for all, or one each.
@@ -44,13 +43,13 @@ pub(crate) struct Budget {
     /// Jumps to the coordinator's next deadline.
     #[arg(long, default_value_t = 0)]
     pub(crate) coordinator_ticks: u8,
-    /// Jumps to a participant's next deadline, of all of them together.
+    /// Jumps to a participant's next deadline, in total over all participants.
     #[arg(long, default_value_t = 0)]
     pub(crate) participant_ticks: u8,
-    /// Attempts that callers may begin by sending an id again, of all ids together.
+    /// Attempts that callers may begin by sending an id again, in total over all ids.
     #[arg(long, default_value_t = 0)]
     pub(crate) retries: u8,
-    /// AbortTransaction.
+    /// AbortTransaction calls.
     #[arg(long, default_value_t = 0)]
     pub(crate) aborts: u8,
     /// NO votes of participants that could vote YES.
@@ -62,7 +61,7 @@ pub(crate) struct Budget {
 }
 
 impl Bounds {
-    /// Fills in what the flags leave open, and checks that the model can hold so much.
+    /// Fills in the defaults, and checks that the model supports these bounds.
     pub(crate) fn complete(&mut self) -> anyhow::Result<()> {
         if self.contents.is_empty() {
             self.contents.push("y".repeat(self.participants));
@@ -98,7 +97,7 @@ impl Bounds {
 /// The deadline of a transaction.
 pub(crate) const TIMEOUT_MS: u64 = 10;
 
-/// No jump of time goes beyond it: retention and the alarms of a doubt lie there.
+/// Time never jumps this far, so retention checks and in-doubt alarms never fire.
 pub(crate) const HORIZON_MS: u64 = 1_000_000;
 
 /// Pauses of one millisecond leave no jitter, so a jump of time has one result.

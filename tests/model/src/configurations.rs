@@ -1,6 +1,7 @@
 //! The table of configurations, with pinned counts. The test explores the small ones, `--all` every one.
 //!
-//! When a change of the machines changes a count, find out which orders of events came or went, and then update it.
+//! If a change to the machines changes a count, first find out which orders of events appeared or vanished. Then update
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -95,7 +96,7 @@ const TABLE: &[(&str, (usize, usize), &str)] = &[
     ),
 ];
 
-/// Explores the configurations with at most so many states; what was seen in any of them.
+/// Explores the configurations with at most `max_states` states. Returns the sightings of all of them.
 pub(crate) fn check(max_states: usize) -> Result<BTreeSet<&'static str>> {
     let (mut seen, mut changed) = (BTreeSet::new(), Vec::new());
     let threads = std::thread::available_parallelism()?.get();

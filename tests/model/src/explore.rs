@@ -17,7 +17,7 @@ use crate::step::Step;
 
 struct TwoPhaseCommit {
     bounds: Bounds,
-    /// Which invariants are known to be broken: the first way to it is the one to keep.
+    /// Which invariants already broke. They count as holding from then on, so that the first path is kept.
     broken: [AtomicBool; INVARIANTS.len()],
 }
 
@@ -27,7 +27,7 @@ impl TwoPhaseCommit {
     }
 }
 
-/// Properties are function pointers, which cannot know their place in a table: it is written into each.
+/// Properties are function pointers and cannot capture a table index, so each gets its index as a literal.
 macro_rules! properties {
     ([$($always:literal)*], [$($sometimes:literal)*]) => {
         vec![
@@ -71,7 +71,7 @@ impl Model for TwoPhaseCommit {
 /// What a run found.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Findings {
-    /// Different states.
+    /// Distinct states.
     pub(crate) states: usize,
     /// Steps taken.
     pub(crate) steps: usize,
@@ -79,12 +79,12 @@ pub(crate) struct Findings {
     pub(crate) depth: usize,
     /// Invariants that broke, each with the steps that lead there.
     pub(crate) broken: BTreeMap<&'static str, Vec<String>>,
-    /// What was seen.
+    /// The names of the sightings that occurred.
     pub(crate) seen: Vec<&'static str>,
 }
 
-/// Explores all states within the bounds, or up to the first broken invariant. `shortest` finds the shortest way to
-/// one, on one thread and with more memory. Progress goes to stderr.
+/// Explores all states within the bounds, or up to the first broken invariant. `shortest` finds the shortest path to
+/// it, on one thread and with more memory. Progress goes to stderr.
 pub(crate) fn explore(mut bounds: Bounds, threads: usize, shortest: bool) -> Result<Findings> {
     bounds.complete()?;
     let model = TwoPhaseCommit {

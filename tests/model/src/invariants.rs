@@ -1,7 +1,7 @@
-//! What must always hold: one function for each invariant of section 10, named by it.
+//! Checks the invariants of section 10, with one function each.
 //!
-//! Each looks at one state. What was sent, told or durable is remembered in the history, and a message that leaves
-//! too early shows in the very state after the step that sent it.
+//! Each function looks at one state. The history records what was sent, told or durable, so a message that leaves too
+//! early shows in the state right after it was sent.
 
 use covenant_rules::{Decision, Record, ToParticipant, Xid, coordinator::State};
 
@@ -11,7 +11,6 @@ use crate::truth::{Attempt, Branch, Told};
 
 type Holds = fn(&Snapshot) -> bool;
 
-/// All of them, by name.
 pub(crate) const INVARIANTS: &[(&str, Holds)] = &[
     ("S1 agreement", s1_agreement),
     ("S2 commit validity", s2_commit_validity),
@@ -48,7 +47,7 @@ fn s1_agreement(state: &Snapshot) -> bool {
     })
 }
 
-/// Looked at from the moment when COMMIT is appended: every branch that does not only read was durably PREPARED.
+/// Once COMMIT is appended, every branch that is not read-only must have been durably PREPARED.
 fn s2_commit_validity(state: &Snapshot) -> bool {
     let writes = |place: usize| state.content.as_bytes().get(place) == Some(&b'y');
     all(state, |attempt| {
@@ -64,7 +63,7 @@ fn s2_commit_validity(state: &Snapshot) -> bool {
     })
 }
 
-/// A run without faults, jumps of time, refusals and aborts has spent nothing of what it may.
+/// A run that used none of its budget (faults, jumps of time, refusals, aborts) must commit.
 fn s3_non_triviality(state: &Snapshot) -> bool {
     let undisturbed = !state.disturbed && state.is_quiet();
     let committed = |id: usize| !state.sent[id] || matches!(state.truth.told[id], Some(Told::Committed(_)));
@@ -99,8 +98,8 @@ fn is(state: &Snapshot, xid: Xid, so: impl Fn(&Attempt) -> bool) -> bool {
     state.truth.attempt(xid).is_some_and(so)
 }
 
-/// END needs every voter's durable effect, or its heuristic forgotten; no PREPARE, and no COMMIT that is owed an
-/// effect, is on its way to a participant that holds a floor above it.
+/// END requires every voter's effect to be durable, or its heuristic forgotten. No PREPARE, and no COMMIT whose effect
+/// is missing, may be in flight below its participant's floor.
 fn s6_forget_rule(state: &Snapshot) -> bool {
     let ended = all(state, |attempt| {
         let owes = |(place, branch): (usize, &Branch)| {
@@ -123,8 +122,8 @@ fn s6_forget_rule(state: &Snapshot) -> bool {
         })
 }
 
-/// ABORT leaves only when the coordinator does not run the attempt, or has decided it so; and no COMMIT that names
-/// a branch is ever appended once an ABORT left to any branch it names.
+/// ABORT is sent only if the coordinator does not run the attempt, or has decided to abort it. The log never has a
+/// COMMIT that names a branch to which ABORT was sent.
 fn s7_presumption(state: &Snapshot) -> bool {
     let server = &state.server;
     all(state, |attempt| {
@@ -169,8 +168,7 @@ fn s9_no_resurrection(state: &Snapshot) -> bool {
     })
 }
 
-/// What a branch decided by hand is in the coordinator's fold, judged as the decision says, until FORGET; and
-/// damage is forgotten by operators only.
+/// A branch's heuristic stays in the coordinator's fold, judged correctly, until FORGET. Only operators forget damage.
 fn s10_heuristic_accounting(state: &Snapshot) -> bool {
     let quiet = state.is_quiet();
     all(state, |attempt| {
@@ -264,7 +262,7 @@ fn s15_one_commit(state: &Snapshot) -> bool {
     })
 }
 
-/// At a quiet point nothing waits for votes any more, but for time.
+/// At a quiet point no transaction is PREPARING.
 fn l1_leaves_preparing(state: &Snapshot) -> bool {
     !state.is_quiet()
         || state

@@ -1,19 +1,19 @@
-//! The exhaustive model: every interleaving of the *shipped* machines ([`covenant_rules::Coordinator`] and
-//! [`covenant_rules::Participant`]) within bounds, by stateright.
+//! Checks every interleaving of the *shipped* machines ([`covenant_rules::Coordinator`] and
+//! [`covenant_rules::Participant`]) within bounds, using stateright.
 //!
-//! A state holds both machines as they are, the logs, what is on its way, and what was ever durable, sent or told
-//! (`truth.rs`). A step is one event: a frame arrives, one record is forced, a session ends, a process dies and
-//! keeps any prefix of what it had not forced, time jumps to a deadline, a caller or an operator acts (`step.rs`).
-//! In every state every invariant of PROTOCOL.md section 10 must hold (`invariants.rs`), and what that section
-//! wants to be seen sometimes is counted (`sightings.rs`). Faults, calls and jumps are budgets (`bounds.rs`).
+//! A state holds both machines, the logs, the messages in flight, and what was ever durable, sent or told (`truth.rs`).
+//! A step is one event: a frame arrives, one record is forced, a session ends, a process dies and keeps any prefix of
+//! its unforced records, time jumps to a deadline, or a caller or an operator acts (`step.rs`). Every invariant of
+//! PROTOCOL.md section 10 must hold in every state (`invariants.rs`), and that section's `sometimes` cases must occur
+//! (`sightings.rs`). Faults, calls and jumps have budgets (`bounds.rs`).
 //!
-//! It shows that no order of these steps breaks a rule, up to the bounds: a few faults, at most three participants,
-//! two ids. L1 to L4 are looked at where nothing is left to do but faults, calls and jumps of time.
+//! The model shows that no order of these steps breaks a rule, within the bounds: a few faults, at most three
+//! participants, two ids. L1 to L4 are checked at *quiet* points, where only faults, calls and jumps of time remain.
 //!
-//! It does not show bytes, disks or the two drivers; S13 (a force that fails ends the process: here it is a crash);
-//! quarantine, checkpoints, retention, restored logs and changed lineages, which the unit tests of the machines look
-//! at. What is merged into one step, and why nothing is lost by it, stands in `step.rs`. States are told apart by 64
-//! bits of hash: that one of a million states is taken for another has a chance of 1 in 30 million.
+//! It does not cover bytes, disks, the two drivers or S13 (a failed force is a crash here). Quarantine, checkpoints,
+//! retention, restored logs and changed lineages are left to the machines' unit tests. `step.rs` says which events are
+//! merged into one step, and why that is safe. States are compared by a 64-bit hash: among a million states, the chance
+//! of a collision is 1 in 30 million.
 
 mod bounds;
 mod configurations;
@@ -40,7 +40,7 @@ struct Args {
     /// Explore every configuration of the built-in table instead, and compare the pinned counts.
     #[arg(long, exclusive = true)]
     all: bool,
-    /// Threads.
+    /// The number of threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: u8,
     /// Search breadth first, on one thread, to find the shortest way to a broken invariant.

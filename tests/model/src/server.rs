@@ -1,7 +1,7 @@
-//! The coordinator: the shipped machine, its log, and the archive that is rebuilt from the log at every start.
+//! Models the coordinator: the shipped machine, its log, and an archive that every start rebuilds from the log.
 //!
-//! Append follows the machine's effects at once; a force is a step of its own, one record at a time. Several
-//! records forced by one call are the same as one after the other: the machine takes them in a loop.
+//! Appends happen at once. A force is a step of its own, for one record. Forcing several records at once is equivalent,
+//! because the machine handles them in a loop.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -23,11 +23,11 @@ pub(crate) struct Server {
     pub(crate) log: Log,
     archive: BTreeMap<Xid, Arc<Outcome>>,
     now: Millis,
-    /// The number of this process.
+    /// Counts the coordinator's starts, from 1.
     pub(crate) process: u8,
 }
 
-/// All records ever appended and not lost. Hashed by what came in, once, and not record by record each time.
+/// All records that were appended and not lost. A running hash avoids hashing every record for every state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
     pub(crate) records: Vec<Arc<Record>>,
@@ -89,7 +89,7 @@ impl Server {
         server
     }
 
-    /// Takes one event. What it stores is stored; messages and answers are for the caller.
+    /// Takes one event and performs its appends. The caller handles the messages and replies.
     pub(crate) fn step(&mut self, event: Event, truth: &mut Truth) -> Vec<Effect> {
         let effects = self.machine.step(self.now, event);
         self.store(&effects, truth);
@@ -111,13 +111,13 @@ impl Server {
         }
     }
 
-    /// What the archive holds under an id: its last attempt.
+    /// The last archived attempt of an id.
     pub(crate) fn known(&self, id: &TransactionId) -> Option<Arc<Outcome>> {
         let of_id = |outcome: &&Arc<Outcome>| outcome.transaction_id == *id;
         self.archive.values().rfind(of_id).cloned()
     }
 
-    /// What a caller that asks for this id would hear.
+    /// The effects of GetTransaction for this id, on a copy of the machine.
     pub(crate) fn asked(&self, id: &TransactionId) -> Vec<Effect> {
         let event = Event::Get {
             request: 0,
@@ -147,8 +147,8 @@ impl Server {
         self.step(Event::Durable(lsn), truth)
     }
 
-    /// Dies, keeping this many of the records appended behind the durable ones, and starts again. What it reads
-    /// is synced before it acts (section 2).
+    /// Crashes, keeping the first `kept` unforced records, and restarts. The start syncs what it reads before it acts
+    /// (section 2).
     pub(crate) fn crash(&mut self, kept: usize, truth: &mut Truth) {
         for record in self.log.pending().iter().take(kept) {
             truth.durable(record);
@@ -191,7 +191,7 @@ impl Server {
     }
 }
 
-/// What a start of this process brings along. The archive is rebuilt from the log.
+/// The inputs of a start. The archive is empty, because it is rebuilt from the log.
 fn identity(process: u8) -> Identity {
     Identity {
         new_lineage: LOG,
@@ -203,7 +203,6 @@ fn identity(process: u8) -> Identity {
     }
 }
 
-/// Who decides by hand here.
 pub(crate) fn operator() -> Operator {
     Operator {
         who: Arc::from("operator"),

@@ -1,4 +1,4 @@
-//! What must be seen sometimes: a run that never sees these proves nothing (section 10).
+//! Detects the situations that must occur sometimes. A run that never sees them proves nothing (section 10).
 
 use covenant_rules::{Decision, Record, ToParticipant, Vote, Xid, coordinator::State};
 
@@ -7,7 +7,7 @@ use crate::truth::{Attempt, Told};
 
 type Seen = fn(&Snapshot) -> bool;
 
-/// Each with its key in the table of configurations, and its name in reports.
+/// Each sighting's key in the table of configurations, its name in reports, and its test.
 pub(crate) const SIGHTINGS: &[(&str, &str, Seen)] = &[
     ("committed", "told COMMITTED", told_committed),
     ("aborted", "told ABORTED", told_aborted),
@@ -54,7 +54,7 @@ fn every_node_crashed(state: &Snapshot) -> bool {
     crashed && one && any(state, |attempt| attempt.commit_durable && !attempt.end_appended)
 }
 
-/// No COMMIT left, though all participants were joined: the force did not return in the process that appended it.
+/// A restart finds a COMMIT that was never sent, although all participants were joined: its force had not returned.
 fn commit_found(state: &Snapshot) -> bool {
     !state.server.machine.is_serving()
         && any(state, |attempt| {

@@ -1,8 +1,8 @@
-//! One participant: the shipped machine over the least resource that can keep its promises.
+//! Models one participant: the shipped machine over a minimal correct resource.
 //!
-//! The resource's disk is the fold of its durable records and the list of those that are appended behind them.
-//! A crash keeps the durable ones and any prefix of the list. A record that somebody waits for completes the
-//! machine's call when it is forced; ABORTED, NO and READ_ONLY complete at once.
+//! The resource's disk is the fold of its durable records, plus a list of unforced ones. A crash keeps the durable
+//! records and any prefix of the list. A call that needs a force completes when its record is forced; ABORTED, NO and
+//! READ_ONLY complete at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) struct Site {
     start: u64,
 }
 
-/// What its resource stores.
+/// What the participant's resource stores.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) branches: BTreeMap<Xid, (Branch, RecoveredState)>,
@@ -62,7 +62,7 @@ impl Entry {
         }
     }
 
-    /// What its force completes; nobody waits for the others.
+    /// The completion that forcing this record causes; `None` for a lazy record.
     fn completes(&self) -> Option<Event> {
         match self {
             Self::Prepared(branch) => Some(Event::Prepared(branch.xid, Vote::Yes)),
@@ -83,7 +83,7 @@ fn is_tombstone(state: &RecoveredState) -> bool {
 }
 
 impl Disk {
-    /// The fold of one more durable record.
+    /// Applies one durable record.
     fn take(&mut self, entry: Entry) {
         match entry {
             Entry::Prepared(branch) => {
@@ -104,7 +104,7 @@ impl Disk {
             }
             Entry::Floor(floor) => self.floor = self.floor.max(floor),
         }
-        // Tombstones go by the fold of what is durable (section 6).
+        // Only a durable floor removes tombstones (section 6).
         let floor = self.floor;
         self.branches
             .retain(|xid, (_, state)| !(is_tombstone(state) && xid.is_below(floor)));
@@ -143,8 +143,8 @@ impl Site {
         }
     }
 
-    /// One event, with all that follows of it at once. Returns what it says. With `refuse` it says NO to what it
-    /// is asked to prepare.
+    /// Takes one event and its immediate completions, and returns the messages sent. With `refuse`, the resource votes
+    /// NO.
     pub(crate) fn step(&mut self, event: Event, refuse: bool, truth: &mut Truth) -> Vec<ToCoordinator> {
         let mut said = Vec::new();
         let mut effects: std::collections::VecDeque<_> = self.machine.step(self.now, event).into();
@@ -166,7 +166,7 @@ impl Site {
                     self.append(Entry::Forgotten(xid), truth)
                 }
                 Effect::Floor { floor, .. } => {
-                    // A floor with nothing below it is worth no record.
+                    // Append FLOOR only if it removes a tombstone.
                     let mut stored = self.disk.branches.iter();
                     if stored.any(|(xid, (_, state))| is_tombstone(state) && xid.is_below(floor)) {
                         self.append(Entry::Floor(floor), truth);
@@ -212,12 +212,12 @@ impl Site {
         None
     }
 
-    /// Whether somebody waits for a force.
+    /// Whether a resource call waits for a force.
     pub(crate) fn awaits_force(&self) -> bool {
         self.disk.pending.iter().any(|entry| entry.completes().is_some())
     }
 
-    /// Forces up to the first record that somebody waits for, and completes that call.
+    /// Forces up to the first record that a call waits for, and completes that call.
     pub(crate) fn force(&mut self, truth: &mut Truth) -> Vec<ToCoordinator> {
         while !self.disk.pending.is_empty() {
             let entry = self.disk.pending.remove(0);
@@ -231,7 +231,7 @@ impl Site {
         Vec::new()
     }
 
-    /// Dies, keeping this many of the records appended behind the durable ones, and starts again.
+    /// Crashes, keeping the first `kept` unforced records, and restarts.
     pub(crate) fn crash(&mut self, kept: usize, truth: &mut Truth) {
         for entry in std::mem::take(&mut self.disk.pending).into_iter().take(kept) {
             truth.participant_durable(&entry, self.place);
@@ -248,7 +248,6 @@ impl Site {
         self.step(Event::Tick, false, truth)
     }
 
-    /// Whether it ever started again.
     pub(crate) fn has_crashed(&self) -> bool {
         self.start > 1
     }
@@ -258,7 +257,7 @@ impl Site {
         self.machine.in_doubt().map(|doubt| doubt.xid).collect()
     }
 
-    /// S8: what the log shows as prepared, with nothing behind it, is prepared in the machine too.
+    /// S8: a branch that is prepared on disk, with no pending record, is prepared in the machine too.
     pub(crate) fn keeps_what_it_prepared(&self) -> bool {
         self.disk
             .branches

@@ -1,4 +1,5 @@
-//! One state of the model: a coordinator, its participants, what is on its way between them, and what is true.
+//! Defines one state of the model and performs steps on it. A state has a coordinator, its participants, the messages
+//! in flight, and the history.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,7 +24,7 @@ pub(crate) const LOG: Lineage = Lineage(0xc0);
 /// Every start's wall clock. It does not move: only `decided` and the marks of retention look at it.
 pub(crate) const STARTED: UnixMillis = 1_000_000;
 
-/// How many numbers the sessions of one participant take turns with.
+/// How many session ids each participant uses in turn.
 const SESSIONS: u64 = 3;
 
 /// One state.
@@ -34,18 +35,18 @@ pub(crate) struct Snapshot {
     pub(crate) sites: Vec<Site>,
     /// The session of each participant, if it is joined.
     pub(crate) links: Vec<Option<Link>>,
-    /// What each participant said in a session that was replaced, and arrives late, if at all.
+    /// Each participant's messages from a replaced session. They arrive late, or never.
     pub(crate) late: Vec<Late>,
     pub(crate) truth: Truth,
     pub(crate) left: Budget,
     /// Which ids were sent.
     pub(crate) sent: [bool; 2],
-    /// Something of the budget was used.
+    /// Whether any of the budget was used.
     pub(crate) disturbed: bool,
     positions: bool,
 }
 
-/// One session: an ordered stream each way. It ends for both at once, with what is on its way.
+/// One session: an ordered stream each way. It ends for both sides at once, and messages in flight are lost.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Link {
     pub(crate) id: u64,
@@ -53,7 +54,7 @@ pub(crate) struct Link {
     pub(crate) up: VecDeque<ToCoordinator>,
 }
 
-/// What is on its way from a participant in a session that was replaced, and must be dropped (section 8).
+/// A participant's messages still in flight in a replaced session. The coordinator must drop them (section 8).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Late {
     id: u64,
@@ -69,7 +70,7 @@ pub(crate) enum Down {
 }
 
 impl Snapshot {
-    /// Everybody is joined, and everything so far is durable.
+    /// The initial state: all participants are joined, and all records are durable.
     pub(crate) fn new(content: &str, bounds: &Bounds) -> Self {
         let mut truth = Truth::default();
         let mut state = Self {
@@ -120,7 +121,7 @@ impl Snapshot {
         }
     }
 
-    /// Performs a step. `false`: nothing happened that anybody could see.
+    /// Performs a step. Returns `false` if it had no visible effect.
     fn take(&mut self, step: &Step) -> bool {
         match step {
             Step::Execute(id) => self.execute(*id),
@@ -169,7 +170,7 @@ impl Snapshot {
         self.send(effects);
     }
 
-    /// What the coordinator says goes on its way, one frame a session.
+    /// Queues the coordinator's messages, in one frame per session.
     fn send(&mut self, effects: Vec<Effect>) {
         let process = self.server.process;
         let mut frames: Vec<Vec<ToParticipant>> = vec![Vec::new(); self.sites.len()];
@@ -203,7 +204,7 @@ impl Snapshot {
         }
     }
 
-    /// Whose live session this is.
+    /// The participant whose live session this is.
     fn place(&self, session: u64) -> Option<usize> {
         self.links
             .iter()
@@ -216,14 +217,14 @@ impl Snapshot {
         }
     }
 
-    /// What a participant says goes on its way in its session.
+    /// Queues a participant's messages on its session.
     fn says(&mut self, place: usize, said: Vec<ToCoordinator>) {
         if let Some(link) = &mut self.links[place] {
             link.up.extend(said);
         }
     }
 
-    /// Hello and the coordinator's answer to it, at once. `false`: refused.
+    /// Performs Hello and the coordinator's answer in one step. Returns `false` if a recovering coordinator refused.
     fn dial(&mut self, place: usize) -> bool {
         let Some(hello) = self.sites[place].dial() else {
             return false;
@@ -245,7 +246,7 @@ impl Snapshot {
         !refused || self.truth.locked_out
     }
 
-    /// A number for a new session, other than that of the one it replaces and of the one whose messages are late.
+    /// An id for a new session that differs from the replaced session's, and from one with late messages.
     fn free_session(&self, place: usize, old: Option<u64>) -> u64 {
         let late = &self.late[place];
         let numbers = SESSIONS * place as u64..SESSIONS * (place as u64 + 1);
@@ -268,7 +269,7 @@ impl Snapshot {
         }
     }
 
-    /// The next thing on its way to a participant arrives.
+    /// Delivers the next Welcome or frame to a participant.
     fn down(&mut self, place: usize, refuse: bool) {
         let Some(down) = self.links[place].as_mut().and_then(|link| link.down.pop_front()) else {
             return;
@@ -326,7 +327,7 @@ impl Snapshot {
         self.server.crash(kept, &mut self.truth);
     }
 
-    /// A participant dies and starts again. If it was joined, the coordinator notices, or it joins first.
+    /// Crashes and restarts a participant. The coordinator either notices the lost session, or sees the new one first.
     fn crash_site(&mut self, place: usize, kept: usize, noticed: bool) {
         self.left.participant_crashes[place] -= 1;
         self.sites[place].crash(kept, &mut self.truth);
@@ -339,7 +340,7 @@ impl Snapshot {
         }
     }
 
-    /// Execute, first or again. Again it uses the budget only if it begins another attempt.
+    /// Sends Execute. A repeat uses the budget only if it begins another attempt.
     fn execute(&mut self, id: u8) {
         let again = std::mem::replace(&mut self.sent[usize::from(id)], true);
         let transaction_id = transaction_id(id);
@@ -380,7 +381,7 @@ impl Snapshot {
         });
     }
 
-    /// After every step a caller asks for every id: what it would be told is told. To ask changes nothing.
+    /// Records what a caller would be told about each id now. Asking does not change the machine.
     fn callers_ask(&mut self) {
         if !self.server.machine.is_serving() {
             return;
@@ -435,7 +436,7 @@ impl Snapshot {
             && self.late.iter().all(|late| late.up.is_empty())
     }
 
-    /// All that is on its way to participants, with its place.
+    /// All messages in flight to participants, each with its participant's place.
     pub(crate) fn on_their_way(&self) -> impl Iterator<Item = (usize, &ToParticipant)> {
         let links = self.links.iter().enumerate();
         let downs = links.flat_map(|(place, link)| link.iter().map(move |link| (place, link)));
@@ -450,12 +451,12 @@ impl Snapshot {
         })
     }
 
-    /// The next deadline of the coordinator, of those that lie within the model's time.
+    /// The coordinator's next deadline, if it is before `HORIZON_MS`.
     pub(crate) fn deadline(&self) -> Option<Millis> {
         self.server.machine.next_deadline().filter(|at| *at < HORIZON_MS)
     }
 
-    /// The next deadline of a participant, likewise.
+    /// A participant's next deadline, if it is before `HORIZON_MS`.
     pub(crate) fn deadline_at(&self, place: usize) -> Option<Millis> {
         let at = self.sites[place].machine.next_deadline();
         at.filter(|at| *at < HORIZON_MS)

@@ -1,16 +1,16 @@
 //! Lists the actions of the model, and when each is possible.
 //!
-//! Merged into one step, because no order is lost by it:
-//! * all that one event makes a machine do at once, up to the messages that are then on their way, and appending:
-//!   only forces, deliveries and crashes come between two steps of a process;
-//! * the completion of a resource's call that waits for no force (ABORTED, NO, READ_ONLY);
-//! * Hello and the answer to it: a Hello that is late is one not sent yet, and one answered in vain is a cut;
-//! * the end of a session for both ends: what one says after the other is gone is lost either way. `Replace` is the
-//!   order that differs: the coordinator hears of the new session first, and from the old one at any time later;
-//! * everybody's question for every id, after every step: the earliest moment at which anything could be told.
+//! Each of these is merged into one step, because that loses no ordering:
+//! * All immediate effects of one event, including appends and sends. Only forces, deliveries and crashes come between
+//!   two steps of a process.
+//! * A resource call and its completion, if it waits for no force (ABORTED, NO, READ_ONLY).
+//! * Hello and its answer. A late Hello equals one not sent yet, and a lost answer equals a cut.
+//! * The end of a session at both sides: what one side sends after the other is gone is lost either way. `Replace`
+//!   covers the order that differs: the coordinator sees the new session first, and the old one's messages later.
+//! * A caller's question about every id, after every step: the earliest moment at which it could be told anything.
 //!
-//! Faults begin after the first Execute (before it there is nothing to lose), and callers attach to no running
-//! attempt (they would hear what the first one hears).
+//! Faults begin after the first Execute, since there is nothing to lose before it. Callers do not attach to a running
+//! attempt, since they would get the same answer as the first caller.
 
 use covenant_rules::{Decision, Millis, ToParticipant, Xid, coordinator::State};
 
@@ -26,13 +26,13 @@ pub(crate) enum Step {
     AbortCall(u8),
     /// The coordinator's next record is forced.
     Force,
-    /// A participant's records are forced up to the first that somebody waits for.
+    /// A participant's records are forced up to the first that a call waits for.
     ForceAt(usize),
     /// A participant without a session joins.
     Dial(usize),
     /// The next frame on its way to a participant arrives.
     Down(usize),
-    /// The same, and the participant refuses the PREPARE in it.
+    /// Like `Down`, but the participant votes NO on the PREPARE in the frame.
     DownRefused(usize),
     /// The next message on its way from a participant arrives.
     Up(usize),
@@ -48,7 +48,7 @@ pub(crate) enum Step {
     CrashAt {
         place: usize,
         kept: usize,
-        /// Whether the coordinator notices before it is back: it is away until it joins. Otherwise its new session
+        /// Whether the coordinator notices the lost session before the participant is back. If not, the new session
         /// replaces the old one.
         noticed: bool,
     },
@@ -75,7 +75,7 @@ impl Snapshot {
         }
     }
 
-    /// What happens by itself, sooner or later.
+    /// The steps that must happen sooner or later.
     fn progress(&self, steps: &mut Vec<Step>) {
         if !self.server.log.pending().is_empty() {
             steps.push(Step::Force);
@@ -106,14 +106,14 @@ impl Snapshot {
         }
     }
 
-    /// What callers and operators may do. An id is sent again only when this process does not run it: who
-    /// attaches to a running one hears what the others hear.
+    /// The steps of callers and operators. An id is sent again only while it is not running, since an attached caller
+    /// would get the same answer as the first.
     fn calls(&self, bounds: &Bounds, steps: &mut Vec<Step>) {
         for id in 0..bounds.transactions {
             let sent = self.sent[usize::from(id)];
             let state = self.state_of(id);
             if self.server.machine.is_serving() && state.is_none() && (!sent || self.left.retries > 0) {
-                // In order: the ids differ in nothing but their names.
+                // The ids are symmetric, so they are sent in order.
                 if id == 0 || self.sent[usize::from(id) - 1] {
                     steps.push(Step::Execute(id));
                 }

@@ -2,7 +2,8 @@
 //!
 //! It models the transactions of covenant-cluster and does not run its code. There are no clocks: a standby may take the log
 //! at any moment, and the old owner may go on for ever. A request may arrive at any time, any number of times, or never.
-//! Signs of life and releases are left out, because they only make requests fail. Copying a replica is one step; H8 is not here.
+//! Lease renewals and releases are left out, because they only make requests fail. Copying a replica is one step. H8 is
+//! not modelled.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +44,7 @@ enum Role {
     Writing(Token),
 }
 
-/// A question about the present to the member with this token. Its answer must know all that was committed when it came.
+/// A read at the member with this token. The answer must reflect all batches committed before the call arrived.
 #[derive(Clone, Copy, PartialEq, Hash, Debug)]
 struct Call {
     token: Token,
@@ -57,7 +58,7 @@ struct State {
     log: Log,
     start: usize,
     owner: Token,
-    /// What each believes, and its replica.
+    /// Each member's role, as it believes, and its replica.
     members: [(Role, Log); MEMBERS],
     sent: BTreeSet<(Token, Request)>,
     takes: Token,
@@ -71,12 +72,12 @@ struct State {
 #[derive(Clone, PartialEq, Debug)]
 enum Step {
     Arrive(Token, Request),
-    /// A member does the next thing of its role.
+    /// A member takes the next step of its role.
     Proceed(usize),
     Trim(usize),
-    /// A call comes to a member, or the member does the next thing for it.
+    /// A call arrives at a member, or the member takes the next step in serving it.
     Serve(usize),
-    /// Its process or its lease ends, and an answer that it waits for is lost.
+    /// A member's process or lease ends, and any answer that it waits for is lost.
     GiveUp(usize),
     LoseDisk(usize),
 }
@@ -136,7 +137,8 @@ impl TakeOver {
 }
 
 impl State {
-    /// An answer is the state at some moment after the request was sent. One that comes late equals a pause after this step.
+    /// etcd's answer is its state at some moment after the request was sent. A late answer equals a pause after this
+    /// step.
     fn proceed(&mut self, who: usize) -> Option<()> {
         let (role, end) = self.members[who].clone();
         self.members[who] = match role {
@@ -167,7 +169,7 @@ impl State {
         replicas.filter(|replica| replica.len() >= self.start).min()
     }
 
-    /// Those that believe they own the log, and have no write under way.
+    /// The members that believe they own the log, and have no write under way.
     fn owners(&self) -> impl Iterator<Item = (Token, &Log)> {
         self.members.iter().filter_map(|(role, replica)| match role {
             Role::Owner(token) => Some((*token, replica)),
@@ -228,7 +230,7 @@ impl Model for TakeOver {
             Step::LoseDisk(_) if state.disk_lost => return None,
             Step::LoseDisk(who) => (state.members[who], state.disk_lost) = (Default::default(), true),
         }
-        // A call ends with the tenure that it came to.
+        // A call ends with the tenure in which it arrived.
         let serves = |token| {
             state
                 .members

@@ -1,4 +1,4 @@
-//! Records what was ever durable, sent and told. No crash takes any of it back.
+//! Records the history: what was ever durable, sent and told. Crashes do not erase it.
 //!
 //! It is part of the state, so it is as small as the invariants allow: a few bits for each branch of each attempt.
 
@@ -20,20 +20,19 @@ pub(crate) struct Truth {
     pub(crate) told: [Option<Told>; 2],
     /// A caller was told something else after a final outcome.
     pub(crate) told_otherwise: bool,
-    /// One xid was two attempts.
+    /// Two attempts had the same xid.
     pub(crate) xid_reused: bool,
     /// A machine raised an alarm that only a broken rule explains.
     pub(crate) alarmed: bool,
     /// A coordinator that serves refused a participant's only session.
     pub(crate) locked_out: bool,
-    /// A machine found an impossible state of its own.
+    /// An assertion failed in a machine.
     pub(crate) asserted: bool,
 }
 
 /// A final outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Told {
-    /// Of this attempt.
     Committed(Xid),
     Aborted(Xid),
 }
@@ -62,11 +61,11 @@ pub(crate) struct Attempt {
 pub(crate) struct Branch {
     /// PREPARED was durable.
     pub(crate) prepared: bool,
-    /// YES left.
+    /// YES was sent.
     pub(crate) yes: bool,
-    /// The last vote that left was NO. One that was lost left no trace, and the next one may be YES (P4).
+    /// The last vote sent was NO. If it is lost, nothing remains of it, and the next vote may be YES (P4).
     pub(crate) no: bool,
-    /// ACK left.
+    /// ACK was sent.
     pub(crate) ack: bool,
     /// The effect was applied, durably or not.
     pub(crate) effect: bool,
@@ -74,7 +73,7 @@ pub(crate) struct Branch {
     pub(crate) effects: u8,
     /// ABORTED was appended.
     pub(crate) aborted: bool,
-    /// COMMIT, ABORT left for it.
+    /// COMMIT was sent to the branch.
     pub(crate) commit_sent: bool,
     pub(crate) abort_sent: bool,
     /// A durable decision by hand.
@@ -135,7 +134,7 @@ impl Truth {
         }
     }
 
-    /// An attempt was heard of: its PREPARE leaves, or its decision is appended.
+    /// Returns the attempt, adding it if it is new. Called when its PREPARE is sent or its decision is appended.
     fn heard_of(&mut self, xid: Xid, id: &TransactionId, process: u8) -> &mut Attempt {
         let number = id_of(id);
         let at = self.attempts.iter().position(|attempt| attempt.xid == xid);
@@ -147,7 +146,7 @@ impl Truth {
         &mut self.attempts[at]
     }
 
-    /// The coordinator's process number `process` does this. `to` is where a message goes.
+    /// Records an effect of the coordinator's start number `process`. `to` is the receiver of a message.
     pub(crate) fn coordinator_does(&mut self, effect: &Effect, to: Option<usize>, process: u8) {
         match effect {
             Effect::Append { record, .. } => self.appended(record, process),
@@ -239,7 +238,6 @@ impl Truth {
         }
     }
 
-    /// A participant says this.
     pub(crate) fn participant_sends(&mut self, message: &ToCoordinator, place: usize) {
         match message {
             ToCoordinator::Vote(xid, vote) => self.mark(*xid, place, |branch| {
@@ -251,7 +249,6 @@ impl Truth {
         }
     }
 
-    /// A participant's record was appended.
     pub(crate) fn participant_appended(&mut self, entry: &Entry, place: usize) {
         match entry {
             Entry::Committed(xid) => self.mark(*xid, place, |branch| branch.effect = true),
@@ -260,7 +257,6 @@ impl Truth {
         }
     }
 
-    /// A participant's record is durable.
     pub(crate) fn participant_durable(&mut self, entry: &Entry, place: usize) {
         let Some(xid) = entry.xid() else { return };
         self.mark(xid, place, |branch| match entry {
