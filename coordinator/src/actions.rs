@@ -1,4 +1,4 @@
-//! Delivers actions to the sessions of services, and sees to it that each delivery gets exactly one answer.
+//! Delivers actions to the sessions of services, and ensures that each delivery gets exactly one answer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Poll;
@@ -18,11 +18,11 @@ use crate::refusal;
 
 const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 const MAX_SERVICE_SESSIONS: usize = 1_024;
-/// What one session may leave unanswered. A delivery that timed out still counts: the service may be working on it.
+/// The limit of unanswered deliveries per session. One that timed out counts too: the service may still work on it.
 const MAX_UNANSWERED: usize = 10_000;
 const MAX_UNANSWERED_BYTES: usize = 16 << 20;
 
-/// What waits for a session's socket.
+/// The outgoing queue of a service's session.
 #[derive(Default)]
 pub(crate) struct Outgoing {
     greets: bool,
@@ -54,7 +54,7 @@ pub(crate) fn end(queue: &FrameQueue<Outgoing>, why: Status) {
     queue.wake();
 }
 
-/// Who gets the answer.
+/// The recipient of an action's answer.
 pub(crate) enum Asker {
     Saga(covenant_saga::Key),
     OnePhase(oneshot::Sender<Result<ActionAnswer, Status>>),
@@ -78,11 +78,11 @@ struct Session {
 #[derive(Default)]
 pub(crate) struct Services {
     sessions: BTreeMap<u64, Session>,
-    /// With the numbers of the session and of the delivery.
+    /// Deadline, session number and delivery number.
     timeouts: BTreeSet<(Instant, u64, u64)>,
     last_number: u64,
     pub(crate) spans: Option<Spans>,
-    /// The answers for sagas; the loop takes them.
+    /// Answers for sagas, until the loop takes them.
     pub(crate) answers: VecDeque<covenant_saga::Event>,
 }
 
@@ -157,7 +157,7 @@ impl Services {
             .for_each(|session| end(&session.queue, why.clone()));
     }
 
-    /// Gives the action to that session of the service which has the least to do.
+    /// Sends the action to the service's session with the fewest unanswered deliveries.
     pub(crate) fn deliver(&mut self, service: &str, mut action: Action, timeout_ms: u64, asker: Asker) {
         self.last_number += 1;
         action.number = self.last_number;
@@ -196,7 +196,7 @@ impl Services {
         self.finish(delivery, said(ActionOutcome::NotDone, why));
     }
 
-    /// An answer that is late, repeated, or to something not yet sent changes nothing.
+    /// Takes a service's answer. It is ignored if it is late, repeated, or for an action that is not sent yet.
     pub(crate) fn answered(&mut self, id: u64, number: u64, answer: ActionAnswer) {
         if let Some(session) = self.sessions.get_mut(&id)
             && session
@@ -251,7 +251,7 @@ impl Services {
     }
 }
 
-/// Puts the action below a span of its own, and returns what ends that.
+/// Starts a span for the action, and returns the function that ends it.
 fn begin_span(service: &str, action: &mut Action) -> Option<Box<dyn FnOnce() -> Span + Send>> {
     let under = trace::from_context(action.trace.as_ref())
         .0

@@ -1,7 +1,7 @@
 //! Queues the answers of one ExecuteMany stream until its socket takes them.
 //!
-//! Whoever answers a call holds a [`Ticket`] and never waits. Unread answers are kept up to [`MAX_UNREAD_BYTES`]; beyond
-//! that the stream is cut, and its transactions go on without their callers.
+//! Each call is answered through a [`Ticket`], which never blocks. If unread answers exceed [`MAX_UNREAD_BYTES`], the
+//! stream is closed, and its transactions continue without their callers.
 
 use std::collections::VecDeque;
 use std::task::Poll;
@@ -14,22 +14,22 @@ use tonic::Status;
 use crate::refusal;
 use crate::unconfirmed::Reported;
 
-/// The most bytes of answers that one stream keeps until they are read, 16 MiB.
+/// The maximum size of unread answers per stream, 16 MiB.
 const MAX_UNREAD_BYTES: usize = 16 * 1024 * 1024;
 
-/// What an answer takes on the wire beside its branches: an id, an xid, times, a reason with its detail.
-/// Those are about 1,000 bytes. With much more, a full stream that is answered in one round would count as unread.
+/// The wire size of an answer without its branches: id, xid, times and reason, about 1,000 bytes. A much larger
+/// estimate would exceed `MAX_UNREAD_BYTES` when a full stream is answered in one round.
 const BARE_ANSWER_BYTES: usize = 1_280;
 
-/// What an error takes beside its message and its details.
+/// The wire size of an error without its message and details.
 const BARE_ERROR_BYTES: usize = 64;
 
-/// What a branch takes beside its participant's name and its reason.
+/// The wire size of a branch without its participant's name and its reason.
 const BARE_BRANCH_BYTES: usize = 128;
 
 pub(crate) type CallResult = Result<Reported, Status>;
 
-/// The most bytes that an answer takes on the wire.
+/// An upper bound on the wire size of an answer.
 pub(crate) fn most_bytes(answer: &CallResult) -> usize {
     let branches = match answer {
         Ok(reported) => reported.view.branches.iter(),
@@ -52,7 +52,7 @@ pub(crate) struct State {
     under_way: HashSet<u64>,
     waiting: VecDeque<(u64, CallResult)>,
     bytes: usize,
-    /// How the stream ends once all is answered.
+    /// The status that ends the stream once all calls are answered.
     end: Option<Status>,
     /// The end was delivered, or the connection is gone.
     closed: bool,
@@ -105,7 +105,7 @@ impl Answers {
         self.0.lock().under_way.len()
     }
 
-    /// Nobody waits for these any more. A number that is not under way changes nothing: its answer may have crossed.
+    /// Forgets calls that the client has abandoned. Unknown numbers are ignored: they may just have been answered.
     pub(crate) fn leave(&self, numbers: &[u64]) {
         let mut state = self.0.lock();
         for number in numbers {
@@ -114,14 +114,14 @@ impl Answers {
         state.wake();
     }
 
-    /// Ends the stream when all that is under way is answered.
+    /// Ends the stream once all pending calls are answered.
     pub(crate) fn end(&self, status: Status) {
         let mut state = self.0.lock();
         state.end.get_or_insert(status);
         state.wake();
     }
 
-    /// Ends the stream after the answers that are queued; the calls under way go on.
+    /// Ends the stream after the queued answers. The transactions of pending calls continue.
     pub(crate) fn cut(&self, status: Status) {
         self.0.lock().under_way.clear();
         self.end(status);
@@ -165,7 +165,7 @@ impl Ticket {
         state.wake();
     }
 
-    /// Whether nobody waits for the answer any more.
+    /// Whether the caller has stopped waiting.
     pub(crate) fn is_closed(&self) -> bool {
         !self.queue.lock().under_way.contains(&self.number)
     }

@@ -1,8 +1,8 @@
 //! Keeps finished outcomes in the journal's archive, and finds them by the caller's id and by attempt.
 //!
-//! The disk holds what checkpoints wrote; outcomes finished since the last one wait in memory and are in the
-//! log. Memory: 16 to 27 bytes an outcome for the two indexes, and [`Waiting`] outcomes encoded. An id
-//! that no index knows is surely absent: a new transaction never touches the disk.
+//! Checkpoints write outcomes to the archive. Outcomes that finished since the last checkpoint are in the log, and wait
+//! in memory, encoded ([`Waiting`]). The two indexes take 16 to 27 bytes of memory per outcome. An id that is not
+//! indexed is certainly absent, so a new transaction never reads the disk.
 
 mod attempts;
 #[cfg(test)]
@@ -22,27 +22,26 @@ use crate::damage::{Damage, DamagedItem, shown};
 use crate::unconfirmed::UnconfirmedAborts;
 use attempts::Attempts;
 
-/// How many outcomes one pass of [`OutcomeArchive::expire`] looks at, so that the loop is never held up.
+/// How many outcomes one call of [`OutcomeArchive::expire`] examines, so that the loop is never held up.
 pub(crate) const EXPIRE_SLICE: usize = 256;
 
-/// Outcomes finished since the last checkpoint, encoded: a quarter of their size, and ready for the next one.
+/// Outcomes finished since the last checkpoint, already encoded for the next. That takes a quarter of the memory.
 type Waiting = VecDeque<Vec<u8>>;
 
-/// What the archive has under a number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Item {
     Outcome(Arc<Outcome>),
     Damaged(DamagedItem),
 }
 
-/// What a look-up gave: the outcome, and damaged items that may be the one that was looked for.
+/// The result of a look-up: the outcome, and damaged items that may be the wanted one.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Found {
     pub(crate) outcome: Option<Arc<Outcome>>,
     pub(crate) damaged: Vec<DamagedItem>,
 }
 
-/// What a start takes of each outcome.
+/// The fields of an outcome that the scan at startup needs.
 struct Indexed {
     id: Tag,
     xid: Xid,
@@ -73,14 +72,14 @@ pub(crate) struct OutcomeArchive {
     ids: IdIndex,
     attempts: Attempts,
     damage: Damage,
-    /// The aborts that the first scan met; the loop takes them over.
+    /// The aborts found by the scan at startup. The loop takes them over.
     pub(crate) aborts_at_start: UnconfirmedAborts,
     /// Number of the first item that is not expired.
     start: u64,
-    /// Number of the first waiting item: what the last finished checkpoint wrote up to.
+    /// Number of the first waiting item. All earlier items are on disk.
     written: u64,
     waiting: Waiting,
-    /// Items whose time lies below it go.
+    /// Items older than this expire.
     expire_before: UnixMillis,
 }
 
@@ -108,7 +107,7 @@ impl OutcomeArchive {
         Ok((archive, archived))
     }
 
-    /// For a standby: goes on with the archive of a later checkpoint, as if it had been opened there.
+    /// Moves a standby's indexes on to the archive of a later checkpoint.
     pub(crate) fn follow(&mut self, next: ArchiveReader, archived: &mut Archived) -> Result<(), Error> {
         let read = |reader: &ArchiveReader, index| {
             let outcome = reader.get(index)?.and_then(|bytes| decode_outcome(&bytes).ok());
@@ -141,7 +140,7 @@ impl OutcomeArchive {
         Ok(())
     }
 
-    /// One item of the first scan. What does not decode is quarantined.
+    /// Indexes one item of the scan at startup, or quarantines it if it does not decode.
     fn take_in(
         &mut self,
         item: Result<(u64, Result<Indexed, CodecError>), JournalError>,
@@ -166,7 +165,7 @@ impl OutcomeArchive {
         }
     }
 
-    /// Items that cannot be read are noted like those that do not decode; any other error is one.
+    /// Quarantines a range of unreadable items. Any other error is returned.
     fn quarantine_run(&mut self, error: JournalError) -> Result<(), Error> {
         let JournalError::ArchiveDamaged { first, last, why } = error else {
             return Err(error.into());
@@ -179,7 +178,7 @@ impl OutcomeArchive {
         self.quarantine(&DamagedItem { index, shows, why })
     }
 
-    /// An item does not decode: it is noted once, and stays until the items around it expire.
+    /// Records an item that does not decode, once. It stays until the items around it expire.
     ///
     /// # Errors
     /// [`Error::TooManyQuarantined`].
@@ -187,7 +186,6 @@ impl OutcomeArchive {
         self.damage.insert(damaged)
     }
 
-    /// What does not decode.
     pub(crate) fn damage(&self) -> &Damage {
         &self.damage
     }
@@ -196,12 +194,11 @@ impl OutcomeArchive {
         self.written + self.waiting.len() as u64
     }
 
-    /// Number of the first outcome and one above the last, for listings.
+    /// The number of the first item, and one past the last.
     pub(crate) fn bounds(&self) -> (u64, u64) {
         (self.start, self.end())
     }
 
-    /// Takes a finished outcome.
     pub(crate) fn add(&mut self, outcome: &Outcome) {
         let index = self.end();
         self.ids.insert(outcome.transaction_id.as_str().as_bytes(), index);
@@ -209,12 +206,11 @@ impl OutcomeArchive {
         self.waiting.push_back(encode_outcome(outcome));
     }
 
-    /// The item with this number.
     pub(crate) fn get(&self, index: u64) -> Result<Option<Item>, Error> {
         self.get_for(index, None, None)
     }
 
-    /// The item with this number, which was looked for by attempt or by id.
+    /// Reads an item. If it is unreadable, it is assumed to belong to the `xid` or `id` that was looked up.
     fn get_for(
         &self,
         index: u64,
@@ -246,9 +242,9 @@ impl OutcomeArchive {
         }
     }
 
-    /// The outcome of this id: a COMMIT before an ABORT, the latest before an earlier one (R2).
+    /// The outcome of this id. A COMMIT wins over an ABORT, and a later outcome over an earlier one (R2).
     ///
-    /// Beside an item that does not decode and may be of this id an ABORT is not told.
+    /// An ABORT is not returned if a damaged item may belong to the same id.
     pub(crate) fn by_id(&self, id: &TransactionId) -> Result<Found, Error> {
         let mut best: Option<(bool, u64, Arc<Outcome>)> = None;
         let mut damaged = Vec::new();
@@ -291,30 +287,30 @@ impl OutcomeArchive {
         Ok(found)
     }
 
-    /// Whether the item of this number is the last one of its attempt: one that a heuristic opened again is archived once
-    /// more when that is forgotten.
+    /// Whether this item is the latest of its attempt. An attempt that a heuristic reopened is archived again when the
+    /// heuristic is forgotten.
     pub(crate) fn is_latest(&self, xid: Xid, index: u64) -> bool {
         self.attempts.get(xid, self.start) == Some(index)
     }
 
-    /// Outcomes below this time go, a slice at every call of [`OutcomeArchive::expire`].
+    /// Marks outcomes older than this as expired. Each call of [`OutcomeArchive::expire`] drops a slice of them.
     pub(crate) fn expire_before(&mut self, since: UnixMillis) {
         self.expire_before = self.expire_before.max(since);
     }
 
-    /// Drops expired outcomes from the oldest on. Returns whether there may be more.
+    /// Drops expired outcomes, oldest first. Returns whether there may be more.
     ///
-    /// They lie nearly in the order of their times; one that is not expired yet keeps the later ones for a
-    /// while, and the machine looks at the time itself (R2).
+    /// Items are only roughly in time order, so an unexpired one delays those behind it. Answers stay exact, because
+    /// the machine checks each outcome's time itself (R2).
     pub(crate) fn expire(&mut self) -> Result<bool, Error> {
-        // One that does not decode has no time to compare: it goes with the first one behind it.
+        // A damaged item has no time to compare, so it expires with the next readable item.
         let from = self.damage.step_over(self.start);
         let reader = self.reader.clone();
         let mut looked_at = 0;
         for item in reader.scan(from).take(EXPIRE_SLICE) {
             looked_at += 1;
             let (index, bytes) = match item {
-                // Waiting ones are younger than a checkpoint, also when it has just written them.
+                // Waiting items never expire, even if a checkpoint has just written them.
                 Ok((index, _)) if index >= self.written => return Ok(false),
                 Ok(item) => item,
                 Err(damaged) => {
@@ -331,7 +327,7 @@ impl OutcomeArchive {
         Ok(looked_at == EXPIRE_SLICE)
     }
 
-    /// Drops this item and those before it, of which none decodes.
+    /// Drops this item and the damaged items before it.
     fn forget(&mut self, index: u64, outcome: &Outcome) {
         for index in self.start..index {
             if let Some(shown) = self.damage.remove(index) {
@@ -349,7 +345,7 @@ impl OutcomeArchive {
         self.ids.raise_base(self.start);
     }
 
-    /// What a checkpoint has to write: all that waits, and the number below which items go.
+    /// Returns the waiting items for a checkpoint to write, and the number below which it may delete items.
     pub(crate) fn checkpoint(&self) -> (Vec<Vec<u8>>, u64) {
         (self.waiting.iter().cloned().collect(), self.start)
     }

@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 /// The value that turns an address or a file off.
 pub const OFF: &str = "off";
 
-/// Everything that can be configured. All times are milliseconds.
+/// The coordinator's configuration. All times are in milliseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
     /// The coordinator's name in logs; 1 to 128 printable ASCII characters without space and `/`.
     pub name: String,
-    /// Where the log lives. Must be on a disk: the start makes sure that what it reads is durable.
+    /// The directory of the log. It must be on a disk, because startup checks that the log it reads is durable.
     pub data_dir: PathBuf,
     /// The address of the gRPC services; port 0 takes a free one.
     pub listen: SocketAddr,
@@ -25,21 +25,21 @@ pub struct Config {
     pub otlp_endpoint: String,
     /// A directory with ca.crt, tls.crt, tls.key and access, or [`OFF`]. Each of the next four overrides one file of it.
     pub tls_dir: String,
-    /// The trusted authorities, or [`OFF`].
+    /// The file of the trusted certificate authorities, or [`OFF`].
     pub tls_ca: String,
-    /// The server's certificate, or [`OFF`].
+    /// The file of the server's certificate, or [`OFF`].
     pub tls_cert: String,
-    /// The file of its key, or [`OFF`].
+    /// The file of the server's private key, or [`OFF`].
     pub tls_key: String,
-    /// Hashes of tokens and revoked certificates, or [`OFF`].
+    /// The file of token hashes and revoked certificates, or [`OFF`].
     pub access_file: String,
-    /// Serve clear text to anybody: off loopback without TLS, or beside TLS.
+    /// Accepts clear-text peers with all rights, even off loopback or when TLS is configured.
     pub insecure: bool,
     /// Bounds of transactions.
     pub transactions: Transactions,
-    /// How long outcomes stay.
+    /// How long outcomes are kept.
     pub retention: Retention,
-    /// How long events stay.
+    /// How long events are kept.
     pub events: Events,
     /// Bounds of sagas.
     pub sagas: Sagas,
@@ -55,33 +55,33 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Transactions {
-    /// The deadline of a transaction that names none.
+    /// The deadline of a transaction whose caller gives none.
     pub default_deadline_ms: u64,
     /// The longest deadline a caller may ask for; at most 60,000.
     pub max_deadline_ms: u64,
-    /// The most transactions not finished.
+    /// The maximum number of unfinished transactions.
     pub max_in_progress: usize,
-    /// The most transactions not finished in which one participant has a branch.
+    /// The maximum number of unfinished transactions with a branch at the same participant.
     pub max_in_progress_per_participant: usize,
-    /// The most bytes of operations that undecided transactions hold; at least `MAX_EXECUTE_BYTES`.
+    /// The maximum size of all operations of undecided transactions; at least `MAX_EXECUTE_BYTES`.
     pub max_in_progress_bytes: usize,
-    /// The most callers attached to one transaction.
+    /// The maximum number of callers that wait for one transaction.
     pub max_attached_callers: usize,
     /// The first pause before a decision is sent again.
     pub retry_base_ms: u64,
-    /// The longest such pause.
+    /// The longest pause before a decision is sent again.
     pub retry_cap_ms: u64,
 }
 
-/// How long outcomes stay (section 6).
+/// How long outcomes are kept (section 6).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Retention {
-    /// How long an outcome is retained at the longest.
+    /// The longest time for which an outcome is retained.
     pub retention_ms: u64,
-    /// The most outcomes retained, unfinished ones included.
+    /// The maximum number of retained outcomes, including unfinished transactions.
     pub max_retained_outcomes: u64,
-    /// The most fences among them.
+    /// The maximum number of retained fences: aborts of ids that never ran.
     pub max_fences: u64,
 }
 
@@ -89,9 +89,9 @@ pub struct Retention {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Events {
-    /// Older ones go.
+    /// Events older than this are deleted.
     pub retention_ms: u64,
-    /// The oldest go when all together are larger.
+    /// The oldest events are deleted when the feed is larger than this.
     pub max_bytes: u64,
 }
 
@@ -99,15 +99,15 @@ pub struct Events {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Sagas {
-    /// The most that have not ended.
+    /// The maximum number of sagas that have not ended.
     pub max_open: usize,
-    /// None starts while the definitions and histories of those are larger.
+    /// No saga starts while the definitions and histories of the open sagas are larger than this.
     pub max_open_bytes: usize,
-    /// The most retries a second for a participant or service that keeps failing.
+    /// The maximum number of retries per second for a participant or service that keeps failing.
     pub retries_per_second: u64,
-    /// How long one is kept after its end.
+    /// How long a saga is kept after it has ended.
     pub retention_ms: u64,
-    /// The oldest ended ones go when there are more.
+    /// The maximum number of ended sagas. Beyond it the oldest are deleted early.
     pub max_retained: u64,
 }
 
@@ -138,7 +138,7 @@ impl Default for Sagas {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// A log that does not open within it is given up: its bytes are probably damaged.
+    /// The timeout for opening the log. A log that takes longer is probably damaged.
     pub open_timeout_ms: u64,
     /// A force that takes longer ends the process: its result is unknown.
     pub force_timeout_ms: u64,
@@ -150,13 +150,13 @@ pub struct Log {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Sessions {
-    /// How often a silent connection is asked whether it lives.
+    /// How often an idle connection is pinged.
     pub keep_alive_interval_ms: u64,
-    /// A connection that does not answer within it is dead.
+    /// A connection that does not answer a ping within this time is closed.
     pub keep_alive_timeout_ms: u64,
-    /// The most participant names.
+    /// The maximum number of participant names.
     pub max_participants: usize,
-    /// How long a SIGTERM waits for what is decided.
+    /// How long a shutdown (SIGTERM) waits for unfinished transactions.
     pub drain_ms: u64,
 }
 
@@ -248,9 +248,9 @@ impl Default for Sessions {
 pub struct ConfigError {
     /// The key, with its table.
     pub key: &'static str,
-    /// What it is.
+    /// The rejected value.
     pub value: String,
-    /// What it may be.
+    /// The allowed values, in words.
     pub bound: String,
 }
 
@@ -302,7 +302,7 @@ impl Config {
         within!(etcd.keep_bytes, 64 << 10, 512 << 20);
         within!(etcd.copies, 1, 9);
         if self.etcd.is_on() && self.etcd.place().is_none() {
-            // What stands before an @ is a password.
+            // The text before an @ may contain a password.
             let shown = self.etcd.url.rsplit('@').next().unwrap_or_default();
             let form =
                 "etcd://HOST:PORT,HOST:PORT/PREFIX without a user (see etcd.user and etcd.tls_dir), or off";
@@ -321,7 +321,7 @@ impl Config {
         absolute.as_ref().unwrap_or(&self.data_dir).display().to_string()
     }
 
-    /// Where its credentials are.
+    /// The paths of the server's TLS and access files.
     #[must_use]
     pub fn tls_files(&self) -> covenant_net::Files {
         let path = |text: &String| (![OFF, ""].contains(&&**text)).then(|| PathBuf::from(text));
@@ -338,7 +338,7 @@ impl Config {
         gate.map_err(|why| invalid("tls_dir", &self.tls_dir, format!("usable ({why})")))
     }
 
-    /// Where the metrics are, if anywhere.
+    /// The address that serves metrics; `None` if it is off.
     ///
     /// # Errors
     /// [`ConfigError`] if `metrics_listen` is neither an address nor [`OFF`].
@@ -354,7 +354,7 @@ impl Config {
         })
     }
 
-    /// Where spans go, if anywhere.
+    /// The address of the trace collector; `None` if it is off.
     ///
     /// # Errors
     /// [`ConfigError`] if `otlp_endpoint` is neither an address nor [`OFF`].

@@ -1,8 +1,8 @@
-//! The coordinator's crash points (section 9): where `--crash-at` ends the process.
+//! Ends the process at the crash points that `--crash-at` names (section 9).
 //!
-//! Points of a record (`appended`, `forced`) are hit on the journal's own thread, between its write, its force
-//! and the news of it. Points of a message (`sent_some`) wait until the frame has left through the socket.
-//! Without a plan all of it costs one test for emptiness.
+//! The points of a record (`appended`, `forced`) are hit on the journal's thread, after the write or the force and
+//! before the loop hears of it. The points of a message (`sent_some`) wait until the frame has been written to the
+//! socket. Without a plan, each point costs one check.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,7 +16,6 @@ use crate::Error;
 /// A record, the stage at which the process ends, and the name of that point.
 type Armed = (Lsn, Stage, &'static str);
 
-/// The plan, and the records whose points are armed.
 #[derive(Clone, Default)]
 pub(crate) struct Crash {
     plan: CrashPlan,
@@ -24,10 +23,10 @@ pub(crate) struct Crash {
 }
 
 impl Crash {
-    /// Takes a plan of the coordinator's points.
+    /// Accepts a plan that names only the coordinator's points.
     ///
     /// # Errors
-    /// A point that this process never reaches: it would make a test prove nothing.
+    /// The plan names a point that this process never reaches, so a test with it would prove nothing.
     pub(crate) fn new(plan: CrashPlan) -> Result<Self, Error> {
         Ok(Self {
             plan: plan.of_side(Side::Coordinator)?,
@@ -42,7 +41,7 @@ impl Crash {
         }
     }
 
-    /// Passes the point before a record, and arms those after it.
+    /// Hits the point before a record's append, and arms the points after it.
     pub(crate) fn before_append(&self, machine: &Coordinator, lsn: Lsn, record: &Record) {
         if self.plan.is_empty() {
             return;
@@ -82,7 +81,7 @@ impl Crash {
         }
     }
 
-    /// The sent point of a message, if it is planned.
+    /// The `sent_some` point of a message, if it is planned.
     pub(crate) fn sent_point(&self, machine: &Coordinator, message: &ToParticipant) -> Option<CrashPoint> {
         let (point, xid) = match message {
             _ if self.plan.is_empty() => return None,
@@ -95,7 +94,6 @@ impl Crash {
         self.plan.hit(point, transaction_id).then_some(point)
     }
 
-    /// The hook for the journal.
     pub(crate) fn probe(&self) -> Option<Probe> {
         if self.plan.is_empty() {
             return None;

@@ -1,7 +1,7 @@
 //! Tracks archived outcomes that do not decode (section 2).
 //!
-//! They stay in the archive, shown and counted, until the items around them expire; their bytes are not copied. What
-//! each still shows goes to the machine, which answers UNKNOWN for it (R3, Q5).
+//! They stay in the archive, and are listed and counted, until the items around them expire. Their bytes are not
+//! copied. The machine is given any xid and id that are still readable, and answers UNKNOWN for them (R3, Q5).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use covenant_rules::{Quarantined, TransactionId, Xid};
 
 use crate::Error;
 
-/// The most log records, and the most archived outcomes, that may be quarantined; beyond it the directory is given up.
+/// The limit of quarantined log records, and separately of archived outcomes. Beyond it the server stops.
 pub(crate) const MAX_QUARANTINED: usize = 10_000;
 
 #[derive(Default)]
@@ -19,16 +19,15 @@ pub(crate) struct Damage {
     items: BTreeMap<u64, Quarantined>,
 }
 
-/// An item that does not decode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DamagedItem {
     pub(crate) index: u64,
-    /// What it still shows, without its bytes.
+    /// Its xid and id, if they are known.
     pub(crate) shows: Quarantined,
     pub(crate) why: String,
 }
 
-/// What an item still shows; `xid` and `id` are what it was asked for, which an unreadable one may be.
+/// Reads the xid and id of a damaged item. If they are unreadable, assumes the `xid` and `id` that were looked up.
 pub(crate) fn shown(bytes: Option<&[u8]>, xid: Option<Xid>, id: Option<&TransactionId>) -> Quarantined {
     let summary = bytes.and_then(|bytes| summarize_outcome(bytes).ok());
     let (xid, transaction_id) = match summary {
@@ -46,7 +45,7 @@ pub(crate) fn shown(bytes: Option<&[u8]>, xid: Option<Xid>, id: Option<&Transact
 }
 
 impl Damage {
-    /// Notes an item, and says so the first time.
+    /// Records an item, and logs an error the first time.
     ///
     /// # Errors
     /// [`Error::TooManyQuarantined`] beyond [`MAX_QUARANTINED`].
@@ -75,7 +74,7 @@ impl Damage {
         Ok(())
     }
 
-    /// The number of the first item from `start` on that is not noted here.
+    /// The number of the first item from `start` on that is not known to be damaged.
     pub(crate) fn step_over(&self, start: u64) -> u64 {
         let run = self.items.range(start..).zip(start..);
         start
@@ -84,17 +83,15 @@ impl Damage {
                 .count() as u64
     }
 
-    /// The item is gone; what it showed.
     pub(crate) fn remove(&mut self, index: u64) -> Option<Quarantined> {
         self.items.remove(&index)
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// What they show.
+    /// The xid and id of each damaged item, if they are known.
     pub(crate) fn shown(&self) -> impl Iterator<Item = &Quarantined> {
         self.items.values()
     }

@@ -1,4 +1,4 @@
-//! Why the coordinator could not start or go on.
+//! The errors that stop the coordinator or keep it from starting.
 
 use covenant_rules::Lsn;
 
@@ -19,12 +19,12 @@ pub enum Error {
         "{found} log records or archived outcomes did not decode, the bound MAX_QUARANTINED is {bound}; restore from a backup"
     )]
     TooManyQuarantined {
-        /// How many there are at least.
+        /// How many were found so far.
         found: usize,
         /// The bound.
         bound: usize,
     },
-    /// The log ends before its first records.
+    /// The log has records, but no LINEAGE record.
     #[error("the log of the data directory has records up to {last} but no LINEAGE; restore from a backup")]
     NoLineage {
         /// The last record's number.
@@ -33,7 +33,7 @@ pub enum Error {
     /// The collector's address cannot be used.
     #[error(transparent)]
     Collector(#[from] covenant_trace::Error),
-    /// No random numbers could be had.
+    /// The system's random number generator failed.
     #[error("the system gave no random numbers: {0}")]
     Random(getrandom::Error),
     /// The socket failed.
@@ -42,16 +42,16 @@ pub enum Error {
     /// The listener ended although nobody stopped it.
     #[error("the gRPC listener ended by itself")]
     TransportEnded,
-    /// A description of the services could not be built.
+    /// The gRPC reflection service could not be built.
     #[error("the reflection service could not be built")]
     Reflection(#[from] tonic_reflection::server::Error),
-    /// A task of the server ended by a panic.
+    /// A task of the server panicked.
     #[error("a task of the server panicked")]
     Panicked(#[from] tokio::task::JoinError),
 }
 
 impl Error {
-    /// What went wrong with the log on etcd, if that is the cause.
+    /// The underlying error, if the log on etcd failed.
     #[must_use]
     pub fn of_cluster(&self) -> Option<&covenant_cluster::Error> {
         match self {
@@ -61,7 +61,7 @@ impl Error {
     }
 }
 
-/// No variant of its own: programs match this enum exhaustively.
+/// Cluster errors get no variant of their own, because programs match this enum exhaustively.
 impl From<covenant_cluster::Error> for Error {
     fn from(error: covenant_cluster::Error) -> Self {
         Self::Journal(covenant_journal::ImageError::caused("following the log on etcd", error).into())

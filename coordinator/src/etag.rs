@@ -1,4 +1,4 @@
-//! Computes etags: hashes of the state that an operator decides by. An order with an outdated etag is refused.
+//! Computes etags: hashes of the state on which an operator bases an order. An order with an outdated etag is refused.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,8 +1,8 @@
-//! The coordinator server: the rules' machine, the forced log and the sessions, behind gRPC.
+//! The coordinator server: it runs the state machine of `covenant-rules` on a forced log, and serves it over gRPC.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `server`, `life` | start and stop the process; one time of serving in it. Begin here |
+//! | `server`, `life` | start and stop the process; run one period of serving within it. Begin here |
 //! | `standby`, `grpc::cluster` | wait for the log on etcd; serve ClusterService, and refuse calls meanwhile |
 //! | `config`, `error` | the settings with their bounds; why the server ended |
 //! | `recovery` | replays the log into the machine and quarantines damaged records; also encodes every record that is appended |

@@ -1,6 +1,8 @@
-//! One life of a coordinator: listeners first, then standing by if it is in a cluster, then recovery, then the loop.
+//! Runs one *life* of a coordinator: starts the listeners, stands by if it is in a cluster, recovers, and runs the
+//! loop.
 //!
-//! On a directory a process has one life. On etcd a new one begins whenever it has lost the log, with nothing kept from the last.
+//! With the log in a directory, a process has one life. With the log on etcd, a new life begins whenever the process
+//! loses the log, and keeps no state from the last one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,16 +27,16 @@ use crate::monitor::Monitor;
 use crate::recovery::Indexes;
 use crate::{Config, Error, grpc, recovery, standby};
 
-/// How often a start on a full disk looks for room.
+/// How often startup checks a full disk for free space.
 const ROOM_PERIOD: Duration = Duration::from_millis(500);
 
-/// How long connections have to end after the loop did; a silent one may never (hyper).
+/// How long connections get to close after the loop has ended. hyper may never close a silent one.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The same in a cluster, where clients look for the next owner once their connection ends.
 const CLUSTER_CLOSE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// What a server says of itself when it is ready.
+/// The report that a server gives when it is ready.
 #[derive(Clone, Debug, Serialize)]
 pub struct Ready {
     /// The address it listens on.
@@ -47,22 +49,22 @@ pub struct Ready {
     pub lineage: String,
     /// The counter of this start.
     pub incarnation: u64,
-    /// Records replayed, the checkpoint's among them.
+    /// How many records were replayed, including the checkpoint's.
     pub replayed: u64,
-    /// Transactions that go on after the replay.
+    /// How many transactions are unfinished after the replay.
     pub in_progress: usize,
     /// The tail of the log was lost (section 5): nothing new is run, and nothing is presumed.
     pub suspect: bool,
-    /// Milliseconds from the call to SERVING.
+    /// Milliseconds from the start until the server began to serve.
     pub start_ms: u64,
 }
 
-/// Where a coordinator is heard.
+/// The sockets on which a coordinator listens.
 #[derive(Debug)]
 pub struct Listeners {
     /// gRPC, for callers, participants and operators.
     pub grpc: TcpListener,
-    /// HTTP, for those who watch: metrics, liveness and readiness.
+    /// HTTP, for metrics, liveness and readiness.
     pub metrics: Option<TcpListener>,
 }
 
@@ -72,7 +74,7 @@ impl From<TcpListener> for Listeners {
     }
 }
 
-/// What the lives of a process share.
+/// The state that all lives of a process share.
 pub(crate) struct Process<R> {
     pub(crate) config: Config,
     pub(crate) gate: Gate,
@@ -91,7 +93,7 @@ impl<R: FnOnce(Ready)> Process<R> {
         async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
     }
 
-    /// Returns what is left unfinished.
+    /// Runs one life, and returns the transactions that it leaves unfinished.
     pub(crate) async fn live(
         &mut self,
         Listeners { grpc, metrics }: Listeners,
@@ -99,7 +101,7 @@ impl<R: FnOnce(Ready)> Process<R> {
         let listen = grpc.local_addr().unwrap_or(self.config.listen);
         let metrics_listen = metrics.as_ref().and_then(|metrics| metrics.local_addr().ok());
         let (handle, inputs) = driver::channel(self.member.clone());
-        // Both listeners answer at once: during the replay they say "recovering". The set ends its task when it is dropped.
+        // Both listeners answer at once, with "recovering" during the replay. Dropping the JoinSet ends its task.
         let monitor = Monitor::new(handle.clone(), self.config.store());
         let _monitor = JoinSet::from_iter(
             metrics.map(|listener| covenant_monitor::serve_behind(self.gate.clone(), listener, monitor)),
@@ -152,7 +154,7 @@ impl<R: FnOnce(Ready)> Process<R> {
             Err(error) => Err(error),
         };
         match tenure.filter(|_| result.is_err()) {
-            // Its journal stopped because it lost the log, and the process goes on as a standby.
+            // The journal stopped because this server lost the log. The process continues as a standby.
             Some(tenure) if !tenure.lasts() => return Ok(Vec::new()),
             Some(tenure) => tenure.release("").await,
             None => {}
@@ -198,7 +200,7 @@ impl<R: FnOnce(Ready)> Process<R> {
                 .map(|changes| retain(handle, self.config.clone(), changes)),
         );
         let serving = async {
-            // The loop says Serving when the new incarnation is durable; without it there is no loop any more.
+            // The loop sets the phase once the new incarnation is durable. An error means that the loop has ended.
             if phase.wait_for(|phase| !phase.is_starting()).await.is_ok() {
                 backups.offer(&journal);
                 let start_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -216,7 +218,7 @@ impl<R: FnOnce(Ready)> Process<R> {
         }
     }
 
-    /// Waits until it may open the log. In a cluster it then has a tenure.
+    /// Waits until this server may open the log. In a cluster it returns the tenure.
     async fn wait_for_turn(
         &mut self,
         phase: &watch::Sender<Phase>,
@@ -233,7 +235,7 @@ impl<R: FnOnce(Ready)> Process<R> {
     }
 }
 
-/// A start on a full disk would end the process, again and again: it waits, and goes on by itself.
+/// Waits for free disk space. Starting on a full disk would crash the process at every restart.
 async fn wait_for_room(config: &Config, phase: &watch::Sender<Phase>) {
     let room = Room::of(&config.data_dir);
     if room.lets_start() {

@@ -1,4 +1,4 @@
-//! Reports the coordinator's metrics and readiness checks. All numbers of a page are of one moment of the loop.
+//! Reports the coordinator's metrics and readiness checks. Each scrape is one consistent snapshot of the loop.
 
 use covenant_monitor::{LogFigures, Monitored, Report, Spread};
 use covenant_rules::coordinator::{AlarmCode, ParticipantView};
@@ -10,7 +10,7 @@ use crate::needs::{self, Needs};
 use crate::refusal::disk_full_text;
 use crate::tally::{ABORTS, MESSAGES, REFUSALS, Tally};
 
-/// The most participants that have metrics of their own, the first ones by name; the others are taken together.
+/// How many participants, the first by name, get their own label. The others share one.
 const MAX_LABELLED_PARTICIPANTS: usize = 100;
 
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl Monitored for Monitor {
         let phase = *self.handle.phase.borrow();
         let report = new();
         let measured = move |driver: &mut Driver| Ok(measure(report, phase, driver));
-        // A scrape waits for a place in the queue: it is needed most when that is full.
+        // A scrape waits for a slot in the queue, because metrics matter most when the queue is full.
         if !phase.is_starting()
             && let Ok(place) = self.handle.calls.reserve().await
             && let Ok(report) = Handle::call_with(place, measured).await
@@ -50,7 +50,7 @@ impl Monitored for Monitor {
                 "disk_has_room",
                 "the disk is full, and the start waits until it has room; make room",
             ),
-            // It is ready if it follows the log: it tells clients where the owner is.
+            // A standby is ready if it follows the log, because it can then tell clients where the owner is.
             Phase::Standby => return new(),
             Phase::Recovering => ("replayed", "the log is being replayed; wait"),
             _ => ("running", "the loop has ended; the process is about to"),
@@ -314,7 +314,7 @@ fn tally(report: &mut Report, tally: &Tally) {
     report.counter("covenant_retries", help, tally.retries);
     let help = "Branches that were found decided by hand, or lost.";
     report.counter("covenant_heuristic_reports", help, tally.heuristics);
-    // Every code from the beginning: a rise from nothing would go unseen.
+    // Report every code from the start, even at 0: monitoring would miss the first rise of a new series.
     let alarms = AlarmCode::ALL.map(|code| (code.as_str(), tally.alarms.get(&code).copied().unwrap_or(0)));
     report.counters("covenant_alarms", "Alarms, by code.", "code", alarms);
     let help = "From a caller's Execute until the decision is durable.";

@@ -187,7 +187,7 @@ impl Needs {
             let detail = format!("it has {count} in doubt; the participant is {presence}");
             add("IN_DOUBT_TOO_LONG", &detail);
         }
-        // A start forgets the last confirmations, so participants get time to repeat them.
+        // A restart forgets recent confirmations, so participants get time to repeat them.
         if driver.now() > long_ms && driver.unconfirmed.oldest(name).is_some_and(is_old) {
             let detail = format!(
                 "abort decided, not confirmed: {} may still hold what was reserved; the participant is {presence}",
@@ -259,7 +259,7 @@ pub(crate) fn quarantined(driver: &Driver) -> usize {
     fold.waiting_quarantined().count() + archived.filter(|one| fold.is_waiting(usize::MAX, one)).count()
 }
 
-/// An error while new ids are still UNKNOWN because SUSPECT was cleared (R3).
+/// Fails while new ids are still answered UNKNOWN because SUSPECT was cleared recently (R3).
 pub(crate) fn runs_new_ids(machine: &Coordinator) -> Result<(), String> {
     let until = machine.new_ids_unknown_until().unwrap_or(0);
     match until.saturating_sub(unix_millis()).div_ceil(1_000) {

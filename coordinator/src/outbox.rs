@@ -17,16 +17,16 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// What may wait for one participant beside all that is due on its joining: votes' answers, decisions said again.
+/// Room for messages beyond those due on joining, such as answers to votes and repeated decisions.
 const MAX_UNDRAINED_BYTES: usize = 16 * 1024 * 1024;
 
-/// A PREPARE without its operation and its place in a trace takes no more, nor does any other message.
+/// An upper bound on the size of any message, without a PREPARE's operation and trace context.
 const MAX_BARE_MESSAGE_BYTES: usize = 256;
 
-/// The most bytes of messages that may wait for one participant: what is due when it joins, and a margin.
+/// The maximum size of one participant's queue: the messages due when it joins, plus a margin.
 ///
-/// On joining a COMMIT or a PREPARE is due for every transaction not finished with a branch there, and a FORGET for
-/// every heuristic not forgotten (section 8).
+/// On joining, a participant is due a COMMIT or PREPARE for each of its unfinished transactions, and a FORGET for each
+/// heuristic that is not forgotten (section 8).
 pub(crate) const fn max_outbox_bytes(limits: &Limits) -> usize {
     let decisions_and_prepares = limits
         .max_in_progress_per_participant
@@ -47,7 +47,7 @@ const _: () = assert!(
 #[derive(Default)]
 pub(crate) struct State {
     welcome: Option<Welcome>,
-    /// With the most bytes that each takes in a frame.
+    /// Each message with an upper bound on its size in a frame.
     messages: VecDeque<(ToParticipant, usize)>,
     bytes: usize,
     floor: Option<Floor>,
@@ -73,7 +73,7 @@ impl Outbox {
         Self { queue, max_bytes }
     }
 
-    /// Queues messages, with the floor and the position that hold after them. On an error the session is to be cut.
+    /// Queues messages, with the floor and position that apply after them. On an error the caller must end the session.
     pub(crate) fn push(
         &self,
         sends: &mut Vec<ToParticipant>,
@@ -81,7 +81,7 @@ impl Outbox {
         position: u64,
     ) -> Result<(), Status> {
         let mut state = self.queue.lock();
-        // The session's reader tells the loop when it has passed on all that came over the lost connection.
+        // A lost connection is no error here: the session's reader reports it after the last frame received.
         if state.closed {
             sends.clear();
         }
@@ -113,8 +113,8 @@ impl Outbox {
         state.wake();
     }
 
-    /// Whether the coordinator ended the session. A lost connection does not count: what a participant said before it died
-    /// is still processed.
+    /// Whether the coordinator ended the session. A lost connection does not count, so that a dead participant's last
+    /// messages are still processed.
     pub(crate) fn has_ended(&self) -> bool {
         self.queue.lock().end.is_some()
     }
@@ -158,7 +158,7 @@ impl Source for State {
         let frame = JoinResponse {
             welcome: self.welcome.take(),
             messages: messages.map(|(one, _)| frame::to_participant(&one)).collect(),
-            // They hold after the last message only: an earlier frame must not announce a floor above a later one.
+            // Floor and position apply only after the last message. Earlier, the floor could pass a queued one.
             floor: self.floor.filter(|_| all).map(covenant_codec::ids::floor),
             position: if all { self.position } else { 0 },
         };

@@ -1,6 +1,7 @@
-//! Recovery: the log becomes the machine (section 2).
+//! Rebuilds the machine by replaying the log (section 2).
 //!
-//! Records that do not decode are quarantined. The other direction is here too: `push_record` encodes a record for the journal.
+//! Records that do not decode are quarantined. This module also has the reverse: `push_record` encodes a record for the
+//! journal.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -26,7 +27,7 @@ use crate::feed::{CONSUMER_KIND, CommitEvents, Feed};
 use crate::sagas::{Ended, SAGA_KIND, Sagas};
 use crate::{Config, Error};
 
-/// Quarantined bytes are carried on in pieces of this size.
+/// Quarantined bytes are stored in records of at most this size.
 const QUARANTINE_PIECE_BYTES: usize = 32 * 1024;
 
 /// A recovered coordinator, not serving yet.
@@ -34,20 +35,19 @@ pub(crate) struct Recovered {
     pub(crate) journal: Journal,
     pub(crate) tenure: Option<Arc<Tenure>>,
     pub(crate) machine: Coordinator,
-    /// What the machine asked for at its start.
+    /// The effects of the machine's start.
     pub(crate) effects: Vec<Effect>,
-    /// From where the machine counts its time.
+    /// The instant at which the machine's time is 0.
     pub(crate) started: Instant,
     pub(crate) archive: OutcomeArchive,
     pub(crate) feed: Feed,
     pub(crate) sagas: Sagas,
-    /// Records replayed, and what the start did on disk.
     pub(crate) replayed: u64,
     pub(crate) checkpoint: u64,
     pub(crate) report: StartReport,
 }
 
-/// What is built by reading the archives, which is most of a start.
+/// The indexes of the archives. Building them takes most of the startup time.
 pub(crate) struct Indexes {
     archive: OutcomeArchive,
     archived: Archived,
@@ -64,7 +64,7 @@ impl Indexes {
         })
     }
 
-    /// Goes on with the archives of a later checkpoint. Fails at any damage.
+    /// Moves on to the archives of a later checkpoint. Fails on any damage.
     pub(crate) fn follow(mut self, (outcomes, sagas): (ArchiveReader, ArchiveReader)) -> Result<Self, Error> {
         self.archive.follow(outcomes, &mut self.archived)?;
         self.sagas.follow(sagas)?;
@@ -89,7 +89,7 @@ fn open(config: &Config, crash: &Crash, tenure: Option<Arc<Tenure>>) -> Result<O
     // A force may wait for etcd until the lease ends.
     options.force_timeout += Duration::from_millis(config.etcd.lease_ms);
     let (end_process, held) = (options.on_fatal, Arc::clone(&tenure));
-    // Losing the log ends only this life: the next owner decides, as the next start would.
+    // Losing the log ends this life but not the process. The next owner settles the unknown result of the force.
     options.on_fatal = Arc::new(move |cause| {
         if held.lasts() {
             end_process(cause);
@@ -98,7 +98,7 @@ fn open(config: &Config, crash: &Crash, tenure: Option<Arc<Tenure>>) -> Result<O
     Ok(Journal::open_image(tenure, options)?)
 }
 
-/// Opens the journal and replays it. Blocks. `warm` is what a standby has kept.
+/// Opens the journal and replays it. Blocks. `warm` has the indexes that this server kept as a standby.
 pub(crate) fn recover(
     config: &Config,
     crash: &Crash,
@@ -115,7 +115,7 @@ pub(crate) fn recover(
         sagas,
     } = warm.map_or_else(|| Indexes::open(readers), Ok)?;
     let checkpoint = opened.replay.checkpoint_lsn();
-    // The two clocks are read together: every later time of the machine is one plus what the other has moved on.
+    // Read both clocks together: the machine computes later times as this wall time plus the monotonic time elapsed.
     let started = Instant::now();
     let identity = Identity {
         new_lineage: Lineage(random()?),
@@ -125,14 +125,14 @@ pub(crate) fn recover(
         tail_lost: opened.lost_tail.map(|lost| lost.forced),
         quarantined: archive.damage().shown().cloned().collect(),
     };
-    // One record at a time: a log of millions must not stand in memory as a whole.
+    // Stream the records, so that a log of millions is never in memory as a whole.
     let mut reader = Reader::with_sagas(opened.replay, &opened.journal, sagas);
     reader.sagas.config = config.sagas.clone();
     let (machine, effects) = Coordinator::recover(config.limits(), identity, &mut reader, last);
     if let Some(failed) = reader.failed {
         return Err(failed);
     }
-    // A log that lost all its records is no new one.
+    // A log that lost all its records must not be mistaken for a new one.
     if let Some(lost) = opened.lost_tail.filter(|_| !reader.has_lineage) {
         return Err(covenant_journal::Error::TailLost(lost).into());
     }
@@ -155,7 +155,7 @@ pub(crate) fn recover(
     })
 }
 
-/// The records of a replay, decoded or quarantined; it ends early when it fails. Events, consumers and sagas are kept here.
+/// Yields a replay's records, decoded or quarantined, until one fails. Fills `feed` and `sagas` on the way.
 pub(crate) struct Reader {
     replay: Replay,
     pub(crate) feed: Feed,
@@ -216,7 +216,7 @@ impl Reader {
                 bytes: Arc::from(bytes),
             })
         };
-        // A payload without bytes stands in the way of presumption like any other.
+        // An empty payload also yields a piece, because it must prevent presumed abort like any other.
         let (first, rest) = bytes.split_at(bytes.len().min(QUARANTINE_PIECE_BYTES));
         self.pieces.push_back(piece(first));
         self.pieces.extend(rest.chunks(QUARANTINE_PIECE_BYTES).map(piece));
@@ -281,7 +281,7 @@ impl Iterator for Reader {
     }
 }
 
-/// Puts a record behind those that are to be handed to the journal.
+/// Encodes a record and adds it to the batch for the journal.
 pub(crate) fn push_record(
     records: &mut Records,
     record: &Record,
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
     use covenant_journal::MemoryImage;
 
-    /// What the next start reads of one record with this kind and payload.
+    /// Writes one record with this kind and payload, and returns what a restart reads.
     fn read_again(kind: u8, payload: &[u8]) -> Vec<Record> {
         let image = Arc::new(MemoryImage::new());
         let opened = Journal::open_image(image.clone(), Options::new("test")).unwrap();

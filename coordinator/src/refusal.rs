@@ -14,7 +14,6 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::clock::timestamp;
 
-/// The domain of every ErrorInfo.
 const DOMAIN: &str = "covenant";
 
 pub(crate) const ETCD_FULL_TEXT: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than etcd.copies coordinators have \
@@ -24,7 +23,7 @@ pub(crate) fn new(code: Code, reason: &str, message: impl Display) -> Status {
     with_values(code, reason, message, &[])
 }
 
-/// A refusal with the values that its message names, for programs.
+/// A refusal that also carries the values of its message as metadata, for programs.
 pub(crate) fn with_values(code: Code, reason: &str, text: impl Display, values: &Values<'_>) -> Status {
     let values = values
         .iter()
@@ -35,14 +34,12 @@ pub(crate) fn with_values(code: Code, reason: &str, text: impl Display, values: 
 
 type Values<'a> = [(&'a str, &'a dyn Display)];
 
-/// An argument out of bounds.
 pub(crate) fn invalid(field: &str, why: impl Display) -> Status {
     let values: &Values = &[("field", &field)];
     let message = format!("{field}: {why}");
     with_values(Code::InvalidArgument, "INVALID_ARGUMENT", message, values)
 }
 
-/// A bound that is reached or passed.
 pub(crate) fn exhausted(bound: &str, value: impl Display, what: &str) -> Status {
     let values: &Values = &[("bound", &bound), ("value", &value)];
     let message = format!("{what}: the bound {bound} is {value}; try again later, or raise the bound");
@@ -61,7 +58,7 @@ pub(crate) fn unanswered() -> Status {
     )
 }
 
-/// Nothing is known of what the disk holds, so there is no ErrorInfo.
+/// The stored state is unknown, so there is no ErrorInfo.
 pub(crate) fn unreadable(why: impl Display) -> Status {
     Status::internal(format!("the data directory could not be read: {why}"))
 }
@@ -131,7 +128,6 @@ pub(crate) fn by_machine(why: Refusal) -> Status {
     }
 }
 
-/// Why a session was refused.
 pub(crate) fn of_join(why: JoinRefusal) -> Status {
     let (code, reason, message) = match why {
         JoinRefusal::Recovering => (

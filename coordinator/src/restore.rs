@@ -17,7 +17,7 @@ use crate::recovery::{Reader, push_record, random};
 /// It blocks on the disk, so nothing else should run on the caller's task.
 ///
 /// # Errors
-/// What a start would say about a damaged log.
+/// The errors that starting on a damaged log would give.
 pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> {
     let (mut reader, journal) = (Reader::new(opened.replay, &opened.journal)?, opened.journal);
     let (mut fold, last) = (Fold::default(), journal.durable_lsn());

@@ -20,8 +20,8 @@ use crate::{Config, Error, recovery};
 /// How long the last spans have to reach their collector when the server stops.
 const SPANS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a coordinator on the listeners until `shutdown` resolves; then refuses new work, finishes what is
-/// decided within `sessions.drain_ms`, and returns.
+/// Runs a coordinator on the listeners until `shutdown` resolves. It then refuses new work, waits up to
+/// `sessions.drain_ms` for unfinished transactions, and returns.
 ///
 /// # Errors
 /// [`Error`] for a configuration out of bounds and for a log that does not open; a log that fails later ends
@@ -37,7 +37,7 @@ pub async fn serve(
     serve_retaining(config, listeners, crash, ready, shutdown, unchanged).await
 }
 
-/// The same, and keeps outcomes as `retention` says whenever that changes, which is an order like any other.
+/// Like `serve`, and applies each change of `retention` as an audited order.
 ///
 /// # Errors
 /// As [`serve`].
@@ -53,7 +53,7 @@ pub async fn serve_retaining(
     left.map(drop)
 }
 
-/// The same, and returns the transactions that were still unfinished after `sessions.drain_ms`.
+/// Like `serve_retaining`, and returns the transactions that were still unfinished after `sessions.drain_ms`.
 ///
 /// # Errors
 /// As [`serve`].
@@ -73,7 +73,7 @@ pub async fn serve_reporting(
     serve_with(config, listeners, setup, ready, shutdown).await
 }
 
-/// What a program gives its coordinator beside the configuration.
+/// The options of `serve_with` that are not part of the configuration.
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Setup {
@@ -83,11 +83,11 @@ pub struct Setup {
     pub retention: Option<watch::Receiver<Retention>>,
     /// A gate that the program can reconfigure; by default the one that the configuration describes.
     pub gate: Option<Gate>,
-    /// Called when it first follows another owner. `ready` is called when it first owns the log.
+    /// Called when the server first stands by for another owner. `ready` is called when it first owns the log.
     pub standing_by: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// As [`serve_reporting`], with every choice.
+/// As [`serve_reporting`], with all the options of `Setup`.
 ///
 /// # Errors
 /// As [`serve`].
@@ -156,7 +156,7 @@ async fn lives(
         let left = process.live(Listeners { grpc, metrics }).await?;
         if *process.is_stopping.borrow() {
             drop(listeners);
-            // The standby may be stopping too.
+            // The standby may be stopping too, so report unfinished transactions unless it has taken over.
             let is_settled = left.is_empty() || member.is_taken_over().await;
             return Ok(if is_settled { Vec::new() } else { left });
         }

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::recovery::Indexes;
 
 struct Warm {
-    /// An error: they cannot be kept, so the take-over builds them and deals with the damage.
+    /// After an error, the take-over builds the indexes from scratch and deals with the damage.
     indexes: Option<Result<Indexes, Error>>,
     waiting: Option<oneshot::Sender<()>>,
 }

@@ -1,6 +1,6 @@
 //! Counters of what the loop did since its start. The loop owns them, so counting takes neither a lock nor an atomic.
 //!
-//! One hook sees every event and every effect of the machine, which stays as it is: nothing here can change a decision.
+//! The tally only observes the machine's effects, so nothing here can change a decision.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(crate) struct Tally {
     pub(crate) executes: u64,
     /// Transactions that were decided COMMIT.
     pub(crate) committed: u64,
-    /// Those that were decided ABORT, by [`ABORTS`].
+    /// Transactions that were decided ABORT, by [`ABORTS`].
     pub(crate) aborted: [u64; ABORTS.len()],
     /// Messages to participants, by [`MESSAGES`].
     pub(crate) sent: [u64; MESSAGES.len()],
@@ -33,13 +33,13 @@ pub(crate) struct Tally {
     /// Branches that were found decided by hand, or lost.
     pub(crate) heuristics: u64,
     pub(crate) alarms: BTreeMap<AlarmCode, u64>,
-    /// When each participant last voted NO for want of room, and its words; those of the last minute.
+    /// The time and detail of each participant's last RESOURCE_EXHAUSTED vote, within the last minute.
     pub(crate) exhausted: BTreeMap<Name, (UnixMillis, Arc<str>)>,
     /// Milliseconds from Execute to the durable decision.
     pub(crate) decided_ms: Spread,
     /// Milliseconds from a YES to the acknowledgement of COMMIT.
     pub(crate) held_ms: Spread,
-    /// How many ended transactions of the machine are in these.
+    /// How many of the machine's ended transactions the two histograms include.
     ended: u64,
     /// The start of each recent period, and the totals then.
     periods: VecDeque<(Millis, [u64; 4])>,
@@ -68,7 +68,7 @@ impl Tally {
         }
     }
 
-    /// Of each period: its start, and the decisions, ended holds, their milliseconds and the retries in it.
+    /// For each period: its start, and its decisions, ended holds, total hold time in milliseconds, and retries.
     pub(crate) fn recent(&self) -> impl Iterator<Item = (Millis, [u64; 4])> {
         let ends = self
             .periods
@@ -80,7 +80,7 @@ impl Tally {
         periods.map(|((start, from), to)| (*start, std::array::from_fn(|at| to[at] - from[at])))
     }
 
-    /// Counts one step of the machine. What a tick of the clock sends is a retry.
+    /// Counts one step of the machine. A COMMIT or FORGET sent on a tick counts as a retry.
     pub(crate) fn step(&mut self, is_tick: bool, effects: &[Effect], machine: &Coordinator) {
         for effect in effects {
             match effect {
@@ -149,8 +149,8 @@ pub(crate) const MESSAGES: [&str; 7] = [
     "FORGET",
 ];
 
-/// The kinds of reasons of an abort, in the order in which they are counted; what a participant says of its NO has no
-/// bound and is left out.
+/// The abort reasons, in the order in which they are counted. Participants' own NO codes are left out, because there
+/// can be any number of them.
 pub(crate) const ABORTS: [&str; 7] = [
     AbortReason::VOTE_NO,
     "DEADLINE_EXCEEDED",

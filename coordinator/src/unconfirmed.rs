@@ -12,11 +12,11 @@ use covenant_rules::coordinator::{BranchView, View};
 use covenant_rules::{BranchState, Coordinator, Limits, Lineage, Name, Outcome, UnixMillis, Vote, Xid};
 use tokio::time::Instant;
 
-/// The most aborts tracked for one participant: as many branches as it can keep.
+/// The maximum number of aborts tracked per participant: as many branches as a participant can keep.
 const MAX_UNCONFIRMED: usize = Limits::DEFAULT.max_participant_branches;
 
-/// The most that a start takes from the archive, where nearly all were confirmed long ago. An older one that is still
-/// held is tracked again when its participant asks about it.
+/// The maximum number of aborts per participant that startup takes from the archive; nearly all were confirmed long
+/// ago. An older one that is still held is tracked again when its participant asks about it.
 const MAX_FROM_ARCHIVE: usize = 20_000;
 
 /// A transaction as it is reported to callers and operators.
@@ -55,12 +55,12 @@ impl UnconfirmedAborts {
         }
     }
 
-    /// Tracks the branches of an aborted transaction that may be prepared: all of them, or `only` one. At the bound the
-    /// oldest makes room.
+    /// Tracks the branches of an aborted transaction that may be prepared: all of them, or `only` one. At the bound,
+    /// the oldest abort is dropped.
     pub(crate) fn track(&mut self, outcome: &Outcome, only: Option<&Name>, machine: Option<&Coordinator>) {
         for branch in &outcome.branches {
             let name = &branch.participant;
-            // Without a lineage it was never sent PREPARE.
+            // A branch without a lineage was never sent PREPARE.
             if let (Some(lineage), None | Some(Vote::Yes)) = (branch.lineage, &branch.vote)
                 && only.is_none_or(|only| only == name)
             {
@@ -80,7 +80,7 @@ impl UnconfirmedAborts {
         }
     }
 
-    /// Tracks an abort of the archive, which gives the oldest first.
+    /// Tracks an archived abort. The archive must be read oldest first.
     pub(crate) fn track_archived(&mut self, outcome: &Outcome) {
         self.track(outcome, None, None);
         for branch in &outcome.branches {
@@ -92,8 +92,9 @@ impl UnconfirmedAborts {
         }
     }
 
-    /// At a start, after every stored abort was tracked: drops those that their participant has received. Messages arrive in
-    /// order, so it has if it acknowledged a COMMIT that was decided later. `decided` looks up that time.
+    /// Drops the stored aborts that their participant has received; called at startup. Messages arrive in order, so a
+    /// participant has received an ABORT if it acknowledged a COMMIT that was decided later. `decided` looks up that
+    /// time.
     pub(crate) fn drop_delivered(
         &mut self,
         machine: &Coordinator,
@@ -121,7 +122,7 @@ impl UnconfirmedAborts {
         self.drop_replaced(machine);
     }
 
-    /// What a tracked branch holds for, if that is known.
+    /// The operation of a tracked branch, if it is known.
     pub(crate) fn operation(&self, xid: Xid, name: &Name) -> Option<Arc<[u8]>> {
         self.0.get(name)?.get(&xid)?.operation.clone()
     }
@@ -167,7 +168,7 @@ impl UnconfirmedAborts {
     pub(crate) fn report(&self, machine: &Coordinator, view: Box<View>) -> Reported {
         let is_unconfirmed = |branch: &&BranchView| match self.0.get(&branch.participant) {
             Some(aborts) => view.xid.is_some_and(|xid| aborts.contains_key(&xid)),
-            // It has not joined since a SUSPECT start, which cannot know what it confirmed.
+            // The participant has not joined since a SUSPECT start, so its confirmations are unknown.
             None => {
                 let holder = machine.fold().participants.get(&branch.participant);
                 holder.is_some_and(|holder| branch.lineage == Some(holder.lineage))

@@ -1,20 +1,20 @@
 //! An index in memory from an attempt (xid) to its item in the archive.
 //!
-//! Attempts of one start are numbered one after the other and finish nearly in that order, so their items stand in
-//! pages of neighbours, at about 6 bytes an attempt. A page exists while one of its attempts does: a transaction that
-//! finishes weeks after its neighbours costs one page, not the way back to them.
+//! The attempts of one start are numbered consecutively and finish nearly in that order. So the index keeps them in
+//! pages of consecutive numbers, at about 6 bytes each. A page exists only while it holds an attempt, so a transaction
+//! that finishes weeks after its neighbours costs one page, and the gap costs nothing.
 
 use std::collections::BTreeMap;
 
 use covenant_rules::{Incarnation, Xid};
 
-/// Attempts of one page; a bit of a `u64` each.
+/// Attempts per page: one for each bit of a `u64`.
 const PAGE_ATTEMPTS: u64 = u64::BITS as u64;
 
-/// Lineage and start.
+/// Lineage and incarnation.
 type Start = (u128, Incarnation);
 
-/// The pages of one start, by number. Boxed: the map's nodes are half empty where keys only rise.
+/// The pages of one start, by number. They are boxed because rising keys leave the map's nodes half empty.
 type Pages = BTreeMap<u64, Box<Page>>;
 
 struct Page {
@@ -35,7 +35,7 @@ fn place(xid: Xid) -> (Start, u64, usize) {
 }
 
 impl Attempts {
-    /// Notes the attempt's item; a later one takes the place of an earlier one.
+    /// Records the attempt's item, replacing an earlier one.
     pub(crate) fn insert(&mut self, xid: Xid, item: u64) {
         let (start, number, slot) = place(xid);
         let page = self.starts.entry(start).or_default().entry(number);
@@ -49,7 +49,7 @@ impl Attempts {
         page.items[slot] = item as u32;
     }
 
-    /// The attempt's item: the first one from `lowest` on with the number that was noted.
+    /// The attempt's item number. Its high bits are restored from `lowest`, the number of the first live item.
     pub(crate) fn get(&self, xid: Xid, lowest: u64) -> Option<u64> {
         let (start, number, slot) = place(xid);
         let page = self.starts.get(&start)?.get(&number)?;
@@ -57,7 +57,7 @@ impl Attempts {
         (page.present & (1 << slot) != 0).then(|| lowest + u64::from(item))
     }
 
-    /// Forgets the attempt, unless another item took the place of this one.
+    /// Removes the attempt, unless another item has replaced this one.
     pub(crate) fn remove(&mut self, xid: Xid, item: u64) {
         let (start, number, slot) = place(xid);
         let Some(pages) = self.starts.get_mut(&start) else {
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_transaction_that_finishes_a_billion_attempts_late_costs_one_page() {
         const LATE: u64 = 1_000_000_000;
-        // It may be the first of the scan at a start, or come while the others are there.
+        // The late attempt may come first, as in the scan at startup, or after the others.
         for order in [[5, LATE, LATE + 1], [LATE, LATE + 1, 5]] {
             let mut attempts = Attempts::default();
             for (item, seq) in (0..).zip(order) {

@@ -31,7 +31,7 @@ fn log_change(Reported { view, unconfirmed }: &Reported) {
 }
 
 impl Driver {
-    /// Performs the effects of one step, in order; appends and sends leave with the end of the round.
+    /// Performs the effects of one step in order. Appends and sends are buffered until the end of the round.
     pub(super) fn perform(&mut self, mut effects: Vec<Effect>) {
         let mut changed = Vec::new();
         let watched = self.is_watched();
@@ -60,7 +60,7 @@ impl Driver {
                 Effect::Alarm(alarm) => self.alarm(&alarm),
             }
         }
-        // Last: what this step finished is in the archive by now, and nowhere else.
+        // Publish last: transactions that this step finished can only be found once they are in the archive.
         changed.dedup();
         for xid in changed {
             self.publish(xid);
@@ -134,7 +134,7 @@ impl Driver {
     pub(super) fn publish(&self, xid: Xid) {
         if let Some(reported) = self.attempt(xid) {
             log_change(&reported);
-            // Nobody watching any more is no error.
+            // It is not an error if the last watcher has left.
             let _ = self.inputs.changes.send(Arc::new(reported));
         }
     }
@@ -145,7 +145,7 @@ impl Driver {
             let xid = alarm.xid.map_or_else(String::new, |xid| xid.to_string());
             tracing::error!(code = alarm.code.as_str(), participant, xid, held_back, "alarm");
         }
-        // Before it serves it is RECOVERING, whatever it knows already.
+        // The phase stays RECOVERING until the machine serves, even if the log is already known to be SUSPECT.
         if alarm.code == AlarmCode::Suspect && self.machine.is_serving() {
             self.sagas.events.push_front(covenant_saga::Event::HistoryLost);
             self.update_phase();

@@ -1,4 +1,4 @@
-//! The loop's side of the feed: takes the events of votes, and appends the records of consumers.
+//! Connects the loop to the feed: collects the events of votes, and appends consumers' records.
 
 use covenant_proto::log::v1::ConsumerRecord;
 use covenant_proto::log::v1::consumer_record::Change;
@@ -9,8 +9,8 @@ use covenant_rules::{NoReason, ToCoordinator, Vote};
 use super::Driver;
 
 impl Driver {
-    /// Called before the machine gets the vote. Events that cannot be taken count as a NO, and the YES that follows is then
-    /// answered with ABORT (E3, C14).
+    /// Collects a vote's events before the machine gets the vote. Invalid events count as a NO, so the YES that follows
+    /// is answered with ABORT (E3, C14).
     pub(super) fn take_events(&mut self, session: SessionId, message: &ToCoordinator, events: &[v1::Event]) {
         if let (&ToCoordinator::Vote(xid, Vote::Yes), Some(voter)) = (message, self.sessions.get(&session))
             && self.machine.awaits_vote(xid, &voter.name, voter.lineage)

@@ -1,7 +1,7 @@
 //! The handle through which gRPC handlers reach the loop.
 //!
-//! Calls and frames have separate queues, so that callers cannot hold up votes. Both are bounded: a call that finds its
-//! queue full is refused at once; a session waits, and so does the participant behind it.
+//! Calls and frames have separate queues, so that callers cannot hold up votes. Both are bounded. When a queue is full,
+//! a call is refused at once, while a session waits, which slows its participant down.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl<T> Pending<T> {
     }
 }
 
-/// Who waits for the machine's reply to a request.
+/// The recipient of the machine's reply to a request.
 pub(crate) enum Caller {
     Unary(ResultSender<Reported>),
     /// One call of an ExecuteMany stream.
@@ -56,7 +56,7 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
-    /// A caller that hung up is no error.
+    /// Sends the result, and ignores a caller that has hung up.
     pub(super) fn answer(self, result: Result<Reported, Status>) {
         match self {
             Self::Unary(sender) => drop(sender.send(result)),
@@ -85,35 +85,35 @@ pub(crate) enum Call {
     Other(Box<dyn FnOnce(&mut Driver) + Send>),
 }
 
-/// Where the server is in its life.
+/// The server's lifecycle phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// The disk has no room for a start, which waits for it.
+    /// Startup waits for free disk space.
     NoRoom,
-    /// In a cluster: it does not own the log, or still replays it.
+    /// In a cluster: this server does not own the log, or is still replaying it.
     Standby,
-    /// Replay is not over.
+    /// The log is being replayed.
     Recovering,
-    /// Replay is over.
+    /// New work is accepted.
     Serving,
     /// The log's tail was lost (section 5): not ready.
     Suspect,
-    /// The disk is full: no new work, until it has room.
+    /// No new work until the disk has room.
     DiskFull,
-    /// An operator drains it: no new work, until it is undrained.
+    /// No new work until an operator ends the drain.
     Drained,
-    /// SIGTERM: no new work, and then the end.
+    /// After SIGTERM: no new work, and the server is about to exit.
     Stopping,
 }
 
 impl Phase {
-    /// Whether there is no loop yet that answers.
+    /// Whether the loop does not answer calls yet.
     pub(crate) fn is_starting(self) -> bool {
         matches!(self, Self::NoRoom | Self::Standby | Self::Recovering)
     }
 }
 
-/// The services' way to the loop.
+/// The channels from the gRPC services to the loop.
 #[derive(Clone)]
 pub(crate) struct Handle {
     /// Only in a cluster.
@@ -154,7 +154,7 @@ pub(crate) fn channel(member: Option<Arc<covenant_cluster::Member>>) -> (Handle,
 }
 
 impl Handle {
-    /// Runs `work` on the loop, between two steps of the machine. It must be short: nothing else happens meanwhile.
+    /// Runs `work` on the loop, between two steps of the machine. It must be short, because it blocks the loop.
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Driver) -> Result<T, Status> + Send + 'static,
@@ -162,7 +162,7 @@ impl Handle {
         Self::call_with(self.reserve()?, work).await
     }
 
-    /// The same with a place in the queue that the caller has waited for.
+    /// Like `call`, with a queue slot that the caller has already reserved.
     pub(crate) async fn call_with<T: Send + 'static>(
         place: mpsc::Permit<'_, Call>,
         work: impl FnOnce(&mut Driver) -> Result<T, Status> + Send + 'static,

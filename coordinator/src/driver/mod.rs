@@ -1,15 +1,15 @@
-//! The one loop: it owns the machines of transactions and of sagas, performs their effects and feeds completions back.
+//! Runs the main loop, which owns the transaction and saga machines, performs their effects and feeds results back.
 //!
 //! Its inputs, all in one `select`:
 //! * calls of callers and operators, and frames of sessions, each from a bounded queue;
 //! * the journal's durable LSN: `Event::Durable`;
 //! * the clock: `Event::Tick` exactly at the machine's next deadline, `Event::Clock` once a second;
 //! * checkpoints that finished, and slices of expiring outcomes;
-//! * the drain: from then on no new work, and the end when nothing is in progress or the time is up.
+//! * the shutdown signal: new work is refused, and the loop ends when nothing is in progress or the time is up.
 //!
-//! *Architecture invariant:* the loop never awaits a send or a force (a crash point under test apart), so
-//! queues cannot close a ring. It drains what waits, up to a bound, steps, hands all appends to the journal
-//! as one batch, and releases all sends for one participant together.
+//! *Architecture invariant:* the loop never awaits a send or a force (except at a crash point), so queues cannot
+//! deadlock. Each round takes a bounded number of inputs, steps the machines, hands all appends to the journal as one
+//! batch, and releases all sends for one participant together.
 
 mod effects;
 mod events;
@@ -57,8 +57,8 @@ pub(crate) const TOO_LONG_MS: Millis = 60_000;
 /// How many inputs of one kind one round of the loop takes.
 const MAX_ROUND: usize = 256;
 
-/// A checkpoint is also taken after this many bytes of log, 64 MiB: the next start reads no more, however large the
-/// records are.
+/// A checkpoint is also taken after this many bytes of log, 64 MiB. That bounds the replay, however large the records
+/// are.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// How often the machine is told the wall clock.
@@ -85,11 +85,11 @@ pub(crate) struct Driver {
     pub(crate) sessions: HashMap<SessionId, Session>,
     /// When and how the last session of each known participant failed.
     pub(crate) session_errors: HashMap<Name, (UnixMillis, Status)>,
-    /// Since when each absent participant has been away, at most since this start.
+    /// When each absent participant left; never earlier than this start.
     pub(crate) away: BTreeMap<Name, UnixMillis>,
     pub(crate) unconfirmed: UnconfirmedAborts,
     pub(crate) tally: Tally,
-    /// Only with a collector.
+    /// `None` without a trace collector.
     pub(crate) traced: Option<Box<Traced>>,
     pub(crate) room: Room,
     /// The absolute path of the data directory.
@@ -97,14 +97,14 @@ pub(crate) struct Driver {
     pub(crate) gate: covenant_net::Gate,
     /// Only in a cluster.
     pub(crate) tenure: Option<std::sync::Arc<covenant_cluster::Tenure>>,
-    /// The standby that gets the log at the stop, and the audit entry if an operator asked for that.
+    /// The standby that takes over at the stop, and the audit entry if an operator ordered the hand-over.
     successor: Option<(String, Option<Vec<u8>>)>,
     crash: Crash,
-    /// A message of this round that ends the process once it has left its session; no effect is performed after it.
+    /// The session whose message ends the process once it is sent. No further effects are performed while this is set.
     crashing: Option<(SessionId, CrashPoint)>,
     inputs: Inputs,
     started: Instant,
-    /// The time that the machine is told.
+    /// The time passed to the machine's `step`.
     step_time: Millis,
     /// Appends of this round.
     records: Records,
@@ -115,7 +115,7 @@ pub(crate) struct Driver {
     callers: HashMap<RequestId, Caller>,
     last_request: RequestId,
     lines: RepeatedLines<Line>,
-    /// Ends the loop before anything of this round is written or sent.
+    /// An error that ends the loop before anything of this round is written or sent.
     failed: Option<Error>,
     /// After SIGTERM: when the loop ends at the latest.
     stop_at: Option<Instant>,
@@ -123,7 +123,7 @@ pub(crate) struct Driver {
     keep_alive: Duration,
     expiring: bool,
     sagas_expiring: bool,
-    /// When the next line about a log that is ahead of the clock may be written.
+    /// The earliest time for the next warning that the log is ahead of the clock.
     clock_line_at: Millis,
     checkpoint_records: u64,
     drain: Duration,
@@ -195,7 +195,7 @@ impl Driver {
         effects: Vec<Effect>,
         mut draining: oneshot::Receiver<()>,
     ) -> Result<Vec<Unfinished>, Error> {
-        // Before the first append: a receiver sees only what rises after it was made.
+        // Subscribe before the first append: a receiver sees only later changes.
         let mut durable = self.journal.durable();
         let mut checkpoints = self.journal.checkpoints();
         self.tally.step(false, &effects, &self.machine);
@@ -260,8 +260,8 @@ impl Driver {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Nothing new is run while the log is ahead of the clock, and the mark may not fall (section 6). The first line is
-    /// that of the start.
+    /// Warns, at startup and then periodically, while the log is ahead of the clock. Nothing new runs then, because
+    /// `retained_since` may not fall (section 6).
     fn complain_of_clock(&mut self, wall: UnixMillis) {
         let retained_since = self.machine.fold().retained_since;
         if retained_since > wall && self.now() >= self.clock_line_at {
@@ -289,7 +289,7 @@ impl Driver {
         self.step(Event::Clock(wall));
     }
 
-    /// Notes who is away, and forgets what is out of date.
+    /// Updates the list of absent participants, and drops outdated entries about participants.
     pub(crate) fn update_participants(&mut self, wall: UnixMillis) {
         let since = |name: &Name| (name.clone(), self.away.get(name).copied().unwrap_or(wall));
         self.away = self.machine.away().map(since).collect();
@@ -351,7 +351,7 @@ impl Driver {
     fn checkpoint_if_due(&mut self, checkpoints: &watch::Receiver<CheckpointStatus>) -> Result<(), Error> {
         let status = *checkpoints.borrow();
         let records = self.machine.position().saturating_sub(status.lsn);
-        // A checkpoint writes all open sagas again, so they make it rarer: its cost per record stays the same.
+        // A checkpoint rewrites all open sagas, so they lengthen the interval to keep the cost per record constant.
         let enough = self.checkpoint_records + 4 * self.sagas.machine.open() as u64;
         let due = is_due(records, self.journal.log_bytes(), enough)
             && self.machine.position() >= self.sagas.recovered_at;
@@ -383,7 +383,6 @@ impl Driver {
     }
 }
 
-/// Whether so many records and bytes of log ask for a checkpoint.
 fn is_due(records: u64, bytes: u64, checkpoint_records: u64) -> bool {
     records >= checkpoint_records || (records > 0 && bytes >= CHECKPOINT_BYTES)
 }

@@ -38,7 +38,7 @@ impl Driver {
             execute,
             known,
         });
-        // A repeat, and a request that is refused, begin nothing.
+        // A repeated or refused request starts no attempt, so its events are dropped.
         if let Some((id, running)) = before
             && self.machine.in_progress() > running
             && let Some(xid) = self.machine.attempt_of(&id)
@@ -47,7 +47,7 @@ impl Driver {
         }
     }
 
-    /// Checks that new work is taken, and returns the archived outcome of the id, if it has one.
+    /// Checks that new work is accepted, and returns the archived outcome of the id, if any.
     pub(super) fn admit(&mut self, (execute, events): &ExecuteCall) -> Result<Option<Arc<Outcome>>, Status> {
         let id = &execute.transaction_id;
         self.feed.undecided.admit(events)?;
@@ -84,7 +84,7 @@ impl Driver {
         Ok(())
     }
 
-    /// What is known of an id now (section 7).
+    /// Looks up the current state of an id (section 7).
     pub(crate) fn get(&mut self, id: TransactionId, created: Option<UnixMillis>) -> Result<Reported, Status> {
         let (sender, pending) = Pending::new();
         let event = Event::Get {
@@ -115,7 +115,7 @@ impl Driver {
         Ok(pending)
     }
 
-    /// An attempt as it stands, whether running or archived.
+    /// The current state of an attempt, running or archived.
     pub(crate) fn attempt(&self, xid: Xid) -> Option<Reported> {
         let view = self.machine.view_of_attempt(xid).or_else(|| {
             let outcome = self.archive.by_xid(xid).ok()?.outcome?;
@@ -124,8 +124,8 @@ impl Driver {
         Some(self.unconfirmed.report(&self.machine, Box::new(view)))
     }
 
-    /// The outcome of a look-up in the archive. The machine hears of damaged items first (R3, Q5); an archive that cannot
-    /// be read ends the loop.
+    /// Unwraps a look-up in the archive. Damaged items are reported to the machine first (R3, Q5). An unreadable
+    /// archive ends the loop.
     pub(crate) fn checked(&mut self, found: Result<Found, Error>) -> Result<Option<Arc<Outcome>>, Status> {
         let outcome = found.and_then(|found| {
             for damaged in found.damaged {

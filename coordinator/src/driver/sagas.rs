@@ -1,4 +1,4 @@
-//! The loop's side of sagas: steps their machine, and performs its effects.
+//! Steps the saga machine inside the loop, and performs its effects.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,13 +34,13 @@ impl Driver {
         self.audit_entry = None;
     }
 
-    /// Records the barrier of a service that has joined. If it is another one, the sagas hear of that first (G13).
+    /// Records the barrier of a service that has joined. If it has changed, the sagas are told first (G13).
     pub(crate) fn note_barrier(&mut self, name: String, barrier: String) {
         match self.sagas.barriers.insert(name.clone(), barrier.clone()) {
             Some(before) if before == barrier => return,
             Some(_) => {
                 tracing::warn!(service = name, "it has joined with another database than before");
-                // What the former session left unanswered must be known as unknown by now.
+                // The sagas must first learn that the old session's unanswered actions are UNKNOWN.
                 self.run_sagas();
                 self.step_sagas(Event::BarrierChanged(name.clone()));
             }
@@ -50,7 +50,7 @@ impl Driver {
         sagas::push_barrier(&mut self.records, name, barrier);
     }
 
-    /// Tells the machine what the round has brought. That comes last, so that a step's COMMIT leaves before the next PREPARE.
+    /// Gives the round's events to the saga machine. Runs last, so that a step's COMMIT precedes the next PREPARE.
     pub(super) fn run_sagas(&mut self) {
         if !self.machine.is_serving() {
             return;
@@ -71,7 +71,7 @@ impl Driver {
         }
     }
 
-    /// Retries and deadlines wait while their records could not be written.
+    /// When the next retry or deadline is due. `None` during a stop, or while the log has no room for new records.
     pub(super) fn sagas_due(&self) -> Option<Instant> {
         let due = self.sagas.machine.next_deadline()?;
         let may_run = self.stop_at.is_none() && self.check_room().is_ok();
@@ -85,7 +85,7 @@ impl Driver {
         }
     }
 
-    /// By the earlier of two clocks: a wall clock that is set ahead must not empty the archive.
+    /// Uses the earlier of the wall clock and the monotonic clock, so that a clock jump cannot empty the archive.
     pub(super) fn expire_sagas(&mut self) -> Result<(), crate::Error> {
         let now = unix_millis().min(self.started_at + self.now());
         self.sagas_expiring = self.sagas.ended.expire(now, &self.sagas.config)?;

@@ -1,4 +1,4 @@
-//! The loop's side of participants' sessions: joining, messages in both directions, and how a session ends.
+//! Handles participants' sessions inside the loop: joining, messages in both directions, and ending.
 
 use std::sync::Arc;
 
@@ -14,7 +14,6 @@ use super::{Driver, Line};
 use crate::clock::unix_millis;
 use crate::outbox::Outbox;
 
-/// One live or joining session.
 pub(crate) struct Session {
     pub(crate) name: Name,
     pub(crate) lineage: Lineage,
@@ -27,7 +26,7 @@ pub(crate) struct Session {
     pub(crate) sends: Vec<ToParticipant>,
 }
 
-/// What the task that reads a session tells the loop.
+/// An input from a session's reader task.
 pub(crate) enum FromSession {
     Joined(Box<(Hello, Session)>),
     /// Messages, each with its events, and the attempts whose ABORT is confirmed.
@@ -74,7 +73,7 @@ impl Driver {
         // A participant that asks about an aborted transaction still holds its branch.
         if let (ToCoordinator::Inquire(_), Some(outcome)) = (&message, &known)
             && outcome.aborted.is_some()
-            // Otherwise the answer is UNKNOWN, and no confirmation would ever come.
+            // With a foreign lineage or a SUSPECT log the answer is UNKNOWN, so no confirmation would ever come.
             && outcome.xid.lineage == self.machine.lineage()
             && !self.machine.is_suspect()
             && let Some(asker) = self.sessions.get(&session)
@@ -101,7 +100,7 @@ impl Driver {
         }
     }
 
-    /// A participant that does not confirm aborts has at least received one when its session outlives the keep-alive.
+    /// If a participant does not confirm aborts, an ABORT counts as received once the session outlives the keep-alive.
     pub(super) fn settle_delivered_aborts(&mut self, wall: UnixMillis) {
         let Some(long_ago) = Instant::now().checked_sub(self.keep_alive) else {
             return;
@@ -179,7 +178,7 @@ impl Driver {
         session.sends.push(message);
     }
 
-    /// Moves the messages of this round into the session's outbox; an error if that overflows.
+    /// Moves the messages of this round into the session's outbox. Fails if the outbox overflows.
     pub(super) fn release_sends(&mut self, id: SessionId) -> Result<(), Status> {
         let Some(session) = self.sessions.get_mut(&id) else {
             return Ok(());

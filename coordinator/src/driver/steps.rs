@@ -22,7 +22,7 @@ impl Driver {
         }: Call,
     ) {
         match work {
-            // The next start asks about it.
+            // Not sent during a stop. The next start resumes the step.
             Work::Action(..) if self.stop_at.is_some() => {}
             Work::Action(service, mut action) => {
                 action.trace = trace;
@@ -53,7 +53,7 @@ impl Driver {
                     wait,
                     trace: trace::from_context(trace.as_ref()),
                 };
-                // An error has ended the loop.
+                // An error means that the loop is ending.
                 if let Ok(Some(answer)) = self.run_step(&key, (execute, events), only_ask) {
                     self.sagas.events.push_back(Event::Answer(key, answer));
                 }
@@ -61,7 +61,7 @@ impl Driver {
         }
     }
 
-    /// Returns the answer, unless the transactions' machine will give it.
+    /// Returns the answer, or `None` if the transaction machine will give it later.
     fn run_step(&mut self, key: &Key, call: ExecuteCall, only_ask: bool) -> Result<Option<Answer>, Status> {
         let id = &call.0.transaction_id;
         let known = if only_ask {
@@ -69,7 +69,7 @@ impl Driver {
             let view = self.get(id.clone(), Some(call.0.created))?.view;
             match (view.outcome, &known) {
                 (OutcomeKind::NotFound, _) => return Ok(Some(Answer::Interrupted)),
-                // It was unfinished for longer than outcomes are retained, and ended just before the crash (G4).
+                // The transaction stayed unfinished beyond the retention, and ended just before the crash (G4).
                 (OutcomeKind::Expired, Some(outcome)) => {
                     return Ok(Some((&self.machine.view_of_outcome(outcome)).into()));
                 }
@@ -90,7 +90,7 @@ impl Driver {
     pub(super) fn step_answered(&mut self, key: Key, reply: Reply) {
         let text = |why: &Refusal| refusal::by_machine(why.clone()).message().to_owned();
         let answer = match &reply {
-            // R3 and R4 ran nothing, and the saga has the answers to all earlier tries.
+            // R3 or R4 applied, so this try ran nothing, and the saga has the answers to all earlier tries.
             Reply::Transaction(view) if view.xid.is_none() => Answer::NotDone(
                 "the coordinator runs no new ids now; see `covenant status`".into(),
                 None,
@@ -105,7 +105,7 @@ impl Driver {
                     ..
                 },
             ) => Answer::Unknown(text(why)),
-            // Maintenance costs no attempt.
+            // An operator's drain costs the step no attempt.
             Reply::Refused(Refusal::Drained(_)) => Answer::Interrupted,
             Reply::Refused(why @ Refusal::ParticipantUnknown(name)) => {
                 Answer::NotDone(text(why), Some(name.clone()))

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::{Driver, Phase};
 use crate::Error;
 
-/// How long running transactions get before a standby takes them over.
+/// How long running transactions may take to finish before a standby takes over.
 const HAND_OVER_DRAIN: Duration = Duration::from_millis(100);
 
 /// A transaction that was not finished when the coordinator stopped. The next start on the same directory finishes it.
@@ -35,12 +35,12 @@ pub(super) async fn deposed(tenure: Option<Arc<Tenure>>) {
 }
 
 impl Driver {
-    /// Asked after an input has arrived and before it is looked at (H5).
+    /// Whether this server has lost the log. Checked after an input arrives and before it is processed (H5).
     pub(super) fn is_deposed(&self) -> bool {
         self.tenure.as_ref().is_some_and(|tenure| !tenure.lasts())
     }
 
-    /// A standby with room can take the work that this one must refuse.
+    /// Hands the log to a standby if this server's disk is full.
     pub(super) fn hand_over_if_full(&mut self) {
         let has_standby = |tenure: &Arc<Tenure>| !tenure.member().standbys().is_empty();
         if self.stop_at.is_none() && self.room.is_full() && self.tenure.as_ref().is_some_and(has_standby) {
@@ -106,7 +106,7 @@ impl Driver {
             })
         };
         let closed = tokio::task::spawn_blocking(close).await?;
-        // What it knew may be out of date.
+        // After losing the log, the list of unfinished transactions may be out of date.
         if tenure.as_ref().is_some_and(|tenure| !tenure.lasts()) {
             return Ok(Vec::new());
         }

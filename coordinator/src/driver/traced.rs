@@ -1,11 +1,11 @@
 //! Records OpenTelemetry spans for callers who send a sampled trace context.
 //!
-//! One hook sees each event and each effect of the machine, as the tally does; without a collector there is none. A call of
-//! Execute has a span, from the loop's first sight of it to its answer. Below that of the call that began the transaction are
-//! each participant's vote, the force of the decision, and each delivery of COMMIT until the next one or its acknowledgement.
-//! After a restart they go on below the same span, which the COMMIT record names.
+//! It observes the machine's events and effects, and exists only if a collector is configured. Each Execute call has a
+//! span from its arrival in the loop to its answer. The call that began the transaction has child spans for each vote,
+//! for the force of the decision, and for each delivery of COMMIT until it is repeated or acknowledged. After a
+//! restart, new spans get the same parent, which is stored in the COMMIT record.
 //!
-//! As many transactions and calls are followed as are under way, which the machine bounds.
+//! Only running transactions and calls are tracked, so the machine's limits bound the memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,20 +20,20 @@ use covenant_trace::{Figures, Kind, Span, Spans, new_span_id};
 
 use super::Session;
 
-/// The method that every call here is one of, also over a shared stream.
+/// The RPC method on every call's span, also for calls that came over ExecuteMany.
 const EXECUTE: &str = "covenant.v1.TransactionService/Execute";
 
-/// The call of a caller who records.
+/// A traced Execute call.
 struct Called {
-    /// Where the caller put it.
+    /// The caller's span, which is the parent of this one.
     under: Arc<TraceContext>,
-    /// Its own span: what is done for it is below.
+    /// The call's own span id.
     id: u64,
     start: SystemTime,
     transaction_id: TransactionId,
 }
 
-/// One branch of a transaction that is followed.
+/// One branch of a traced transaction.
 struct Branch {
     participant: Name,
     /// PREPARE was sent, and no vote came yet.
@@ -44,7 +44,7 @@ struct Branch {
 
 struct Followed {
     context: Arc<TraceContext>,
-    /// An earlier start began it.
+    /// The transaction began before the last restart.
     is_recovered: bool,
     branches: Vec<Branch>,
 }
@@ -66,7 +66,7 @@ impl Followed {
         &mut self.branches[at]
     }
 
-    /// What one participant was asked for.
+    /// Builds the span of one participant's PREPARE or COMMIT.
     fn part(&self, name: &'static str, start: SystemTime, xid: Xid, participant: &Name) -> Span {
         let span = Span::new(&self.context, Kind::Internal, name, start)
             .with("covenant.xid", xid.to_string())
@@ -109,7 +109,7 @@ impl Traced {
         self.spans.figures()
     }
 
-    /// A caller's Execute is about to be given to the machine: what comes of it belongs below the span of this call.
+    /// Starts the span of an Execute call before the machine gets it, and makes that span the transaction's parent.
     pub(crate) fn called(&mut self, request: RequestId, execute: &mut Execute) {
         let Some(under) = sampled(execute.trace.0.as_ref()).cloned() else {
             return;
@@ -151,7 +151,7 @@ impl Traced {
                 if let Some(reason) = &view.aborted {
                     span = span.with("covenant.reason", reason.code().to_owned());
                 }
-                // Somebody else had begun it.
+                // If another call began the transaction, link to that call's span.
                 let began = sampled(view.xid.and_then(|xid| machine.trace(xid)));
                 if let Some(began) = began.filter(|began| began.span_id != called.id) {
                     span = span.linked_to(began);
@@ -163,7 +163,7 @@ impl Traced {
         self.spans.add(span);
     }
 
-    /// What the machine is about to be told.
+    /// Observes an event before the machine gets it.
     pub(crate) fn event(&mut self, event: &Event, sessions: &Sessions) {
         match event {
             Event::Message { session, message, .. } => {
@@ -217,7 +217,7 @@ impl Traced {
         }
     }
 
-    /// What the machine asks for.
+    /// Observes the effects of one step.
     pub(crate) fn effects(&mut self, effects: &[Effect], sessions: &Sessions, machine: &Coordinator) {
         for effect in effects {
             match effect {
@@ -253,7 +253,7 @@ impl Traced {
         }
     }
 
-    /// Nothing more comes of it; why what is open has no answer.
+    /// Stops tracing a transaction, and fails its open spans with `why`.
     fn ended(&mut self, xid: Xid, why: &'static str) {
         let Some(followed) = self.transactions.remove(&xid) else {
             return;

@@ -1,4 +1,4 @@
-//! Keeps each consumer's position and dead letters, and who reads under its name.
+//! Keeps each consumer's position, dead letters and current subscription.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -21,7 +21,7 @@ pub(crate) fn id_of(letter: &DeadLetter) -> &str {
     letter.event.as_ref().map_or("", |event| &event.id)
 }
 
-/// Without its reason, so that a letter can always be stored again with another.
+/// The size excludes the reason, so that storing a letter again with another reason never exceeds a bound.
 fn size(letter: &DeadLetter) -> usize {
     letter.event.as_ref().map_or(0, Message::encoded_len)
 }
@@ -29,7 +29,7 @@ fn size(letter: &DeadLetter) -> usize {
 #[derive(Clone, Default)]
 pub(crate) struct Consumer {
     pub(crate) position: Option<u64>,
-    /// By a number that rises with each new letter.
+    /// Keyed by a number that rises with each new letter.
     letters: BTreeMap<u64, DeadLetter>,
     numbers: HashMap<String, u64>,
     bytes: usize,
@@ -60,7 +60,7 @@ impl Consumer {
     }
 }
 
-/// The fold of all CONSUMER records.
+/// All consumers, as built from the CONSUMER records.
 #[derive(Clone, Default)]
 pub(crate) struct Consumers(pub(super) BTreeMap<String, Consumer>);
 
@@ -90,7 +90,7 @@ impl Consumers {
         })
     }
 
-    /// Whether there is room for this consumer with these letters.
+    /// Checks that there is room for this consumer and these letters.
     pub(crate) fn admit(&self, name: &str, put: &[DeadLetter]) -> Result<(), Status> {
         let consumer = self.get(name);
         let (mut count, own) = consumer.map_or((0, 0), |one| (one.letters.len(), one.bytes));
@@ -125,7 +125,7 @@ impl Consumers {
     }
 }
 
-/// The newest subscription of each consumer, and the way to end its stream. It may acknowledge after it has hung up.
+/// Each consumer's newest subscription, and the channel that ends its stream. It can acknowledge after a hang-up.
 #[derive(Default)]
 pub(crate) struct Subscribers(HashMap<String, (u64, oneshot::Sender<Status>)>);
 
@@ -138,7 +138,7 @@ impl Subscribers {
 
     pub(crate) fn end(&mut self, name: &str, why: Status) {
         if let Some((_, end)) = self.0.remove(name) {
-            // It may have hung up.
+            // The subscriber may have hung up.
             let _ = end.send(why);
         }
     }

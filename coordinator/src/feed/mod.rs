@@ -1,7 +1,7 @@
 //! Derives the feed of events and its consumers from the log (PROTOCOL.md, section 12).
 //!
-//! The machine never sees an event. They wait in `undecided`, are written into the COMMIT record, and enter the `store`
-//! when that record is durable. A replay takes the same way from the record on.
+//! The machine never sees events. They wait in `undecided`, are written into the COMMIT record, and enter the `store`
+//! when that record is durable. A replay fills the store from the same records.
 
 mod consumers;
 mod store;
@@ -28,7 +28,7 @@ pub(crate) use undecided::{Undecided, encode};
 
 pub(crate) const CONSUMER_KIND: u8 = Kind::Consumer as u8;
 
-/// A record that is appended and not durable.
+/// A record that is appended but not yet durable.
 enum Appended {
     Commit(Arc<Outcome>, CommitEvents),
     Consumer(Box<ConsumerRecord>),
@@ -43,11 +43,11 @@ pub(crate) struct Feed {
     pub(crate) store: Store,
     /// Wakes subscribers with the position of the last durable event.
     pub(crate) newest: watch::Sender<u64>,
-    /// With every appended change, so that each request is checked against those before it.
+    /// Includes changes that are not durable yet, so that each request is checked against all earlier ones.
     pub(crate) consumers: Consumers,
-    /// The LSN of the last such change; no answer leaves before it is durable.
+    /// The LSN of the last change to a consumer. Answers wait until it is durable.
     pub(crate) changed_at: Lsn,
-    /// With the durable changes only, for checkpoints.
+    /// Includes only durable changes; used for checkpoints.
     durable_consumers: Consumers,
     pub(crate) subscribers: Subscribers,
 }
@@ -92,7 +92,7 @@ impl Feed {
         Ok(())
     }
 
-    /// A damaged COMMIT may have had events. Unless a later one shows how many, one position stands for them (E6).
+    /// A damaged COMMIT may have had events. They get one position, unless a later record shows how many (E6).
     pub(crate) fn replay_damaged(&mut self, kind: Option<u8>) {
         if self.journal.has_feed() && kind.is_none_or(|kind| kind == Kind::Commit as u8) {
             self.last_position = self.last_position.max(self.store.end() + 1);
@@ -106,7 +106,7 @@ impl Feed {
         self.consumers = self.durable_consumers.clone();
     }
 
-    /// Hears of a record of the machine, and returns the events that must be written into it.
+    /// Observes a record that the machine appends, and returns the events to write into it.
     pub(crate) fn appended(&mut self, lsn: Lsn, record: &Record) -> Option<&CommitEvents> {
         let (Record::Commit(outcome) | Record::Abort(outcome)) = record else {
             return None;
@@ -153,7 +153,7 @@ impl Feed {
         }
     }
 
-    /// Adds the consumers to a checkpoint's records, and returns the events of the log that it replaces.
+    /// Adds the consumers to a checkpoint's records, and returns the events that so far are only in the log.
     pub(crate) fn checkpoint(&mut self, records: &mut Records) -> FeedUpdate {
         for record in self.durable_consumers.records() {
             push(records, &record);
@@ -190,7 +190,7 @@ impl Feed {
     }
 }
 
-/// Lazy: under load it goes with the next decision's force, so consumers add none.
+/// The append is lazy: under load it shares the next decision's force, so consumers add no forces.
 fn push(records: &mut Records, record: &ConsumerRecord) {
     let head = HeadRef {
         kind: CONSUMER_KIND,

@@ -1,4 +1,4 @@
-//! Stores committed events in order, reads them by position, and lets the oldest go.
+//! Stores committed events in order, reads them by position, and expires the oldest.
 //!
 //! Item `n` of the journal's feed is the event with the position `n + 1`, so a consumer's position is the number of its
 //! next item. An item is a [`Mark`] and a `CommittedEvent` without position and time; a mark alone stands for a lost event.
@@ -19,14 +19,14 @@ use tonic::{Code, Status};
 use crate::clock::{timestamp, unix_millis};
 use crate::{config, refusal};
 
-/// How much longer than configured an event is kept during a grace.
+/// How much longer than configured an event is kept during a grace period.
 pub(crate) const MAX_GRACE: Duration = Duration::from_secs(600);
 
 const MARK_BYTES: usize = 16;
 const MAX_PAGE_EVENTS: usize = 1_024;
 const MAX_PAGE_BYTES: usize = 256 * 1024;
 
-/// Neither number ever falls from item to item, so a binary search needs no index.
+/// The header of an item. Neither field ever falls from one item to the next, so a binary search needs no index.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Mark {
     pub(crate) time: UnixMillis,
@@ -48,10 +48,10 @@ pub(crate) struct Store {
     /// The number of the first item of `recent`.
     written: u64,
     recent: VecDeque<Bytes>,
-    /// New items are cut from this, so that neither they nor their copies are allocated one by one.
+    /// New items are split off this buffer, which saves an allocation per item and per copy.
     arena: BytesMut,
     next: Mark,
-    /// Both clocks at the start.
+    /// The monotonic clock and the wall clock at startup.
     opened: (Instant, UnixMillis),
     grace_until: Instant,
 }
@@ -159,7 +159,7 @@ impl Store {
     pub(crate) fn search(&self, is_before: impl Fn(Mark) -> bool) -> u64 {
         let (mut low, mut high, mut step) = (self.start, self.end(), 0);
         while low < high {
-            // Growing steps: retention mostly finds its answer in the first blocks.
+            // The steps grow from the front, because expiry usually finds its answer in the first blocks.
             let probe = low + step.min((high - low) / 2);
             if self.mark(probe).is_some_and(&is_before) {
                 (low, step) = (probe + 1, step.saturating_mul(2) | 1);
@@ -179,12 +179,12 @@ impl Store {
         by_time.max(self.bytes_from(mark) as f64 / self.retention.max_bytes as f64)
     }
 
-    /// Keeps more for a while. Otherwise a reader that was put at the oldest event would lose it before it could read it.
+    /// Extends retention for `time`, so that a reader at the oldest event can read it before it expires.
     pub(crate) fn give_grace(&mut self, time: Duration) {
         self.grace_until = self.grace_until.max(Instant::now() + time);
     }
 
-    /// Expired items leave the disk with the next checkpoint.
+    /// Expires events by age and total size. The next checkpoint deletes them from the disk.
     pub(crate) fn expire(&mut self, wall: UnixMillis) {
         self.drop_written();
         // A wall clock that jumps ahead must not destroy events.
@@ -196,7 +196,7 @@ impl Store {
         self.start = self.search(|mark| now.saturating_sub(mark.time) > age || self.bytes_from(mark) > bytes);
     }
 
-    /// The next events after a position. It reads no disk: the subscriber does, off the loop.
+    /// Locates the events after a position. The subscriber's task does any disk read, outside the loop.
     pub(crate) fn page(&self, position: u64) -> Result<Page, Status> {
         if position < self.start {
             return Err(expired(position, self.start));
@@ -218,7 +218,7 @@ fn one_page(items: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
     items.take(MAX_PAGE_EVENTS).take_while(fits).collect()
 }
 
-/// Where the events after a position are.
+/// A page of events, or the reader to fetch it with.
 pub(crate) enum Page {
     Memory(Vec<Bytes>),
     Disk(ArchiveReader),
@@ -247,7 +247,7 @@ impl Page {
 fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Bytes>, Status> {
     let mut scan = disk.scan(position).peekable();
     match scan.peek() {
-        // A checkpoint may drop items at any time, and a scan then steps over them.
+        // A checkpoint may delete items at any time, and a scan would silently skip them.
         _ if position < disk.start() => Err(expired(position, disk.start())),
         Some(Err(Error::ArchiveDamaged { last, .. })) => Err(damaged(position, last + 1)),
         Some(Err(error)) => Err(refusal::unreadable(error)),

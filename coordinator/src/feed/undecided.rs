@@ -9,10 +9,10 @@ use tonic::Status;
 
 use crate::refusal;
 
-/// The most bytes of events of one transaction. With the largest outcome, 21 KiB, they fit into one record of the journal.
+/// The maximum size of one transaction's events. Together with the largest outcome, 21 KiB, they fit into one record.
 const MAX_TRANSACTION_EVENT_BYTES: usize = 24 * 1024;
 
-/// Beyond so many bytes of all undecided transactions, requests with events are refused.
+/// Requests with events are refused once the events of all undecided transactions reach this size.
 const MAX_UNDECIDED_EVENT_BYTES: usize = 64 * 1024 * 1024;
 
 /// Checks the events of a request or a vote, and encodes each.

@@ -18,7 +18,7 @@ use crate::actions::{self, Asker, Outgoing};
 use crate::driver::{Driver, Handle, Pending};
 use crate::refusal::{self, invalid};
 
-/// Every checkpoint has the barrier of each name.
+/// Bounded because every checkpoint stores the barrier of each service name.
 const MAX_SERVICES: usize = 16_384;
 
 #[tonic::async_trait]
@@ -164,7 +164,7 @@ async fn session(
             end => (Vec::new(), Some(end.map(drop))),
         };
         let leaves = end.is_some();
-        // Answers must not be refused, so the session waits for a place in the queue.
+        // Answers must not be refused, so the session waits for a slot in the queue.
         let place = handle.calls.reserve().await.map_err(|_| refusal::stopping())?;
         let take = move |driver: &mut Driver| {
             for one in answers {

@@ -17,7 +17,7 @@ use super::{Rpc, orders};
 use crate::driver::{Driver, Handle};
 use crate::refusal;
 
-/// How long the receiver of a copy may read nothing.
+/// How long the receiver of a replica's copy may stall.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct ClusterApi {
@@ -90,7 +90,7 @@ impl ClusterService for ClusterApi {
     }
 }
 
-/// Services that answer only while this coordinator owns the log. Without a cluster it always does.
+/// A layer that lets calls through only while this coordinator owns the log. Without a cluster it lets all through.
 #[derive(Clone)]
 pub(super) struct OwnerOnly<S> {
     pub(super) services: S,
@@ -118,7 +118,7 @@ where
         let Some(member) = self.member.clone().filter(|_| !is_for_all) else {
             return Either::Left(self.services.call(request));
         };
-        // Each outcome of Execute is a durable record, so it needs no read (H6).
+        // Each outcome of Execute is a durable record, so it needs no ownership check at etcd (H6).
         let (is_execute, services) = (path.ends_with("/Execute"), self.services.clone());
         Either::Right(Box::pin(async move {
             if let Some(tenure) = member.tenure()

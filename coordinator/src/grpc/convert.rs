@@ -20,7 +20,7 @@ use crate::feed;
 use crate::refusal::invalid;
 use crate::unconfirmed::Reported;
 
-/// A caller's Execute, within all bounds.
+/// Validates an Execute request and converts it for the machine.
 pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<ExecuteCall, Status> {
     let transaction_id = transaction_id(&request.transaction_id)?;
     let missing = || invalid("created", "it is required: the caller's first time for this id");
@@ -100,11 +100,11 @@ pub(super) fn name(field: &str, text: &str) -> Result<Name, Status> {
     Name::new(text).map_err(|why| invalid(field, why))
 }
 
-/// Whole milliseconds: what the caller sends again must compare equal.
+/// Truncates to whole milliseconds, so that the time in a caller's retry compares equal.
 pub(super) fn created(given: Option<Timestamp>) -> Result<Option<UnixMillis>, Status> {
     let Some(given) = given else { return Ok(None) };
     match (u64::try_from(given.seconds), u64::try_from(given.nanos)) {
-        // Beyond the year 9999 the type is not defined.
+        // A protobuf Timestamp is undefined beyond the year 9999.
         (Ok(seconds @ ..=253_402_300_799), Ok(nanos @ ..1_000_000_000)) => {
             Ok(Some(seconds * 1_000 + nanos / 1_000_000))
         }
@@ -149,7 +149,7 @@ pub(super) fn transaction(Reported { view, unconfirmed }: &Reported) -> v1::Tran
     }
 }
 
-/// Why the outcome is UNKNOWN, or why new ids get no other answer.
+/// Explains an UNKNOWN outcome, or that new ids are not run because the log is ahead of the clock.
 fn detail(view: &View, now: impl Fn() -> UnixMillis) -> String {
     let too_old = view.outcome == OutcomeKind::Expired || view.unknown == Some(UnknownCause::BeforeBirth);
     if too_old && view.retained_since > now() {
@@ -228,7 +228,7 @@ fn reason(reason: &AbortReason, missing_votes: &[Name]) -> v1::AbortReason {
     }
 }
 
-/// Who had not voted when the deadline passed, within the bound of a detail.
+/// Lists the participants that had not voted at the deadline, within `MAX_REASON_DETAIL_BYTES`.
 fn missing(votes: &[Name]) -> String {
     const SUFFIX_BYTES: usize = ", and 128 more".len();
     let mut detail = String::from("not all votes were in when the deadline passed; missing: ");

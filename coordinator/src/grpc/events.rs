@@ -21,7 +21,7 @@ use crate::driver::{Driver, Handle};
 use crate::feed::id_of;
 use crate::refusal::{self, invalid};
 
-/// One that does not read holds about two frames.
+/// Bounds memory: a subscriber that does not read holds about two frames.
 const MAX_SUBSCRIPTIONS: usize = 512;
 
 pub(super) struct EventApi {
@@ -35,7 +35,7 @@ pub(super) fn service(handle: Handle) -> EventServiceServer<EventApi> {
 }
 
 impl EventApi {
-    /// Works on the loop, and answers once every change of a consumer that the work made or saw is durable.
+    /// Runs `work` on the loop, and answers once every consumer change that it made or saw is durable.
     async fn durably<Q: Send + 'static, A: Send + 'static>(
         &self,
         request: Request<Q>,
@@ -95,7 +95,7 @@ impl EventService for EventApi {
         request: Request<v1::ListDeadLettersRequest>,
     ) -> Rpc<v1::ListDeadLettersResponse> {
         let consumer = name("consumer", &request.get_ref().consumer)?;
-        // The letters of an outbox's relay are not in the feed, which every consumer may read.
+        // An outbox relay's letters are not part of the shared feed, so other consumers may not list them.
         if Peer::of(&request).require(&[Role::Viewer], "").is_err() {
             check_consumer(&request, consumer.as_str())?;
         }
@@ -116,7 +116,7 @@ impl EventService for EventApi {
     }
 }
 
-/// Only the consumer itself, or an operator, may take its place.
+/// Only the consumer itself or an operator may act under a consumer's name.
 fn check_consumer<T>(request: &Request<T>, consumer: &str) -> Result<(), Status> {
     let peer = Peer::of(request);
     if peer.identities().iter().all(|one| one.role != Role::Operator) {
@@ -142,7 +142,7 @@ fn acknowledge(
     Ok(v1::AcknowledgeResponse {})
 }
 
-/// Checks a letter and makes it ready to be kept. Its content may be anything: that can be why it is one.
+/// Validates a dead letter and prepares it for storage. Any content is accepted: it may be why delivery failed.
 fn prepare(letter: &mut DeadLetter) -> Result<(), Status> {
     let id = id_of(letter);
     if !(1..=MAX_EVENT_ID_BYTES).contains(&id.len()) || id.contains(char::is_control) {

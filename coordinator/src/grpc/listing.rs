@@ -23,11 +23,11 @@ const MAX_SCANNED: usize = 2_000;
 /// A transaction must match every part of the filter.
 pub(super) struct Filter {
     state: StateFilter,
-    /// Has a branch at this participant; with a state of branches, that branch must be in it.
+    /// Requires a branch at this participant. The in-doubt and heuristic filters then look only at that branch.
     participant: Option<Name>,
-    /// Decided or, without a decision, first asked for so long ago or longer.
+    /// The minimum time since the decision or, without one, since `created`.
     older_than_ms: Millis,
-    /// The code of its abort; empty: any.
+    /// The abort's reason code; empty matches any.
     reason: String,
     id_prefix: String,
     id_contains: String,
@@ -69,7 +69,7 @@ impl Filter {
             }
             StateFilter::Heuristic => branches().any(BranchView::is_by_hand),
         };
-        // A NO is found by its participant's own code, and by VOTE_NO, under which the metrics count it.
+        // A NO vote matches the participant's own code, and also VOTE_NO, the name that the metrics use.
         let has_reason = |why: &AbortReason| {
             let is_no = matches!(why, AbortReason::VoteNo(..));
             self.reason == why.code() || (is_no && self.reason == AbortReason::VOTE_NO)
@@ -84,7 +84,7 @@ impl Filter {
     }
 }
 
-/// One page, and where the next one begins.
+/// Returns one page, and the cursor of the next.
 pub(super) fn page(
     driver: &Driver,
     filter: &Filter,
@@ -146,7 +146,7 @@ fn archived(Driver { machine, archive, .. }: &Driver, index: u64) -> Result<Opti
     let since = machine.fold().retained_since;
     Ok(match archive.get(index).map_err(unreadable)? {
         Some(Item::Outcome(outcome)) => {
-            // A heuristic opens a finished transaction again: it is listed among the open ones, or where it was archived last.
+            // A heuristic reopens a finished transaction. List it once: as open, or at its latest archive item.
             let is_here =
                 !machine.fold().open.contains_key(&outcome.xid) && archive.is_latest(outcome.xid, index);
             (is_here && outcome.retained_by() >= since).then(|| machine.view_of_outcome(&outcome))

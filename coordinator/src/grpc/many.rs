@@ -1,7 +1,7 @@
-//! ExecuteMany: calls of many callers over one stream, and their answers.
+//! Serves ExecuteMany, the stream that carries the Execute calls of many callers and their answers.
 //!
-//! A frame costs what a unary call costs, however many calls are in it. Each call goes the way of a unary one, with the
-//! same bounds and the same refusals; only the form of the stream is judged here, and breaking it ends the stream.
+//! A frame costs as much as one unary call, however many calls it holds. Each call is then handled like a unary one,
+//! with the same bounds and refusals. This module checks only the stream's format; a violation ends the stream.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use crate::answers::{Answers, CallResult};
 use crate::driver::{Caller, Handle};
 use crate::refusal;
 
-/// The most streams at a time; each has at least a task and a connection's share.
+/// The maximum number of open streams. Each costs at least a task and part of a connection.
 pub(super) const MAX_CALL_STREAMS: usize = 10_000;
 
-/// The most calls under way on one stream: as many as requests on a connection.
+/// The maximum number of pending calls per stream; the same as the maximum number of requests per connection.
 const MAX_STREAM_CALLS: usize = 8_192;
 
-/// The most calls of one frame, and the most numbers that are left in it.
+/// The maximum number of calls per frame, and separately of abandoned call numbers (`left`).
 const MAX_FRAME_CALLS: usize = 1_024;
 
 pub(super) type Frames = Pin<Box<dyn Stream<Item = Result<ExecuteManyResponse, Status>> + Send>>;
 
-/// The answers to what comes over the stream; it keeps its place until they are dropped.
+/// Starts reading the calls, and returns the stream of answers, which holds `place` until it is dropped.
 pub(super) fn answer(
     handle: Handle,
     limits: Arc<Limits>,
@@ -49,7 +49,7 @@ pub(super) fn answer(
         answers,
         last: 0,
     };
-    // Apart from the answers: a caller that does not read them must not keep a message unfinished beyond its time.
+    // Read in a separate task, so that the message timeout applies even if the client does not read its answers.
     tokio::spawn(reader.run(stream));
     Box::pin(outgoing)
 }
@@ -58,7 +58,7 @@ struct Reader {
     handle: Handle,
     limits: Arc<Limits>,
     answers: Answers,
-    /// The highest number so far.
+    /// The highest call number so far.
     last: u64,
 }
 
@@ -72,7 +72,7 @@ impl Reader {
                     return self.answers.end(Status::unavailable(why));
                 }
             };
-            // Whoever goes on sending on a stream that was ended must not keep the loop busy.
+            // A client that keeps sending on an ended stream must not keep the loop busy.
             if self.answers.has_ended() {
                 return;
             }
@@ -82,7 +82,7 @@ impl Reader {
                         return self.answers.cut(status);
                     }
                 }
-                // Who has no more calls still wants the answers.
+                // A client that has finished sending still gets its answers.
                 Ok(None) => return self.answers.end(Status::ok("")),
                 Err(status) => return self.answers.cut(status),
             }
@@ -94,7 +94,7 @@ impl Reader {
             let what = "a frame has too many calls";
             return Err(refusal::exhausted("MAX_FRAME_CALLS", MAX_FRAME_CALLS, what));
         }
-        // First: they make room for the calls beside them.
+        // Abandoned calls go first, to make room for the new calls of the same frame.
         self.answers.leave(&frame.left);
         frame.calls.into_iter().try_for_each(|call| self.call(call))
     }

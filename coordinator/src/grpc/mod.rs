@@ -1,6 +1,7 @@
-//! The gRPC server: its services, health and reflection, and the limits on memory.
+//! Assembles the gRPC server: its services, health, reflection and memory limits.
 //!
-//! Wire types end here and in `outbox`. A handler validates its request, hands it to the loop and waits.
+//! A handler validates its request, hands it to the loop and waits. The wire types of transactions are used only here
+//! and in `outbox`.
 
 mod actions;
 mod cluster;
@@ -54,8 +55,8 @@ type Rpc<T> = Result<tonic::Response<T>, tonic::Status>;
 /// The most requests of one connection at a time.
 const MAX_CONCURRENT_STREAMS: u32 = 8_192;
 
-/// The most bytes of a caller's request that are read: 128 branches with the longest operation, so that a request beyond
-/// `MAX_EXECUTE_BYTES` is refused by that name. What is longer still ends as a transport error, which says nothing.
+/// The maximum size of a caller's request. It fits 128 branches with the longest operation, so that a request beyond
+/// `MAX_EXECUTE_BYTES` gets a refusal with that name. A larger request gets only a transport error.
 const MAX_REQUEST_BYTES: usize = 128 * (covenant_codec::MAX_OPERATION_BYTES + 1_024);
 
 /// Serves until `stopped` resolves or its sender is dropped.
@@ -158,7 +159,7 @@ fn bound_requests() -> impl Fn(http::Request<Body>) -> http::Request<Body> + Clo
 
 async fn report_health(reporter: HealthReporter, handle: &Handle) {
     let mut phase = handle.phase.clone();
-    // Before the first connection is taken: the reporter itself begins with SERVING.
+    // Set the status before the first connection is accepted, because the reporter starts as SERVING.
     let first = *phase.borrow_and_update();
     set_health(&reporter, first).await;
     tokio::spawn(async move {

@@ -143,7 +143,7 @@ pub(super) fn describe(
         let joined = branch.lineage.is_some_and(|asked| machine.is_joined(name, asked));
         let is_due = joined && branch.state == BranchState::Committing;
         let may_hold = branch.is_in_doubt() || reported.unconfirmed.contains(name);
-        // A start forgets the time of the vote; then the decision, which came later, stands in.
+        // The time of the vote is lost at a restart. The later time of the decision is used instead.
         let voted = Moment::Voted(name.clone());
         let vote = timeline.moments.iter().find(|(_, moment)| *moment == voted);
         let since = vote.map(|(at, _)| *at).or(view.decided);
@@ -159,7 +159,7 @@ pub(super) fn describe(
             joined,
             held_since: since.filter(|_| may_hold).map(timestamp),
             next_attempt: timeline.next.filter(|_| is_due).map(timestamp),
-            // An error that was over before the transaction began would point at the wrong participant.
+            // Hide errors that ended before the transaction began: they would blame the wrong participant.
             last_error: last_error(driver, name, if joined { began } else { 0 }),
         }
     };
@@ -270,7 +270,7 @@ pub(super) fn quarantined(
 ) -> Result<v1::ListQuarantinedResponse> {
     let skip = page::decode(&request.page_token, |token| token.parse().ok())?.unwrap_or(0);
     let fold = driver.machine.fold();
-    // Damage in the archive expires by itself and is never dismissed, so it has no place in the log's order.
+    // Damage in the archive expires by itself and is never dismissed, so it needs no index among the log's records.
     let archived = driver.archive.damage().shown().map(|one| (usize::MAX, one));
     let all = fold.quarantined.iter().enumerate().chain(archived).skip(skip);
     let token = |_: &_| (skip + page::size(request.page_size)).to_string();
@@ -303,7 +303,7 @@ fn last_error(driver: &Driver, participant: &Name, since: UnixMillis) -> Option<
     })
 }
 
-/// What fits into the bound of a detail, whole characters only.
+/// Truncates to `MAX_REASON_DETAIL_BYTES`, at a character boundary.
 fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_REASON_DETAIL_BYTES)].to_owned()
 }

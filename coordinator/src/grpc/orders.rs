@@ -21,7 +21,7 @@ const NO_ATTEMPT: Xid = Xid {
     seq: 0,
 };
 
-/// What the order will do and, unless it is a dry run, its result.
+/// Returns the order's consequences and, unless it is a dry run, its pending result.
 pub(super) fn operate(
     driver: &mut Driver,
     request: v1::OperateRequest,
@@ -49,7 +49,7 @@ pub(super) fn other_state() -> Status {
     refusal::new(Code::FailedPrecondition, "OTHER_STATE", why)
 }
 
-/// Who gives this order: its peer, beside what was typed.
+/// The actor to record for an order: the authenticated peer, together with the name that was typed.
 pub(super) fn actor<T>(request: &tonic::Request<T>, typed: &str) -> Result<String, Status> {
     covenant_codec::actor(covenant_net::Peer::of(request).operator(), typed)
         .map_err(|why| invalid("actor", why))
@@ -62,7 +62,7 @@ pub(super) fn operator(actor: &str, reason: &str) -> Result<Operator, Status> {
     })
 }
 
-/// A text that must say something, within its bound.
+/// Checks that a text is not blank and has at most `max` bytes.
 fn words_of(field: &str, text: &str, max: usize) -> Result<Arc<str>, Status> {
     if text.trim().is_empty() || text.len() > max {
         let why = format!("it has {} bytes; give 1 to {max} that say something", text.len());

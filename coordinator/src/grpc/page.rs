@@ -19,11 +19,10 @@ pub(super) enum Cursor {
     Archived(u64),
 }
 
-/// Marks an answer as a page, whose bytes count until they are read.
+/// Marks a response as a page, so that `unread_pages` counts its bytes.
 #[derive(Clone)]
 pub(crate) struct IsPage;
 
-/// The answer with a page.
 pub(crate) fn answer<T>(page: T) -> Response<T> {
     let mut response = Response::new(page);
     response.extensions_mut().insert(IsPage);

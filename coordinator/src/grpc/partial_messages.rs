@@ -1,9 +1,9 @@
 //! Limits the memory and the time that partly received messages may take, over all calls together.
 //!
-//! A server buffers a message until its last byte, and HTTP/2 lets one connection begin thousands. Here the bytes of all
-//! unfinished messages share [`MAX_UNFINISHED_BYTES`], and each has [`MESSAGE_TIMEOUT`]. A message that arrives in one
-//! piece, as small ones do, holds nothing and is never refused; whoever is refused is told the bound, and nothing of
-//! it was run. How long a whole message may be is the services' bound.
+//! A server buffers a message until its last byte, and HTTP/2 lets one connection begin thousands. So all unfinished
+//! messages share [`MAX_UNFINISHED_BYTES`], and each must arrive within [`MESSAGE_TIMEOUT`]. A message that arrives in
+//! one piece, as small ones do, is never counted or refused. A refusal names the bound, and the message is not run. The
+//! services limit the size of a whole message.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ use tonic::{Code, Status};
 
 use crate::refusal;
 
-/// The most bytes that are held of unfinished messages, of all calls together.
+/// The maximum size of all unfinished messages together.
 pub(crate) const MAX_UNFINISHED_BYTES: usize = 64 * 1024 * 1024;
 
 /// How long a message may take from its first byte to its last.
 pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What an unfinished message counts besides its bytes: the buffers of its call.
+/// The overhead counted for each unfinished message: the buffers of its call.
 const OPEN_MESSAGE_BYTES: usize = 16 * 1024;
 
-/// The bytes before a message of gRPC: a flag, and its length.
+/// The length of a gRPC message's prefix: a flag and the message's length.
 const PREFIX_BYTES: usize = 5;
 
-/// What is held of unfinished messages.
+/// The shared count and limits of unfinished messages.
 #[derive(Clone)]
 pub(crate) struct Budget {
     held: Arc<AtomicUsize>,
@@ -48,7 +48,7 @@ impl Budget {
         }
     }
 
-    /// The same body, within the budget.
+    /// Wraps a body so that its unfinished messages count against the budget.
     pub(crate) fn bound(&self, body: Body) -> Body {
         Body::new(Bounded {
             body,
@@ -59,7 +59,7 @@ impl Budget {
         })
     }
 
-    /// Replaces what one body holds; refused if all would hold too much.
+    /// Changes one body's share from `before` to `bytes`. Fails if an increase exceeds the budget, but still counts it.
     fn hold(&self, before: usize, bytes: usize) -> Result<(), Status> {
         if bytes <= before {
             self.held.fetch_sub(before - bytes, Ordering::AcqRel);
@@ -77,13 +77,13 @@ impl Budget {
     }
 }
 
-/// How far the messages of a body have arrived.
+/// Tracks the message boundaries in a body.
 #[derive(Default)]
 struct Messages {
     /// The prefix, and how many bytes of it have arrived.
     prefix: [u8; PREFIX_BYTES],
     arrived: usize,
-    /// Bytes of the message that have arrived, and that it has.
+    /// The bytes received of the current message, and its length.
     message: Option<(usize, usize)>,
 }
 
@@ -107,24 +107,23 @@ impl Messages {
                 let [_, length @ ..] = self.prefix;
                 let length = u32::from_be_bytes(length) as usize;
                 self.arrived = 0;
-                // An empty message is whole.
+                // An empty message is already complete.
                 self.message = (length > 0).then_some((0, length));
             }
         }
     }
 
-    /// Bytes that wait for the rest of their message.
+    /// The bytes received of an incomplete message, including its prefix.
     fn unfinished(&self) -> usize {
         self.arrived + self.message.map_or(0, |(arrived, _)| PREFIX_BYTES + arrived)
     }
 }
 
-/// A body of which the unfinished bytes are counted.
 struct Bounded {
     body: Body,
     messages: Messages,
     held: usize,
-    /// Until when the message that has begun must have arrived.
+    /// The deadline of the incomplete message.
     timer: Option<Pin<Box<Sleep>>>,
     budget: Budget,
 }
@@ -147,7 +146,7 @@ impl Bounded {
         if unfinished == 0 {
             self.timer = None;
         } else if unfinished <= bytes.len() {
-            // It began with this piece: one that had begun before holds more than the piece brought.
+            // The message began in this piece: an earlier one would have more unfinished bytes than the piece has.
             self.timer = Some(Box::pin(sleep(self.budget.timeout)));
         }
         result

@@ -8,7 +8,7 @@ use super::page;
 use crate::refusal::{invalid, unreadable};
 use crate::sagas::Sagas;
 
-/// A call looks at no more sagas, and returns no more bytes of records, so that the loop is never held up.
+/// These two bounds limit the work of one call, so that the loop is never held up.
 const MAX_LOOKED_AT: usize = 2_000;
 const MAX_PAGE_BYTES: usize = 1 << 20;
 

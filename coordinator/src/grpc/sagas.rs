@@ -22,7 +22,7 @@ pub(super) struct SagaApi {
     pub(super) handle: Handle,
 }
 
-/// What the machine is asked, with its entry for the audit.
+/// A request for the saga machine, and its audit entry.
 pub(super) struct Prepared(pub(super) Ask, pub(super) Option<Vec<u8>>);
 
 impl SagaApi {
@@ -225,7 +225,7 @@ fn order(request: &ResolveSagaRequest) -> Result<Order, Status> {
     })
 }
 
-/// Until then a step could not run, and the former coordinator may still be running it.
+/// Refuses during and just after SUSPECT: no step could run, and the former coordinator may still run the saga.
 fn check_log_is_whole(driver: &Driver) -> Result<(), Status> {
     let refused = |reason, why: &str| refusal::new(Code::FailedPrecondition, reason, why);
     if driver.machine.is_suspect() {
@@ -237,7 +237,7 @@ fn check_log_is_whole(driver: &Driver) -> Result<(), Status> {
     needs::runs_new_ids(&driver.machine).map_err(|why| refused("SUSPECT_CLEARED", &why))
 }
 
-/// An id without a record runs only if it surely never ran. The id of its first step is asked for, so that R3 to R5 apply (G12).
+/// Checks that a saga without a record never ran. It looks up the first step's id, so that R3 to R5 apply (G12).
 fn check_is_new(driver: &mut Driver, id: &str, created: u64) -> Result<(), Status> {
     check_log_is_whole(driver)?;
     if driver.machine.drained().any(|whom| whom.is_none()) {

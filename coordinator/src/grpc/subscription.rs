@@ -30,7 +30,6 @@ struct Subscription {
     _place: OwnedSemaphorePermit,
 }
 
-/// The position that a place names.
 pub(super) fn position(store: &Store, place: FeedPlace) -> Result<u64, Status> {
     Ok(match place.place {
         None => store.start(),
@@ -68,7 +67,7 @@ pub(super) fn open(
     )?;
     let (mut number, (end, ended)) = (0, oneshot::channel());
     if optional_name("consumer", name)?.is_some() {
-        // Random, so that none from before a restart or a restore is valid; 53 bits, which JSON and JavaScript keep exact.
+        // Random, so that no number survives a restart or restore. 53 bits stay exact in JSON and JavaScript.
         number = getrandom::u64().map_err(|error| Status::internal(error.to_string()))? >> 11 | 1;
         if stored.is_none() {
             driver.feed.consumers.admit(name, &[])?;

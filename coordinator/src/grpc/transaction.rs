@@ -84,7 +84,7 @@ impl TransactionService for TransactionApi {
 
     async fn watch_transactions(&self, request: Request<WatchTransactionsRequest>) -> Rpc<Watch> {
         let wanted = request.into_inner().transaction_id;
-        // Before its present state is asked for: no change falls between the two.
+        // Subscribe before reading the present state, so that no change is missed in between.
         let changes = changes(self.handle.changes.subscribe());
         let present = match &*wanted {
             "" => None,
@@ -112,7 +112,7 @@ impl TransactionService for TransactionApi {
     }
 }
 
-/// The caller's place in its trace, as instrumented callers send it. Two parents are none; a state may come in parts.
+/// Reads the W3C trace headers. Several `traceparent` headers count as none; several `tracestate` headers are joined.
 pub(super) fn trace_context(metadata: &MetadataMap) -> Option<TraceContext> {
     let mut parents = metadata.get_all("traceparent").iter();
     let parent = parents.next()?.to_str().ok()?;
@@ -134,7 +134,7 @@ pub(super) fn changes<T: Clone>(receiver: broadcast::Receiver<T>) -> impl Stream
     })
 }
 
-/// A watcher that does not keep up is told so, and never shown a gap as if it were the whole.
+/// The error for a watcher that fell behind, so that it never misses changes silently.
 fn lagged(missed: u64) -> Status {
     refusal::with_values(
         Code::ResourceExhausted,

@@ -1,9 +1,8 @@
 //! Limits the memory taken by pages that callers asked for and have not read, over all callers together.
 //!
-//! HTTP/2 keeps an answer until its caller reads it, and one connection may ask for thousands. The bytes of pages count
-//! from when they are made until they have left for the socket, wherever they are held in between; beyond
-//! [`MAX_UNREAD_PAGE_BYTES`] a further page is RESOURCE_EXHAUSTED. Outcomes are never held back so: they are small, and
-//! an error in their place would say less.
+//! HTTP/2 buffers a response until the caller reads it, and one connection may ask for thousands. A page's bytes count
+//! from when it is encoded until it is written to the socket. Beyond [`MAX_UNREAD_PAGE_BYTES`], a further page is
+//! refused with RESOURCE_EXHAUSTED. Outcomes are never refused this way: they are small, and the caller needs them.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,10 +18,10 @@ use tonic::body::Body;
 use crate::grpc::page::IsPage;
 use crate::refusal;
 
-/// The most bytes of pages that were made and not read, of all callers together.
+/// The maximum size of all unread pages together.
 pub(crate) const MAX_UNREAD_PAGE_BYTES: usize = 64 * 1024 * 1024;
 
-/// What is held of pages.
+/// The shared count and limit of unread pages.
 #[derive(Clone)]
 pub(crate) struct Unread {
     held: Arc<AtomicUsize>,
@@ -37,7 +36,7 @@ impl Unread {
         }
     }
 
-    /// The same response; if it is a page, within the bound.
+    /// Wraps the response's body for counting if it is a page.
     pub(crate) fn bound(&self, response: http::Response<Body>) -> http::Response<Body> {
         if response.extensions().get::<IsPage>().is_none() {
             return response;
@@ -52,7 +51,7 @@ impl Unread {
         })
     }
 
-    /// The same bytes, which count until the last who has them lets go.
+    /// Wraps bytes so that they count until their last reference is dropped.
     fn count(&self, bytes: Bytes) -> Result<Bytes, Status> {
         let length = bytes.len();
         let before = self.held.fetch_add(length, Ordering::AcqRel);
@@ -88,7 +87,6 @@ impl Drop for Held {
     }
 }
 
-/// The body of a page.
 struct Counted {
     body: Body,
     is_refused: bool,
@@ -115,7 +113,7 @@ impl HttpBody for Counted {
         };
         Poll::Ready(Some(Ok(frame.unwrap_or_else(|refused| {
             self.is_refused = true;
-            // Headers have left: the status goes where a streaming answer has it.
+            // The headers are already sent, so the status goes into the trailers.
             let mut trailers = refused.into_http::<()>().into_parts().0.headers;
             trailers.remove(CONTENT_TYPE);
             Frame::trailers(trailers)
@@ -135,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    /// Asks for a page of so many bytes; what its body gave.
+    /// Requests a page of `length` bytes, and returns the first frame of its body.
     async fn asks(unread: &Unread, length: usize) -> Frame<Bytes> {
         let body = Body::new(Full::new(Bytes::from(vec![7; length])));
         let page = http::Response::builder().extension(IsPage).body(body).unwrap();

@@ -1,4 +1,4 @@
-//! Keeps the sagas that have ended in an archive of the journal, finds them by id, and lets the oldest go (G12).
+//! Keeps ended sagas in an archive of the journal, finds them by id, and expires the oldest (G12).
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,9 +11,9 @@ use prost::Message;
 
 use crate::config;
 
-/// How many sagas one call of [`Ended::expire`] lets go, so that the loop is never held up.
+/// How many sagas one call of [`Ended::expire`] drops, so that the loop is never held up.
 const EXPIRE_SLICE: usize = 256;
-/// However many there are, each stays this long, so that a new start is never taken for an expired one.
+/// `max_retained` drops no saga younger than this, so that a new saga is never mistaken for an expired one.
 const MIN_RETENTION_MS: u64 = 120_000;
 
 pub(crate) struct Ended {
@@ -22,7 +22,7 @@ pub(crate) struct Ended {
     /// The number of the first item that has not expired, and of the first in `waiting`.
     start: u64,
     written: u64,
-    /// Items that are still in the log.
+    /// Items that no checkpoint has written yet.
     waiting: VecDeque<Bytes>,
     retained_since: UnixMillis,
 }
@@ -55,7 +55,7 @@ impl Ended {
         Ok(ended)
     }
 
-    /// For a standby: goes on with the archive of a later checkpoint.
+    /// Moves a standby's index on to the archive of a later checkpoint.
     pub(crate) fn follow(&mut self, next: ArchiveReader) -> Result<(), Error> {
         let id = |ended: &Self, index| {
             ended
@@ -85,7 +85,7 @@ impl Ended {
         self.retained_since = self.retained_since.max(since);
     }
 
-    /// A saga that was first asked for before this may have run and gone.
+    /// A saga whose `created` is earlier than this may have run and expired.
     pub(crate) fn retained_since(&self) -> UnixMillis {
         self.retained_since
     }
@@ -111,7 +111,7 @@ impl Ended {
         Ok(bytes.and_then(|bytes| SagaRecord::decode(bytes).ok()))
     }
 
-    /// The latest item of an id: a saga that a completion opened again ends twice.
+    /// The latest item of an id. There can be several, because a late completion reopens an ended saga.
     pub(crate) fn find(&self, id: &str) -> Result<Option<(u64, SagaRecord)>, Error> {
         let mut candidates: Vec<u64> = self
             .ids
@@ -128,7 +128,7 @@ impl Ended {
         Ok(None)
     }
 
-    /// Returns whether more may be due.
+    /// Drops one slice of expired sagas. Returns whether more may be due.
     pub(crate) fn expire(&mut self, now: UnixMillis, config: &config::Sagas) -> Result<bool, Error> {
         for _ in 0..EXPIRE_SLICE {
             let keep_ms = match self.numbers().end - self.start {
@@ -149,7 +149,7 @@ impl Ended {
         Ok(true)
     }
 
-    /// Lets go of what a checkpoint has written.
+    /// Frees the waiting items that a checkpoint has written.
     pub(crate) fn checkpointed(&mut self) {
         let written = self.reader.end();
         self.waiting.drain(..(written - self.written) as usize);

@@ -1,4 +1,4 @@
-//! Keeps the sagas' machine on the coordinator's journal, and tells those who wait for a saga (PROTOCOL.md, section 13).
+//! Stores the saga machine's state in the journal, and answers callers that wait for a saga (PROTOCOL.md, section 13).
 
 mod ended;
 
@@ -19,7 +19,7 @@ pub(crate) use ended::Ended;
 
 pub(crate) const SAGA_KIND: u8 = Kind::Saga as u8;
 
-/// More than the journal adds to a record, apart from the id.
+/// An upper bound on the bytes that the journal adds to a record, without the id.
 const ENVELOPE_BYTES: usize = 32;
 /// The most callers who wait for the end of one saga; one more is answered at once.
 const MAX_WAITERS: usize = 64;
@@ -30,20 +30,20 @@ pub(crate) type Waiter = oneshot::Sender<Result<SagaRecord, Refusal>>;
 
 pub(crate) struct Sagas {
     pub(crate) machine: Machine,
-    /// Until the coordinator serves.
+    /// The replayed records, until the coordinator begins to serve.
     replay: Option<Replay>,
     pub(crate) config: config::Sagas,
     pub(crate) ended: Ended,
     /// The barrier with which each service joined last.
     pub(crate) barriers: BTreeMap<String, String>,
-    /// What the machine is told at the end of the round.
+    /// Events that the machine gets at the end of the round.
     pub(crate) events: VecDeque<Event>,
-    /// The LSNs of its records that are not durable, and how many are.
+    /// The LSNs of the saga records that are not durable yet. `durable` counts the others.
     pub(crate) appended: VecDeque<Lsn>,
     durable: u64,
-    /// No checkpoint is taken below this: it would drop what a start, or a new barrier, has found and not yet recorded.
+    /// No checkpoint below this LSN: it would lose what recovery or a changed barrier found and is not yet durable.
     pub(crate) recovered_at: Lsn,
-    /// Each with whether it waits for the saga's end.
+    /// Pending requests. The flag says whether the caller waits for the saga's end.
     pub(crate) requests: HashMap<u64, (Waiter, bool)>,
     waiters: HashMap<String, Vec<Waiter>>,
     pub(crate) changes: broadcast::Sender<SagaRecord>,
@@ -149,7 +149,7 @@ impl Sagas {
 
     /// Adds the open sagas to a checkpoint's records, and returns those that ended since the last one.
     pub(crate) fn checkpoint(&mut self, records: &mut Records) -> FeedUpdate {
-        // Only a restore takes one before the machine runs, and its log is SUSPECT: no damage is forgotten.
+        // Only a restore checkpoints before the machine runs. Its log is SUSPECT, which covers any damage.
         for (record, _) in self.replay.take().into_iter().flat_map(Replay::into_open) {
             push(records, &record, false);
         }
@@ -175,7 +175,7 @@ impl Sagas {
     }
 }
 
-/// Whether it will not go on by itself.
+/// Whether the saga has ended or is stuck.
 fn rests(record: &SagaRecord) -> bool {
     has_ended(record.state()) || record.state() == SagaState::Stuck
 }

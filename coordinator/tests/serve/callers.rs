@@ -1,4 +1,4 @@
-//! What callers and watchers are told when things do not go straight: a stop that comes first, an ABORT, silence.
+//! Tests what callers and watchers are told after a shutdown, an ABORT or a participant's silence, and trace headers.
 
 use crate::played::*;
 
@@ -31,13 +31,13 @@ async fn each_ending_is_told_once_also_the_one_that_follows_an_outage() {
     let (coordinator, mut a) = start().await;
     let mut changes = watch(&coordinator, "").await;
     let (xid, told) = coordinator.decide("T1", &mut a, no()).await;
-    // Said again, it is no second ending.
+    // A repeated vote must not end the transaction twice.
     a.say(ToCoordinator::Vote(xid, no())).await;
     assert_eq!(told.outcome(), Outcome::Aborted);
     let (xid, told) = coordinator.decide("T2", &mut a, Vote::Yes).await;
     assert_eq!(told.outcome(), Outcome::Committed);
     drop(a);
-    // It was away when it was decided, and takes the decision when it is back.
+    // The participant missed the decision, and gets it when it joins again.
     let mut a = coordinator.join("a", 2).await;
     a.commit(xid).await;
     a.say(ToCoordinator::Ack(xid)).await;

@@ -1,16 +1,16 @@
-//! Connections that say nothing end by themselves; one that answers stays.
+//! Tests that the server closes silent connections, and keeps one that answers.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::played::*;
 
-/// Connects, says this, and reads until the server ends the connection.
+/// Connects, sends `said`, and reads until the server closes the connection.
 async fn silent_after(address: std::net::SocketAddr, said: Vec<u8>) {
     let mut connection = TcpStream::connect(address).await.unwrap();
     connection.write_all(&said).await.unwrap();
     let mut heard = Vec::new();
-    // A reset is an end, too.
+    // A reset also counts as closed.
     let _ = connection.read_to_end(&mut heard).await;
 }
 

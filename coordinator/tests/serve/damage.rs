@@ -1,5 +1,5 @@
-//! Archived outcomes that do not decode, and a log that lost its tail: the server starts, says UNKNOWN for what is
-//! or may be gone, and serves the rest.
+//! Tests damaged archived outcomes and a log that lost its tail. The server starts, answers UNKNOWN for what may be
+//! lost, and serves the rest.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use covenant_rules::TransactionId;
 
 use crate::played::*;
 
-/// Puts these items behind those of the archive, by a checkpoint that changes nothing else.
+/// Appends items to the archive, with a checkpoint that changes nothing else.
 async fn archive(dir: &Path, archive: Vec<Vec<u8>>) {
     let opened = Journal::open(dir, Options::new("coordinator")).unwrap();
     let mut records = Records::new();
@@ -37,7 +37,7 @@ async fn archive(dir: &Path, archive: Vec<Vec<u8>>) {
     opened.journal.close().unwrap();
 }
 
-/// An outcome that shows its attempt and its id, and has a branch that is none.
+/// An encoded outcome with a readable xid and id, and a branch that does not decode.
 fn damaged(id: &str) -> Vec<u8> {
     const BRANCHES: u8 = 8 << 3 | 2;
     let mut bytes = encode_outcome(&covenant_rules::Outcome {
@@ -75,8 +75,8 @@ async fn an_archived_outcome_that_does_not_decode_is_unknown_and_the_server_goes
     coordinator.commit("T4", &mut a).await;
     let dir = coordinator.stop().await;
 
-    // One that shows nothing stands in the way of every id that is not known and may be older than the start: with R5, of
-    // every `created` up to a minute after it.
+    // An item without a readable id makes every unknown id UNKNOWN if it may be older than the start. With R5, that is
+    // every `created` up to a minute after the start.
     archive(dir.path(), vec![vec![0xff; 9]]).await;
     let coordinator = Coordinator::start(dir).await;
     assert_eq!(coordinator.get("T3").await.outcome(), Outcome::Unknown);
@@ -97,7 +97,7 @@ async fn a_log_that_ends_below_what_was_forced_is_suspect_until_an_operator_clea
     coordinator.commit("T2", &mut a).await;
     let lost = coordinator.ready.incarnation;
     let whole = coordinator.stop().await;
-    // The log of the first stop beside the mark of the second.
+    // Combine the log of the first stop with the `end` file of the second.
     std::fs::copy(whole.path().join("end"), cut.path().join("end")).unwrap();
     let mut last = lost;
     for _ in 0..2 {

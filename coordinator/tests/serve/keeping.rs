@@ -1,8 +1,8 @@
-//! What the log keeps over many checkpoints: what is not finished, and no more.
+//! Tests that checkpoints keep unfinished transactions in the log, and drop the rest.
 
 use crate::played::*;
 
-/// The transactions while one is in doubt: records for a dozen checkpoints.
+/// How many transactions run while one is in doubt: enough for a dozen checkpoints.
 const TRANSACTIONS: u64 = 250;
 
 #[tokio::test]

@@ -1,6 +1,7 @@
-//! The server in this process against participants played by hand over real gRPC.
+//! Tests an in-process server against scripted participants, over real gRPC.
 //!
-//! Cannot show: what a kill or a power cut does (the process stays), nor the forcing (tests/ does, under strace).
+//! These tests cannot show the effect of a kill or a power cut, nor that records are forced. The workspace's tests/
+//! does that, the latter under strace.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,10 +1,10 @@
-//! What operators see while very many transactions are in doubt.
+//! Tests operators' views and their cost while 10,000 transactions are in doubt.
 
 use covenant_proto::v1::operator_service_client::OperatorServiceClient;
 
 use crate::played::*;
 
-/// How often something is measured; the fastest counts, whatever else the machine does.
+/// How often each time is measured. The fastest counts, which removes the noise of other load.
 const ROUNDS: usize = 15;
 
 /// How much more it may cost to look at one transaction among 10,000 than among 200.

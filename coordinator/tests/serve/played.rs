@@ -1,4 +1,4 @@
-//! A coordinator in this process, and participants that the test plays by hand.
+//! Test helpers: an in-process coordinator, and participants whose messages the test sends itself.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;
@@ -117,7 +117,7 @@ impl Coordinator {
         answer.unwrap().into_inner().transaction.unwrap()
     }
 
-    /// Aborts as soon as there is a place for one more caller.
+    /// Aborts, retrying until the transaction has room for another caller.
     pub(crate) async fn abort(&self, id: &str) -> Transaction {
         let request = AbortTransactionRequest {
             transaction_id: id.to_owned(),
@@ -131,7 +131,7 @@ impl Coordinator {
         }
     }
 
-    /// Every page.
+    /// Lists all pages.
     pub(crate) async fn list(&self, state: StateFilter, page_size: u32, prefix: &str) -> Vec<Transaction> {
         let mut request = ListTransactionsRequest {
             state: state.into(),

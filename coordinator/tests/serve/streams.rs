@@ -1,4 +1,4 @@
-//! Calls over a stream keep the rules of those that have a call of their own.
+//! Tests that calls over ExecuteMany follow the same rules as unary calls.
 
 use covenant_proto::v1::numbered_answer::Answer;
 use tokio::sync::mpsc;
@@ -115,7 +115,7 @@ async fn calls_that_were_left_keep_no_place_from_one_that_is_there() {
     a.prepare().await;
     let (number, refused) = stream.error().await;
     assert_eq!((number, refused.code()), (max + 1, Code::ResourceExhausted));
-    // One place for the caller that aborts; the call beside it shows that the frame was read.
+    // Abandoning two calls frees two places. The refusal of the third new call shows that the frames were read.
     stream.say(max + 2..=max + 2, &asked, vec![1, 2]).await;
     stream.say(max + 3..=max + 3, &asked, vec![]).await;
     stream.say(max + 4..=max + 4, &asked, vec![]).await;

@@ -1,4 +1,4 @@
-//! The whole way of a transaction through loop, log and sessions, restarts among them.
+//! Tests whole transactions through the loop, the log and the sessions, including restarts.
 
 use crate::played::*;
 
@@ -50,7 +50,7 @@ async fn a_committed_branch_hears_it_after_a_restart_without_any_traffic() {
     let (coordinator, mut a) = start().await;
     let (xid, told) = coordinator.decide("T1", &mut a, Vote::Yes).await;
     assert_eq!(told.outcome(), Outcome::Committed);
-    // No ACK: the drain runs out of time, the restart goes on.
+    // No ACK: the drain times out, and the transaction continues after the restart.
     let coordinator = coordinator.restart().await;
     assert_eq!(
         (coordinator.ready.incarnation, coordinator.ready.in_progress),
