@@ -1,23 +1,22 @@
-//! The sizes that every coordinator refuses, checked before anything is sent.
+//! Checks a request's sizes against the bounds that every coordinator has, before anything is sent.
 //!
-//! A request that is far too large would not be read to its end by the coordinator, and the connection's failure would
-//! have to be called UNKNOWN. Here it is an error that surely ran nothing, with the bound's name. What an id or a name may
-//! be made of, and that a participant stands there once, the coordinator says.
+//! The coordinator drops a far too large request with a transport error, which would make the outcome UNKNOWN. This
+//! check gives an error that names the bound and certainly ran nothing. The coordinator checks the characters of ids
+//! and names, and that no participant is named twice.
 
 use std::fmt;
 
 use crate::{Error, Event, Refusal, RefusalKind, Transaction};
 
-/// The longest transaction id, and the longest name of a participant, in bytes; the shortest is 1.
+/// The maximum length of a transaction id or a participant's name, in bytes; the minimum is 1.
 pub const MAX_ID_BYTES: usize = 128;
-/// The most branches of one transaction; the fewest is 1.
+/// The maximum number of branches per transaction; the minimum is 1.
 pub const MAX_BRANCHES: usize = 128;
 /// The longest operation of one branch, in bytes: 32 KiB.
 pub const MAX_OPERATION_BYTES: usize = 32 * 1024;
-/// The most bytes that the operations of one transaction have together: 1 MiB.
+/// The maximum size of all operations of one transaction, in bytes: 1 MiB.
 pub const MAX_EXECUTE_BYTES: usize = 1024 * 1024;
 
-/// Checks all sizes of a transaction.
 pub(crate) fn check(transaction: &Transaction) -> Result<(), Error> {
     check_id(&transaction.id)?;
     let branches = &transaction.branches;
@@ -31,7 +30,7 @@ pub(crate) fn check(transaction: &Transaction) -> Result<(), Error> {
         let operation = ("MAX_OPERATION_BYTES", MAX_OPERATION_BYTES);
         within(what, branch.operation.len(), "bytes", 0, operation)?;
     }
-    // 128 operations of 32 KiB fit every usize.
+    // The sum cannot overflow: there are at most 128 operations of 32 KiB.
     let together = branches.iter().map(|branch| branch.operation.len()).sum();
     let execute = ("MAX_EXECUTE_BYTES", MAX_EXECUTE_BYTES);
     let what = format_args!("the list of all operations");
@@ -48,13 +47,12 @@ pub(crate) fn check_events(events: &[Event]) -> Result<(), Refusal> {
     })
 }
 
-/// Checks the length of a transaction id.
 pub(crate) fn check_id(id: &str) -> Result<(), Error> {
     let bound = ("MAX_ID_BYTES", MAX_ID_BYTES);
     within(format_args!("the transaction id"), id.len(), "bytes", 1, bound)
 }
 
-/// `what` is put into words only for an error.
+/// `what` is formatted only for an error.
 fn within(
     what: fmt::Arguments<'_>,
     value: usize,

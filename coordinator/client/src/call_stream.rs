@@ -1,8 +1,8 @@
 //! Multiplexes a client's Execute calls over one ExecuteMany stream.
 //!
-//! What waits leaves in one frame. The stream is opened by the first call, and again by the first one after it broke; it
-//! lives on the runtime of the call that opened it, and breaks when that ends. A call whose caller goes away, or loses its
-//! patience, is told to the coordinator as left, so that its place is free; that aborts nothing.
+//! Queued calls are sent together in one frame. The first call opens the stream, and reopens it after a failure. The
+//! stream runs on that call's runtime, and fails when the runtime ends. If a caller is dropped or times out, its call
+//! is reported to the coordinator as `left` (abandoned). That frees its slot and aborts nothing.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,27 +20,27 @@ use tonic::{Code, Status};
 use crate::error::{NeverLeft, root};
 use crate::{Link, View};
 
-/// The most calls under way on a stream, as every coordinator has it; more wait here.
+/// The coordinator's maximum number of pending calls per stream. Further calls wait here.
 const MAX_STREAM_CALLS: usize = 8_192;
-/// The most calls of a frame, and the most numbers that are left in it, as every coordinator has it.
+/// The coordinator's maximum number of calls per frame, and separately of abandoned call numbers.
 const MAX_FRAME_CALLS: usize = 1_024;
-/// The most bytes of a frame, unless its only call is larger.
+/// The size limit of a frame as estimated by `most_bytes`, unless its only call is larger.
 const FRAME_BYTES: usize = 256 * 1024;
-/// What a call takes on the wire beside its branches.
+/// The wire size of a call without its branches, events and trace context.
 const BARE_CALL_BYTES: usize = 256;
-/// What a branch takes beside its operation.
+/// The wire size of a branch without its operation.
 const BARE_BRANCH_BYTES: usize = 144;
 
 type CallResult = Result<Option<View>, Status>;
 
-/// The stream of one client, if there is one. Dropped, it ends it.
+/// The stream of one client, if it is open. Dropping this ends the stream.
 #[derive(Default)]
 pub(crate) struct Calls {
     stream: Mutex<Option<CallStream>>,
 }
 
 impl Calls {
-    /// One send of Execute, until it is answered or `until`.
+    /// Sends Execute once, and waits for the answer until `until`.
     pub(crate) async fn execute(
         &self,
         link: &Link,
@@ -57,7 +57,7 @@ impl Calls {
         let call = Call { stream, number };
         match timeout_at(until, answered).await {
             Ok(Ok(answered)) => answered,
-            // The stream ended between the two.
+            // The stream ended between the check above and `put`.
             Ok(Err(_)) => Err(never_left("the stream of calls ended")),
             Err(_) if call.leave() => Err(never_left("no connection came up in the caller's patience")),
             Err(_) => Err(Status::deadline_exceeded("the caller's patience ended")),
@@ -80,14 +80,14 @@ fn never_left(why: &'static str) -> Status {
     status
 }
 
-/// A call that somebody waits for; dropped, it is left.
+/// A pending call. Dropping it abandons the call.
 struct Call {
     stream: CallStream,
     number: u64,
 }
 
 impl Call {
-    /// Nobody waits for it any more. Whether it surely never left.
+    /// Abandons the call. Returns whether it was certainly never sent.
     fn leave(&self) -> bool {
         let mut state = self.stream.queue.lock();
         if state.waiting.remove(&self.number).is_none() {
@@ -116,11 +116,11 @@ impl Drop for Call {
 #[derive(Default)]
 struct State {
     last: u64,
-    /// Calls that have not left, by rising numbers.
+    /// Unsent calls, by rising number.
     queue: VecDeque<NumberedCall>,
-    /// Who waits for which number, those in the queue among them.
+    /// The answer channel of each pending call, including the unsent ones.
     waiting: HashMap<u64, oneshot::Sender<CallResult>>,
-    /// Numbers that left, and of which nobody waits for the answer any more.
+    /// The numbers of sent calls that were abandoned, until they are reported to the coordinator.
     left: Vec<u64>,
     has_ended: bool,
 }
@@ -165,7 +165,7 @@ struct CallStream {
 impl CallStream {
     fn open(link: &Link, service: TransactionServiceClient<Channel>) -> Self {
         let stream = Self::default();
-        // A task that its runtime drops ends the stream too.
+        // If the runtime drops the task, its `Drop` ends the stream.
         let task = Task {
             stream: stream.clone(),
         };
@@ -173,7 +173,7 @@ impl CallStream {
         stream
     }
 
-    /// The number of the call, and where its answer will be. On a stream that has ended there is none.
+    /// Queues a call, and returns its number and answer channel. If the stream has ended, the channel is closed.
     fn put(&self, request: ExecuteRequest) -> (u64, oneshot::Receiver<CallResult>) {
         let (answer, answered) = oneshot::channel();
         let mut state = self.queue.lock();
@@ -193,7 +193,7 @@ impl CallStream {
     fn answered(&self, frame: ExecuteManyResponse) {
         let mut state = self.queue.lock();
         for answer in frame.answers {
-            // Nobody waits for one that was left.
+            // An abandoned call has no receiver.
             let Some(waiting) = state.waiting.remove(&answer.number) else {
                 continue;
             };
@@ -208,13 +208,13 @@ impl CallStream {
             };
             let _ = waiting.send(result);
         }
-        // There may be room again.
+        // The answers may have made room for queued calls.
         if !state.queue.is_empty() {
             state.wake();
         }
     }
 
-    /// Ends the stream; `status` is told to all that wait.
+    /// Ends the stream, and fails all pending calls with `status`.
     fn end(&self, status: &Status) {
         let mut state = self.queue.lock();
         state.has_ended = true;
@@ -226,7 +226,7 @@ impl CallStream {
     }
 }
 
-/// What reads the answers of a stream.
+/// The task that reads a stream's answers.
 struct Task {
     stream: CallStream,
 }
@@ -236,7 +236,7 @@ impl Task {
         let frames = self.stream.queue.stream();
         let mut answers = match service.execute_many(link.request(frames)).await {
             Ok(answers) => answers.into_inner(),
-            // No call of it was read if it says so.
+            // The stream never opened, so a refusal here applies to every call on it.
             Err(status) => return self.stream.end(&status),
         };
         let status = loop {
@@ -246,7 +246,7 @@ impl Task {
                 Err(status) => break status,
             }
         };
-        // Whatever it says is said of the stream: a call on it may have run.
+        // Drop any ErrorInfo: it is about the stream, and a call on the stream may have run.
         self.stream.end(&Status::new(status.code(), root(&status)));
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     Why, bounds, to_timestamp,
 };
 
-/// A caller of one coordinator. Cheap to clone; clones share the connection, and one stream for what they execute.
+/// A client of one coordinator. Cheap to clone; clones share the connection and one stream for Execute calls.
 ///
 /// Lists, watches and figures fail as [`Link::ask`] does, after at most `patience`.
 #[derive(Clone)]
@@ -35,13 +35,13 @@ pub struct Client {
 /// One page of transactions.
 #[derive(Clone, Debug, Default)]
 pub struct TransactionPage {
-    /// Unfinished ones first, then the others from the latest decision on.
+    /// Unfinished transactions first, then finished ones, latest first.
     pub transactions: Vec<View>,
-    /// Names the next page; empty: this is the last.
+    /// The token of the next page; empty on the last page.
     pub next_page_token: String,
 }
 
-/// Transactions as they change. Dropping it ends the watch.
+/// A stream of changes to transactions. Dropping it ends the watch.
 pub struct Watch {
     link: Link,
     stream: Streaming<WatchTransactionsResponse>,
@@ -56,7 +56,7 @@ impl Client {
         Link::new(endpoint).map(Self::with_link)
     }
 
-    /// A client over a link that was set up before. It refuses a server whose certificate has only other roles than coordinator.
+    /// A client over an existing link. It refuses a server whose certificate has roles, but not that of a coordinator.
     #[must_use]
     pub fn with_link(link: Link) -> Self {
         Self {
@@ -66,7 +66,7 @@ impl Client {
         }
     }
 
-    /// Runs the transaction, or attaches to it, or learns what became of it: whichever the id asks for.
+    /// Runs the transaction. If its id is already known, waits for that run or returns its outcome.
     ///
     /// The same request is sent again, after a jittered back-off, while there is no answer or the coordinator is away,
     /// for at most `patience`. If that ends without an answer, the outcome is asked for once more. Dropping the future
@@ -91,7 +91,7 @@ impl Client {
     ) -> Result<Outcome, Error> {
         bounds::check(transaction)?;
         bounds::check_events(events)?;
-        // An older coordinator would commit and drop the events, as protobuf drops every field that it does not know.
+        // An older coordinator would commit without the events, because protobuf ignores unknown fields.
         if !events.is_empty() && !self.has_feed.load(Ordering::Relaxed) {
             let began = Instant::now();
             Box::pin(self.feed().get(patience))
@@ -121,15 +121,15 @@ impl Client {
             Ended::Open(why) => why,
         };
         if matches!(&why, Why::RefusedLater(refusal) if refusal.kind == RefusalKind::AlreadyExists) {
-            // What the id has become is the outcome of other content.
+            // The id was used with other content, so its outcome is not this request's.
             return Ok(Outcome::unknown(why, None));
         }
         let seen = self
             .get(&transaction.id, Some(transaction.created), last_look / 2)
             .await;
         match seen {
-            // An id alone says nothing of the content: only the same request has its outcome. It is answered at once if it does
-            // not wait for participants.
+            // A look-up by id does not compare the content, so send the request again to confirm that the outcome is
+            // its own. With `Wait::Decided` it is answered at once.
             Ok(Outcome::Committed(_) | Outcome::Aborted(_)) => {
                 let decided = ExecuteRequest {
                     wait: covenant_proto::v1::Wait::Decided.into(),
@@ -154,7 +154,7 @@ impl Client {
         }
     }
 
-    /// Says what is known of an id, without waiting for it to be decided. With `created` more can be said.
+    /// Looks up an id without waiting for a decision. With `created`, EXPIRED and UNKNOWN can be told from NOT_FOUND.
     ///
     /// # Errors
     /// [`Error::OutOfBounds`], [`Error::NeverSent`], [`Error::Refused`] and [`Error::WrongServer`], after at most
@@ -184,7 +184,7 @@ impl Client {
         }
     }
 
-    /// Aborts a transaction that is not decided, and says what it came to: COMMITTED if it was decided before.
+    /// Aborts an undecided transaction, and returns its outcome: COMMITTED if the commit was decided first.
     ///
     /// With `created`, an id that never ran is fenced against a send that is still under way.
     ///
@@ -210,7 +210,7 @@ impl Client {
         Ok(outcome(self.link.persist(patience, call).await?))
     }
 
-    /// Lists what is known, one page of at most `page_size` (0: 100, at most 1000).
+    /// Lists one page of transactions in this state, at most `page_size` (0: 100, at most 1000).
     pub async fn list(
         &self,
         state: StateFilter,
@@ -227,8 +227,8 @@ impl Client {
         self.search(&request, patience).await
     }
 
-    /// Lists what fits every filter of the request, one page. There may be fewer than asked for, or none, and still a next
-    /// page.
+    /// Lists one page of transactions that match all filters of the request. A page may be short or empty and still
+    /// have a next page.
     pub async fn search(
         &self,
         request: &ListTransactionsRequest,
@@ -252,7 +252,7 @@ impl Client {
         let request = WatchTransactionsRequest {
             transaction_id: id.unwrap_or_default().to_owned(),
         };
-        // No deadline goes with it: a watch lasts as long as it is read.
+        // The request has no deadline: a watch lasts as long as it is read.
         let call = async |channel, _: Instant| {
             service(channel)
                 .watch_transactions(self.link.request(request.clone()))
@@ -277,7 +277,7 @@ impl Client {
             .await
     }
 
-    /// Asks what the coordinator did since its start.
+    /// Returns the coordinator's counters of log writes and messages since its start.
     pub async fn figures(&self, patience: Duration) -> Result<GetFiguresResponse, Error> {
         self.operators().figures(patience).await
     }
@@ -290,7 +290,7 @@ impl Client {
         }
     }
 
-    /// Its connection, for calls of other services.
+    /// The client's connection, for calls to other services.
     pub fn link(&self) -> &Link {
         &self.link
     }

@@ -1,7 +1,7 @@
-//! The errors of calls that surely ran nothing: an unusable address, a coordinator that was never reached, a refusal.
+//! Defines the client's errors, such as an unusable address, an unreachable coordinator or a refusal.
 //!
-//! [`Refusal`] is an answer that carries Covenant's ErrorInfo. Only such an answer may be believed to have run nothing
-//! (section 7); a bare gRPC code may come from a proxy, a half-closed connection or the client's own stack.
+//! [`Refusal`] is an error status with Covenant's ErrorInfo. Only such a status proves that the call ran nothing
+//! (section 7). A bare gRPC code may come from a proxy, a half-closed connection or the client's own stack.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub enum Error {
     /// The address cannot be used; nothing was sent.
     #[error("the endpoint '{endpoint}' cannot be used: {why}; give http://HOST:PORT or https://HOST:PORT")]
     Endpoint {
-        /// As given.
+        /// The address as given.
         endpoint: String,
         /// What is wrong with it.
         why: String,
@@ -38,26 +38,26 @@ pub enum Error {
         /// The largest size.
         bound: usize,
     },
-    /// The server there does not have the call, which changes nothing: it is another kind of server. From `get`, lists and
-    /// watches only; for `execute` and `abort` this is `Outcome::Unknown` (section 7).
+    /// The server does not implement the call: it is another kind of server, or too old. For `execute` and `abort` this
+    /// is `Outcome::Unknown` instead (section 7).
     #[error(
         "{endpoint} does not have this call, so it is another kind of server: correct the address (or it is an older version: upgrade it); nothing was changed"
     )]
     WrongServer {
-        /// Where to.
+        /// The server's address.
         endpoint: String,
     },
-    /// No connection came up in all of the caller's patience, so nothing was sent.
+    /// No connection could be made within the caller's `patience`, so nothing was sent.
     #[error(
         "{endpoint} was not reached in {tries} tries: {}; nothing was sent; start the server, or correct the address",
         root(source)
     )]
     NeverSent {
-        /// Where to.
+        /// The server's address.
         endpoint: String,
-        /// How often it was tried.
+        /// The number of tries.
         tries: u32,
-        /// What the last try met.
+        /// The error of the last try.
         source: Box<Status>,
     },
     /// The server refused the call and ran nothing of it.
@@ -70,9 +70,9 @@ pub enum Error {
         describe(source)
     )]
     Unanswered {
-        /// Where to.
+        /// The server's address.
         endpoint: String,
-        /// What the last try met.
+        /// The error of the last try.
         source: Box<Status>,
     },
 }
@@ -81,13 +81,13 @@ pub enum Error {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}: {message}")]
 pub struct Refusal {
-    /// The class of it.
+    /// The class of the refusal.
     pub kind: RefusalKind,
     /// The stable reason in upper snake case, e.g. `PARTICIPANT_UNKNOWN`.
     pub reason: String,
-    /// A sentence for people, with the value, the bound and the way out.
+    /// A message for people, with the value, the bound and what to do.
     pub message: String,
-    /// The values behind it, e.g. `bound` and `value` of [`RefusalKind::ResourceExhausted`].
+    /// The message's values for programs, e.g. `bound` and `value` of [`RefusalKind::ResourceExhausted`].
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -96,9 +96,9 @@ pub struct Refusal {
 pub enum RefusalKind {
     /// A field is out of its bounds; the same call can never run.
     InvalidArgument,
-    /// The id is known with other branches: never an outcome of this content.
+    /// The id is known with other branches or events, so its outcome is not this request's.
     AlreadyExists,
-    /// What the call needs is not there, e.g. a participant that never joined.
+    /// Something that the call needs is missing, e.g. a participant that never joined.
     FailedPrecondition,
     /// A bound is reached; the same call may run later.
     ResourceExhausted {
@@ -107,9 +107,9 @@ pub enum RefusalKind {
         /// The bound's value; empty if the server did not say.
         value: String,
     },
-    /// The server does not serve yet or no more; the same call may run later.
+    /// The server is not serving at present; the same call may run later.
     Unavailable,
-    /// There is nothing of that name; from a ledger.
+    /// The named item does not exist, e.g. a saga or a ledger's account.
     NotFound,
     /// Another code.
     Other(Code),
@@ -119,7 +119,7 @@ impl Refusal {
     /// The refusal in a status, if the status is one.
     #[must_use]
     pub fn from_status(status: &Status) -> Option<Self> {
-        // This side refused the server, before anything was sent.
+        // The client rejected the server's credentials before anything was sent.
         if let Some(denied) = covenant_net::Denied::among(status) {
             return Self::from_status(&denied.clone().into());
         }
@@ -154,7 +154,7 @@ impl Refusal {
         self.kind == RefusalKind::Other(Code::Unauthenticated)
     }
 
-    /// Whether the same call may be taken a moment later although nothing about it changes.
+    /// Whether the same call, unchanged, may be accepted a moment later.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(
@@ -164,17 +164,17 @@ impl Refusal {
     }
 }
 
-/// The cause of a status by which the request never left, as only the sender can know.
+/// Marks a status whose request was never sent.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct NeverLeft(pub(crate) &'static str);
 
-/// Whether the request surely never left: no connection came up for it, or it still waited for its turn.
+/// Whether the request was certainly never sent: no connection was made, or it was still queued.
 pub(crate) fn never_left(status: &Status) -> bool {
     chain(status).any(|cause| cause.is::<tonic::ConnectError>() || cause.is::<NeverLeft>())
 }
 
-/// Whether the server there does not have the call, or speaks no HTTP/2 at all: whatever it says first is then no frame.
+/// Whether the server does not implement the call, or does not speak HTTP/2, which shows as a frame size error.
 pub(crate) fn is_wrong_server(status: &Status) -> bool {
     let is_no_frame = |cause: &(dyn std::error::Error + 'static)| {
         let error = cause.downcast_ref::<h2::Error>();

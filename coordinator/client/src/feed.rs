@@ -24,13 +24,13 @@ pub struct Subscription {
 }
 
 impl Feed {
-    /// Opens a stream. An earlier subscriber with the same name loses its own.
+    /// Opens a stream, which ends any earlier subscription with the same consumer name.
     pub async fn subscribe(
         &self,
         request: &SubscribeRequest,
         patience: Duration,
     ) -> Result<Subscription, Error> {
-        // No deadline goes with it: the stream lasts as long as it is read.
+        // The request has no deadline: the stream lasts as long as it is read.
         let call = async |to, _| {
             EventServiceClient::new(to)
                 .subscribe(self.link.request(request.clone()))
@@ -51,7 +51,7 @@ impl Feed {
         self.link.ask(patience, call).await.map(drop)
     }
 
-    /// What the feed keeps, and its consumers.
+    /// Returns the feed's range, size and consumers.
     pub async fn get(&self, patience: Duration) -> Result<GetFeedResponse, Error> {
         let call = async |to, until| {
             let request = bounded(GetFeedRequest {}, until);

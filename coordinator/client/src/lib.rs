@@ -1,12 +1,12 @@
-//! A caller of the coordinator (PROTOCOL.md, section 7).
+//! The client library of the coordinator (PROTOCOL.md, section 7).
 //!
-//! [`Client::execute`] sends one id with one `created` until an outcome is there or the caller's patience ends, so a
-//! caller that retries can never run its transaction twice. What it returns makes lying hard: [`Outcome`] is what may
-//! be said of the transaction, with UNKNOWN as a value of its own, and [`Error`] is only what surely ran nothing. After
-//! an earlier send got no answer, no error is returned any more: a refusal or a dead coordinator is then UNKNOWN too.
+//! [`Client::execute`] resends the same id and `created` until it gets an outcome or its timeout, `patience`, ends. So
+//! a retry can never run a transaction twice. [`Outcome`] is what is known of the transaction, with UNKNOWN as a value
+//! of its own. [`Error`] is returned only if the call certainly ran nothing: once a send has gone unanswered, a later
+//! refusal or a dead coordinator gives UNKNOWN too.
 //!
-//! It leaves out: choosing ids (any unique text will do; one id is one transaction for ever) and storing them (whoever
-//! must survive its own crash writes down the id, `created` and the branches before the first send).
+//! The caller chooses the ids: any unique text will do, and one id names one transaction for ever. A caller that must
+//! survive its own crash stores the id, `created` and the branches before the first send.
 //! An `https://` address uses the files in `COVENANT_TLS_DIR`, or those given to [`Link::with_credentials`].
 //!
 //! ```no_run
@@ -66,14 +66,14 @@ pub const CONNECT_TIMEOUT_MS: u64 = 1_000;
 pub const KEEP_ALIVE_INTERVAL_MS: u64 = 5_000;
 /// How long a ping may go unanswered before the connection is given up, in milliseconds.
 pub const KEEP_ALIVE_TIMEOUT_MS: u64 = 5_000;
-/// The longest response that is taken, in bytes: a page of 1,000 transactions with 128 branches each.
+/// The maximum size of a response, in bytes: a page of 1,000 transactions with 128 branches each.
 pub const MAX_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 /// The first pause between two sends, in milliseconds, before jitter; each next one is twice as long.
 pub const RETRY_BASE_MS: u64 = 25;
 /// The longest pause between two sends, in milliseconds.
 pub const RETRY_CAP_MS: u64 = 1_000;
-/// The longest patience, in milliseconds: 7 days, for as long as a coordinator retains outcomes. More counts as this.
+/// The maximum `patience`, in milliseconds: 7 days, the default retention of outcomes. A longer one is cut to this.
 pub const MAX_PATIENCE_MS: u64 = 7 * 24 * 3_600 * 1_000;
-/// How much of the patience of [`Client::execute`] is kept to ask for the outcome when no answer came, in milliseconds;
-/// at most an eighth of it.
+/// The part of the `patience` of [`Client::execute`] that is reserved for a last look-up if no answer came, in
+/// milliseconds. It is at most an eighth of the `patience`.
 pub const LAST_LOOK_MS: u64 = 500;

@@ -1,8 +1,8 @@
 //! Connects to one server, or to the owner of a cluster, and retries calls.
 //!
-//! The loop knows three kinds of failure and nothing else: the request never left (no connection), the server refused
-//! (Covenant's ErrorInfo: ran nothing), and everything else, after which the request may have been run. Once the third
-//! has happened only an answer is definite.
+//! The retry loop tells three kinds of failure apart: the request was never sent (no connection); the server refused it
+//! with Covenant's ErrorInfo and ran nothing; or anything else, after which the request may have run. After the third
+//! kind, only an answer is definite.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,14 @@ use crate::{
 /// How long a call that a standby refused waits for the owner to be found, before it is sent again anyway.
 const OWNER_WAIT: Duration = Duration::from_millis(300);
 
-/// One try that brought no answer, told to whoever watches.
+/// A failed try, as reported to the `on_retry` callback.
 #[derive(Clone, Debug)]
 pub struct Retry {
-    /// Which try it was, from 1.
+    /// The number of the try, from 1.
     pub attempt: u32,
-    /// What it met, in a few words.
+    /// Its error, in a few words.
     pub why: String,
-    /// The pause before the next one.
+    /// The pause before the next try.
     pub pause: Duration,
 }
 
@@ -52,7 +52,7 @@ pub struct Link {
 /// How a series of tries ended.
 pub(crate) enum Ended<T> {
     Answer(T),
-    /// Some try may have been run, and nothing definite came.
+    /// A try may have run, and no definite answer came.
     Open(Why),
 }
 
@@ -66,7 +66,7 @@ impl Link {
         Self::open(endpoint, None)
     }
 
-    /// The same with other credentials than those of the process.
+    /// Like `new`, with these credentials instead of those of the process.
     ///
     /// # Errors
     /// As [`Link::new`].
@@ -99,7 +99,8 @@ impl Link {
         })
     }
 
-    /// Refuses a server whose certificate has only other roles. With TLS it no longer shares the connection of earlier clones.
+    /// Refuses a server whose certificate has roles, but not this one. With TLS, the link stops sharing the connection
+    /// of earlier clones.
     #[must_use]
     pub fn expecting(mut self, role: Role) -> Self {
         if self.addresses[0].scheme_str() == Some("https") {
@@ -122,7 +123,7 @@ impl Link {
         self.channel.clone()
     }
 
-    /// How long such a caller should pause after `status`: `usual`, or less while a cluster changes its owner.
+    /// The pause after `status` for a caller that retries by itself: `usual`, or less during a take-over.
     #[must_use]
     pub fn pause_after(&self, status: &Status, usual: Duration) -> Duration {
         self.dialer.failed(status, usual)
@@ -133,7 +134,7 @@ impl Link {
         self.dialer.request(message)
     }
 
-    /// Tells `watch` of every try that brought no answer and is followed by another.
+    /// Calls `watch` for every failed try that is followed by another.
     #[must_use]
     pub fn on_retry(mut self, watch: impl Fn(&Retry) + Send + Sync + 'static) -> Self {
         self.on_retry = Some(Arc::new(watch));
@@ -156,8 +157,8 @@ impl Link {
         }
     }
 
-    /// Asks something that changes nothing, again and again until there is an answer or `patience` ends; it returns at
-    /// most [`CONNECT_TIMEOUT_MS`] after that.
+    /// Makes a read-only call, and retries until there is an answer or `patience` ends. It returns at most
+    /// [`CONNECT_TIMEOUT_MS`] after that.
     ///
     /// # Errors
     /// [`Error::NeverSent`], [`Error::Refused`], [`Error::WrongServer`] or [`Error::Unanswered`].
@@ -173,11 +174,11 @@ impl Link {
         }
     }
 
-    /// Asks for something that changes things and is safe to repeat, until there is an answer, a refusal or `patience` ends.
+    /// Makes a call that changes state and is safe to repeat. Retries until an answer, a refusal or `patience` ends.
     ///
     /// # Errors
-    /// As [`Link::ask`], but once a send may have been carried out, whatever is not an answer is [`Error::Unanswered`]: look
-    /// before you ask again.
+    /// As [`Link::ask`], but once a send may have been carried out, a refusal becomes [`Error::Unanswered`]: check the
+    /// state before you call again.
     pub async fn order<T, F: Future<Output = Result<T, Status>>>(
         &self,
         patience: Duration,
@@ -206,15 +207,15 @@ impl Link {
         })
     }
 
-    /// Makes the same call until there is an answer, a refusal that stands, or `patience` ends.
+    /// Repeats a call until there is an answer, a final refusal, or `patience` ends.
     pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
         &self,
         patience: Duration,
         call: impl Fn(Channel, Instant) -> F,
     ) -> Result<Ended<T>, Error> {
         let until = Instant::now() + patience.min(Duration::from_millis(MAX_PATIENCE_MS));
-        // A try that still connects when patience ends goes on until it is sure whether anything left; one that was
-        // sent ends by its own deadline.
+        // A try that is still connecting when `patience` ends gets extra time, to learn whether anything was sent. A
+        // try that was sent ends by its own deadline.
         let cut = until + Duration::from_millis(CONNECT_TIMEOUT_MS);
         let mut may_have_run = false;
         for attempt in 1.. {
@@ -278,19 +279,19 @@ fn lazy_channel(uri: &Uri, dialer: &Dialer) -> Channel {
         .connect_with_connector_lazy(dialer.clone())
 }
 
-/// A request that tells the server how long its answer is awaited. Within a call of a [`Link`] it has the link's token.
+/// Builds a request with a gRPC deadline of `until`. Within a call of a [`Link`] it carries the link's token.
 pub fn bounded<T>(message: T, until: Instant) -> Request<T> {
     let mut request = CALLING.try_get().unwrap_or_default().request(message);
     request.set_timeout(until.saturating_duration_since(Instant::now()));
     request
 }
 
-/// `base * 2^(attempt - 1)`, at most the cap, less up to half of it at random.
+/// `base * 2^(attempt - 1)`, capped, minus a random jitter of up to half.
 fn pause(attempt: u32) -> Duration {
     let full = RETRY_BASE_MS
         .saturating_mul(1 << (attempt - 1).min(16))
         .min(RETRY_CAP_MS);
-    // Without randomness callers still retry, only in step.
+    // Without random numbers, callers still retry, but without jitter.
     let random = getrandom::u64().unwrap_or(0);
     Duration::from_millis(full - random % (full / 2 + 1))
 }

@@ -1,4 +1,4 @@
-//! What operators ask of a coordinator.
+//! The client of OperatorService: status, lists, orders and the audit.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ use crate::{Client, Error, Link, MAX_RESPONSE_BYTES, bounds};
 
 type Service = OperatorServiceClient<Channel>;
 
-/// An operator of one coordinator. Cheap to clone.
+/// The operator's client of one coordinator. Cheap to clone.
 ///
-/// Each call goes on asking for at most the `patience` given, and fails with [`Error::NeverSent`], [`Error::Refused`],
+/// Each call retries for at most `patience`, and fails with [`Error::NeverSent`], [`Error::Refused`],
 /// [`Error::WrongServer`] or [`Error::Unanswered`].
 #[derive(Clone)]
 pub struct Operators {
@@ -28,7 +28,7 @@ pub struct Operators {
 }
 
 impl Client {
-    /// The same coordinator, as operators see it.
+    /// The operator's client of the same coordinator.
     #[must_use]
     pub fn operators(&self) -> Operators {
         Operators {
@@ -48,8 +48,8 @@ impl Operators {
         Ok(self.link.ask(patience, call).await?.into_inner())
     }
 
-    /// How the coordinator is, and what needs a person: a branch in doubt or a participant away for longer than
-    /// `in_doubt_after` does.
+    /// The coordinator's status, and what needs an operator. That includes branches in doubt, and participants away,
+    /// for longer than `in_doubt_after`.
     pub async fn status(
         &self,
         in_doubt_after: Duration,
@@ -75,7 +75,7 @@ impl Operators {
         self.ask(request, patience, call).await
     }
 
-    /// What is known of these ids, at most 256, in their order.
+    /// Looks up at most 256 ids, and returns their transactions in the same order.
     pub async fn find(&self, ids: Vec<String>, patience: Duration) -> Result<Vec<Transaction>, Error> {
         let request = FindTransactionsRequest { transaction_ids: ids };
         let call = |mut service: Service, request| async move { service.find_transactions(request).await };
@@ -116,7 +116,7 @@ impl Operators {
         self.ask(request, patience, call).await
     }
 
-    /// What was decided by hand or lost, and is not forgotten: one page.
+    /// One page of the branches that were decided by hand or lost, and are not forgotten.
     pub async fn heuristics(
         &self,
         request: &ListHeuristicsRequest,
@@ -153,7 +153,7 @@ impl Operators {
         self.ask(request.clone(), patience, call).await
     }
 
-    /// Gives an order, or asks what it would bring.
+    /// Gives an order or, with `validate_only`, returns what it would do.
     ///
     /// # Errors
     /// [`Error::NeverSent`] and [`Error::Refused`]: it was not carried out. [`Error::Unanswered`]: it may have been; look
@@ -170,7 +170,7 @@ impl Operators {
         Ok(self.link.order(patience, call).await?.into_inner())
     }
 
-    /// What operators ordered, oldest first: one page.
+    /// One page of the audit of operators' orders, oldest first.
     pub async fn audit(
         &self,
         request: &ListAuditRequest,
@@ -180,7 +180,7 @@ impl Operators {
         self.ask(*request, patience, call).await
     }
 
-    /// What the coordinator did since its start.
+    /// The coordinator's counters of log writes and messages since its start.
     pub async fn figures(&self, patience: Duration) -> Result<GetFiguresResponse, Error> {
         let call = |mut service: Service, request| async move { service.get_figures(request).await };
         self.ask(GetFiguresRequest {}, patience, call).await

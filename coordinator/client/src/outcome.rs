@@ -1,4 +1,4 @@
-//! What may be said of a transaction. UNKNOWN is a value of its own, so that nobody can take it for a failure.
+//! Defines the outcome of a transaction. UNKNOWN is a value of its own, so that it cannot be mistaken for a failure.
 
 use std::fmt;
 
@@ -17,16 +17,16 @@ pub enum Outcome {
     Aborted(Box<View>),
     /// Not decided, or the decision is not durable yet.
     InProgress(Box<View>),
-    /// Nobody may say yet. Neither success nor failure.
+    /// The outcome is not known. This is neither success nor failure.
     Unknown(Box<Unknown>),
-    /// Not committed there as of now; the view says since when the coordinator would know.
+    /// Not committed at this coordinator as of now. The view's `retained_since` says how far back its records go.
     NotFound(Box<View>),
-    /// Older than what the coordinator retains: it may have been either.
+    /// Older than the coordinator's retention: it may have committed or aborted.
     Expired(Box<View>),
 }
 
 impl Outcome {
-    /// The word of section 1, in upper case.
+    /// The outcome's name from section 1, in upper case.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -45,7 +45,7 @@ impl Outcome {
         matches!(self, Self::Committed(_) | Self::Aborted(_))
     }
 
-    /// What the coordinator said of the transaction, if it said anything.
+    /// The coordinator's view of the transaction, if it answered.
     #[must_use]
     pub fn view(&self) -> Option<&View> {
         match self {
@@ -58,7 +58,7 @@ impl Outcome {
         }
     }
 
-    /// The participants that have not confirmed the abort. It is final all the same, but they may still hold what their
+    /// The participants that have not confirmed the abort. The abort is final, but they may still hold what their
     /// branch reserved.
     #[must_use]
     pub fn unconfirmed_aborts(&self) -> Vec<&str> {
@@ -67,7 +67,7 @@ impl Outcome {
         unconfirmed.map(|branch| branch.participant.as_str()).collect()
     }
 
-    /// Reads an answer. An answer that says no outcome, or one that this client does not know, is UNKNOWN.
+    /// Converts an answer. A missing or unrecognised outcome becomes UNKNOWN.
     pub(crate) fn from_answer(view: Option<View>) -> Self {
         let Some(view) = view else {
             return Self::unknown(Why::NotUnderstood, None);
@@ -88,10 +88,10 @@ impl Outcome {
     }
 }
 
-/// Why nobody may say, and what is known all the same.
+/// The details of an UNKNOWN outcome.
 #[derive(Debug)]
 pub struct Unknown {
-    /// Why.
+    /// Why the outcome is unknown.
     pub why: Why,
     /// What the coordinator said, if it answered.
     pub known: Option<View>,
@@ -100,25 +100,25 @@ pub struct Unknown {
 /// Why an outcome is UNKNOWN.
 #[derive(Debug)]
 pub enum Why {
-    /// The coordinator itself says UNKNOWN: its memory of this id is damaged or too young (R3, R4), or another attempt
-    /// of the id took effect at a participant (C8).
+    /// The coordinator answered UNKNOWN: its log is damaged or younger than the id (R3, R4), or another attempt of the
+    /// id took effect at a participant (C8).
     Said,
     /// A send may have arrived and got no answer.
     Unanswered {
-        /// How many sends went out, those to a coordinator that was away included.
+        /// The number of tries, including those that did not reach the coordinator.
         sends: u32,
-        /// What the last one met.
+        /// The error of the last try.
         last: Box<Status>,
     },
     /// A send may have arrived and got no answer; a later one was refused. That says nothing of the earlier one.
     RefusedLater(Refusal),
-    /// The answer says no outcome, or one that this client does not know.
+    /// The answer has no outcome, or one that this client does not know.
     NotUnderstood,
 }
 
 impl Unknown {
-    /// Whether the last send met a server that does not have the call: the address is another kind of server's. It is
-    /// UNKNOWN all the same, because only an answer of Covenant's says that nothing was run (section 7).
+    /// Whether the last send reached a server that does not implement the call, which suggests a wrong address. The
+    /// outcome is still UNKNOWN, because only Covenant's own refusal proves that nothing ran (section 7).
     #[must_use]
     pub fn is_wrong_server(&self) -> bool {
         matches!(&self.why, Why::Unanswered { last, .. } if is_wrong_server(last))

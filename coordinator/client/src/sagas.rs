@@ -57,7 +57,7 @@ impl Client {
             .into_inner()
             .answer
             .unwrap_or_default();
-        // These speak only of the last send.
+        // NOT_DONE and IMPOSSIBLE describe only the last send; an earlier one may have run.
         if sends.into_inner() > 1
             && matches!(
                 answer.outcome(),
@@ -71,7 +71,7 @@ impl Client {
 }
 
 impl Sagas {
-    /// Starts a saga, or says how it stands if its id is known.
+    /// Starts a saga, or returns its state if its id is known.
     pub async fn start(&self, request: &StartSagaRequest, patience: Duration) -> Result<Saga, Error> {
         let call = async |to, until| stub(to).start_saga(bounded(request.clone(), until)).await;
         Ok(self
@@ -102,7 +102,7 @@ impl Sagas {
         ))
     }
 
-    /// One page.
+    /// Lists one page of sagas.
     pub async fn list(
         &self,
         request: &ListSagasRequest,
@@ -112,7 +112,7 @@ impl Sagas {
         Ok(self.link.ask(patience, call).await?.into_inner())
     }
 
-    /// Follows one saga from its present state on or, with an empty id, all from now on.
+    /// Watches one saga, starting with its present state. An empty id watches all sagas from now on.
     pub async fn watch(&self, saga_id: &str, patience: Duration) -> Result<SagaWatch, Error> {
         let call = async |to, _| {
             stub(to)

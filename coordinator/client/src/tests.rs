@@ -1,4 +1,4 @@
-//! The client against a scripted coordinator: what it may say after every kind of answer, error and silence.
+//! Tests what the client returns after each kind of answer, error and silence from a scripted coordinator.
 //!
 //! The server here is a script, so these tests cannot show that a real coordinator keeps its side of section 7.
 
@@ -45,7 +45,7 @@ fn is(told: impl std::fmt::Debug, expected: &str) {
     assert!(told.contains(expected), "{told} is not {expected}");
 }
 
-/// Executes against a coordinator that acts so and answers GetTransaction with `seen`. Returns the number of sends.
+/// Executes against a script of `acts` that answers GetTransaction with `seen`. Returns the number of sends.
 async fn check(acts: &[Act], seen: v1::Outcome, patience: Duration, expected: &str) -> usize {
     let script = Script::new(acts.to_vec());
     *script.seen.lock().unwrap() = Some(seen);

@@ -1,4 +1,4 @@
-//! What a caller sends, and the units of its times.
+//! Defines the transaction that a caller sends, and converts its times.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,7 +17,7 @@ pub type View = v1::Transaction;
 pub struct Transaction {
     /// The caller's name for it and its idempotency key: 1 to 128 printable ASCII characters.
     pub id: String,
-    /// The caller's first time for this id, the same in every retry; at most 1 minute ahead of the coordinator's clock.
+    /// When the caller first used this id; the same in every retry. At most 1 minute ahead of the coordinator's clock.
     pub created: UnixMillis,
     /// 1 to 128 branches, each participant at most once; their order does not matter.
     pub branches: Vec<Branch>,
@@ -25,8 +25,8 @@ pub struct Transaction {
     pub timeout: Option<Duration>,
     /// When to answer.
     pub wait: Wait,
-    /// The caller's place in its trace, as `traceparent` and `tracestate` of W3C Trace Context: the spans of the coordinator and
-    /// of the participants are seen there. It may differ between retries; what does not fit the recommendation is ignored.
+    /// The caller's W3C Trace Context (`traceparent` and `tracestate`), under which the coordinator and the
+    /// participants record their spans. It may differ between retries. Invalid values are ignored.
     pub trace: Option<TraceContext>,
 }
 
@@ -44,7 +44,7 @@ impl Transaction {
             transaction_id: self.id.clone(),
             created: Some(to_timestamp(self.created)),
             branches: self.branches.iter().map(branch).collect(),
-            // A duration beyond the type's range is beyond the coordinator's bound too: it names that bound.
+            // Saturate a duration beyond the type's range. The coordinator then refuses it and names its own bound.
             timeout: self.timeout.map(|timeout| {
                 prost_types::Duration::try_from(timeout).unwrap_or(prost_types::Duration {
                     seconds: i64::MAX,
@@ -63,7 +63,7 @@ impl Transaction {
 pub struct Branch {
     /// The name under which the participant joined.
     pub participant: String,
-    /// The opaque payload for it; at most 32 KiB, and 1 MiB over all branches.
+    /// The opaque payload for the participant; at most 32 KiB, and 1 MiB over all branches.
     pub operation: Bytes,
 }
 
@@ -94,7 +94,7 @@ pub fn unix_now() -> UnixMillis {
     UnixMillis::try_from(since.as_millis()).unwrap_or(UnixMillis::MAX)
 }
 
-/// A time as it goes over the wire.
+/// Converts milliseconds to a protobuf timestamp.
 #[must_use]
 pub fn to_timestamp(millis: UnixMillis) -> Timestamp {
     let nanos = i32::try_from(millis % 1_000).unwrap_or_default() * 1_000_000;
@@ -104,7 +104,7 @@ pub fn to_timestamp(millis: UnixMillis) -> Timestamp {
     }
 }
 
-/// A time as it came over the wire, in whole milliseconds; `None` before 1970 or out of range.
+/// Converts a protobuf timestamp to whole milliseconds; `None` before 1970 or out of range.
 #[must_use]
 pub fn from_timestamp(timestamp: &Timestamp) -> Option<UnixMillis> {
     let seconds = u64::try_from(timestamp.seconds).ok()?;

@@ -29,7 +29,7 @@ pub(super) struct Script {
     acts: Arc<Mutex<VecDeque<Act>>>,
     /// What GetTransaction answers; `None`: it hangs.
     pub(super) seen: Arc<Mutex<Option<v1::Outcome>>>,
-    /// The numbers that were left on its streams.
+    /// The numbers of the calls that clients abandoned.
     pub(super) left: Arc<Mutex<Vec<u64>>>,
     /// The next stream ends at its first call, by an error with an ErrorInfo.
     pub(super) ends_stream: Arc<AtomicBool>,
