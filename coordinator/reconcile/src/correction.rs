@@ -1,7 +1,7 @@
 //! Finds out which differences have been corrected already, and picks the transaction id for the others.
 //!
-//! An id without a record is free only as long as its outcome cannot be past retention. Behind that the first try may have been
-//! aborted and a later one have committed, and a ledger refuses no id but the one that it has done.
+//! An id without a record counts as unused only if its outcome cannot have expired. Otherwise the first try may have
+//! aborted and a later one committed, and a ledger refuses only the exact id that it has applied.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use covenant_client::v1::Outcome;
 use crate::difference::Difference;
 use crate::judge;
 
-/// The most tries of one correction: whoever aborted so many has another trouble.
+/// The maximum number of tries per correction. So many aborts point to another problem.
 pub(crate) const MAX_CORRECTIONS: u32 = 16;
 
 /// How a difference is settled.
@@ -20,14 +20,14 @@ pub(crate) const MAX_CORRECTIONS: u32 = 16;
 pub(crate) enum Remedy {
     /// By one transaction with this id.
     Correct(String),
-    /// It may be settled: only the ledger's entries say whether they have an id that begins with this one.
+    /// It may be settled already. Look in the ledger's entries for an id with this prefix.
     Look(String),
     /// Without a transaction.
     ByItself,
 }
 
-/// Those that no correction has settled. `done` are the corrections that a ledger has, whatever the coordinator knows of them;
-/// `known` says what it does know of such ids.
+/// Returns the differences that no correction has settled, each with its remedy. `done` has the correction ids found at
+/// the ledgers, and `known` looks ids up at the coordinator.
 pub(crate) async fn unsettled(
     mut found: Vec<Difference>,
     done: &BTreeSet<String>,
@@ -49,7 +49,7 @@ pub(crate) async fn unsettled(
             let is_done_later = !done.is_empty() && later_ids.any(|id| done.contains(&id));
             match outcome {
                 Outcome::Committed => {}
-                // Its id is used up.
+                // This id is used up, so try the next.
                 Outcome::Aborted if !is_last => later.push(one),
                 _ if done.contains(&id) => {}
                 _ if is_done_later || (may_have_expired && !is_last) => later.push(one),
@@ -76,7 +76,7 @@ mod tests {
 
     const RETAINED: u64 = 1_796_076_000_000;
 
-    /// What is proposed for ledger b, which lacks its part of T, when the coordinator knows these corrections.
+    /// The remedy for ledger b, which lacks its part of T, when the coordinator knows these corrections.
     async fn way(decided: u64, known: &[(&str, Outcome)], done: &[&str]) -> Option<Remedy> {
         let missing =
             Difference::missing("b", ("T", None), None, &[], false).since(Some(&to_timestamp(decided)));

@@ -14,13 +14,13 @@ use serde::Serialize;
 
 use crate::judge::{is_system, net_amounts};
 
-/// The kind that ends by itself once the participant has asked.
+/// The one kind that needs no correction: it ends once the participant asks the coordinator.
 const HOLD_LEFT: &str = "HOLD_LEFT";
 
-/// What the id of every correction begins with.
+/// The prefix of every correction's id.
 const CORRECTION: &str = "correction:";
 
-/// Stands for the ledger in the id of a correction that belongs to no single one.
+/// Replaces the ledger's name in the id of a correction that belongs to no single ledger.
 pub(crate) const ALL_LEDGERS: &str = "all";
 
 /// One difference.
@@ -34,17 +34,17 @@ pub struct Difference {
     xid: Option<String>,
     #[serde(skip)]
     pub(crate) attempt: Option<Xid>,
-    /// When it was decided or, if nobody decided it, prepared: whatever corrects it came later. 0 if that is not known.
+    /// When the transaction was decided or, without a decision, prepared; 0 if unknown. Any correction is later.
     #[serde(skip)]
     pub(crate) since: UnixMillis,
     /// A sentence for people.
     pub(crate) detail: String,
-    /// The id of the transaction that settles it; null if it needs none, or may have had it.
+    /// The id of the transaction that settles it; null if none is needed, or if one may have run already.
     pub(crate) correction: Option<String>,
-    /// What that transaction has to bring to accounts of the ledger; null if that is for people to find out.
+    /// The account, currency and amount of each booking that the correction must make; empty if they are unknown.
     #[serde(skip)]
     wanted: Vec<(String, String, i128)>,
-    /// No ledger can say what was moved: who runs the transfer must put it in.
+    /// No ledger knows the accounts and amount, so the operator must fill them into the proposed transfer.
     #[serde(skip)]
     is_for_caller: bool,
     /// The only ledger that can lack the other side of an AMOUNTS_DIFFER.
@@ -53,11 +53,11 @@ pub struct Difference {
     /// How many of its correction ids were used without settling it.
     #[serde(skip)]
     pub(crate) ids_used: u32,
-    /// What to run, in this order.
+    /// The commands to run, in this order.
     pub next: Vec<String>,
 }
 
-/// The id of the correction of a transaction at a ledger, the first one or a later try: readable as long as there is room.
+/// The id of try `number` of a transaction's correction at a ledger. It is hashed if the readable form is too long.
 pub(crate) fn correction(transaction_id: &str, participant: &str, number: u32) -> String {
     let again = if number == 1 {
         String::new()
@@ -74,7 +74,7 @@ pub(crate) fn correction(transaction_id: &str, participant: &str, number: u32) -
     format!("{CORRECTION}{hash}{again}")
 }
 
-/// The first correction that this one stands for. A restored ledger that lacks a correction gets a correction of that.
+/// Unwraps nested correction ids to the original one. They nest when a restored ledger lacks a correction.
 pub(crate) fn innermost(id: &str) -> &str {
     match id.strip_prefix(CORRECTION).and_then(|rest| rest.split_once(':')) {
         Some((_, inner)) if is_correction(inner) => innermost(inner),
@@ -87,7 +87,7 @@ pub(crate) fn is_correction(transaction_id: &str) -> bool {
     transaction_id.starts_with(CORRECTION)
 }
 
-/// The transfer that brings these amounts to accounts of one ledger, if one transfer does.
+/// The command that books these amounts at one ledger, if a single transfer can do that.
 fn transfer(ledger: &str, wanted: &[(String, String, i128)], id: &str, endpoint: &str) -> Option<String> {
     let (from, to, amount, currency) = match wanted {
         [(account, currency, amount)] if *amount > 0 => (CLEARING, &**account, *amount, currency),
@@ -112,7 +112,7 @@ fn command(ledger: &str, (from, to): (&str, &str), money: &str, id: &str, endpoi
     )
 }
 
-/// What customers' accounts get by these movements.
+/// The account, currency and amount of the movements on customers' accounts.
 fn customers(movements: &[Movement]) -> Vec<(String, String, i128)> {
     let movements = movements.iter().filter(|one| !is_system(one));
     movements
@@ -146,7 +146,7 @@ impl Difference {
         }
     }
 
-    /// A ledger did what nobody decided.
+    /// A ledger applied a transaction that has no commit decision.
     pub(crate) fn not_decided(ledger: &str, effect: &Effect) -> Self {
         let mut moved = customers(&effect.movements);
         let done = listed(&moved);
@@ -157,8 +157,8 @@ impl Difference {
         Self { wanted: moved, ..one }.since(effect.prepared_at.as_ref())
     }
 
-    /// A ledger did what another coordinator's log decided, and this one aborted the same transaction. Which of them counts is
-    /// not known here, so no command is proposed: the same is so at its other ledgers.
+    /// A ledger applied a commit from another coordinator's log, and this coordinator aborted the same transaction. It
+    /// is unknown which decision counts, here or at the transaction's other ledgers, so no command is proposed.
     pub(crate) fn contradicted(ledger: &str, effect: &Effect) -> Self {
         let one = Self::not_decided(ledger, effect);
         let done = listed(&customers(&effect.movements));
@@ -172,9 +172,9 @@ impl Difference {
         }
     }
 
-    /// A committed transaction is not done at a ledger. What it should have done is known if somebody aborted it there by
-    /// hand; else the other side of what it did `elsewhere`, which is nothing if it had no other ledger. `is_whole`: all of its
-    /// ledgers were asked.
+    /// A ledger lacks a committed transaction. The missing movements are `withheld` if the branch was aborted by hand.
+    /// Otherwise they are the opposite of those made `elsewhere`, and unknown if there was no other ledger. `is_whole`
+    /// says that all of the transaction's ledgers were asked.
     pub(crate) fn missing(
         ledger: &str,
         (transaction_id, xid): (&str, Option<Xid>),
@@ -204,7 +204,7 @@ impl Difference {
         }
     }
 
-    /// The ledgers did what does not add up.
+    /// The transaction's movements at all ledgers do not add up to zero.
     pub(crate) fn amounts(transaction_id: &str, xid: Option<Xid>, done: &[Movement]) -> Self {
         let sums = net_amounts(done).into_iter();
         let sums = Vec::from_iter(sums.map(|(currency, sum)| format!("{sum:+} {currency}"))).join(", ");
@@ -212,7 +212,7 @@ impl Difference {
         Self::new("AMOUNTS_DIFFER", None, transaction_id, xid, detail)
     }
 
-    /// These ledgers did it, no other one that was asked did its other side, and the coordinator has lost what it had decided.
+    /// These ledgers applied the transaction, no ledger that was asked has its other side, and the decision is lost.
     pub(crate) fn half(transaction_id: &str, xid: Option<Xid>, ledgers: &[&str], done: &[Movement]) -> Self {
         let detail = format!(
             "{} did it ({}), none of the ledgers named has the other side, and the coordinator has no record of it: if no other \
@@ -243,14 +243,14 @@ impl Difference {
         }
     }
 
-    /// The id of the transaction that settles it, or of a later try; `None` if it takes none.
+    /// The correction id for try `number`, not counting `ids_used`; `None` if no correction is needed.
     pub(crate) fn correction(&self, number: u32) -> Option<String> {
         let participant = self.participant.as_deref().unwrap_or(ALL_LEDGERS);
         (self.kind != HOLD_LEFT)
             .then(|| correction(&self.transaction_id, participant, self.ids_used + number))
     }
 
-    /// Says how it is settled: by one transaction with this id.
+    /// Proposes a correction with this id.
     pub(crate) fn settle_by(&mut self, id: String, endpoint: &str) {
         self.detail
             .push_str(&format!(" in one transaction with the id {id}"));
@@ -269,8 +269,8 @@ impl Difference {
         self.correction = Some(id);
     }
 
-    /// Says where it is seen whether it is settled already, by a transaction whose id begins with this one. The money would
-    /// move a second time if it were sent again: a ledger refuses only the very id that it has done.
+    /// Proposes to search the ledger's entries for a correction with this id prefix first. Sending another could move
+    /// the money twice, because a ledger refuses only the exact id that it has applied.
     pub(crate) fn look_first(&mut self, id: &str, ledger: Option<&str>) {
         self.detail.push_str(&format!(
             " in one transaction with the id {id}, but only if no entry has an id that begins so: whether it was made is past \
@@ -293,7 +293,7 @@ impl Difference {
         }
     }
 
-    /// Once the books are right, its heuristic may go.
+    /// Adds the command that forgets the heuristic, to be run after the correction.
     pub(crate) fn then_forget(&mut self, endpoint: &str) {
         if let (Some(participant), Some(xid)) = (&self.participant, &self.xid) {
             let reason = quoted(&format!(

@@ -27,13 +27,13 @@ const MAX_TRANSFERS: usize = 10_000_000;
 
 /// What to compare.
 pub struct EventScope<'a> {
-    /// A transfer is a transaction that changed something at one of these; if there are none, anywhere.
+    /// A transaction is a transfer if it changed something at one of these ledgers or, if there are none, anywhere.
     pub ledgers: &'a [Ledger],
     /// The database of `covenant notify`, if it is to be compared too.
     pub notifications: Option<&'a str>,
-    /// What was decided earlier is left out.
+    /// Transactions decided before this time are left out.
     pub since: UnixMillis,
-    /// What is younger may still be on its way.
+    /// Events and notifications younger than this may still be on their way, and do not count as missing.
     pub grace: Duration,
 }
 
@@ -43,7 +43,7 @@ struct Comparison<'a> {
     /// By transaction id: the time of its event, and whether each channel has a notification.
     seen: BTreeMap<String, (UnixMillis, [bool; 2])>,
     since: UnixMillis,
-    /// What was decided before this should be complete.
+    /// Transactions decided before this time should have their event and notifications.
     due: UnixMillis,
     progress: Progress,
 }
@@ -93,7 +93,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Reads the feed to its present end, and returns the time from which no event was dropped.
+    /// Reads the feed to its present end, and returns the time since which the feed is complete.
     async fn read_events(&mut self, client: &Client) -> Result<UnixMillis, Failure> {
         let request = SubscribeRequest {
             consumer: String::new(),
@@ -110,7 +110,7 @@ impl<'a> Comparison<'a> {
         let mut stream = feed.subscribe(&request, READ_PATIENCE).await?;
         while position < end {
             let frame = match stream.next().await {
-                // Retention overtook this reader, which goes on at the oldest event that is left.
+                // Expiry overtook this reader, so continue at the oldest remaining event.
                 Err(Error::Refused(refusal)) if refusal.reason == "EVENTS_EXPIRED" => {
                     stream = feed.subscribe(&request, READ_PATIENCE).await?;
                     continue;
@@ -131,7 +131,7 @@ impl<'a> Comparison<'a> {
         let kept = feed.get(READ_PATIENCE).await?;
         Ok(match (kept.expired, kept.oldest) {
             (0, _) => 0,
-            // Only age empties a feed.
+            // Only expiry by age can empty a feed.
             (_, None) => unix_now().saturating_sub(kept.retention_ms),
             (_, oldest) => millis(oldest) + 1,
         })
@@ -180,7 +180,7 @@ impl<'a> Comparison<'a> {
                     );
                 }
                 if time < kept_since && self.seen.len() < MAX_TRANSFERS {
-                    // Its event has expired, perhaps unread: its notifications are still due.
+                    // The event has expired, perhaps unread, but its notifications are still expected.
                     self.seen.entry(id.clone()).or_insert((time, [false; 2]));
                 }
             }
@@ -201,7 +201,7 @@ impl<'a> Comparison<'a> {
             after = last.id;
             rows.retain(|row| row.time_ms >= self.since);
             rows.iter().for_each(|row| self.notification(row));
-            // The transactions of the others were checked with their events.
+            // Transactions in `seen` have been checked already.
             rows.retain(|row| !self.seen.contains_key(&transaction_of(&row.event_id)));
             let ids = rows.iter().map(|row| transaction_of(&row.event_id));
             for (row, view) in rows.iter().zip(known(&client.operators(), ids).await?) {
@@ -269,7 +269,7 @@ impl<'a> Comparison<'a> {
         );
     }
 
-    /// Whether something of this time must be there. If not, the reason is counted.
+    /// Whether an event or notification from this time must exist. If not, counts the reason.
     fn is_overdue(&mut self, time: UnixMillis, kept_since: UnixMillis) -> bool {
         if time >= self.due {
             self.counts.under_way += 1;

@@ -1,8 +1,8 @@
 //! Judges one effect, branch or hold by the coordinator's answer.
 //!
-//! Nothing here waits for a quiet moment, because each comparison reads in the order in which the protocol works. COMMIT is
-//! durable before any branch has its effect: so the effect is read first, and then what the coordinator says of it. The
-//! effect is durable before it is acknowledged: so the acknowledgement is read first, and then the effect.
+//! The comparisons are valid under load, because each reads in a safe order. COMMIT is durable before any branch has
+//! its effect, so the effect is read first, and then the decision. An effect is durable before it is acknowledged, so
+//! the acknowledgement is read first, and then the effect.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use covenant_client::v1::{BranchState, BranchStatus, Heuristic, Lineage, Outcome
 use covenant_client::{UnixMillis, View, from_timestamp};
 use covenant_proto::ledger::v1::{Effect, Movement};
 
-/// How far the clocks of the ledgers and of the coordinator may be apart, in milliseconds: as far as a caller's may.
+/// The maximum clock skew between ledgers and coordinator, in milliseconds; the same as for callers.
 pub(crate) const CLOCKS_MS: u64 = 60_000;
 
-/// What the coordinator's answer about its transaction makes of an effect.
+/// How an effect at a ledger compares with the coordinator's record of its transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// It was decided.
+    /// The coordinator committed it.
     Decided,
-    /// Nobody decided it: somebody committed by hand, or the coordinator lost its record.
+    /// No commit covers it: somebody committed by hand, or the coordinator lost its record.
     NotDecided,
-    /// The coordinator cannot say any more, or not yet.
+    /// The transaction is not decided yet.
     Untold,
-    /// The coordinator's log has lost it, and says so, or it was decided by another log.
+    /// The coordinator reports its record as lost, or another log decided it.
     Lost,
     /// Another coordinator's log decided it, and this one aborted the same transaction.
     Contradicted,
@@ -30,12 +30,12 @@ pub(crate) enum Verdict {
     Expired,
 }
 
-/// Judges an effect at this ledger by what the coordinator, whose log is `home`, said afterwards.
+/// Judges an effect at this ledger. `known` must be read after the effect; `home` is the coordinator's lineage.
 pub(crate) fn effect(effect: &Effect, ledger: &str, home: Option<Lineage>, known: &View) -> Verdict {
     let (outcome, is_same) = (known.outcome(), known.xid.is_some() && known.xid == effect.xid);
     let is_named = known.branches.iter().any(|branch| branch.participant == ledger);
     match outcome {
-        // A ledger does a transaction once (P2): whichever attempt it was there, this is what was decided.
+        // A ledger applies a transaction once (P2), so the effect is the decided one, whichever attempt made it.
         Outcome::Committed if is_named => return Verdict::Decided,
         // An operator committed it over a quarantined record. Its branches are not listed, so only the ledgers can be compared.
         Outcome::Committed if known.branches.is_empty() && known.heuristic() == Heuristic::Commit => {
@@ -56,7 +56,7 @@ pub(crate) fn effect(effect: &Effect, ledger: &str, home: Option<Lineage>, known
     let prepared = effect.prepared_at.as_ref().and_then(from_timestamp);
     let prepared = prepared.unwrap_or_default();
     let is_lost = is_foreign || (outcome == Outcome::Unknown && known.xid.is_none());
-    // What is lost was decided by a log that begins there, and is compared with other ledgers only.
+    // A lost decision within retention can only be checked against the other ledgers.
     if is_lost && prepared + CLOCKS_MS >= retained(known) {
         Verdict::Lost
     } else if prepared < retained(known) + CLOCKS_MS {
@@ -66,12 +66,12 @@ pub(crate) fn effect(effect: &Effect, ledger: &str, home: Option<Lineage>, known
     }
 }
 
-/// Whether the outcome of what was run after this time may be past retention, by what the coordinator said afterwards.
+/// Whether the outcome of a transaction that ran after `since` may have expired.
 pub(crate) fn may_have_expired(since: UnixMillis, known: &View) -> bool {
     since < retained(known)
 }
 
-/// Since when the coordinator knows everything.
+/// The time since which the coordinator retains all outcomes.
 fn retained(known: &View) -> UnixMillis {
     known
         .retained_since
@@ -80,18 +80,17 @@ fn retained(known: &View) -> UnixMillis {
         .unwrap_or_default()
 }
 
-/// What a committed transaction has at one of its participants.
+/// What a participant must have of a committed transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Owed {
     /// Its effect.
     Effect,
-    /// None: it was only read.
+    /// Nothing: the branch was read-only.
     Nothing,
     /// It is not acknowledged yet.
     NotYet,
 }
 
-/// What there must be of a branch of a committed transaction.
 pub(crate) fn owed(branch: &BranchStatus) -> Owed {
     match branch.state() {
         BranchState::Committed
@@ -104,13 +103,13 @@ pub(crate) fn owed(branch: &BranchStatus) -> Owed {
     }
 }
 
-/// Whether a hold of an attempt has a reason, by what the coordinator said afterwards.
+/// Whether a hold belongs to a running or committed attempt. `known` must be read after the hold.
 pub(crate) fn is_held_for_a_reason(xid: Option<covenant_client::v1::Xid>, known: &View) -> bool {
-    // Whether a committed branch has its effect is looked at from the coordinator's side.
+    // The scan of transactions checks that a committed branch has its effect.
     known.xid == xid && matches!(known.outcome(), Outcome::InProgress | Outcome::Committed)
 }
 
-/// What movements bring to customers' accounts, by currency, in minor units: what clearing takes the other side of.
+/// Sums the movements on customers' accounts by currency, in minor units. The clearing account takes the other side.
 pub(crate) fn net_amounts<'a>(movements: impl IntoIterator<Item = &'a Movement>) -> BTreeMap<String, i128> {
     let mut sums = BTreeMap::new();
     for movement in movements {
@@ -122,7 +121,7 @@ pub(crate) fn net_amounts<'a>(movements: impl IntoIterator<Item = &'a Movement>)
     sums
 }
 
-/// Whether it is on an account of the ledger itself.
+/// Whether the movement is on one of the ledger's own accounts.
 pub(crate) fn is_system(movement: &Movement) -> bool {
     movement.account.starts_with('@')
 }
@@ -170,7 +169,7 @@ mod tests {
         for (outcome, xid, ledger, prepared, expected) in [
             (Outcome::Committed, attempt(1), "a", 0, Verdict::Decided),
             (Outcome::Committed, attempt(1), "b", 0, Verdict::NotDecided),
-            // A second attempt, of which the ledger has nothing: it has the first one's effect.
+            // The second attempt committed, and the ledger has the first attempt's effect.
             (Outcome::Committed, attempt(2), "a", late, Verdict::Decided),
             (Outcome::Committed, attempt(2), "b", late, Verdict::NotDecided),
             (Outcome::Aborted, attempt(1), "a", 0, Verdict::NotDecided),
@@ -194,7 +193,7 @@ mod tests {
         for (outcome, xid, expected) in [
             (Outcome::Committed, attempt(2), Verdict::Decided),
             (Outcome::NotFound, None, Verdict::Lost),
-            // This log ran it, too, and was told that it has its effect.
+            // This coordinator also ran the id, and the ledger answered that it already has the effect.
             (Outcome::Unknown, attempt(2), Verdict::Lost),
             (Outcome::InProgress, attempt(2), Verdict::Untold),
             (Outcome::Aborted, attempt(2), Verdict::Contradicted),

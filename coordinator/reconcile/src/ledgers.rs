@@ -13,7 +13,6 @@ use crate::correction::MAX_CORRECTIONS;
 use crate::difference::{ALL_LEDGERS, Difference, correction, innermost, is_correction};
 use crate::judge::{self, CLOCKS_MS};
 
-/// How many items a page has.
 pub(crate) const PAGE_SIZE: u32 = 1_000;
 
 /// How many transactions or attempts one call looks up.
@@ -21,13 +20,13 @@ pub(crate) const LOOKED_UP: usize = 256;
 
 /// A ledger to compare.
 pub struct Ledger {
-    /// The name under which it joins.
+    /// The name under which it joins the coordinator.
     pub name: String,
-    /// Its own address.
+    /// The connection to the ledger's own address.
     pub link: Link,
 }
 
-/// By ledger and transaction: a ledger does each once, whichever attempt it was (P2).
+/// Effects by ledger index and transaction id. A ledger applies each transaction once, whichever attempt it was (P2).
 #[derive(Default)]
 pub(crate) struct Done {
     pub(crate) effects: BTreeMap<(usize, String), Effect>,
@@ -35,7 +34,7 @@ pub(crate) struct Done {
 }
 
 impl Done {
-    /// What this ledger did for these attempts, and what it would have done.
+    /// Fetches the effects of these attempts at one ledger, and those withheld by an abort by hand.
     pub(crate) async fn look_up(
         &mut self,
         ledgers: &[Ledger],
@@ -78,7 +77,7 @@ impl Corrections {
             .collect()
     }
 
-    /// Gives what remains after these corrections the next free id: the earlier ones are counted in it and do not settle it.
+    /// Gives the remaining difference the next free correction id. Its amount already includes earlier corrections.
     pub(crate) fn after(&self, mut rest: Difference) -> Difference {
         let is_booked = |n: &u32| {
             rest.correction(*n)
@@ -132,14 +131,14 @@ pub(crate) async fn one_sided(
     lost: &[&Effect],
     booked: &Corrections,
 ) -> Result<Vec<Difference>, Error> {
-    // A correction has one side by its nature, and undoing it would bring back what it mended.
+    // A correction is one-sided by design, and undoing it would bring the difference back.
     let lost = lost.iter().copied();
     let lost: Vec<&Effect> = lost.filter(|one| !is_correction(&one.transaction_id)).collect();
-    // One ledger alone cannot say what another one did.
+    // With a single ledger there is nothing to compare.
     if lost.is_empty() || ledgers.len() == 1 {
         return Ok(Vec::new());
     }
-    // First who still holds: whoever does not any more has its effect by now, or never will.
+    // Read the holds first: a branch that no longer holds has its effect by now, or never will.
     let held = held(ledgers).await?;
     let mut done = Done::default();
     let attempt = |effect: &&Effect| Attempt {
@@ -164,7 +163,7 @@ pub(crate) async fn one_sided(
             .iter()
             .flat_map(|of| done.effects[&part(*of)].movements.iter().cloned())
             .collect();
-        // It is told once, at the first ledger that did it.
+        // Report each transaction once, at the first ledger that applied it.
         if held.contains(&xid) || did.first() != Some(&at) || judge::net_amounts(&moved).is_empty() {
             continue;
         }
@@ -173,7 +172,7 @@ pub(crate) async fn one_sided(
             continue;
         }
         let (id, names) = (&effect.transaction_id, |of: &usize| &*ledgers[*of].name);
-        // Another attempt may have done there what this one was kept from.
+        // A ledger does not lack the effect if another attempt applied it there.
         let lacking = Vec::from_iter(all.filter(|of| !did.contains(of)));
         let withheld = lacking
             .iter()

@@ -97,7 +97,7 @@ fn compare(run: &StepRun, known: &View) -> Option<Difference> {
     ))
 }
 
-/// What a saga that has stopped leaves to people.
+/// The differences of a saga that is stuck, or that is compensated with a step not undone.
 fn unfinished(saga: &Saga) -> Vec<Difference> {
     let not_undone = |step: &StepStatus| {
         let done = step
@@ -130,7 +130,7 @@ fn unfinished(saga: &Saga) -> Vec<Difference> {
 mod tests {
     use super::*;
 
-    /// No working coordinator shows these, so no end-to-end test can.
+    /// No working coordinator produces these cases, so no end-to-end test can.
     #[test]
     fn a_done_step_needs_its_commit_while_retained_and_its_undo_once_compensated() {
         let done = StepRun {

@@ -18,10 +18,10 @@ use crate::difference::{Difference, is_correction};
 use crate::judge::{self, CLOCKS_MS, Owed, Verdict};
 use crate::ledgers::{Corrections, Done, LOOKED_UP, Ledger, PAGE_SIZE, is_since, one_sided};
 
-/// The most differences that are shown: with more, nobody settles them one by one.
+/// The maximum number of differences reported. Nobody would settle more one by one.
 pub(crate) const MAX_DIFFERENCES: usize = 1_000;
 
-/// A hold is looked at when it is so old, in milliseconds: its deadline has passed, and its participant was told since.
+/// A hold is checked from this age on, when its deadline has passed and its participant has been told.
 const OLD_HOLD_MS: u64 = 2 * CLOCKS_MS;
 
 /// The columns of a [`Difference`].
@@ -32,12 +32,12 @@ pub const DIFFERENCES: &[Column] = &[
     column("DETAIL", "detail"),
 ];
 
-/// What was found.
+/// The result of a reconciliation.
 #[derive(Default, Serialize)]
 pub struct Report {
     /// Empty if the books agree with the decisions.
     pub differences: Vec<Difference>,
-    /// There are more of them than are shown, and the rest was not looked at.
+    /// Whether the comparison stopped early because it found too many differences.
     pub is_cut: bool,
     /// Committed transactions that were looked for at the ledgers.
     transactions: u64,
@@ -45,7 +45,7 @@ pub struct Report {
     effects: u64,
     /// Old holds at ledgers whose transaction was looked for.
     holds: u64,
-    /// Effects of which the coordinator cannot say anything, or not yet.
+    /// The number of effects whose decision is lost or not made yet.
     pub untold: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) events: Option<EventCounts>,
@@ -76,7 +76,7 @@ pub(crate) struct EventCounts {
 }
 
 impl Report {
-    /// The report for people.
+    /// The report as tables: the differences, then the counts.
     pub fn tables(&self) -> Vec<Table> {
         let mut table = Table::new(&["COMPARED", "COUNT"]).right(&[1]);
         let mut counts = vec![
@@ -122,12 +122,12 @@ struct Scan<'a> {
     ledgers: &'a [Ledger],
     /// The option that names the coordinator in a command.
     endpoint: String,
-    /// The coordinator's log; what others decided it cannot know.
+    /// The coordinator's lineage. It cannot know what other lineages decided.
     home: Option<v1::Lineage>,
     /// Branches that were decided by hand or lost and are not forgotten; at most the coordinator's `max_heuristics`.
     /// The value says whether the coordinator could judge it against a decision.
     damage: BTreeMap<(Xid, String), bool>,
-    /// The ids of the corrections that ledgers have done; people make them, so they are few.
+    /// The ids of the corrections found at the ledgers. People make them, so they are few.
     corrected: BTreeSet<String>,
     booked: Corrections,
     report: Report,
@@ -176,7 +176,7 @@ pub async fn reconcile(
     Ok(scan.report)
 }
 
-/// What the coordinator knows of each of these ids.
+/// Looks up these ids at the coordinator.
 pub(crate) async fn known(
     operators: &Operators,
     ids: impl Iterator<Item = String>,
@@ -200,9 +200,9 @@ impl Scan<'_> {
         known(&self.operators, ids.cloned()).await
     }
 
-    /// Keeps those that no correction has settled, and says how each is.
+    /// Adds the unsettled differences to the report, each with its remedy.
     async fn add(&mut self, mut found: Vec<Difference>) -> Result<(), Error> {
-        // All corrections since then were read, so none of theirs can be hidden by retention.
+        // All corrections after `booked.since` were read from the ledgers, so expiry cannot hide one of them.
         for one in found
             .iter_mut()
             .filter(|one| self.booked.since.is_some_and(|since| since <= one.since))
@@ -233,7 +233,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Each effect of a ledger was decided; those that were not are `found`.
+    /// Checks that each effect at a ledger was decided, and adds the others to `found`.
     async fn effects(&mut self, at: usize, found: &mut Vec<Difference>) -> Result<(), Error> {
         let mut token = String::new();
         while !self.report.is_cut {
@@ -249,9 +249,9 @@ impl Scan<'_> {
                     Verdict::Expired if is_judged.is_none() && is_since(effect, self.booked.since) => {
                         lost.push(effect)
                     }
-                    // Decided by hand after a lost log: it may well be right.
+                    // Decided by hand after a log was lost, so the effect may be correct.
                     Verdict::Expired if is_judged == Some(false) => lost.push(effect),
-                    // Of some it has no record, and knows nevertheless that they are wrong.
+                    // Skip expired effects, unless the coordinator has them on record as damage.
                     Verdict::Expired if is_judged.is_none() => continue,
                     Verdict::Decided => {}
                     Verdict::Untold => self.report.untold += 1,
@@ -271,7 +271,7 @@ impl Scan<'_> {
                 self.add(std::mem::take(found)).await?;
             }
             token = page.next_page_token;
-            // They come newest first: behind a whole page that expired is nothing that has not.
+            // Effects come newest first, so after a page that has wholly expired, all others have too.
             if token.is_empty() || (told == 0 && !page.effects.is_empty()) {
                 break;
             }
@@ -279,7 +279,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Each old hold of a ledger belongs to a transaction that is not over.
+    /// Checks that each old hold at a ledger belongs to a running or committed transaction.
     async fn holds(&mut self, ledger: &Ledger) -> Result<(), Error> {
         if !self.is_steady(ledger).await? {
             return Ok(());
@@ -293,7 +293,7 @@ impl Scan<'_> {
                 since.is_some_and(|since| since + OLD_HOLD_MS < unix_now())
             };
             let mut holds: Vec<&Hold> = page.holds.iter().filter(is_old).collect();
-            // A branch holds on several accounts.
+            // One branch may hold several accounts.
             holds.dedup_by_key(|hold| hold.xid);
             let known = self.known(holds.iter().map(|hold| &hold.transaction_id)).await?;
             let mut found = Vec::new();
@@ -314,7 +314,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Whether the ledger and its coordinator know each other for long enough to have spoken of every old hold.
+    /// Whether the coordinator, and the ledger's session if it has one, are old enough to have settled every old hold.
     async fn is_steady(&self, ledger: &Ledger) -> Result<bool, Error> {
         let is_old = |time: Option<UnixMillis>| time.is_some_and(|time| time + CLOCKS_MS < unix_now());
         let status = self.operators.status(READ_PATIENCE, READ_PATIENCE).await?;
@@ -324,7 +324,7 @@ impl Scan<'_> {
         Ok(is_old(status.started.as_ref().and_then(from_timestamp)) && !is_joined_lately)
     }
 
-    /// Each committed transaction is done where it was acknowledged, and adds up.
+    /// Checks that each committed transaction has its effect wherever it was acknowledged, and that the amounts add up.
     async fn transactions(&mut self) -> Result<(), Error> {
         let mut request = ListTransactionsRequest {
             page_size: PAGE_SIZE,
@@ -352,7 +352,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// What these transactions did and, where somebody aborted them by hand, did not do.
+    /// Fetches the effects of these transactions, and those withheld by an abort by hand.
     async fn done(&self, committed: &[&View]) -> Result<Done, Error> {
         let mut done = Done::default();
         for (at, ledger) in self.ledgers.iter().enumerate() {
@@ -402,7 +402,7 @@ impl Scan<'_> {
             });
             return missing.collect();
         }
-        // One ledger alone may have its other side outside of all of them, and a correction makes up for another transaction.
+        // A single ledger's other side may be external, and a correction offsets another transaction.
         if is_whole && parts > 1 && !is_correction(id) && !judge::net_amounts(&moved).is_empty() {
             return vec![Difference::amounts(id, view.xid, &moved)];
         }
