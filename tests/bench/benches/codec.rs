@@ -1,4 +1,4 @@
-//! The codec: a frame of a session, a record of the log, a fingerprint.
+//! Benchmarks the codec: session messages, a log record and a fingerprint.
 
 #![allow(missing_docs, reason = "the macros of criterion make a main")]
 
@@ -12,7 +12,7 @@ use covenant_rules::{Incarnation, Lineage, Name, Record, ToParticipant, Transact
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use prost::Message;
 
-/// How many messages a frame has.
+/// Messages per frame.
 const MESSAGES: u64 = 64;
 
 fn xid(seq: u64) -> Xid {

@@ -1,11 +1,10 @@
-//! The journal on a disk: batches of one and of many records, each forced before the next.
+//! Benchmarks the journal on disk, with batches of one and of many records, each forced before the next.
 
 #![allow(missing_docs, reason = "the macros of criterion make a main")]
 
 use covenant_journal::{Force, HeadRef, Journal, Options, Records};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-/// The bytes of a record's payload.
 const PAYLOAD_BYTES: usize = 100;
 
 fn batch(records: usize) -> Records {
@@ -22,7 +21,7 @@ fn batch(records: usize) -> Records {
 }
 
 fn journal(criterion: &mut Criterion) {
-    // Not the system's directory: that may be a tmpfs, which a journal refuses.
+    // The system's temporary directory may be a tmpfs, which the journal refuses.
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let opened = Journal::open(&directory.path().join("log"), Options::new("bench")).expect("a new log");
     let runtime = tokio::runtime::Builder::new_current_thread()

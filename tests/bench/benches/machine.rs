@@ -1,11 +1,11 @@
-//! Both machines, without clock, disk and bytes: transactions that are under way together, to their ends.
+//! Benchmarks concurrent transactions on both state machines, without clock, disk or encoding.
 
 #![allow(missing_docs, reason = "the macros of criterion make a main")]
 
 use covenant_bench::Machines;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-/// How many transactions are under way together.
+/// The number of concurrent transactions.
 const TOGETHER: usize = 64;
 
 fn machine(criterion: &mut Criterion) {

@@ -1,10 +1,9 @@
-//! Both machines on a bench: a coordinator and its participants, with nothing between them.
+//! Connects the coordinator's and the participants' state machines directly, to measure the cost of the rules alone.
 //!
-//! No clock, no disk, no bytes: what it costs is what the rules cost. Every append is durable at once, every frame
-//! arrives, every resource says YES. Transactions that are under way together share frames and forces, as they do under
-//! load.
+//! There is no clock, disk or encoding. Every append is durable at once, every frame arrives and every resource votes
+//! YES. Concurrent transactions share frames and forces, as they do under load.
 //!
-//! It cannot say what a transfer costs: transport, log and ledger are the larger part of that (`covenant bench`).
+//! Transport, log and ledger cost more than the rules. `covenant bench` measures a whole transfer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,19 +15,19 @@ use covenant_rules::{
     ToCoordinator, ToParticipant, TransactionId, UnixMillis, Vote, Wait,
 };
 
-/// The wall clock of the bench.
+/// The wall-clock time, which never advances.
 const START: UnixMillis = 1_800_000_000_000;
 
-/// The bytes of an operation; a ledger's has about as many.
+/// The size of an operation, about that of a real ledger operation.
 pub const OPERATION_BYTES: usize = 64;
 
 struct Member {
     name: Name,
     session: SessionId,
     machine: Participant,
-    /// On the way to it.
+    /// Messages in transit to this participant.
     down: Vec<ToParticipant>,
-    /// On the way from it.
+    /// Messages in transit from this participant.
     up: Vec<ToCoordinator>,
 }
 
@@ -46,7 +45,7 @@ pub struct Machines {
 }
 
 impl Machines {
-    /// All of them on new logs, with so many participants, joined.
+    /// Starts a coordinator and `participants` participants on new logs, and joins them.
     ///
     /// # Panics
     /// If the coordinator does not serve afterwards.
@@ -60,7 +59,7 @@ impl Machines {
             tail_lost: None,
             quarantined: Vec::new(),
         };
-        // The bench never ends: retention by number has no part in it.
+        // A benchmark can run any number of transactions, so retention must not limit them.
         let limits = Limits {
             max_retained_outcomes: u64::MAX,
             max_in_progress_per_participant: Limits::DEFAULT.max_in_progress,
@@ -87,7 +86,7 @@ impl Machines {
         machines
     }
 
-    /// Runs so many transactions at once over the first `branches` participants, to their ends.
+    /// Runs `transactions` concurrent transactions over the first `branches` participants until all have ended.
     ///
     /// # Panics
     /// If one did not commit, or is not finished.
@@ -101,11 +100,11 @@ impl Machines {
         assert_eq!(self.coordinator.in_progress(), open);
     }
 
-    /// Leaves so many transactions between the last participant and the one before it in doubt: they are decided, and
-    /// both went away before they heard it.
+    /// Leaves `transactions` transactions in doubt at the last two participants, which disconnect before COMMIT
+    /// arrives.
     ///
     /// # Panics
-    /// If they are not.
+    /// If the transactions do not end up in doubt.
     pub fn leave_in_doubt(&mut self, transactions: usize) {
         let committed = self.committed;
         let away = self.members.len() - 2..self.members.len();
@@ -264,7 +263,7 @@ impl Machines {
 }
 
 impl Member {
-    /// What its resource completes at once; what it sends is collected.
+    /// Carries out the effects: resource calls complete at once, and outgoing messages are queued.
     fn perform(&mut self, now: Millis, mut effects: Vec<participant::Effect>) {
         let mut completed = VecDeque::new();
         loop {

@@ -1,27 +1,27 @@
-//! What the machines cost in instructions, counted by valgrind: the same on a busy machine as on an idle one.
+//! Counts the state machines' instructions with valgrind, which gives the same result on a busy and an idle machine.
 //!
-//! A difference of two runs is counted, so that the start of the process is not in it. Ratios hold everywhere; the pinned
-//! count holds for x86-64 only, because other processors have other instructions.
+//! Each figure is the difference of two runs, which excludes process start-up. The ratios hold on every processor; the
+//! pinned count holds only for x86-64.
 
 use anyhow::{Context, Result, ensure};
 use covenant_tests::program;
 
-/// Both sides of one committed transaction of two branches, on x86-64, in the profile of the tests.
+/// Measured instructions for both sides of one committed transaction of two branches (x86-64, test profile).
 ///
-/// Measured; a change that costs or saves more than [`TOLERANCE`] says so here, in the same commit.
+/// A commit that changes the count by more than [`TOLERANCE`] must update this number.
 const PINNED: f64 = 32_783.0;
 
-/// How far from the pinned count it may be: compilers and C libraries differ a little.
+/// The allowed relative deviation from the pinned count: compilers and C libraries differ a little.
 const TOLERANCE: f64 = 0.10;
 
 /// How much more a branch may cost among 64 than among 2.
 const MAX_BRANCH_GROWTH: f64 = 1.15;
 
-/// How much more a transaction may cost while 2,000 others are in doubt: attempts are found by their number, and nothing
-/// may search or walk through those others.
+/// How much more a transaction may cost while 2,000 others are in doubt. Attempts are looked up by number, so nothing
+/// may scan the others.
 const MAX_IN_DOUBT_GROWTH: f64 = 1.15;
 
-/// The instructions of one run.
+/// Counts the instructions of one run.
 fn run(transactions: u64, branches: u64, in_doubt: u64) -> Result<f64> {
     let valgrind = program("valgrind --tool=callgrind --callgrind-out-file=/dev/null");
     let flags = format!("--transactions {transactions} --branches {branches} --in-doubt {in_doubt}");
@@ -32,7 +32,7 @@ fn run(transactions: u64, branches: u64, in_doubt: u64) -> Result<f64> {
     Ok(collected.trim().parse()?)
 }
 
-/// The instructions of one transaction, without those of a start.
+/// The instructions per transaction, excluding process start-up.
 fn per_transaction(transactions: u64, branches: u64, in_doubt: u64) -> Result<f64> {
     let [few, many] = [transactions, 3 * transactions].map(|count| run(count, branches, in_doubt));
     Ok((many? - few?) / (2 * transactions) as f64)

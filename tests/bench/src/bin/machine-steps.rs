@@ -1,4 +1,4 @@
-//! Runs transactions through both machines and prints nothing: what counts instructions counts them around it.
+//! Runs transactions through both state machines and prints nothing, so that valgrind can count their instructions.
 //!
 //! `machine-steps --transactions N [--branches B] [--in-doubt D]`.
 
@@ -6,15 +6,15 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 use covenant_bench::Machines;
 
-/// How many transactions are under way at a time.
+/// The number of concurrent transactions.
 const TOGETHER: usize = 50;
 
 #[derive(Parser)]
 struct Arguments {
-    /// How many transactions; a multiple of 50, which are under way together.
+    /// How many transactions to run; a multiple of 50, as 50 run at a time.
     #[arg(long)]
     transactions: usize,
-    /// The branches of each.
+    /// Branches per transaction.
     #[arg(long, default_value_t = 2)]
     branches: usize,
     /// How many transactions of two other participants are in doubt meanwhile.
