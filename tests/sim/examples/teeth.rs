@@ -1,5 +1,5 @@
-//! Proves that the checkers have teeth: plants each fault of `teeth/teeth.toml` in a copy of the sources, and expects
-//! the unchanged simulation, or the named test, to find it.
+//! Tests the checkers by mutation: plants each fault of `teeth/teeth.toml` in a copy of the sources, and expects the
+//! unchanged simulation, or the named test, to find it.
 //!
 //! All faults go into one copy, each behind its own switch, so that one build serves them all. That takes minutes:
 //! `cargo run -p covenant-sim --example teeth`. The test here only checks that every fault still fits the sources.
@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// The crates that get a switch; the others use that of the rules.
+/// The crates that get their own fault switch. The others use the one in the rules.
 const WITH_SWITCH: [&str; 2] = ["proto/rules", "proto/journal"];
 
 const SWITCH: &str = r#"
@@ -31,7 +31,7 @@ struct Table {
     tooth: Vec<Tooth>,
 }
 
-/// A fault, found by one of `invariants` or else by `test`: a test target and the name of a test in it.
+/// A planted fault. One of `invariants` must find it, or else `test` (a test target and a test name).
 #[derive(Deserialize)]
 struct Tooth {
     name: String,
@@ -103,7 +103,7 @@ fn copy(directory: &str, to: &Path, planted: &BTreeMap<String, String>) -> Resul
     Ok(())
 }
 
-/// Runs in the copy: plays seeds until one breaks an expected invariant. With no fault on, none may break.
+/// Runs in the copy: plays seeds until one breaks an invariant in `expected`. If that is empty, none may break.
 fn search(expected: &[String]) -> Result<()> {
     std::panic::set_hook(Box::new(|_| {}));
     let violations = |seeds| (0..seeds).filter_map(|seed| covenant_sim::run(seed).violation);

@@ -1,4 +1,4 @@
-//! Many seeds: run, counted and reported.
+//! Runs a range of seeds on several threads, and reports the totals and violations.
 
 use std::fmt::Write;
 use std::sync::Mutex;
@@ -11,36 +11,36 @@ use crate::checks::{Violation, invariants};
 use crate::sometimes::{ALL, Sometimes, TAKE_OVER};
 use crate::{Report, TAKE_OVER_SEEDS, run};
 
-/// Progress is reported after so many seeds.
+/// Seeds between two progress reports.
 const STRIDE: u64 = 64;
-/// The most violations that a batch keeps: the rest are of the same few kinds.
+/// The maximum number of violations that a batch keeps. More would only repeat the same few kinds.
 const MAX_VIOLATIONS: usize = 32;
 
-/// What came of a batch of seeds.
+/// The results of a batch of seeds.
 #[derive(Default)]
 pub struct Batch {
     /// The first seed.
     pub from: u64,
     /// How many seeds ran.
     pub seeds: u64,
-    /// What did not hold, by seed; at most 32.
+    /// The violations, sorted by seed; at most 32.
     pub violations: Vec<Violation>,
-    /// Transactions in all.
+    /// The total number of transactions.
     pub transactions: u64,
-    /// Faults in all.
+    /// The total number of faults.
     pub faults: u64,
-    /// Happenings in all.
+    /// The total number of simulation steps.
     pub steps: u64,
-    /// The fewest transactions and faults of one seed.
+    /// The smallest number of transactions, and of faults, in any seed without a violation.
     pub fewest: (u64, u64),
-    /// What was seen how often.
+    /// How often each coverage condition occurred.
     pub sometimes: Sometimes,
-    /// Processor time of the workers, as far as wall time tells it.
+    /// The workers' CPU time, estimated from the elapsed time.
     pub busy: Duration,
 }
 
 impl Batch {
-    /// Runs seeds on so many threads; `progress` hears now and then how many are done.
+    /// Runs `seeds` seeds from `from` on `jobs` threads. Calls `progress` periodically with the number done.
     pub fn run(from: u64, seeds: u64, jobs: u64, progress: &(dyn Fn(u64) + Sync)) -> Self {
         let next = AtomicU64::new(0);
         let sum = Mutex::new(Self {
@@ -97,7 +97,7 @@ impl Batch {
         }
     }
 
-    /// The `sometimes` that were never seen.
+    /// The coverage conditions that never occurred.
     pub fn never(&self) -> Vec<&'static str> {
         let seen = |what: &&&str| self.sometimes.counts.get(**what).copied().unwrap_or(0) > 0;
         self.expected()
@@ -107,7 +107,7 @@ impl Batch {
             .collect()
     }
 
-    /// A report for people; the last line is the verdict.
+    /// The report as text. The last line is the verdict.
     pub fn table(&self) -> String {
         let mut text = String::new();
         let mut line = |name: &str, value: String| {
@@ -140,10 +140,10 @@ impl Batch {
         text
     }
 
-    /// The same for programs.
+    /// The report as JSON.
     ///
     /// # Errors
-    /// What serde says; none of the values can fail.
+    /// Serialisation failed, which these values cannot cause.
     pub fn json(&self) -> anyhow::Result<String> {
         let violation = |one: &Violation| {
             json!({
@@ -166,7 +166,7 @@ pub fn replay(seed: u64) -> String {
     format!("cargo run --release -p covenant-sim -- --seed {seed} --trace")
 }
 
-/// A violation and how to see it again.
+/// Describes a violation, with the command that replays it.
 pub fn sentence(violation: &Violation) -> String {
     let Violation {
         invariant,

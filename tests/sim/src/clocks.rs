@@ -7,7 +7,7 @@ use crate::history::Moment;
 use crate::node::{Micros, Node};
 
 impl Cluster {
-    /// When the next deadline of a node's machine is due, and when its timer is set for; both in true time.
+    /// The next deadline of the node's machine and the time its timer is set for, both in true time.
     fn deadline(&mut self, node: Node) -> Option<(Option<Micros>, &mut Option<Micros>)> {
         let (clock, started, due, armed) = match node {
             Node::Coordinator => {
@@ -57,7 +57,7 @@ impl Cluster {
         self.coordinator_step(Event::Clock(wall));
     }
 
-    /// Notes what retention goes by, for its checker.
+    /// Records the coordinator's clocks and load for the retention checker.
     pub(crate) fn note_moment(&mut self) {
         let (now, clock) = (self.now, self.coordinator.clock);
         if let Some(process) = &self.coordinator.process {

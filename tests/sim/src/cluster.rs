@@ -1,8 +1,8 @@
-//! The simulated cluster: its nodes, and the one queue of what happens next.
+//! Holds the simulated nodes and runs their single queue of timed events (*happenings*).
 //!
-//! Nothing here reads a real clock or a real source of randomness: the same [`Setup`] and the same calls give the
-//! same run. Each happening is taken, the shipped machine of its node steps, and its effects are performed as the
-//! shells of the servers do it: appends first, sends of one step as one frame with floor and position behind them.
+//! Nothing here uses a real clock or real randomness: the same [`Setup`] and the same calls give the same run. Each
+//! happening steps its node's production state machine. Effects are carried out as in the servers: appends first, then
+//! the step's messages as one frame, followed by the floor and the position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,46 +26,46 @@ use crate::take_over::{self, TakeOvers};
 use crate::trace::Trace;
 use crate::workload::Caller;
 
-/// A crash point that waits for its moment.
+/// A crash point that will kill the node when it is reached.
 #[derive(Clone, Debug)]
 pub(crate) struct Armed {
     pub(crate) point: CrashPoint,
     pub(crate) node: Node,
 
     pub(crate) death: Death,
-    /// For how long it is gone; without, nothing brings it back by itself.
+    /// How long the node stays down. With `None` it is not restarted automatically.
     pub(crate) down_us: Option<Micros>,
 }
 
-/// What a caller got.
+/// The result of a call, as the caller sees it.
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// What the coordinator said.
+    /// The coordinator's reply.
     Said(Reply),
     /// The connection broke: UNKNOWN, if the call may have been sent.
     Broken,
 }
 
-/// Something that happens at its time.
+/// An event in the simulation's queue.
 pub(crate) enum Happening {
     Up(SessionId, Up),
     Down(SessionId, Down),
-    /// Something for one process of a node; dropped if that process has died.
+    /// A task for one process of a node; dropped if that process has died.
     Process(Node, u64, Task),
     DialTimeout(SessionId),
     Asks(RequestId, crate::requests::Ask),
     Answers(RequestId, Response),
     CallerActs(usize),
     CallerAborts(usize),
-    /// The caller waits no longer for the answer to the call with this number.
+    /// The caller stops waiting for the answer to its call with this number.
     CallerImpatient(usize, u32),
     Fault(Fault),
     Restart(Node),
-    /// With the old owner's process.
+    /// A take-over step. The number is the old owner's process id.
     TakeOver(u64, take_over::Step),
 }
 
-/// What a process has set a timer for. A number is that of its participant.
+/// The work that a process's timer triggers. A `usize` is a participant's number.
 pub(crate) enum Task {
     ForceDone,
     LazyForce,
@@ -92,10 +92,10 @@ pub struct Cluster {
     pub(crate) next_session: SessionId,
     pub(crate) next_process: u64,
     pub(crate) next_identity: u64,
-    /// Directions that are down: a participant's number, and whether towards the coordinator.
+    /// Blocked directions: a participant's number, and whether the direction is towards the coordinator.
     pub(crate) partitioned: BTreeSet<(usize, bool)>,
     pub(crate) next_request: RequestId,
-    /// Calls on their way or attached.
+    /// Calls that are in transit or waiting for their answer.
     pub(crate) calls: BTreeMap<RequestId, OpenCall>,
     pub(crate) answers: BTreeMap<RequestId, Response>,
     pub(crate) callers: Vec<Caller>,
@@ -112,7 +112,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster whose coordinator serves and whose participants have joined, with their accounts open.
+    /// Starts a cluster and runs it until the coordinator serves and all participants have joined, with open accounts.
     pub fn new(setup: Setup) -> Self {
         assert!(setup.participants > 0, "a cluster has participants");
         let clock = |at: usize| setup.clocks.get(at).copied().unwrap_or(Clock::EXACT);
@@ -146,23 +146,23 @@ impl Cluster {
         }
         let ready = cluster.run_until(10_000, Cluster::all_joined);
         assert!(ready, "a new cluster comes up");
-        // What joining appended lazily is forced: a story begins with a clean disk.
+        // Force the lazy records of the joins, so that every run starts with nothing unforced.
         let timing = cluster.setup.timing;
         cluster.run_for((timing.lazy_us + timing.force_us.1) * 2 / 1_000);
         cluster
     }
 
-    /// The first invariant that did not hold, if one did not: nothing happens any more.
+    /// The first violation, if any. It stops the simulation.
     pub fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
 
-    /// What happened so far, a line each, if the setup asked for it.
+    /// The trace so far. It is empty unless the setup enabled it.
     pub fn trace(&self) -> &Trace {
         &self.trace
     }
 
-    /// Takes what happens next; false: nothing is left to happen, or an invariant is broken.
+    /// Runs the next happening. Returns false if there is none, or if an invariant is already broken.
     pub fn step(&mut self) -> bool {
         if self.violation.is_some() {
             return false;
@@ -178,12 +178,12 @@ impl Cluster {
         true
     }
 
-    /// Runs for so many milliseconds of true time.
+    /// Runs for `ms` milliseconds of true time.
     pub fn run_for(&mut self, ms: u64) {
         self.run_until(ms, |_| false);
     }
 
-    /// Runs until it is so, at most for so many milliseconds of true time; whether it is.
+    /// Runs until `is_so` holds, for at most `limit_ms` milliseconds of true time. Returns whether it holds.
     pub fn run_until(&mut self, limit_ms: u64, is_so: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + limit_ms * 1_000;
         loop {
@@ -259,7 +259,7 @@ impl Cluster {
         }
     }
 
-    /// Whether this process of the node is the one that runs.
+    /// Whether `process` is the node's running process.
     pub(crate) fn lives(&self, node: Node, process: u64) -> bool {
         self.running(node) == Some(process)
     }
@@ -284,7 +284,7 @@ impl Cluster {
         self.check(|check, cluster| check.see(&cluster.history, seen));
     }
 
-    /// Asks every checker, unless an invariant is broken already.
+    /// Calls `ask` on every checker, unless an invariant is already broken.
     pub(crate) fn check(&mut self, ask: impl Fn(&mut dyn Check, &Self) -> anyhow::Result<()>) {
         if self.violation.is_some() {
             return;
@@ -319,7 +319,7 @@ impl Cluster {
         self.armed.iter().position(hit)
     }
 
-    /// Kills the node if a crash point waits for this; whether it did.
+    /// Kills the node if `point` is armed for it. Returns whether it did.
     pub(crate) fn reach(&mut self, node: Node, point: CrashPoint) -> bool {
         let Some(at) = self.armed_at(node, point) else {
             return false;

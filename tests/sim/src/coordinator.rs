@@ -1,4 +1,4 @@
-//! The coordinator's node: the shipped machine, its log, its archive, and what the shipped shell does around them.
+//! Simulates the coordinator: runs the production state machine with a simulated log, archive and server loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::seen::Seen;
 pub(crate) struct Outcomes {
     pub(crate) by_xid: BTreeMap<Xid, Arc<Outcome>>,
     by_id: BTreeMap<TransactionId, Vec<Xid>>,
-    /// Outcomes below it go, also those that come later.
+    /// The retention mark. Older outcomes are dropped, even if they are added later.
     since: UnixMillis,
 }
 
@@ -34,7 +34,7 @@ impl Outcomes {
         self.by_xid.insert(outcome.xid, outcome);
     }
 
-    /// A COMMIT before an ABORT, the latest before an earlier one (R2).
+    /// The id's outcome: a COMMIT wins over an ABORT, then the latest attempt wins (R2).
     pub(crate) fn by_id(&self, id: &TransactionId) -> Option<Arc<Outcome>> {
         let attempts = self.by_id.get(id)?.iter().filter_map(|xid| self.by_xid.get(xid));
         let ranked = attempts
@@ -63,7 +63,7 @@ impl Outcomes {
     }
 }
 
-/// A checkpoint on the disk, or on its way to it.
+/// A checkpoint that is installed or being written.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Checkpoint {
     pub(crate) lsn: Lsn,
@@ -77,7 +77,7 @@ pub(crate) struct Process {
     pub(crate) machine: Coordinator,
     pub(crate) archive: Outcomes,
     pub(crate) started: Micros,
-    /// What its wall clock showed then, and how far that was off its monotonic one when it was told last.
+    /// The wall clock at the start, and its offset from the monotonic clock at the last Clock event.
     pub(crate) started_wall: UnixMillis,
     pub(crate) wall_offset: i64,
     sends: BTreeMap<SessionId, Vec<ToParticipant>>,
@@ -95,7 +95,7 @@ pub(crate) struct CoordinatorNode {
     pub(crate) clock: Clock,
     pub(crate) fail_force: bool,
     pub(crate) slow_force_us: Micros,
-    /// How far the log was forced, as the data directory says, if that is more than the log holds.
+    /// The forced LSN that the data directory records, if the log ends before it.
     pub(crate) lost_tail: Option<Lsn>,
 }
 
@@ -292,7 +292,7 @@ impl Cluster {
         }
     }
 
-    /// Releases all sends of this round, one frame per session, with the floor and the position behind them.
+    /// Sends this round's messages, one frame per session, followed by the floor and the position.
     fn coordinator_flush(&mut self) {
         let Some(process) = &mut self.coordinator.process else {
             return;
@@ -329,7 +329,7 @@ impl Cluster {
         self.after(delay, Happening::Answers(request, Response::Said(reply)));
     }
 
-    /// A force is done: its records are durable, then the machine hears of it.
+    /// Completes a force: marks its records durable, then tells the machine.
     pub(crate) fn coordinator_forced(&mut self) {
         if std::mem::take(&mut self.coordinator.fail_force) {
             self.force_failed(Node::Coordinator);
@@ -345,7 +345,7 @@ impl Cluster {
         self.coordinator_step(Event::Durable(upto));
     }
 
-    /// Whether the process lives on.
+    /// Reports the forced records and reaches their crash points. Returns whether the process survives.
     fn coordinator_made_durable(&mut self, lsns: std::ops::RangeInclusive<Lsn>) -> bool {
         let mut killed = false;
         for lsn in lsns {
@@ -367,7 +367,7 @@ impl Cluster {
         !killed
     }
 
-    /// Takes a picture of the durable fold; it is installed after a while, if the process lives so long.
+    /// Snapshots the durable fold. The checkpoint is installed after a delay, if the process still runs.
     pub(crate) fn checkpoint_coordinator(&mut self) {
         let Some(process) = &mut self.coordinator.process else {
             return;

@@ -1,4 +1,4 @@
-//! How nodes die and come back, and what that does to their disks.
+//! Kills and restarts nodes, and applies each kind of death to their disks.
 
 use covenant_fault::CrashPoint;
 use covenant_ledger::simulated::Shown;
@@ -10,14 +10,14 @@ use crate::seen::Seen;
 use crate::setup::Death;
 
 impl Cluster {
-    /// Ends a node's process in this way; nothing brings it back by itself.
+    /// Kills the node's process, if it runs. The node is not restarted automatically.
     pub fn kill(&mut self, node: Node, death: Death) {
         if self.running(node).is_some() {
             self.die(node, death);
         }
     }
 
-    /// The same for a process that may only just be starting.
+    /// Like `kill`, but also works on a process that is still starting.
     pub(crate) fn die(&mut self, node: Node, death: Death) {
         let process = self.running(node);
         trace!(self, node, "dies: {death:?}");
@@ -42,7 +42,7 @@ impl Cluster {
         }
     }
 
-    /// What a death does to the disk: what is not kept is gone, and what the platter kept is durable.
+    /// Drops all but `keep` unforced records. After a power loss the kept ones are durable.
     pub(crate) fn take_back(&mut self, node: Node, keep: usize, power: bool) {
         match node {
             Node::Coordinator => {
@@ -51,7 +51,7 @@ impl Cluster {
                 let lost = disk.crash(keep, power);
                 for record in lost.iter().rev() {
                     trace!(self, node, "loses {}", self.history.record(record));
-                    // What was forced and is gone all the same was never half-written.
+                    // A record that was forced before it was lost does not count as half-written.
                     if !self.history.was_durable(record) {
                         self.sometimes.lost(record);
                     }
@@ -76,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// Shows the records behind `before` that are durable by now, without a process that forced them.
+    /// Tells the checkers about records after `before` that became durable without an ordinary force.
     pub(crate) fn show_durable(&mut self, node: Node, before: Lsn) {
         match node {
             Node::Coordinator => {
@@ -99,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// Which log the disk of a participant holds.
+    /// The lineage of the log on a participant's disk.
     pub(crate) fn disk_lineage(&self, who: usize) -> Option<Lineage> {
         let own = &self.participants[who];
         own.checkpoint
@@ -111,7 +111,7 @@ impl Cluster {
             })
     }
 
-    /// The power of a node goes, whether its process runs or has died before and left records in the page cache.
+    /// Cuts a node's power, even if its process is already dead. At most `keep` unforced records survive.
     pub fn lose_power(&mut self, node: Node, keep: usize) {
         if self.running(node).is_some() {
             return self.kill(node, Death::PowerTorn(keep));
@@ -120,7 +120,7 @@ impl Cluster {
         self.take_back(node, keep, true);
     }
 
-    /// The last records of a participant's disk are gone, though they were forced: the disk is an older copy of itself.
+    /// Removes the last `records` forced records from a participant's disk, as if an older copy were restored.
     pub fn lose_tail(&mut self, who: usize, records: Lsn) {
         let node = Node::Participant(who);
         self.kill(node, Death::Process);
@@ -131,7 +131,7 @@ impl Cluster {
         self.take_back(node, 0, true);
     }
 
-    /// A start opens the log: what a death left in the page cache becomes durable before it is read.
+    /// Opens the log at a start. With `sync_at_start`, records left in the page cache become durable before the replay.
     pub(crate) fn open_log(&mut self, node: Node) {
         trace!(self, node, "opens its log");
         if !self.setup.sync_at_start {
@@ -152,7 +152,7 @@ impl Cluster {
         self.sync(node);
     }
 
-    /// Makes durable what a node's disk holds.
+    /// Makes all records on a node's disk durable.
     pub(crate) fn sync(&mut self, node: Node) {
         let before = match node {
             Node::Coordinator => self.coordinator.disk.sync(),
@@ -182,7 +182,7 @@ impl Cluster {
         self.after(down, Happening::Restart(node));
     }
 
-    /// Makes the node die in this way when it next reaches the point.
+    /// Arms a crash point: the node dies by `death` when it next reaches `point`.
     pub fn crash_at(&mut self, node: Node, point: CrashPoint, death: Death) {
         self.armed.push(Armed {
             point,

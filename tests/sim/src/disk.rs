@@ -1,16 +1,15 @@
-//! A simulated disk: records above a checkpoint, of which a beginning is forced.
+//! Simulates a log on disk: the records after the checkpoint, of which a prefix is forced.
 //!
-//! Appending puts a record into the page cache. A force covers all that was appended when it began, takes time, and
-//! may fail. When the process dies, the cache keeps a beginning of what was not forced; when the power goes, the
-//! platter keeps a beginning of that. So a start may read records that a second loss takes away again, until they
-//! were forced themselves.
+//! An append puts a record into the page cache. A force covers everything appended before it began, takes time, and may
+//! fail. When the process dies, a prefix of the unforced records stays in the cache; when the power fails, a prefix of
+//! those stays on disk. So a start may read unforced records that a second failure removes.
 
 use covenant_rules::Lsn;
 
 /// The log of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk<T> {
-    /// The LSN that the checkpoint folds up to: the records follow it.
+    /// The last LSN that the checkpoint covers.
     pub(crate) base: Lsn,
     /// The records above `base`.
     pub(crate) records: Vec<T>,
@@ -40,7 +39,7 @@ impl<T> Disk<T> {
         self.base + self.records.len() as Lsn
     }
 
-    /// Appends; the LSN.
+    /// Appends a record and returns its LSN.
     pub(crate) fn append(&mut self, record: T) -> Lsn {
         self.records.push(record);
         self.appended()
@@ -58,7 +57,7 @@ impl<T> Disk<T> {
         &self.records[..(count as usize).min(self.records.len())]
     }
 
-    /// Begins a force, if one is wanted and none is under way; the last record that it covers.
+    /// Begins a force, if one is wanted and none is under way. Returns the last LSN that it covers.
     pub(crate) fn begin_force(&mut self) -> Option<Lsn> {
         if self.forcing.is_some() || self.wanted <= self.forced {
             return None;
@@ -72,7 +71,7 @@ impl<T> Disk<T> {
         self.wanted = self.wanted.max(self.appended());
     }
 
-    /// Makes everything durable at once; the last record that was durable before.
+    /// Makes everything durable at once. Returns the last LSN that was durable before.
     pub(crate) fn sync(&mut self) -> Lsn {
         let all = self.appended();
         std::mem::replace(&mut self.forced, all)
@@ -83,7 +82,7 @@ impl<T> Disk<T> {
         &self.records[self.durable().len()..]
     }
 
-    /// Ends the force; the LSNs that it made durable.
+    /// Ends the force and returns the LSNs that it made durable.
     pub(crate) fn end_force(&mut self) -> std::ops::RangeInclusive<Lsn> {
         let upto = self.forcing.take().unwrap_or(self.forced).max(self.forced);
         let from = self.forced + 1;
@@ -91,8 +90,8 @@ impl<T> Disk<T> {
         from..=upto
     }
 
-    /// The process is gone, and at most `keep` unforced records stay: in the cache or, if the power went too, on the
-    /// platter. Gives the lost ones.
+    /// Applies a crash and returns the lost records. At most `keep` unforced records stay: in the cache or, if `power`
+    /// failed too, durably.
     pub(crate) fn crash(&mut self, keep: usize, power: bool) -> Vec<T> {
         (self.forcing, self.wanted) = (None, 0);
         let kept = self.durable().len() + keep.min(self.unforced().len());
@@ -103,7 +102,7 @@ impl<T> Disk<T> {
         lost
     }
 
-    /// A checkpoint up to there is installed.
+    /// Drops the records that a new checkpoint at `lsn` covers.
     pub(crate) fn checkpointed(&mut self, lsn: Lsn) {
         let count = lsn.saturating_sub(self.base) as usize;
         self.records.drain(..count.min(self.records.len()));

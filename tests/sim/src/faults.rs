@@ -9,81 +9,82 @@ use crate::node::{Micros, Node};
 use crate::seen::Seen;
 use crate::setup::Death;
 
-/// Something that goes wrong at its time; small numbers choose among what there is then.
+/// A fault to inject. The first `usize` is usually a participant; a second one picks a message, attempt or record.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// A node dies, and comes back after this time.
+    /// A node dies, and restarts after this time.
     Crash(Node, Death, Micros),
-    /// The same when it next reaches this point.
+    /// Like `Crash`, when the node next reaches this crash point.
     CrashAt(CrashPoint, Node, Death, Micros),
-    /// A node, running or not, is without power for this time; so many unforced records reached the disk.
+    /// A node, running or not, loses power: how many unforced records survive, and how long it stays down.
     PowerLoss(Node, usize, Micros),
     /// A connection breaks.
     Cut {
-        /// Whose.
+        /// The participant.
         who: usize,
-        /// Whether what was on its way up and down is lost.
+        /// Whether messages in transit are lost, to and from the coordinator.
         loses: (bool, bool),
         /// Whether the coordinator notices only by its keep-alive.
         half_open: bool,
     },
-    /// One direction is held back for so long.
+    /// Messages in one direction are held back for a time.
     Partition {
-        /// Whose.
+        /// The participant.
         who: usize,
-        /// Which direction.
+        /// Whether the blocked direction is towards the coordinator.
         towards_coordinator: bool,
-        /// For how long.
+        /// The duration.
         for_us: Micros,
     },
     /// The end of a partition.
     Rejoin(usize, bool),
-    /// The keep-alive of a participant's session runs out, if it is cut off.
+    /// A participant's session fails its keep-alive, if the participant is still partitioned.
     KeepAlive(usize),
     /// The next force of this node fails.
     FailForce(Node),
-    /// The next force of this node takes so much longer.
+    /// The next force of this node takes this much longer.
     SlowForce(Node, Micros),
-    /// The wall clock of a node jumps by so many milliseconds.
+    /// The wall clock of a node jumps by this many milliseconds.
     ClockJump(Node, i64),
-    /// Something that a participant was sent before arrives once more.
+    /// A participant receives an earlier message again.
     Again(usize, usize),
-    /// A participant asks for an attempt that it need not know, of this log or another.
+    /// A participant inquires about an arbitrary attempt, of this coordinator log or another.
     Asks(usize, usize),
     /// An operator decides a branch in doubt.
     ByHand(usize, usize, Decision),
-    /// A checkpoint.
+    /// A node begins a checkpoint.
     Checkpoint(Node),
     /// A participant's disk is replaced by an empty one.
     NewDisk(usize),
     /// The coordinator's disk is replaced by an empty one.
     WipeCoordinator,
-    /// The coordinator's log loses so many forced records from its end.
+    /// The coordinator's log loses forced records from its end.
     LoseTail {
-        /// How many.
+        /// The number of records lost.
         records: Lsn,
-        /// Whether its data directory knows.
+        /// Whether the data directory records how far the log was forced.
         noted: bool,
     },
-    /// A decision record of the coordinator stops to decode; with `hidden` not even its attempt shows.
+    /// A decision record of the coordinator no longer decodes.
     Damage {
-        /// Which one.
+        /// Picks the record.
         which: usize,
-        /// Whether its envelope is damaged too.
+        /// Whether its envelope is damaged too, which hides its attempt.
         hidden: bool,
     },
-    /// An operator decides what damaged and lost records hide; without such a fault he waits for the end of all others.
+    /// An operator decides the attempts whose records are damaged or lost. Otherwise that happens after all faults have
+    /// ended.
     Resolve,
-    /// A COMMITTED, ABORTED or FORGOTTEN record of a participant stops to decode; its envelope shows what it did.
+    /// A COMMITTED, ABORTED or FORGOTTEN record of a participant no longer decodes, but its envelope is intact.
     DamageBranch(usize, usize),
     /// A standby takes the log, and the coordinator lives on for a while.
     TakeOver,
-    /// The same during its next write.
+    /// Like `TakeOver`, during the coordinator's next write.
     TakeOverAtWrite,
 }
 
 impl Cluster {
-    /// Lets something go wrong now.
+    /// Injects a fault now. Does nothing once `settle` has ended the faults.
     pub fn fault(&mut self, fault: Fault) {
         if self.healed {
             return;
@@ -157,7 +158,7 @@ impl Cluster {
         }
     }
 
-    /// A late copy of what a participant was sent arrives in the session that it believes in.
+    /// Delivers a late copy of an earlier message to a participant, in its current session.
     fn again(&mut self, who: usize, which: usize) {
         let received = &self.participants[who].received;
         let Some(message) = received.get(which % received.len().max(1)).cloned() else {
@@ -166,7 +167,7 @@ impl Cluster {
         self.repeat(who, message);
     }
 
-    /// Something reaches a participant that the coordinator did not just send.
+    /// Delivers a message to a participant as if the coordinator had just sent it.
     pub fn repeat(&mut self, who: usize, message: ToParticipant) {
         let Some(lineage) = self.lineage_of(who) else {
             return;
@@ -189,7 +190,7 @@ impl Cluster {
         );
     }
 
-    /// An inquiry that no branch of this participant has cause for.
+    /// Sends an unprompted inquiry from a participant, sometimes with an altered xid.
     fn asks(&mut self, who: usize, which: usize) {
         let resolved = &self.history.resolved;
         let minted: Vec<Xid> = if resolved.is_empty() {
@@ -200,7 +201,7 @@ impl Cluster {
         let Some(mut xid) = minted.get(which % minted.len().max(1)).copied() else {
             return;
         };
-        // Who acknowledged COMMIT or FORGET never asks again, and its outcome may have expired since.
+        // A participant that acknowledged COMMIT or FORGET never asks again, and the outcome may have expired since.
         let own = self.lineage_of(who).and_then(|own| self.history.branch(xid, own));
         if own.is_some_and(|branch| branch.committed_durably || branch.forgotten_durably) {
             return;
@@ -264,7 +265,7 @@ impl Cluster {
         self.after(5_000, Happening::Restart(node));
     }
 
-    /// A durable decision above the checkpoint stops to decode; the coordinator starts again on it.
+    /// Corrupts a durable decision record above the checkpoint, and restarts the coordinator.
     fn damage(&mut self, which: usize, hidden: bool) {
         let disk = &self.coordinator.disk;
         let decision = |at: &usize| matches!(disk.records[*at], Record::Commit(_) | Record::Abort(_));

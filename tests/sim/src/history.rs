@@ -1,6 +1,6 @@
-//! The ground truth that all checkers share.
+//! Records the ground truth that all checkers share.
 //!
-//! It is made of observations alone and never loses anything, however often nodes do.
+//! It is built only from observations, and remembers what the nodes lose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::seen::Seen;
 /// A branch at one participant's log.
 pub(crate) type Branch = (Xid, Lineage);
 
-/// What a participant's log said of a branch, durably or not.
+/// What a participant's log has recorded about a branch, durably or not.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BranchTruth {
-    /// What it moves: the account and the amount.
+    /// The accounts and amounts that the branch moves.
     pub(crate) moves: Vec<(String, i64)>,
     /// PREPARED was durable at some time.
     pub(crate) prepared: bool,
@@ -48,14 +48,14 @@ impl BranchTruth {
     }
 }
 
-/// What retention goes by: two clocks of the coordinator, in milliseconds since the Unix epoch, and its work.
+/// The inputs of retention: two coordinator clocks, in milliseconds since the Unix epoch, and its load.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Moment {
-    /// The wall clock of its start, moved on by the monotonic clock.
+    /// The wall clock at the start, advanced by the monotonic clock.
     pub(crate) monotonic: UnixMillis,
-    /// The wall clock as it was told last, moved on likewise.
+    /// The wall clock at the last Clock event, advanced by the monotonic clock.
     pub(crate) wall: UnixMillis,
-    /// How many transactions it has under way.
+    /// The number of transactions in progress.
     pub(crate) under_way: usize,
 }
 
@@ -66,19 +66,19 @@ pub(crate) struct History {
     pub(crate) now: Micros,
     /// The bounds and times of all machines.
     pub(crate) limits: Limits,
-    /// When the last RETAINED was appended or the last call refused.
+    /// The state when RETAINED was last appended or a call was last refused.
     pub(crate) moment: Moment,
     /// Coordinator logs, the present one last.
     pub(crate) lineages: Vec<Lineage>,
     /// The present start of the coordinator.
     pub(crate) incarnation: Option<Incarnation>,
-    /// The start of an old owner, while that is the one that acts.
+    /// The incarnation of a deposed owner, while it handles a happening.
     pub(crate) deposed: Option<Incarnation>,
     /// Starts of the coordinator that were durable.
     pub(crate) starts: BTreeSet<(Lineage, Incarnation)>,
-    /// Whose attempt each is.
+    /// The transaction id of each attempt.
     pub(crate) minted: BTreeMap<Xid, TransactionId>,
-    /// Decisions appended, durable or not; those that were lost are gone from here.
+    /// Appended decisions, durable or not. Lost ones are removed.
     pub(crate) decided: BTreeMap<Xid, Decision>,
     /// Durable COMMITs, ever.
     pub(crate) commits: BTreeMap<Xid, Arc<Outcome>>,
@@ -94,15 +94,15 @@ pub(crate) struct History {
     pub(crate) resolved: BTreeMap<Xid, Decision>,
     /// Attempts whose decision record was damaged.
     pub(crate) damaged: BTreeSet<Xid>,
-    /// A damaged record shows no attempt.
+    /// Whether some damaged record hides its attempt.
     pub(crate) damage_hides: bool,
-    /// Attempts whose durable decision went with the end of the coordinator's log.
+    /// Attempts whose durable decision was lost with the tail of the coordinator's log.
     pub(crate) lost: BTreeSet<Xid>,
     /// The last start of the coordinator before an operator cleared SUSPECT.
     pub(crate) cleared_start: Option<u64>,
-    /// Whether the log of the present lineage is under suspicion.
+    /// Whether the present log is SUSPECT.
     pub(crate) suspect: bool,
-    /// The coordinator's log lost its tail and has not noted that yet; whether its data directory knows.
+    /// Set while a lost tail is not yet recorded in the log. True if the data directory shows the loss.
     pub(crate) unnoted_loss: Option<bool>,
     /// Branches by participant log.
     pub(crate) branches: BTreeMap<Branch, BranchTruth>,
@@ -110,18 +110,18 @@ pub(crate) struct History {
     pub(crate) logs: BTreeMap<usize, Vec<Lineage>>,
     /// Logs of participants that are gone for good.
     pub(crate) lost_logs: BTreeSet<Lineage>,
-    /// The highest floor that each participant log has or heard in its present start, by coordinator log.
+    /// Per participant log and coordinator log: the highest floor stored, or received since the participant started.
     pub(crate) floors: BTreeMap<(Lineage, Lineage), Floor>,
     /// The highest FLOOR record on each participant's disk.
     pub(crate) floors_written: BTreeMap<(Lineage, Lineage), Floor>,
-    /// What went wrong so far, in all.
+    /// The number of faults so far.
     pub(crate) faults: u64,
-    /// What accounts are opened with, by number.
+    /// Opening balances, by account number.
     pub(crate) openings: Vec<i64>,
 }
 
 impl History {
-    /// What an account was opened with; the opening account itself has given all of it.
+    /// An account's opening balance. The `@opening` account has the negative sum of all others.
     pub(crate) fn opening(&self, account: &str) -> i64 {
         if account.starts_with("@opening") {
             return -self.openings.iter().sum::<i64>();
@@ -135,7 +135,7 @@ impl History {
             .unwrap_or(0)
     }
 
-    /// Whether the coordinator's log had a durable decision of this attempt that nobody can read any more.
+    /// Whether the attempt's durable decision record is damaged or lost.
     pub(crate) fn is_unreadable(&self, xid: Xid) -> bool {
         self.damaged.contains(&xid) || self.lost.contains(&xid)
     }
@@ -146,7 +146,7 @@ impl History {
         xid.is_some_and(|xid| self.commits.contains_key(&xid) || self.aborts.contains_key(&xid))
     }
 
-    /// Whether so few outcomes may be retained that callers meet the bound.
+    /// Whether `max_retained_outcomes` is lowered, so that callers can reach it.
     pub(crate) fn has_little_room(&self) -> bool {
         self.limits.max_retained_outcomes < Limits::DEFAULT.max_retained_outcomes
     }
@@ -175,7 +175,7 @@ impl History {
             .map(|((_, lineage), branch)| (*lineage, branch))
     }
 
-    /// Whether the branch is known, and this is true of it.
+    /// Whether the branch is known and passes `test`.
     pub(crate) fn is(&self, xid: Xid, lineage: Lineage, test: fn(&BranchTruth) -> bool) -> bool {
         self.branch(xid, lineage).is_some_and(test)
     }
@@ -199,13 +199,13 @@ impl History {
         all.any(|((of, _), (_, what))| *of == xid && *what == Heuristic::Hazard)
     }
 
-    /// The transaction and attempt as people read them.
+    /// Formats an attempt as the trace does, such as `T3#1.4`.
     pub(crate) fn shown(&self, xid: Xid) -> String {
         let id = self.minted.get(&xid).map_or("?", TransactionId::as_str);
         format!("{id}#{}.{}", xid.incarnation.counter, xid.seq)
     }
 
-    /// Takes one observation.
+    /// Records one observation.
     pub(crate) fn note(&mut self, seen: &Seen<'_>) {
         match seen {
             Seen::CoordinatorStarted(lineage, incarnation) => {
@@ -219,7 +219,7 @@ impl History {
             Seen::Lost(Record::Commit(outcome) | Record::Abort(outcome)) => {
                 let xid = outcome.xid;
                 self.decided.remove(&xid);
-                // Only a lost tail takes what was durable.
+                // Only a lost tail removes durable records.
                 if self.commits.contains_key(&xid) || self.aborts.contains_key(&xid) {
                     self.lost.insert(xid);
                 }
@@ -266,7 +266,7 @@ impl History {
                 self.lost_logs.extend(last);
             }
             Seen::Died(_) | Seen::ForceFailed(_) | Seen::Fault | Seen::ByHand(_, _) => self.faults += 1,
-            // A start on such a log notes the loss before itself.
+            // If the data directory showed the loss, the start recorded it before serving.
             Seen::Serving => self.unnoted_loss = self.unnoted_loss.filter(|noted| !noted),
             _ => {}
         }
@@ -320,7 +320,7 @@ impl History {
         self.branches.entry((xid, lineage)).or_default()
     }
 
-    /// A participant's record came onto its disk, or a crash took it back from the end.
+    /// Records that a participant's record was appended (`there`) or was removed by a crash.
     fn on_disk(&mut self, lineage: Lineage, record: &Shown<'_>, there: bool) {
         match *record {
             Shown::Prepared(xid, _, held) => {

@@ -1,17 +1,20 @@
-//! A whole cluster in one thread, with a seed: the shipped coordinator, the shipped participants with the ledger's
-//! core behind them, and simulated disks, network, clocks and callers.
+//! Simulates a whole cluster in one thread, driven by a seed: the production state machines and ledger core, with
+//! simulated disks, network, clocks and callers.
 //!
-//! *What it can show.* Every decision here is the shipped code's: both machines of covenant-rules, and the ledger's
-//! records, holds, effects, replay and checkpoint fold. The cluster lets records be lost, forces fail, nodes die
-//! anywhere, messages be late, lost, repeated or of a replaced session, clocks jump, operators decide by hand, disks
-//! vanish or lose the end of a log, records stop to decode, and outcomes find no room; `checks` holds a checker for each invariant of section 10. The same seed
-//! gives the same run. From [`TAKE_OVER_SEEDS`] on, standbys also take the log from a coordinator that lives on.
+//! *What it covers.* Production code makes every decision: both machines of covenant-rules, and the ledger's records,
+//! holds, effects, replay and checkpoint fold. `checks` has a checker for each invariant of section 10. The same seed
+//! gives the same run. The faults are:
+//! * records are lost or corrupted, forces fail, and disks are lost or lose the end of a log;
+//! * nodes die at any point, and clocks jump;
+//! * messages are late, lost, repeated or from a replaced session;
+//! * operators decide by hand, and retention runs out of room;
+//! * from [`TAKE_OVER_SEEDS`] on, a standby takes the log from a coordinator that is still running.
 //!
-//! *What it cannot show.* The shells: the two drivers, gRPC, the codec of frames, the journal on sled and real disks
-//! are not here (durability is what `disk` says it is), nor threads. A participant's checkpoint is the fold of a
-//! replay of what is durable, where the server keeps that fold running.
+//! *What it does not cover.* The two drivers, gRPC, the frame codec, the journal on sled, real disks and threads.
+//! Durability is as `disk` models it. A participant's checkpoint is built by replaying its durable records, whereas the
+//! server updates that fold continuously.
 //!
-//! *Scripts.* A test that wants one story instead of a random one drives a [`Cluster`] by hand:
+//! *Scripts.* A test that needs one specific scenario drives a [`Cluster`] by hand:
 //!
 //! ```
 //! use covenant_fault::CrashPoint;
@@ -31,11 +34,11 @@
 //! }
 //! ```
 //!
-//! [`Cluster::crash_at`] names a point of section 9, a node and a [`Death`]; [`Cluster::restart`] brings a node back,
-//! [`Cluster::lose_power`] takes what was not forced, also from a node that has restarted and acted.
-//! [`Cluster::settle`] ends all faults, brings everything back, waits for quiet and runs the checks of section 10.
-//! [`matrix`] has such a script for every cell of section 9 and for every anomaly of a message or call; what they show stands in
-//! `golden/`.
+//! [`Cluster::crash_at`] takes a node, a crash point of section 9 and a [`Death`]; [`Cluster::restart`] brings a node
+//! back. [`Cluster::lose_power`] removes unforced records, even from a node that has restarted and acted on them.
+//! [`Cluster::settle`] ends all faults, restarts every node, waits until the cluster is idle and runs the checks of
+//! section 10. [`matrix`] has such a script for every cell of section 9 and for every anomaly of a message or call.
+//! Their transcripts are in `golden/`.
 
 #[macro_use]
 pub mod trace;

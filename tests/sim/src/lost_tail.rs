@@ -1,10 +1,10 @@
-//! The coordinator's log loses its end, though that was forced: damage that looks like a torn write, or an older copy
-//! of the log put back (section 5).
+//! Removes forced records from the end of the coordinator's log, like damage that resembles a torn write, or an older
+//! copy put back (section 5).
 //!
-//! Mostly the data directory knows how far the log was forced, and the next start is SUSPECT at once. Where the
-//! directory says nothing, a participant's position finds the loss when it joins; callers are let in after that. Section 5
-//! says that such a copy is not always found out: here it always can be, because every participant knows of a position
-//! well beyond its end, and no start of the coordinator goes with it, whose counter the next one would repeat.
+//! Usually the data directory records how far the log was forced, and the next start is SUSPECT at once. Otherwise the
+//! position that a joining participant reports reveals the loss, and callers are admitted only after that. Section 5
+//! allows such a loss to go undetected. Here it is always detectable: every participant knows a position well beyond
+//! the new end, and no INCARNATION record is lost, so no start repeats a counter.
 
 use covenant_ledger::simulated::SimulatedLedger;
 use covenant_rules::{Lineage, Lsn, Record};
@@ -14,15 +14,15 @@ use crate::node::Node;
 use crate::seen::Seen;
 use crate::setup::Death;
 
-/// The records that make a log one: LINEAGE and its first INCARNATION. Without them a start is refused.
+/// LINEAGE and the first INCARNATION. A log without them is refused at start.
 const FIRST_RECORDS: Lsn = 2;
-/// Starts, and what else is appended before a participant joins, do not reach the positions that are known.
+/// Room for the records appended before a participant joins, so that they do not reach a position that it knows.
 const BEFORE_A_JOIN: Lsn = 8;
 
 impl Cluster {
-    /// So many forced records, fewer if that is all there are, are gone from the end of the coordinator's log, which
-    /// starts again without them. Not `noted`: the data directory does not know, and at least so many go that every
-    /// participant knows of some. Nothing happens where that cannot be.
+    /// Removes up to `records` forced records from the end of the coordinator's log, and restarts the coordinator.
+    /// Without `noted`, the data directory does not show the loss, and more records may be removed so that every
+    /// participant can detect it. Does nothing if that is impossible.
     pub fn lose_coordinators_tail(&mut self, records: Lsn, noted: bool) {
         let disk = &self.coordinator.disk;
         let start = |record: &Record| matches!(record, Record::Incarnation(_));
@@ -51,7 +51,7 @@ impl Cluster {
         self.after(5_000, Happening::Restart(node));
     }
 
-    /// The highest position of the coordinator's log that a participant's disk would still tell after a crash.
+    /// The highest position of the coordinator's log that a participant would still report after a crash.
     fn position_known_to(&self, who: usize) -> Lsn {
         let (own, of) = (&self.participants[who], self.history.lineage());
         let replayed =

@@ -1,5 +1,5 @@
-//! `covenant-sim --seeds N [--from S] [--jobs J] [-o table|json]`, `--seed S --trace` for one seed, or `matrix
-//! [--write]` for the scripts of the failure matrix.
+//! Runs the simulation from the command line: `covenant-sim --seeds N [--from S] [--jobs J] [-o table|json]`, `--seed S
+//! --trace` for one seed, or `matrix [--write]` for the scripts of the failure matrix.
 //!
 //! Exit 0 only if every invariant held in every seed. A failing seed is printed with the command that replays it.
 
@@ -60,7 +60,7 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(Command::Matrix { page, write }) = args.command {
         return play_matrix(page, write);
     }
-    // An assertion of the shipped code is reported like any violation, with its seed.
+    // A panic in production code is reported as a violation, with its seed.
     std::panic::set_hook(Box::new(|_| {}));
     let mut out = std::io::stdout().lock();
     if let (Some(seed), true) = (args.seed, args.trace) {
@@ -77,7 +77,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let terminal = std::io::stderr().is_terminal();
     let progress = |done: u64| {
         if terminal {
-            // Progress is for whoever watches: a closed terminal is no reason to stop.
+            // A closed terminal must not stop the run.
             let _ = write!(std::io::stderr(), "\r{done} of {seeds} seeds");
         }
     };

@@ -1,4 +1,5 @@
-//! Sessions: ordered streams that are delayed, held back, cut and half closed; frames of a replaced one arrive late.
+//! Simulates sessions as ordered streams that can be delayed, held back, cut or left half open. Frames of a replaced
+//! session can arrive late.
 
 use covenant_fault::CrashPoint;
 use covenant_rules::coordinator::{Event as CoordinatorEvent, SessionId};
@@ -38,16 +39,16 @@ pub(crate) struct Link {
     pub(crate) lineage: Lineage,
     /// The coordinator's process and log, once Hello has arrived.
     pub(crate) coordinator: Option<(u64, Lineage)>,
-    /// When the last item of a direction arrives: none overtakes it.
+    /// The arrival time of the last item in each direction. Later items may not overtake it.
     up_last: Micros,
     down_last: Micros,
     participant_open: bool,
     coordinator_open: bool,
     welcomed: bool,
-    /// What is on its way is lost.
+    /// Whether items in transit in this direction are dropped.
     up_lost: bool,
     down_lost: bool,
-    /// From here on a script holds this direction back, until it lets go.
+    /// Whether a script is holding this direction back.
     pub(crate) up_stopped: bool,
     pub(crate) down_stopped: bool,
     pub(crate) held_up: Vec<Up>,
@@ -55,7 +56,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// A session that nobody has an end of yet.
+    /// A session with neither end open yet.
     pub(crate) fn new(who: usize, process: u64, lineage: Lineage) -> Self {
         Self {
             who,
@@ -100,7 +101,7 @@ impl Cluster {
         }
     }
 
-    /// The machine said its Hello: a session begins.
+    /// Opens a session for the Hello that the machine has produced.
     pub(crate) fn dialled(&mut self, who: usize, hello: Hello) {
         let Some(process) = &self.participants[who].process else {
             return;
@@ -252,7 +253,8 @@ impl Cluster {
         self.send_down(session, welcome);
     }
 
-    /// The coordinator ends a session; the participant hears of it after the frames before it, and that delay.
+    /// Ends a session from the coordinator's side. The participant learns of it after the earlier frames and at least
+    /// `delay`.
     pub(crate) fn end_session(&mut self, session: SessionId, delay: Micros) {
         if let Some(link) = self.links.get_mut(&session) {
             link.down_last = link.down_last.max(self.now + delay);
@@ -265,7 +267,7 @@ impl Cluster {
             return;
         };
         let (who, process) = (link.who, link.process);
-        // Each session is a connection of its own: what a participant gave up cannot reach it any more.
+        // Each session has its own connection, so nothing arrives on one that the participant has closed.
         if link.down_lost || !link.participant_open || !self.lives(Node::Participant(who), process) {
             self.nobody_gets(session, &down);
             return;
@@ -330,7 +332,7 @@ impl Cluster {
         self.see(&Seen::FloorHeard(lineage, of, floor));
     }
 
-    /// A participant's end of a session is over. Half open: the coordinator notices late.
+    /// Closes the participant's end of a session. With `half_open`, the coordinator notices only after the keep-alive.
     pub(crate) fn session_over(&mut self, who: usize, session: SessionId, half_open: bool) {
         let Some(link) = self.links.get_mut(&session) else {
             return;
@@ -353,7 +355,7 @@ impl Cluster {
         self.timer(Node::Participant(who), pause, Task::Dial(who));
     }
 
-    /// The connection of a participant breaks: what was on its way may be lost with it.
+    /// Breaks a participant's connection, optionally losing the messages in transit in each direction.
     pub fn cut(&mut self, who: usize, loses_up: bool, loses_down: bool, half_open: bool) {
         let Some(session) = self.session_of(who) else {
             return;
@@ -364,7 +366,7 @@ impl Cluster {
         }
         self.session_over(who, session, half_open);
         if loses_up && let Some(link) = self.links.get_mut(&session) {
-            // The end of the stream is noticed all the same.
+            // The coordinator still notices that the stream has ended.
             link.up_lost = true;
             link.coordinator_open = false;
             self.coordinator_step(CoordinatorEvent::Left(session));
@@ -402,7 +404,7 @@ impl Cluster {
         }
     }
 
-    /// The keep-alive of whoever is cut off runs out: both ends drop the session.
+    /// Expires the keep-alive: if the participant is still partitioned, both ends drop the session.
     pub(crate) fn keep_alive(&mut self, who: usize) {
         let cut_off = [true, false]
             .iter()
@@ -412,7 +414,7 @@ impl Cluster {
         }
     }
 
-    /// A node's process is gone, and its ends of all sessions with it.
+    /// Closes a dead process's ends of all its sessions.
     pub(crate) fn drop_ends(&mut self, node: Node, process: u64) {
         let of_it = |link: &Link| match node {
             Node::Coordinator => link.coordinator.is_some_and(|(id, _)| id == process),
@@ -441,7 +443,7 @@ impl Cluster {
                 }
             }
         }
-        // Nothing of theirs is on its way any more.
+        // Forget closed sessions that have nothing in transit.
         let horizon = self.now.saturating_sub(10 * self.setup.timing.keep_alive_us);
         let held = |link: &Link| !link.held_up.is_empty() || !link.held_down.is_empty();
         self.links.retain(|_, link| {

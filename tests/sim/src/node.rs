@@ -4,10 +4,10 @@ use std::fmt;
 
 use covenant_rules::{Millis, Name, UnixMillis};
 
-/// True time since the beginning of the cluster, which no node can read, in microseconds.
+/// True time since the start of the simulation, in microseconds. No node can read it.
 pub(crate) type Micros = u64;
 
-/// The wall clock of a node without an error at true time 0.
+/// What an exact wall clock shows at true time 0.
 pub(crate) const EPOCH_MS: UnixMillis = 1_700_000_000_000;
 
 /// A node of the cluster.
@@ -37,9 +37,9 @@ pub(crate) fn name_of(who: usize) -> Name {
 /// offset that faults may change.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
-    /// Parts per million by which it runs fast; negative: slow.
+    /// Parts per million by which the clock runs fast; negative if it is slow.
     pub drift_ppm: i64,
-    /// What the wall clock shows beyond the truth, in milliseconds.
+    /// How far the wall clock is ahead of true time, in milliseconds.
     pub wall_error_ms: i64,
 }
 
@@ -50,14 +50,14 @@ impl Clock {
         wall_error_ms: 0,
     };
 
-    /// How long this clock says that a stretch of true time was.
+    /// The milliseconds that this clock counts between two true times.
     pub fn elapsed_ms(&self, from: Micros, to: Micros) -> Millis {
         let true_us = i128::from(to.saturating_sub(from));
         let own_us = true_us + true_us * i128::from(self.drift_ppm) / 1_000_000;
         u64::try_from(own_us / 1_000).unwrap_or(0)
     }
 
-    /// The true time at which this clock will have counted that long.
+    /// The true time at which this clock has counted `elapsed_ms` since `from`.
     pub fn at(&self, from: Micros, elapsed_ms: Millis) -> Micros {
         let own_us = i128::from(elapsed_ms) * 1_000;
         let true_us = own_us * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm));

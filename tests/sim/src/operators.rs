@@ -1,4 +1,5 @@
-//! Plays the operators: they forget damage, and use the ground truth to decide what damaged or lost records hide.
+//! Simulates operators: they order FORGET for damage, and use the ground truth to decide attempts with damaged or lost
+//! records.
 //!
 //! RESOLVED and SUSPECT_CLEARED are written straight into the log of a stopped coordinator.
 
@@ -11,7 +12,7 @@ use crate::node::Node;
 use crate::requests::Ask;
 use crate::setup::Death;
 
-/// Who decides by hand here.
+/// The identity under which simulated operators act.
 pub(crate) fn operator() -> Operator {
     Operator {
         who: "ops".into(),
@@ -20,14 +21,14 @@ pub(crate) fn operator() -> Operator {
 }
 
 impl Cluster {
-    /// Operators let every heuristic with damage be forgotten.
+    /// Orders FORGET for every heuristic that may be damage.
     pub(crate) fn operators_forget(&mut self) {
         for (xid, participant) in self.unforgotten_damage() {
             self.ask(Ask::Forget(xid, participant));
         }
     }
 
-    /// Heuristics that are not known to agree with the decision, and that no operator has let go.
+    /// Heuristics that are not known to agree with the decision and have no FORGET yet.
     pub(crate) fn unforgotten_damage(&self) -> Vec<(Xid, Name)> {
         let Some(machine) = self.coordinator() else {
             return Vec::new();
@@ -37,8 +38,8 @@ impl Cluster {
         damaged.map(|(key, _)| key.clone()).collect()
     }
 
-    /// The coordinator that a branch in doubt waits for has another log now, and nobody else can say what became of it:
-    /// an operator decides it at its participant, by what is true.
+    /// Decides by hand, from the ground truth, each branch in doubt whose coordinator log is lost. Nobody else can
+    /// decide it.
     pub(crate) fn operators_end_orphans(&mut self) {
         let present = self.history.lineage();
         for who in 0..self.participants.len() {
@@ -58,15 +59,15 @@ impl Cluster {
         }
     }
 
-    /// An operator decides by what is true what damaged and lost records hide, and clears SUSPECT, with the coordinator
-    /// stopped.
+    /// Stops the coordinator, decides attempts with damaged or lost records from the ground truth, clears SUSPECT, and
+    /// restarts it. Does nothing if there is nothing to decide or clear.
     pub fn resolve_damage(&mut self) {
         let hidden = self.hidden_attempts();
         if hidden.is_empty() && !self.history.suspect {
             return;
         }
         self.kill(Node::Coordinator, Death::Process);
-        // What it found in its log is true before it decides.
+        // The records that the operator reads must be durable before the decision.
         self.sync(Node::Coordinator);
         for xid in hidden {
             let commit = self.history.commits.get(&xid).map(std::sync::Arc::as_ref);
@@ -80,7 +81,7 @@ impl Cluster {
         }
         if self.history.suspect {
             let at = self.coordinator.clock.wall_ms(self.now);
-            // Between two starts: the last one, too, may have lost records.
+            // The clearing covers the last start too, which may also have lost records.
             let last = self.history.incarnation.map_or(0, |start| start.counter);
             self.operator_writes(Record::SuspectCleared {
                 at,
@@ -92,8 +93,9 @@ impl Cluster {
         self.restart(Node::Coordinator);
     }
 
-    /// The attempts that an operator decides: those that damaged records show, or all if one shows none; and of what a lost
-    /// tail held those that are in doubt at a participant that runs. Another one may come back with more.
+    /// The attempts that an operator must decide: those with damaged records (all, if a record hides its attempt), and
+    /// those from a lost tail that are in doubt at a running participant. A participant that is down may bring more
+    /// later.
     fn hidden_attempts(&self) -> BTreeSet<Xid> {
         let history = &self.history;
         if history.damage_hides {

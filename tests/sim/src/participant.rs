@@ -1,5 +1,4 @@
-//! A participant's node: the shipped machine, the ledger's shipped core as its resource, its log, and what the
-//! SDK's driver does around them.
+//! Simulates a participant: runs the production state machine and ledger core with a simulated log and SDK driver.
 
 use covenant_fault::CrashPoint;
 use covenant_ledger::simulated::{Checkpoint, SimulatedLedger, StoredRecord};
@@ -54,9 +53,9 @@ pub(crate) struct ParticipantNode {
     pub(crate) clock: Clock,
     pub(crate) fail_force: bool,
     pub(crate) slow_force_us: Micros,
-    /// What a participant was sent, for late copies.
+    /// The messages received, kept so that faults can repeat them.
     pub(crate) received: Vec<ToParticipant>,
-    /// What it said last to join, for late copies.
+    /// The last HELLO, kept so that scripts can repeat it.
     pub(crate) hello: Option<Hello>,
 }
 
@@ -83,7 +82,7 @@ impl Cluster {
         self.see(&Seen::Replayed(who, &ledger));
         let at = self.participants[who].clock.wall_ms(self.now);
         let (recovered, mut start) = ledger.start(new_lineage, bits, at).expect("it starts");
-        // A crash during the first start may have taken some of them.
+        // A crash during the first start may have lost some accounts.
         start = self.open_accounts(&mut ledger, at).unwrap_or(start);
         let id = self.process();
         let lineage = recovered.identity.lineage;
@@ -126,7 +125,7 @@ impl Cluster {
         self.participant_stepped(who);
     }
 
-    /// The end of a round: one frame, forces, the next tick.
+    /// Ends a round: sends one frame, starts a force if needed, and sets the next timer.
     pub(crate) fn participant_stepped(&mut self, who: usize) {
         let Some(process) = &mut self.participants[who].process else {
             return;
@@ -205,7 +204,7 @@ impl Cluster {
         }
     }
 
-    /// This start is durable, and so is all that replay read: it takes work.
+    /// Creates the machine and dials, once this start and everything that it replayed are durable.
     pub(crate) fn participant_started(&mut self, who: usize, recovered: Recovered) {
         let lineage = recovered.identity.lineage;
         self.see(&Seen::Joined(who, lineage));
@@ -242,7 +241,7 @@ impl Cluster {
         );
     }
 
-    /// The fold of what is durable, built by a replay of it; it is installed after a while.
+    /// Builds a checkpoint by replaying the durable records. It is installed after a delay.
     pub(crate) fn checkpoint_participant(&mut self, who: usize) {
         let node = Node::Participant(who);
         let own = &self.participants[who];
@@ -277,7 +276,7 @@ impl Cluster {
         self.participants[who].process.as_ref()?.session
     }
 
-    /// The log of the process that runs.
+    /// The lineage of a participant's log, if its process runs.
     pub fn lineage_of(&self, who: usize) -> Option<Lineage> {
         Some(self.participants[who].process.as_ref()?.lineage)
     }

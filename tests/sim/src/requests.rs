@@ -27,11 +27,11 @@ pub enum Ask {
 /// What one branch does at its participant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Does {
-    /// Adds so much to the account with this number; negative: takes. Other than 0.
+    /// Adds an amount to the account with this number. A negative amount is a debit; 0 is not allowed.
     Moves(usize, i64),
-    /// Looks whether the account has at least so much: changes nothing.
+    /// Checks that the account has at least this amount, and changes nothing.
     Looks(usize, i64),
-    /// Takes so much, at least 1, from the first account and adds it to the second one.
+    /// Moves an amount, at least 1, from the first account to the second.
     Shifts(usize, usize, i64),
 }
 
@@ -40,11 +40,11 @@ pub enum Does {
 pub struct Transaction {
     /// The caller's id.
     pub transaction_id: TransactionId,
-    /// The caller's first time for it.
+    /// When the caller first sent it.
     pub created: UnixMillis,
     /// A participant's number, and what its branch does; sorted, each once.
     pub branches: Vec<(usize, Does)>,
-    /// The deadline.
+    /// The time allowed for the decision.
     pub timeout_ms: u64,
     /// When to answer.
     pub wait: Wait,
@@ -109,22 +109,22 @@ fn leg(account: usize, amount: i64) -> Leg {
     }
 }
 
-/// What becomes of a call that a script makes.
+/// What happens to a scripted call in the network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// It arrives, and so does the answer.
+    /// The call and its answer both arrive.
     Arrives,
-    /// It is lost.
+    /// The call is lost.
     Lost,
-    /// It is so many milliseconds longer under way.
+    /// The call is delayed by this many milliseconds.
     Late(u64),
     /// The answer is lost.
     AnswerLost,
-    /// The answer is so many milliseconds longer under way, also when the coordinator dies meanwhile.
+    /// The answer is delayed by this many milliseconds, and arrives even if the coordinator dies meanwhile.
     AnswerLate(u64),
 }
 
-/// Who makes the calls of scripts, as the trace writes it.
+/// The trace's name for the caller in scripts.
 const CALLER: &str = "k";
 
 /// A call under way.
@@ -132,18 +132,18 @@ const CALLER: &str = "k";
 pub(crate) struct OpenCall {
     /// The caller of the workload that made it.
     pub(crate) caller: Option<usize>,
-    /// It is an operator's.
+    /// Whether an operator made the call.
     operator: bool,
-    /// It has reached the coordinator.
+    /// Whether the call has reached the coordinator.
     pub(crate) arrived: bool,
-    /// What becomes of it, if a script shows that.
+    /// Set only for scripted calls that the trace shows.
     fate: Option<Fate>,
-    /// The answer is on its way, whatever becomes of the coordinator.
+    /// Whether the answer is in transit and will arrive even if the coordinator dies.
     answered: bool,
 }
 
 impl Cluster {
-    /// Sends a call; its answer comes under this number.
+    /// Sends a call and returns the id under which its answer is stored.
     pub fn ask(&mut self, ask: Ask) -> RequestId {
         self.ask_as(None, ask)
     }
@@ -169,7 +169,7 @@ impl Cluster {
         request
     }
 
-    /// Sends a call of which this becomes, and shows the caller's side of it in the trace.
+    /// Sends a call with the given fate, and shows the caller's side of it in the trace.
     pub fn call(&mut self, ask: Ask, fate: Fate) -> RequestId {
         let request = self.under_way(None, &ask, Some(fate));
         trace!(self, CALLER, "-> c   {}", self.history.ask(&ask));
@@ -192,7 +192,7 @@ impl Cluster {
         }
     }
 
-    /// How much longer an answer takes than its way; the coordinator has sent it.
+    /// The extra delay of an answer that was just sent. A delayed answer is marked to survive the coordinator.
     pub(crate) fn answer_delay(&mut self, request: RequestId) -> Micros {
         let Some(under) = self.calls.get_mut(&request) else {
             return 0;
@@ -204,7 +204,7 @@ impl Cluster {
         ms * 1_000
     }
 
-    /// What a caller whose call a script shows gets.
+    /// Applies the fate to the answer of a scripted call, and traces the result.
     fn shown_answer(&mut self, fate: Fate, answer: Response) -> Response {
         let answer = match fate {
             Fate::Lost | Fate::AnswerLost => Response::Broken,
@@ -231,7 +231,7 @@ impl Cluster {
             return;
         };
         under.arrived = true;
-        // Who puts an older log back lets callers in when a participant has been there.
+        // After an older log is put back, callers are admitted only once a participant has revealed the loss.
         let open = self.history.unnoted_loss != Some(false);
         let Some(process) = self.coordinator.process.as_ref().filter(|_| open) else {
             let delay = self.between(self.setup.timing.network_us);
@@ -313,7 +313,7 @@ impl Cluster {
         }
     }
 
-    /// The coordinator's process is gone: whoever was attached hears that the connection broke.
+    /// Breaks the connection of every call that was waiting at the dead coordinator.
     pub(crate) fn break_calls(&mut self) {
         let broken: Vec<RequestId> = self
             .calls

@@ -1,4 +1,4 @@
-//! A participant's resource: the ledger's shipped core on a simulated disk; a call is complete when its record is
+//! Runs the production ledger core on a simulated disk as a participant's resource. A call completes when its record is
 //! durable (RC1).
 
 use covenant_fault::CrashPoint;
@@ -13,7 +13,7 @@ use crate::participant::Call;
 use crate::seen::Seen;
 
 impl Cluster {
-    /// Calls the resource; what it decides in memory and appends happens at once (RC8).
+    /// Calls the resource. Its in-memory decision and its appends happen at once (RC8).
     pub(crate) fn resource_call(&mut self, who: usize, call: Call) {
         let at = self.participants[who].clock.wall_ms(self.now);
         let forced = self.participants[who].disk.forced;
@@ -55,7 +55,7 @@ impl Cluster {
         self.write_appended(who);
     }
 
-    /// What the ledger appended goes to the disk.
+    /// Moves the ledger's new records to the disk.
     pub(crate) fn write_appended(&mut self, who: usize) {
         let node = Node::Participant(who);
         let Some(process) = &mut self.participants[who].process else {
@@ -119,7 +119,7 @@ impl Cluster {
         self.force_if_wanted(node);
     }
 
-    /// Completes the calls whose records are durable, in any order.
+    /// Completes the calls whose records are durable, in random order.
     fn complete(&mut self, who: usize, upto: Lsn) {
         let Some(process) = &mut self.participants[who].process else {
             return;

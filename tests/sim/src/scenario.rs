@@ -17,36 +17,36 @@ use crate::workload::Caller;
 
 /// Seeds from here on have take-overs, instead of lost disks and a damaged coordinator log.
 pub const TAKE_OVER_SEEDS: u64 = 1_000_000_000;
-/// How long callers come and things go wrong.
+/// The period during which callers arrive and faults are injected.
 const ACTIVE_US: Micros = 8_000_000;
-/// Where little is retained, callers come in two parts with so much time between them that the outcomes of the first one
-/// may go: the longest deadline there, a minute, and a few seconds for clocks.
+/// In runs with a small retention bound, the pause between two groups of callers. It lets the first group's outcomes
+/// expire: the longest deadline, plus a minute, plus a few seconds for clock errors.
 const FORGETFUL_PAUSE_US: Micros = 75_000_000;
-/// The longest deadline there.
+/// The longest deadline in those runs.
 const FORGETFUL_DEADLINE_MS: u64 = 5_000;
-/// The fewest transactions of a seed, and how many more it may have.
+/// The minimum number of transactions per seed, and the maximum number of extra ones.
 const TRANSACTIONS: (usize, usize) = (10, 14);
-/// The fewest faults of a seed, and how many more it may have.
+/// The minimum number of faults drawn per seed, and the maximum number of extra ones.
 const FAULTS: (usize, usize) = (6, 12);
-/// The fewest faults that come about in a seed, whatever became of those that were drawn.
+/// The minimum number of faults that take effect in a seed. A drawn fault may have no effect.
 const COME_ABOUT: u64 = 5;
-/// Not an invariant that a checker holds, but an assertion of the shipped code.
+/// The invariant name under which a panic is reported.
 const ASSERTION: &str = "ASSERTION";
 
-/// What came of a seed.
+/// The result of one seed.
 #[derive(Clone, Default, Debug)]
 pub struct Report {
     /// The first invariant that did not hold.
     pub violation: Option<Violation>,
     /// How many transactions callers asked for.
     pub transactions: u64,
-    /// How many things went wrong.
+    /// How many faults took effect.
     pub faults: u64,
-    /// How many happenings there were.
+    /// How many simulation steps ran.
     pub steps: u64,
-    /// What was seen.
+    /// How often each coverage condition occurred.
     pub sometimes: Sometimes,
-    /// What happened, if it was asked for.
+    /// The trace, if it was enabled.
     pub trace: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ fn play(seed: u64, trace: bool, planted: Option<Planted>) -> Report {
     }
 }
 
-/// Crashes until enough went wrong.
+/// Crashes nodes in turn until `COME_ABOUT` faults have taken effect.
 fn fill_up(cluster: &mut Cluster) {
     let mut who = 0;
     while cluster.history.faults < COME_ABOUT && cluster.violation().is_none() {
@@ -108,7 +108,7 @@ fn fill_up(cluster: &mut Cluster) {
     }
 }
 
-/// An assertion of the shipped code is an invariant like any other.
+/// Turns a panic into a violation.
 fn assertion(seed: u64, step: u64, panic: &(dyn std::any::Any + Send)) -> Violation {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -121,9 +121,9 @@ fn assertion(seed: u64, step: u64, panic: &(dyn std::any::Any + Send)) -> Violat
     }
 }
 
-/// Draws the cluster, its callers and its faults; with how long they come.
+/// Draws the cluster, its callers and its faults. Also returns the length of the active period.
 fn begin(seed: u64, trace: bool) -> (Cluster, Micros) {
-    // The cluster draws delays from the same seed; the story must not repeat its numbers.
+    // The cluster draws delays from the same seed, so the scenario needs a different sequence.
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x5EED_57A7_0000_0001);
     let participants = rng.usize(2..=5);
     let accounts: Vec<i64> = (0..rng.usize(1..=3)).map(|_| rng.i64(60..=300)).collect();
@@ -141,7 +141,7 @@ fn begin(seed: u64, trace: bool) -> (Cluster, Micros) {
     if rng.u8(..) < 96 {
         setup.clocks.clear();
     }
-    // Drawn apart, so that the other stories stay what they are.
+    // A separate generator keeps the scenarios of the other seeds unchanged.
     let mut apart = fastrand::Rng::with_seed(seed ^ 0x5EED_57A7_0000_0002);
     let pause = if apart.u8(..) < 12 {
         setup.limits = forgetful(&mut apart, setup.limits);
@@ -156,7 +156,7 @@ fn begin(seed: u64, trace: bool) -> (Cluster, Micros) {
         let at = time(rng.u64(0..ACTIVE_US * 3 / 4));
         let mut caller = caller(&mut rng, &cluster, number, at);
         if let Some(after) = &mut caller.aborts_after {
-            // Some ask for it again when it may have expired.
+            // Some abort calls arrive after the outcome may have expired.
             *after += apart.u64(0..=pause);
         }
         cluster.add_caller(caller, at);
@@ -177,7 +177,7 @@ fn begin(seed: u64, trace: bool) -> (Cluster, Micros) {
             let later = rng.u64(ACTIVE_US / 8..ACTIVE_US / 2);
             cluster.at(at + later, Happening::Fault(Fault::Resolve));
             for who in 0..participants {
-                // Whoever it is about, everybody asks.
+                // Every participant inquires, whether or not it was involved.
                 let asks = Fault::Asks(who, rng.usize(..));
                 let soon = later + rng.u64(ACTIVE_US / 8..ACTIVE_US / 4);
                 cluster.at(at + soon, Happening::Fault(asks));
@@ -188,7 +188,7 @@ fn begin(seed: u64, trace: bool) -> (Cluster, Micros) {
     (cluster, ACTIVE_US + pause)
 }
 
-/// Bounds under which half of the callers fill what may be retained.
+/// Limits under which about half of the callers are enough to reach `max_retained_outcomes`.
 fn forgetful(rng: &mut fastrand::Rng, limits: Limits) -> Limits {
     Limits {
         max_deadline_ms: FORGETFUL_DEADLINE_MS,
@@ -266,7 +266,7 @@ fn caller(rng: &mut fastrand::Rng, cluster: &Cluster, number: usize, at: Micros)
     caller
 }
 
-/// A transfer between two or more participants' accounts, some of them only looked at.
+/// Draws a transfer among two or more participants. Some branches only check a balance.
 fn branches(rng: &mut fastrand::Rng, cluster: &Cluster) -> Vec<(usize, Does)> {
     let accounts = cluster.setup.accounts.len();
     let mut order: Vec<usize> = (0..cluster.participants()).collect();
@@ -355,7 +355,7 @@ fn fault(rng: &mut fastrand::Rng, participants: usize) -> Fault {
     }
 }
 
-/// What excuses so much that most seeds must do without it.
+/// Draws a fault that exempts so much from the invariants that most seeds must not have one.
 fn rare_fault(rare: u8, rng: &mut fastrand::Rng, participants: usize) -> Option<Fault> {
     match rare {
         0..8 => Some(Fault::NewDisk(rng.usize(0..participants))),

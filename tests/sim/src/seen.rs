@@ -25,7 +25,7 @@ pub(crate) enum Seen<'a> {
     Sent(Who, Lineage, &'a ToParticipant),
     FloorSent(Who, Lineage, Floor),
     Heard(Who, &'a ToCoordinator),
-    /// A message of a replaced session reached the coordinator and had so many effects.
+    /// A message of a replaced session reached the coordinator and had this many effects.
     HeardReplaced(usize),
     /// A caller asked to run an id, with this deadline; asked to abort it; was answered; was refused.
     Asked(&'a TransactionId, Micros),

@@ -7,16 +7,16 @@ use crate::cluster::{Cluster, Happening};
 use crate::node::Node;
 use crate::requests::{Does, Transaction};
 
-/// How long a healed cluster may take until it is quiet: some rounds of the slowest retry and the longest deadline.
+/// The time that a healed cluster gets to become idle: several rounds of the slowest retry and the longest deadline.
 const QUIET_MS: u64 = 240_000;
-/// How often it is looked at.
+/// The interval between checks for idleness.
 const LOOK_MS: u64 = 500;
 
 impl Cluster {
-    /// A transaction as a script asks for it, created now by an exact clock.
+    /// Builds a transaction for a script, created now by an exact clock.
     ///
     /// # Panics
-    /// If the id is none.
+    /// If `id` is not a valid transaction id.
     pub fn transaction(&self, id: &str, branches: &[(usize, Does)]) -> Transaction {
         Transaction {
             transaction_id: TransactionId::new(id).expect("a valid id"),
@@ -27,7 +27,7 @@ impl Cluster {
         }
     }
 
-    /// Runs until an armed crash point was reached, at most so long; whether one was.
+    /// Runs until an armed crash point is reached, for at most `limit_ms`. Returns whether one was.
     pub fn run_until_crashed(&mut self, limit_ms: u64) -> bool {
         self.crashed_at = None;
         self.run_until(limit_ms, |cluster| cluster.crashed_at.is_some())
@@ -50,8 +50,8 @@ impl Cluster {
         self.participants.len()
     }
 
-    /// Ends all faults, brings everything back, and runs until the cluster is quiet, or should be; then it is checked.
-    /// Whether it became quiet and every invariant holds.
+    /// Ends all faults, restarts every node, runs until the cluster is idle or time runs out, and checks it. Returns
+    /// whether it became idle and every invariant holds.
     pub fn settle(&mut self) -> bool {
         self.heal();
         let end = self.now + QUIET_MS * 1_000;
@@ -62,7 +62,7 @@ impl Cluster {
             self.run_for(LOOK_MS);
             self.operators_forget();
             self.operators_end_orphans();
-            // One that prepared while SUSPECT was cleared comes to light only now.
+            // A branch that prepared while SUSPECT was being cleared appears only now.
             if self.history.cleared_start.is_some() {
                 self.resolve_damage();
             }
@@ -82,7 +82,7 @@ impl Cluster {
         }
         if self.history.unnoted_loss.is_some() || self.history.suspect {
             self.restart_all();
-            // An operator looks at all participants before he clears it.
+            // An operator inspects all participants before clearing SUSPECT.
             let all_back =
                 |cluster: &Self| (0..cluster.participants()).all(|who| cluster.participant(who).is_some());
             self.run_until(QUIET_MS, |cluster| {
@@ -104,8 +104,8 @@ impl Cluster {
         }
     }
 
-    /// What is still under way in a healed cluster, if anything is: what the checks of liveness ask for, and beyond them
-    /// that everybody has joined, waits for nobody and has forced what it wrote.
+    /// Describes why a healed cluster is not idle yet, or returns `None`. Beyond the liveness checks, idle means that
+    /// every node has joined, waits for nothing and has forced its log.
     pub fn unrest(&self) -> Option<String> {
         let Some(machine) = self.coordinator() else {
             return Some("the coordinator does not run".to_owned());
@@ -149,13 +149,13 @@ impl Cluster {
         if machine.in_doubt().next().is_some() {
             return Some("a branch is in doubt");
         }
-        // Its report may be under way. One about a log that is gone is told for ever.
+        // The report may still be in transit. A report about a lost coordinator log is repeated for ever.
         let present = self.history.lineage();
         let mut open = machine.open_branches(None).filter_map(|(_, open)| open);
         if open.any(|open| Some(open.xid.lineage) == present) {
             return Some("a branch that was decided by hand is not forgotten");
         }
-        // A PREPARE that waits ends with its ABORT, which may be under way, or with its session (P3).
+        // A waiting PREPARE ends with its ABORT, which may be in transit, or with its session (P3).
         if machine.waiting() > 0 {
             return Some("a PREPARE waits");
         }

@@ -4,23 +4,23 @@ use covenant_rules::Limits;
 
 use crate::node::{Clock, Micros};
 
-/// Times of the cluster, each from the first to the second number of microseconds.
+/// The cluster's delays in microseconds. A pair is a minimum and a maximum.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// A frame or call on its way.
+    /// The transit time of a frame or call.
     pub network_us: (Micros, Micros),
-    /// A force.
+    /// The duration of a force.
     pub force_us: (Micros, Micros),
-    /// After a lazy append, if nothing else forces.
+    /// The time from a lazy append to its force, if nothing else forces sooner.
     pub lazy_us: Micros,
-    /// Until a peer notices that a quiet connection is dead.
+    /// The time until a peer notices that a silent connection is dead.
     pub keep_alive_us: Micros,
-    /// Before a participant dials again.
+    /// The pause before a participant dials again.
     pub dial_us: (Micros, Micros),
 }
 
 impl Timing {
-    /// Everything takes a millisecond: what scripts read best with.
+    /// Fixed delays, which make transcripts easy to read.
     pub const STEADY: Self = Self {
         network_us: (1_000, 1_000),
         force_us: (1_000, 1_000),
@@ -30,7 +30,7 @@ impl Timing {
     };
 }
 
-/// What a cluster is made of.
+/// The settings of a cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// How many participants, at least 1.
@@ -45,10 +45,10 @@ pub struct Setup {
     pub clocks: Vec<Clock>,
     /// Accounts of each participant: `a0`, `a1`, ... with this many minor units each.
     pub accounts: Vec<i64>,
-    /// Tombstones that make a floor worth a record at a participant.
+    /// The number of tombstones at which a participant writes a FLOOR record.
     pub floor_tombstones: usize,
-    /// Whether a start makes durable what it found before it reads it, as the journal does. Without, that becomes
-    /// durable with the start's own record only, which is the least that section 2 asks for.
+    /// Whether a start forces the log before it reads it, as the journal does. Otherwise the log becomes durable only
+    /// with the start's own record, which is the minimum that section 2 requires.
     pub sync_at_start: bool,
     /// Whether to keep a line for everything that happens.
     pub trace: bool,
@@ -75,10 +75,10 @@ impl Default for Setup {
 pub enum Death {
     /// The process ends; all that it appended stays in the page cache.
     Process,
-    /// The process ends; so many records behind the forced ones stay in the page cache.
+    /// The process ends; at most this many unforced records stay in the page cache.
     ProcessTorn(usize),
-    /// The power goes; only what was forced stays.
+    /// The power fails; only forced records survive.
     Power,
-    /// The power goes; so many records behind the forced ones reached the platter.
+    /// The power fails; at most this many unforced records survive.
     PowerTorn(usize),
 }

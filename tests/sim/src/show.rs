@@ -1,4 +1,4 @@
-//! How the trace writes messages, records and answers: in the words of the specification.
+//! Formats messages, records and answers for the trace, in the words of the specification.
 
 use covenant_ledger::simulated::{Shown, StoredRecord};
 use covenant_rules::coordinator::{JoinRefusal, Refusal, Reply, View};
@@ -44,7 +44,6 @@ fn outcome(outcome: &Outcome) -> String {
     }
 }
 
-/// What callers are told, by name.
 pub(crate) fn outcome_kind(outcome: OutcomeKind) -> &'static str {
     match outcome {
         OutcomeKind::Committed => "COMMITTED",
@@ -56,7 +55,7 @@ pub(crate) fn outcome_kind(outcome: OutcomeKind) -> &'static str {
     }
 }
 
-/// A transaction as a caller is told it.
+/// Formats a transaction's state as reported to a caller.
 pub(crate) fn view(view: &View) -> String {
     let outcome = outcome_kind(view.outcome);
     let reason = view
@@ -69,7 +68,6 @@ pub(crate) fn view(view: &View) -> String {
     format!("{} {outcome}{reason}{beside}", view.transaction_id)
 }
 
-/// A decision.
 pub(crate) fn decision(what: Decision) -> &'static str {
     match what {
         Decision::Commit => "COMMIT",
@@ -77,7 +75,6 @@ pub(crate) fn decision(what: Decision) -> &'static str {
     }
 }
 
-/// An answer to a call.
 pub(crate) fn reply(reply: &Reply) -> String {
     match reply {
         Reply::Transaction(of) => view(of),
@@ -116,7 +113,7 @@ impl History {
     /// A message to a participant.
     pub(crate) fn down(&self, message: &ToParticipant) -> String {
         let what = match message {
-            // The attempt may not be known yet; one of a log that is not the coordinator's never will be.
+            // The history may not know the attempt yet, and never learns one of a foreign log.
             ToParticipant::Prepare {
                 xid, transaction_id, ..
             } if self.lineage() == Some(xid.lineage) => {
@@ -210,7 +207,6 @@ impl History {
         }
     }
 
-    /// A call.
     pub(crate) fn ask(&self, ask: &Ask) -> String {
         match ask {
             Ask::Execute(execute) => format!("Execute {}", execute.transaction_id),

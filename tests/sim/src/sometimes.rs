@@ -1,4 +1,5 @@
-//! What must be seen at least once in a batch of runs, or the batch proves nothing (section 10, `sometimes`).
+//! Counts coverage conditions: situations that must occur at least once for a batch of runs to prove anything (section
+//! 10, `sometimes`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use crate::history::History;
 use crate::node::Node;
 use crate::seen::Seen;
 
-/// The `sometimes` of section 10, and some of our own.
+/// The conditions of section 10, and some extra ones.
 pub const ALL: [&str; 20] = [
     "a commit during which every node crashed once",
     "a restart with the COMMIT record half-written, found",
@@ -35,7 +36,7 @@ pub const ALL: [&str; 20] = [
     "a caller was told EXPIRED",
 ];
 
-/// The same for seeds with take-overs.
+/// The conditions for seeds with take-overs.
 pub const TAKE_OVER: [&str; 8] = [
     "a take-over",
     "a standby had to catch up",
@@ -47,10 +48,10 @@ pub const TAKE_OVER: [&str; 8] = [
     "a deposed owner answered a caller",
 ];
 
-/// How often each thing was seen.
+/// How often each condition occurred.
 #[derive(Clone, Default, Debug)]
 pub struct Sometimes {
-    /// By name.
+    /// The count per condition.
     pub counts: BTreeMap<&'static str, u64>,
     crashed: BTreeMap<Xid, BTreeSet<Node>>,
     lost_effects: BTreeSet<(Xid, covenant_rules::Lineage)>,
@@ -61,7 +62,7 @@ pub struct Sometimes {
 }
 
 impl Sometimes {
-    /// Counts one.
+    /// Counts one occurrence.
     pub fn happened(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
@@ -79,14 +80,14 @@ impl Sometimes {
         }
     }
 
-    /// A record that a crash took, though it was appended.
+    /// Notes an appended record that a crash removed.
     pub(crate) fn lost(&mut self, record: &Record) {
         if let Record::Commit(outcome) = record {
             self.half_written.insert(outcome.xid, false);
         }
     }
 
-    /// What a crash left behind the forced records.
+    /// Notes the unforced COMMITs that survived a crash.
     pub(crate) fn found(&mut self, forced: Lsn, disk: &Disk<Record>) {
         for lsn in forced + 1..=disk.appended() {
             if let Some(Record::Commit(outcome)) = disk.get(lsn) {
@@ -95,7 +96,7 @@ impl Sometimes {
         }
     }
 
-    /// The next start has replayed and serves: it found each of them or did not.
+    /// Counts each half-written COMMIT as found or not found, once the next start serves.
     fn restarted(&mut self) {
         for found in std::mem::take(&mut self.half_written).into_values() {
             self.happened(if found {

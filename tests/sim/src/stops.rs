@@ -1,6 +1,6 @@
 //! Lets a script hold back, release or repeat a single message.
 //!
-//! Random stories delay and cut whole sessions (`network`, `faults`); here a script names the message.
+//! Random scenarios delay and cut whole sessions (`network`, `faults`); here a script names the message.
 
 use covenant_rules::coordinator::SessionId;
 use covenant_rules::{Hello, Lineage, ToCoordinator};
@@ -25,7 +25,7 @@ impl Cluster {
         self.stops.push(Stop { who, message });
     }
 
-    /// Whether every message that was to be held back is.
+    /// Whether every message that a script asked to hold back has been caught.
     pub fn is_stopped(&self) -> bool {
         self.stops.is_empty()
     }
@@ -47,7 +47,7 @@ impl Cluster {
         self.see(&Seen::Fault);
     }
 
-    /// What was held back arrives at once, in its session and in order, if anybody is left there.
+    /// Delivers all held-back messages in order, each in its own session, if the receiver still has it.
     pub fn let_go(&mut self) {
         self.stops.clear();
         let sessions = self.sessions(|link| link.up_stopped || link.down_stopped);
@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Something reaches the coordinator in the present session of a participant that did not just say it.
+    /// Delivers a message to the coordinator as if the participant had just sent it in its current session.
     pub fn say(&mut self, who: usize, message: ToCoordinator) {
         let Some(session) = self.session_of(who) else {
             return;
@@ -84,8 +84,7 @@ impl Cluster {
         self.up_arrives(session, Up::Frame(vec![message]));
     }
 
-    /// The last HELLO of a participant reaches the coordinator once more, as if in a stream of its own; with a lineage,
-    /// a participant of the same name and this lineage says it.
+    /// Delivers a participant's last HELLO again on a new stream. `lineage`, if given, replaces the lineage in it.
     pub fn hello_again(&mut self, who: usize, lineage: Option<Lineage>) {
         let Some(hello) = self.participants[who].hello.clone() else {
             return;
@@ -108,7 +107,7 @@ impl Cluster {
         self.up_arrives(session, Up::Hello(hello));
     }
 
-    /// A frame reaches a coordinator process that does not have its session.
+    /// Traces a frame that reaches a coordinator process without that session.
     pub(crate) fn nobody_hears(&mut self, session: SessionId, up: &Up) {
         let Some(who) = self.links.get(&session).map(|link| link.who) else {
             return;
@@ -123,7 +122,7 @@ impl Cluster {
         }
     }
 
-    /// A frame reaches a participant process that does not have its session.
+    /// Traces a frame that reaches a participant process without that session.
     pub(crate) fn nobody_gets(&mut self, session: SessionId, down: &Down) {
         let Some(who) = self.links.get(&session).map(|link| link.who) else {
             return;

@@ -22,27 +22,27 @@ pub enum Planted {
     WriteWithoutComparing,
     /// H3: the successor goes on from the end of its lagging replica.
     TakeWhileBehind,
-    /// H6.
+    /// H6: a deposed owner answers calls and admits participants without checking that it still owns the log.
     AnswerBeforeRead,
 }
 
 #[derive(Default)]
 pub(crate) struct TakeOvers {
     pub(crate) planted: Option<Planted>,
-    /// The next write of the owner begins one.
+    /// Whether the owner's next write starts a take-over.
     pub(crate) is_armed: bool,
     /// The old owner's process, while etcd still names it.
     owner: Option<u64>,
-    /// The old owners by process, and what waits for those that are paused.
+    /// The old owners by process id, and the happenings queued for the paused ones.
     deposed: BTreeMap<u64, CoordinatorNode>,
     held: BTreeMap<u64, Vec<Happening>>,
 }
 
-/// What happens around one old owner.
+/// A step in the take-over from one old owner.
 pub(crate) enum Step {
     /// A copy of its write of the records after the first LSN, up to the second, reaches etcd.
     Write(Lsn, Lsn),
-    /// It hears that the write up to here was committed.
+    /// The old owner learns that its write up to this LSN was committed.
     Written(Lsn),
     /// A standby whose replica ends here tries to take the log.
     Take(Lsn),
@@ -73,7 +73,7 @@ impl Cluster {
         self.after(pause, Happening::TakeOver(id, Step::Wake));
         let end = pause + self.rng.u64(0..3_000_000);
         self.after(end, Happening::TakeOver(id, Step::End));
-        // Participants leave it one by one, so for a while each coordinator has some.
+        // Participants leave the old owner one by one, so for a while each coordinator has some.
         for who in 0..self.participants() {
             let (after, loses, half_open) = (self.rng.u64(0..=end), (false, false), true);
             self.after(
@@ -93,7 +93,7 @@ impl Cluster {
         self.after(delay, Happening::TakeOver(id, step));
     }
 
-    /// Every start takes the log. What the old owner has not committed by then is lost.
+    /// Takes the log, as every start does. The old owner's uncommitted records are lost.
     pub(crate) fn take_log(&mut self) {
         if self.take_overs.owner.take().is_some() {
             self.sometimes.happened("a take-over");
@@ -142,7 +142,7 @@ impl Cluster {
                 self.answer_arrives(request, Response::Broken);
             }
             happening => {
-                // For one happening it stands in the coordinator's place, so it runs the same code.
+                // The old owner replaces the coordinator for one happening, so that it runs the same code.
                 let node = all.deposed.remove(&id).expect("it lives");
                 let (successor, armed) = (replace(&mut self.coordinator, node), take(&mut self.armed));
                 self.history.deposed = self.coordinator().map(|machine| machine.incarnation());
@@ -159,7 +159,7 @@ impl Cluster {
         let (owns, head) = (self.take_overs.owner == Some(id), self.coordinator.disk.forced);
         let planted = self.take_overs.planted;
         match step {
-            // H1. What it appended after the fault began never reaches etcd in time.
+            // H1. Records that the old owner appended after the fault began never reach etcd in time.
             Step::Write(from, to) if owns && to <= self.coordinator.disk.appended() => {
                 if head == from {
                     trace!(

@@ -1,4 +1,4 @@
-//! The trace: a line for everything that happens, readable as what each side did.
+//! Records a readable line for everything that each node does.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ macro_rules! trace {
     };
 }
 
-/// Lines, or nothing at all, so that a run without them costs nothing.
+/// The lines of a run. When tracing is off, no text is built or stored.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     lines: Option<Vec<String>>,

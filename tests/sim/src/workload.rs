@@ -1,4 +1,4 @@
-//! Callers with business ids: they ask, wait, and ask again with the same id until they know.
+//! Simulates callers, which retry with the same transaction id until they get a final answer.
 
 use covenant_rules::OutcomeKind;
 use covenant_rules::coordinator::{Execute, Refusal, Reply};
@@ -9,7 +9,7 @@ use crate::requests::{Ask, Transaction};
 
 /// How often a caller asks before it waits for the faults to end.
 const MAX_TRIES: u32 = 8;
-/// A caller that is refused for want of room waits so many times as long before it asks again.
+/// The factor by which the retry pause grows after a refusal for lack of room.
 const FULL_PAUSES: Micros = 8;
 /// How long a caller waits for an answer before it asks again.
 const PATIENCE_US: Micros = 7_000_000;
@@ -17,17 +17,16 @@ const PATIENCE_US: Micros = 7_000_000;
 /// One caller and its one transaction.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// What it wants.
     pub(crate) transaction: Transaction,
-    /// It asks once to abort it, so long after it asked for it.
+    /// If set, the caller sends one abort this long after its first call.
     pub(crate) aborts_after: Option<Micros>,
-    /// It asks once with other content under the same id.
+    /// If set, the caller also sends this different content under the same id, once.
     pub(crate) other: Option<Execute>,
-    /// Its first call gets lost, or it gives up waiting so soon and asks again.
+    /// If set, a shorter timeout for the first call.
     pub(crate) impatient_us: Option<Micros>,
     /// The final answer.
     pub(crate) told: Option<OutcomeKind>,
-    /// An answer came after the faults had ended.
+    /// Whether a final answer or UNKNOWN arrived after the faults had ended.
     pub(crate) heard_healed: bool,
     /// Calls made.
     pub(crate) tries: u32,
@@ -52,7 +51,7 @@ impl Caller {
 }
 
 impl Cluster {
-    /// Adds a caller that asks first at this time.
+    /// Adds a caller that makes its first call at `at`.
     pub(crate) fn add_caller(&mut self, caller: Caller, at: Micros) {
         self.callers.push(caller);
         let number = self.callers.len() - 1;

@@ -38,7 +38,7 @@ impl Check for Immobility {
     }
 }
 
-/// Debit and credit per account, summed over some of the branches of one log.
+/// Sums debits and credits per account, over the branches of `log` that `counts` selects.
 fn sums(history: &History, log: Lineage, counts: fn(&BranchTruth) -> bool) -> BTreeMap<&str, (i64, i64)> {
     let mut sums = BTreeMap::<_, (i64, i64)>::new();
     let own = history
@@ -87,7 +87,7 @@ impl Check for NoResurrection {
     }
 }
 
-/// S14: what an attempt does to customers' accounts adds up to 0, damage apart; so do all accounts of each ledger.
+/// S14: each ledger sums to 0, and so do an attempt's changes to customer accounts, unless there is heuristic damage.
 pub(super) struct Conservation;
 
 impl Check for Conservation {
@@ -116,7 +116,7 @@ impl Check for Conservation {
 /// S15: at most one attempt of a transaction takes effect, heuristics apart.
 #[derive(Default)]
 pub(super) struct OneCommit {
-    /// The attempt that committed last in each log, be it a coordinator's or a participant's.
+    /// The attempt that committed last, per transaction and log (coordinator or participant).
     last: BTreeMap<(TransactionId, Lineage), Xid>,
 }
 
@@ -135,7 +135,7 @@ impl Check for OneCommit {
             }
             Seen::Wrote(_, log, Shown::Committed(xid, id) | Shown::ByHand(xid, id, Decision::Commit)) => {
                 if let Some(before) = other(id, log, xid) {
-                    // What a crash took back had no effect.
+                    // A record that a crash removed had no effect.
                     let stands = history.is(before, log, BranchTruth::has_effect);
                     ensure!(!stands, "{xid} takes effect where {before} has");
                 }

@@ -6,11 +6,11 @@ use super::*;
 #[derive(Default)]
 pub(super) struct CallerTruth {
     told: BTreeMap<TransactionId, OutcomeKind>,
-    /// Attempts that were told COMMITTED, and those with an aborted branch.
+    /// Attempts reported to a caller as COMMITTED, and attempts with an aborted branch.
     committed: BTreeSet<Xid>,
     aborted: BTreeSet<Xid>,
     expired: BTreeSet<TransactionId>,
-    /// Ids of a coordinator log that is gone: nobody can keep to what it told.
+    /// Ids from a lost coordinator log. Earlier answers about them can no longer be honoured.
     orphaned: BTreeSet<TransactionId>,
 }
 

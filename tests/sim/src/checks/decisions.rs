@@ -28,7 +28,7 @@ impl Check for Agreement {
     }
 }
 
-/// S2: COMMIT needs every vote and every YES voter durably PREPARED, and takes effect only at those.
+/// S2: COMMIT needs all votes and a durable PREPARED at every YES voter, and takes effect only at YES voters.
 pub(super) struct CommitValidity;
 
 impl Check for CommitValidity {
@@ -56,10 +56,10 @@ impl Check for CommitValidity {
     }
 }
 
-/// S3, checked from the other side: every ABORT has the cause that it names.
+/// S3, checked in reverse: the reason that an ABORT gives really occurred.
 #[derive(Default)]
 pub(super) struct NonTriviality {
-    /// When each id was first asked for in this start, and its shortest deadline.
+    /// Per id: the time of its first request since the coordinator started, and its shortest timeout.
     asked: BTreeMap<TransactionId, (Micros, Micros)>,
     aborts_asked: BTreeSet<TransactionId>,
     no_votes: BTreeSet<(Xid, Name)>,
@@ -108,7 +108,7 @@ impl Check for NonTriviality {
     }
 }
 
-/// S4: one decision per attempt, no COMMIT after an ABORT left, and no branch is ever told both.
+/// S4: one decision per attempt, no COMMIT after an ABORT was sent, and no branch is ever told both.
 #[derive(Default)]
 pub(super) struct Stability {
     told: BTreeMap<Branch, Decision>,
@@ -164,7 +164,7 @@ impl Check for Presumption {
 }
 
 fn may_abort(history: &History, xid: Xid) -> Result<()> {
-    // RESOLVED(COMMIT), too, aborts those that it does not name; S4 looks at the others.
+    // RESOLVED(COMMIT) also aborts the branches that it does not name. S4 checks the named ones.
     let recorded = history.aborts.contains_key(&xid) || history.resolved.contains_key(&xid);
     let why_not = match history.decided.get(&xid) {
         decided if recorded || decided == Some(&Decision::Abort) => return Ok(()),

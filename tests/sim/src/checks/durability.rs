@@ -1,4 +1,4 @@
-//! Checks that nothing leaves before its record is durable, and that no identity is used twice (S5, S12, S13).
+//! Checks that nothing is sent before its record is durable, and that no identity is used twice (S5, S12, S13).
 
 use super::*;
 
@@ -103,7 +103,7 @@ pub(super) struct ForceFailure {
 impl Check for ForceFailure {
     fn see(&mut self, history: &History, seen: &Seen<'_>) -> Result<()> {
         let node = match *seen {
-            // It is another process than the one whose force failed.
+            // The deposed owner is not the process whose force failed.
             _ if history.deposed.is_some() => return Ok(()),
             Seen::Replayed(who, _) | Seen::Said(who, ..) | Seen::Wrote(who, ..) => Node::Participant(who),
             _ => Node::Coordinator,

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// S6: floors only rise and stay below all that may still come; END waits for every YES voter, the archive for END.
+/// S6: floors only rise and never pass an attempt that may still be sent. END waits for every YES voter, and archiving
+/// waits for END.
 #[derive(Default)]
 pub(super) struct ForgetRule {
     /// The highest floor that this start, or an old owner, sent to each participant log.
@@ -15,7 +16,7 @@ impl Check for ForgetRule {
         self.retention.see(history, seen)?;
         let below = |xid: Xid, floor: Option<&Floor>| floor.is_some_and(|floor| xid.is_below(*floor));
         match *seen {
-            // After a crash, what was acknowledged and not ended is sent again below the floor (P8).
+            // After a crash, an acknowledged COMMIT without END is sent again, even below the floor (P8).
             Seen::CoordinatorStarted(..) => self.sent.clear(),
             Seen::FloorSent(who, log, floor) => {
                 let before = self.sent.insert((log, history.deposed), floor);
@@ -62,7 +63,7 @@ impl Check for ForgetRule {
     }
 }
 
-/// S10: a branch that ended unlike the decision has a durable record until an operator's FORGET.
+/// S10: a branch that contradicts the decision has a durable record until an operator's FORGET.
 #[derive(Default)]
 pub(super) struct HeuristicAccounting {
     told_to_forget: BTreeSet<Branch>,

@@ -40,16 +40,17 @@ pub(super) fn reaches_end(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// What L1 to L4 miss: a participant that is locked out owes nothing, and still may not stay out.
+/// Every participant has rejoined and the cluster is idle. L1 to L4 would miss a locked-out participant that owes
+/// nothing.
 pub(super) fn convergence(cluster: &Cluster) -> Result<()> {
     cluster.unrest().map_or(Ok(()), |what| bail!(what))
 }
 
-/// L4: the fold keeps nothing finished, a participant no branch below its floor, and its log only the tombstones that
-/// are not yet worth a FLOOR record.
+/// L4: the fold keeps nothing finished, and a participant keeps no branch below its floor. A participant's log keeps
+/// tombstones only while they are too few to justify a FLOOR record.
 #[derive(Default)]
 pub(super) struct Bounded {
-    /// Tombstones of each participant log that its last FLOOR record did not pass.
+    /// The number of tombstones in each participant log that are not below its last FLOOR record.
     too_young: BTreeMap<Lineage, usize>,
 }
 
@@ -78,14 +79,14 @@ impl Check for Bounded {
         for participant in &cluster.participants {
             let process = participant.process.as_ref().context("a ledger is down")?;
             let (log, machine) = (process.lineage, process.machine.as_ref().context("not started")?);
-            // No floor comes any more from a coordinator log that is gone.
+            // A lost coordinator log sends no more floors.
             let stays = |xid: &Xid| {
                 history.lineage() != Some(xid.lineage) || !xid.is_below(machine.floor(xid.lineage))
             };
             let all = history.branches.keys();
             let due = all.filter(|(xid, of)| *of == log && stays(xid)).count();
             ensure!(machine.branches() <= due, "more than {due} branches are kept");
-            // What an operator commits after its record was lost may lie below the floor already.
+            // An attempt that an operator commits after its record was lost may already be below the floor.
             let resolved = history.resolved.keys();
             let late = resolved.filter(|xid| history.is(**xid, log, |it| it.committed));
             let young = self.too_young.get(&log).unwrap_or(&0);

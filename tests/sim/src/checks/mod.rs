@@ -1,8 +1,8 @@
-//! A checker for each invariant of section 10.
+//! Checks each invariant of PROTOCOL.md, section 10.
 //!
-//! A checker sees observations and the ground truth that they add up to, never a machine's view of itself. At the end
-//! it also sees the books and what is left in the nodes. *Heuristics apart* excuses an attempt with which an operator
-//! or a lost disk interfered. Whether anything happened at all is counted in `sometimes`.
+//! A checker sees observations and the ground truth built from them, never a machine's view of itself. At the end of a
+//! run it also sees the ledgers and the nodes' remaining state. *Heuristics apart* exempts attempts affected by an
+//! operator or a lost disk. The `sometimes` module checks that the interesting cases occurred at all.
 
 mod books;
 mod callers;
@@ -30,11 +30,11 @@ use crate::seen::Seen;
 /// An invariant that did not hold.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Its name.
+    /// The invariant's name, such as `S1`.
     pub invariant: &'static str,
     /// The seed of the run.
     pub seed: u64,
-    /// The happening, counted from the beginning of the run.
+    /// The simulation step, counted from the start of the run.
     pub step: u64,
     /// What was seen.
     pub detail: String,
@@ -44,12 +44,12 @@ pub struct Violation {
 
 /// One invariant. An error says how it is broken.
 pub(crate) trait Check {
-    /// Looks at one observation, which the history has already.
+    /// Checks one observation, which is already in the history.
     fn see(&mut self, _: &History, _: &Seen<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// Looks at the cluster when every fault has ended and nothing should be under way.
+    /// Checks the cluster after all faults have ended, when it should be idle.
     fn quiet(&self, _: &Cluster) -> Result<()> {
         Ok(())
     }

@@ -1,10 +1,11 @@
-//! The part of S6 that is about outcomes (section 6, retention): the mark is durable before anything goes, never falls,
-//! and stays away from now; no outcome is EXPIRED before it; and no call is refused for want of room that the mark
-//! could make.
+//! Checks the retention of outcomes (S6, section 6).
+//!
+//! The retention mark is durable before any outcome is removed, never falls, and stays a minimum distance behind now.
+//! No retained outcome is reported as EXPIRED. No call is refused for lack of room if moving the mark would make room.
 
 use super::*;
 
-/// How far a jump stays away from now, beyond the longest deadline.
+/// How far the mark stays behind now when it jumps, in addition to the longest deadline.
 const MARGIN_MS: Millis = 60_000;
 
 #[derive(Default)]
@@ -68,18 +69,18 @@ impl Retention {
         }
     }
 
-    /// What a jump could not take: what is not finished, and what was decided too near to now.
+    /// Checks that the bound is filled by outcomes that a jump of the mark could not remove: unfinished or recent ones.
     fn refused(&self, history: &History) -> Result<()> {
         let (limits, moment) = (&history.limits, history.moment);
         let now = moment.monotonic.min(moment.wall);
         let latest = now.saturating_sub(limits.max_deadline_ms + MARGIN_MS);
         let young = |outcome: &Outcome| (outcome.retained_by() / 1_000 + 1) * 1_000 > latest;
-        // One that was decided by hand is not finished before that is forgotten.
+        // An attempt decided by hand is unfinished until its heuristic is forgotten.
         let open = |xid: Xid, outcome: &Outcome| {
             outcome.aborted.is_none() && !self.ended.contains(&xid) || history.by_hand(xid)
         };
         let kept = Self::outcomes(history).filter(|(xid, outcome, _)| open(**xid, outcome) || young(outcome));
-        // What a heuristic opened again stays in the archive besides.
+        // An outcome that a heuristic reopened also stays in the archive, so it counts twice.
         let twice = Self::outcomes(history).filter(|(xid, ..)| history.by_hand(**xid));
         let kept = (kept.count() + twice.count() + moment.under_way) as u64;
         if kept < limits.max_retained_outcomes {

@@ -1,4 +1,4 @@
-//! Scripts in which a message is repeated, lost, late or from the wrong sender.
+//! Plays the scripts in which a message is repeated, lost, late or from the wrong sender.
 
 use anyhow::{Result, bail, ensure};
 use covenant_rules::Lineage;
@@ -9,31 +9,31 @@ use super::script::{JOINED_MS, OVER_MS, PATIENCE_MS, Script};
 use crate::cluster::Cluster;
 use crate::node::Node;
 
-/// A coordinator log that nobody has.
+/// The lineage of a log that does not exist.
 const FOREIGN: Lineage = Lineage(0xF0);
 
-/// What becomes of a message.
+/// What goes wrong with a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Anomaly {
-    /// It arrives twice in a row, and once more when all is over.
+    /// It arrives twice in a row, and once more after the transaction has ended.
     Duplicate,
     /// It is lost with its session.
     Lost,
-    /// It arrives when its receiver has restarted.
+    /// It arrives after its receiver has restarted.
     LateAtReceiver,
-    /// It arrives when its sender has restarted and not yet joined.
+    /// It arrives after its sender has restarted, but before the new session is joined.
     LateFromSender,
-    /// It arrives when its session is replaced.
+    /// It arrives after its session was replaced.
     Replaced,
-    /// It arrives when a later start of its sender has joined.
+    /// It arrives after a later start of its sender has joined.
     OlderIncarnation,
     /// It is about an attempt of another coordinator log.
     ForeignLineage,
-    /// A participant of the same name and another lineage says it.
+    /// It comes from a participant with the same name and another lineage.
     OtherParticipant,
 }
 
-/// Each with the name of its page.
+/// Each anomaly with the name of its page.
 pub(super) const ALL: [(&str, Anomaly); 8] = [
     ("m.duplicate", Anomaly::Duplicate),
     ("m.lost", Anomaly::Lost),
@@ -46,7 +46,7 @@ pub(super) const ALL: [(&str, Anomaly); 8] = [
 ];
 
 impl Anomaly {
-    /// Why it cannot become of this message, if it cannot.
+    /// Why this anomaly cannot happen to `message`, or `None` if it can.
     pub(crate) fn cannot(self, message: Message) -> Option<&'static str> {
         match self {
             Self::Duplicate if message == Message::Welcome => {
@@ -60,12 +60,12 @@ impl Anomaly {
     }
 }
 
-/// Plays what becomes of a message and gives the transcript.
+/// Plays one anomaly of one message and returns the transcript.
 pub(crate) fn play(anomaly: Anomaly, message: Message) -> Result<String> {
     let mut script = Script::new(message.mix(), false);
     match anomaly {
         Anomaly::ForeignLineage if message.is_of_joining() => {
-            // HELLO and WELCOME name no attempt: it is the coordinator that comes back with another log.
+            // HELLO and WELCOME name no attempt, so the coordinator itself restarts with another log.
             script.execute_until_yes("p2")?;
             script.replace_coordinator();
             script.cluster.run_for(JOINED_MS);
@@ -87,7 +87,7 @@ fn repeated(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<(
     }
     if anomaly == Anomaly::OtherParticipant {
         if message == Message::Hello {
-            // While the one that holds the name lives.
+            // First while the original participant is still joined.
             script.cluster.hello_again(message.who(), Some(FOREIGN));
         }
         let from = script.mark();
@@ -102,7 +102,7 @@ fn repeated(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<(
         script.cluster.run_for(OVER_MS);
         again(script, anomaly, message)?;
     }
-    // What the repetition causes happens while the cluster is whole.
+    // Let the repetition take effect before `finish` ends the run.
     script.cluster.run_for(OVER_MS);
     Ok(())
 }
@@ -143,7 +143,7 @@ fn held_back(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<
         Anomaly::OlderIncarnation => {
             script.kill_and_restart(message.sender());
             if !up {
-                // The end of the old session is held back as well: the participant gives it up.
+                // The end of the old session is held back too, so the participant must drop the session itself.
                 script.cluster.cut(who, false, false, false);
             }
             script.until(from, Node::Coordinator, &welcome)?;

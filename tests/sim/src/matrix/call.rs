@@ -1,4 +1,4 @@
-//! Scripts in which a call or its answer is repeated, lost or late.
+//! Plays the scripts in which a call or its answer is repeated, lost or late.
 
 use anyhow::{Result, ensure};
 use covenant_fault::CrashPoint;
@@ -12,9 +12,9 @@ use crate::node::{Node, name_of};
 use crate::requests::{Ask, Fate, Transaction};
 use crate::setup::Death;
 
-/// How long a call or an answer is late: a coordinator that restarts at once serves by then.
+/// The delay of a late call or answer: long enough for a restarted coordinator to serve.
 const LATE_MS: u64 = 100;
-/// How long p2's force takes in stories that need a transaction under way.
+/// The delay of p2's force in scripts that need a transaction in progress.
 const SLOW_FORCE_US: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -25,7 +25,7 @@ pub(super) enum Call {
     Forget,
 }
 
-/// Each with its heading.
+/// Each call with its heading.
 pub(super) const CALLS: [(&str, Call); 4] = [
     ("Execute", Call::Execute),
     ("GetTransaction while p2 is slow to vote", Call::Get),
@@ -33,26 +33,26 @@ pub(super) const CALLS: [(&str, Call); 4] = [
     ("An operator's FORGET of damage at p2", Call::Forget),
 ];
 
-/// What becomes of a call.
+/// What goes wrong with a call.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum CallAnomaly {
-    /// It arrives twice in a row, and once more when all is over.
+    /// It arrives twice in a row, and once more after the transaction has ended.
     Duplicate,
     /// It is lost, and made again.
     Lost,
-    /// It arrives when the coordinator has restarted.
+    /// It arrives after the coordinator has restarted.
     Late,
     /// The answer is lost, and the call made again.
     AnswerLost,
-    /// The answer arrives when the coordinator has restarted, and has answered the same call again.
+    /// The answer arrives after the coordinator has restarted and answered the same call again.
     AnswerLate,
     /// The same id comes with other content.
     OtherContent,
-    /// It arrives at a coordinator whose log was made since.
+    /// It arrives after the coordinator's log was replaced by a new one.
     OtherLog,
 }
 
-/// Each with the name of its page.
+/// Each anomaly with the name of its page.
 pub(super) const ANOMALIES: [(&str, CallAnomaly); 7] = [
     ("k.duplicate", CallAnomaly::Duplicate),
     ("k.lost", CallAnomaly::Lost),
@@ -64,7 +64,7 @@ pub(super) const ANOMALIES: [(&str, CallAnomaly); 7] = [
 ];
 
 impl CallAnomaly {
-    /// Why it cannot become of this call, if it cannot.
+    /// Why this anomaly cannot happen to `call`, or `None` if it can.
     pub(crate) fn cannot(self, call: Call) -> Option<&'static str> {
         let cannot = self == Self::OtherContent && call != Call::Execute;
         cannot.then_some("the call has no content beside what names its transaction")
@@ -72,7 +72,7 @@ impl CallAnomaly {
 }
 
 impl Call {
-    /// Plays its story until somebody makes it.
+    /// Plays the steps that lead up to this call.
     fn begin(self, script: &mut Script) -> Result<()> {
         match self {
             Self::Execute => Ok(()),
@@ -83,7 +83,8 @@ impl Call {
             }
             Self::Forget => {
                 script.execute_until_yes("p1")?;
-                // COMMIT is on its way to the disk, so that the report is damage and not the decision (C7).
+                // COMMIT is already being forced, so the report counts as damage and does not decide the transaction
+                // (C7).
                 let point = CrashPoint::CCommitForced;
                 script.cluster.crash_at(Node::Coordinator, point, Death::Process);
                 script.by_hand(Decision::Abort)?;
@@ -104,7 +105,7 @@ impl Call {
     }
 }
 
-/// Plays what becomes of a call and gives the transcript.
+/// Plays one anomaly of one call and returns the transcript.
 pub(crate) fn play(anomaly: CallAnomaly, call: Call) -> Result<String> {
     let mut script = Script::new(Mix::Commit, false);
     call.begin(&mut script)?;
@@ -153,7 +154,7 @@ pub(crate) fn play(anomaly: CallAnomaly, call: Call) -> Result<String> {
     script.finish(anomaly != CallAnomaly::OtherLog)
 }
 
-/// Another transfer under the id of the first, while that runs and when it is over.
+/// Sends a different transfer under the same id, both while the first runs and after it has ended.
 fn other_content(script: &mut Script, ask: Ask) -> Result<()> {
     let other = Transaction {
         branches: script.transaction.branches.iter().copied().take(1).collect(),

@@ -1,4 +1,5 @@
-//! The script of one crash: reach the point, die in one of three ways, come back early or late.
+//! Plays one cell of the crash matrix: a node reaches a crash point, dies in one of three ways, and restarts early or
+//! late.
 
 use anyhow::{Result, ensure};
 use covenant_fault::CrashPoint;
@@ -92,7 +93,7 @@ fn reach(script: &mut Script, point: CrashPoint, (node, how): Plan, death: Death
     script.until_crashed(node, point)
 }
 
-/// Proves a claim that the point cannot occur with this mix, by arming it at every node.
+/// Checks that the point cannot occur with this mix, by arming it at every node.
 pub(super) fn never_reached(point: CrashPoint, mix: Mix) -> Result<()> {
     let mut script = Script::new(mix, false);
     for node in [Node::Coordinator, Node::Participant(0), Node::Participant(1)] {

@@ -7,10 +7,10 @@ use sha2::{Digest, Sha256};
 
 use super::Page;
 
-/// The directory in the sources that this was built from.
+/// The path of `golden/` in the source tree.
 pub const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden");
 
-/// What a page teaches, if it is one of those that are kept in full.
+/// The summary of a page that is kept in full; `None` for the other pages.
 fn lesson(page: &str) -> Option<&'static str> {
     Some(match page {
         "c.prepare.sent_some" => "No record exists, so a YES voter that asks is told ABORT (Q7).",

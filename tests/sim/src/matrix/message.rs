@@ -20,10 +20,10 @@ macro_rules! messages {
         }
 
         impl Message {
-            /// In the order in which a transaction meets them.
+            /// All messages, in protocol order.
             pub(crate) const ALL: &'static [Self] = &[$(Self::$message,)*];
 
-            /// How the trace writes it, up to what differs.
+            /// The fixed start of the message's text in the trace.
             pub(crate) fn begins(self) -> &'static str {
                 match self {
                     $(Self::$message => $begins,)*
@@ -48,35 +48,35 @@ messages! {
     Ack = "ACK ",
     /// ABORT to p2.
     Abort = "ABORT ",
-    /// LOST_STATE of p2, whose disk lost PREPARED behind its YES.
+    /// LOST_STATE of p2, whose disk lost PREPARED after its YES.
     LostState = "LOST_STATE ",
     /// An inquiry of p1, which has restarted while p2 is slow to vote.
     Inquire = "INQUIRE ",
-    /// PENDING to the same.
+    /// PENDING to p1, in answer to that inquiry.
     Pending = "PENDING ",
     /// UNKNOWN to p2: the COMMIT record does not decode.
     Unknown = "UNKNOWN ",
     /// The report of p2, where an operator has committed by hand.
     Report = "REPORT ",
-    /// The acknowledgement of it.
+    /// The acknowledgement of p2's report.
     ReportRecorded = "REPORT RECORDED ",
     /// FORGET to p2.
     Forget = "FORGET ",
-    /// The acknowledgement of that.
+    /// p2's acknowledgement of FORGET.
     ForgetAck = "FORGET ACK ",
-    /// HELLO of p2, whose connection broke behind its YES.
+    /// HELLO of p2, whose connection broke after its YES.
     Hello = "HELLO",
-    /// WELCOME to the same.
+    /// WELCOME to p2, in answer to that HELLO.
     Welcome = "WELCOME",
 }
 
-/// A message as a value.
+/// A concrete message that a script can inject.
 pub(crate) enum Value {
     Up(ToCoordinator),
     Down(ToParticipant),
     /// The last HELLO of the participant.
     Hello,
-    /// Comes in the first frame of its stream only.
+    /// Cannot be injected: it is read only from the first frame of a stream.
     Welcome,
 }
 
@@ -84,7 +84,7 @@ pub(crate) enum Value {
 const SLOW_FORCE_US: u64 = 2_000_000;
 
 impl Message {
-    /// What a message to the coordinator is.
+    /// The kind of a message to the coordinator.
     pub(crate) fn to_coordinator(message: &ToCoordinator) -> Self {
         match message {
             ToCoordinator::Vote(_, Vote::Yes) => Self::Yes,
@@ -98,7 +98,7 @@ impl Message {
         }
     }
 
-    /// What a message to a participant is.
+    /// The kind of a message to a participant.
     pub(crate) fn to_participant(message: &ToParticipant) -> Self {
         match message {
             ToParticipant::Prepare { .. } => Self::Prepare,
@@ -111,7 +111,7 @@ impl Message {
         }
     }
 
-    /// How headings write it.
+    /// The message's name in headings.
     pub(crate) fn word(self) -> &'static str {
         self.begins().trim_end_matches([' ', '('])
     }
@@ -152,7 +152,7 @@ impl Message {
         }
     }
 
-    /// As a value about this attempt.
+    /// Builds this message for the attempt `xid` of the transaction `of`.
     pub(crate) fn value(self, xid: Xid, of: &Transaction) -> Value {
         use Value::{Down, Up};
         match self {
@@ -188,7 +188,7 @@ impl Message {
         }
     }
 
-    /// What the transaction of its story comes to.
+    /// The votes that the transaction needs for this message to be sent.
     pub(crate) fn mix(self) -> Mix {
         match self {
             Self::No | Self::Abort => Mix::Abort,
@@ -197,7 +197,7 @@ impl Message {
         }
     }
 
-    /// Plays its story until it is about to be sent, or a while before that.
+    /// Plays the steps that will cause this message to be sent.
     pub(crate) fn begin(self, script: &mut Script) -> Result<()> {
         match self {
             Self::Inquire | Self::Pending => {

@@ -1,7 +1,7 @@
 //! The failure matrix: a script for every crash point of section 9, and for every anomaly of a message or a call.
 //!
-//! Each script proves that its fault happened, ends with all checks of section 10, and yields a transcript
-//! (`golden/README.md`). It leaves out two crashes at once, which the seeds cover.
+//! Each script checks that its fault happened, ends with all checks of section 10, and produces a transcript
+//! (`golden/README.md`). Two simultaneous crashes are left to the random seeds.
 
 mod anomaly;
 mod call;
@@ -17,14 +17,14 @@ pub use golden::{GOLDEN, differences, write};
 pub(crate) use message::Message;
 pub use pages::{Page, pages};
 
-/// What becomes of the transaction if nothing fails.
+/// How the participants vote.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Mix {
     /// Both participants vote YES.
     Commit,
     /// p1 votes NO, p2 votes YES.
     Abort,
-    /// p1 votes READ_ONLY, p2 votes YES; at points of an abort the caller aborts it in between.
+    /// p1 votes READ_ONLY, p2 votes YES. To reach a crash point of an abort, the caller aborts between the votes.
     ReadOnly,
 }
 

@@ -1,4 +1,4 @@
-//! How each crash point is reached, at which node, or why it cannot be.
+//! Says how and at which node each crash point is reached, or why it cannot be reached.
 
 use covenant_fault::CrashPoint;
 use covenant_rules::Decision;
@@ -11,19 +11,19 @@ use crate::node::Node;
 pub(crate) enum How {
     /// The transaction runs.
     Runs,
-    /// The transaction runs, its caller aborts it when the READ_ONLY is in.
+    /// The caller aborts the transaction once p1 has voted READ_ONLY.
     CallerAborts,
-    /// The process dies at this point first; its next start reaches the other one.
+    /// The process first dies at this point; its next start reaches the point under test.
     Start(CrashPoint),
-    /// A checkpoint begins when the node has done this, as the trace writes it.
+    /// A checkpoint begins when the node's trace shows this text.
     Checkpoint(&'static str),
-    /// An operator decides p2's branch by hand as soon as it is prepared, and lets damage be forgotten.
+    /// An operator decides p2's branch by hand as soon as it is prepared, and orders FORGET for any damage.
     ByHand(Decision),
-    /// The outcome gets older than outcomes are retained.
+    /// The outcome passes its retention time.
     Expires,
 }
 
-/// Who dies, and how the point is reached.
+/// The node that dies, and how the point is reached.
 pub(crate) type Plan = (Node, How);
 
 const READER: Node = Node::Participant(0);
@@ -42,7 +42,7 @@ const NOT_ABORTED: &str = "the decision is COMMIT: ABORT, the only cause of ABOR
 /// How the point is reached with this mix.
 ///
 /// # Errors
-/// Why it cannot be.
+/// The reason why the point cannot be reached.
 pub(crate) fn plan(point: CrashPoint, mix: Mix) -> Result<Plan, &'static str> {
     use CrashPoint as At;
     let coordinator = |how| Ok((Node::Coordinator, how));
@@ -100,7 +100,7 @@ pub(crate) fn plan(point: CrashPoint, mix: Mix) -> Result<Plan, &'static str> {
     }
 }
 
-/// What the operator says: damage where the decision is COMMIT, none in the other two.
+/// The operator's decision: it causes damage in `Mix::Commit`, and none in the other two mixes.
 fn by_hand(mix: Mix) -> Decision {
     match mix {
         Mix::Commit | Mix::Abort => Decision::Abort,

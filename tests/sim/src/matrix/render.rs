@@ -1,7 +1,7 @@
 //! Turns a trace into a transcript: short stable names, no clock times, no repetition.
 //!
-//! Attempts get numbers in the order in which a script shows them: `T#1`, `T#2`. A participant that dials while there
-//! is no coordinator is told with the time that passed.
+//! Attempts are numbered in order of appearance: `T#1`, `T#2`. Dials while the coordinator is down are summarised in
+//! the line that shows the pause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use crate::node::Micros;
 /// A pause shorter than this is not shown.
 const SHOWN_PAUSE_US: Micros = 200_000;
 
-/// Lines of a trace on their way to a page.
+/// The state of turning one trace into a transcript.
 #[derive(Default)]
 pub(crate) struct Rendering {
     names: BTreeMap<String, usize>,
     coordinator_is_down: bool,
-    /// The death at a crash point is shown already.
+    /// The previous line was a crash point, which is already shown as a death.
     died_there: bool,
     dial_in_vain: BTreeSet<String>,
     replays: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Rendering {
 }
 
 impl Rendering {
-    /// The lines since the last call.
+    /// Renders the next lines of the trace.
     pub(crate) fn take(&mut self, trace: &[String]) -> Vec<String> {
         for line in trace {
             self.line(line);
@@ -44,7 +44,7 @@ impl Rendering {
             self.dial_in_vain.insert(node.to_owned());
             return;
         }
-        // Said again when the start is through: it is shown only if a death comes first.
+        // The line after a finished start implies the replay, so show it only if a crash point comes first.
         if text == "replays its log" {
             self.replays = true;
             return;
@@ -78,7 +78,7 @@ impl Rendering {
             .push(format!("    ({}.{} s{vain})", tenths / 10, tenths % 10));
     }
 
-    /// Attempts by number instead of start and sequence.
+    /// Replaces each attempt's incarnation and sequence number with its running number.
     fn short(&mut self, text: &str) -> String {
         let mut words = Vec::new();
         for word in text.split(' ') {
@@ -100,7 +100,7 @@ impl Rendering {
     }
 }
 
-/// Time, node and text.
+/// Splits a trace line into time, node and text.
 fn parts(line: &str) -> Option<(Micros, &str, &str)> {
     let (time, rest) = line.trim_start().split_once(' ')?;
     let (ms, us) = time.split_once('.')?;
@@ -109,7 +109,7 @@ fn parts(line: &str) -> Option<(Micros, &str, &str)> {
     Some((at, node, text.trim_start()))
 }
 
-/// What stands in headings goes, and so do numbers that mean nothing to a reader.
+/// Drops what the headings already say, and numbers that mean nothing to a reader.
 fn reworded(text: &str) -> String {
     if text.starts_with("crash point ") {
         return "dies".to_owned();

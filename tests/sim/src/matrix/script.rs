@@ -1,4 +1,4 @@
-//! The steps that scripts are written in, on a cluster that runs the one transaction `T`.
+//! Provides the steps from which scripts are built, on a cluster that runs a single transaction `T`.
 
 use anyhow::{Context, Result, bail, ensure};
 use covenant_fault::CrashPoint;
@@ -15,7 +15,7 @@ const OPENING: i64 = 1_000;
 pub(super) const PATIENCE_MS: u64 = 10_000;
 /// Long enough for a transaction without further faults to finish.
 pub(super) const OVER_MS: u64 = 5_000;
-/// Longer than the deadline (5 s), the keep-alive (3 s), the alarm (10 s) and the backdating of a log's birth (5 s).
+/// Longer than the deadline (5 s), the keep-alive (3 s), the alarm (10 s) and the backdating of a new log (5 s).
 pub(super) const AWAY_MS: u64 = 12_000;
 /// Long enough for everybody to join and inquire.
 pub(super) const JOINED_MS: u64 = 500;
@@ -40,7 +40,7 @@ impl Script {
             trace: true,
             ..Setup::default()
         });
-        // The lazy records of the first joining.
+        // Let the lazy records of the first joins be forced.
         cluster.run_for(100);
         cluster.trace.clear();
         let branches = match mix {
@@ -61,7 +61,7 @@ impl Script {
         self.cluster.ask(Ask::Execute(self.transaction.execute()));
     }
 
-    /// Accounts that are not as they were opened.
+    /// The accounts whose balance has changed, with the change.
     fn moved(&self) -> Vec<String> {
         let mut moved = Vec::new();
         for who in 0..self.cluster.participants() {
@@ -119,7 +119,7 @@ impl Script {
         self.cluster.restart(node);
     }
 
-    /// The coordinator stays away for long, and gets an empty disk.
+    /// Keeps the coordinator down until the others time out, then gives it an empty disk.
     pub(super) fn replace_coordinator(&mut self) {
         self.cluster.kill(Node::Coordinator, Death::Process);
         self.cluster.run_for(AWAY_MS);
@@ -147,8 +147,8 @@ impl Script {
         lines.join("\n")
     }
 
-    /// Ends all faults, checks the invariants, and gives the rest of the transcript. With `agree`, money must have moved
-    /// exactly if the caller is told COMMITTED.
+    /// Ends all faults, checks the invariants, and returns the rest of the transcript. With `agree`, money must have
+    /// moved if and only if the caller is told COMMITTED.
     pub(super) fn finish(mut self, agree: bool) -> Result<String> {
         ensure!(self.cluster.settle(), "{:?}", self.cluster.violation());
         let lines = self.transcript(self.mark());

@@ -1,16 +1,16 @@
-//! Seeds: those that found something once, and a fresh batch; the same seed gives the same run; nothing is vacuous.
+//! Runs the regression seeds and a fresh batch, and checks determinism and coverage.
 //!
-//! What they cannot show is in the crate's documentation. A seed that fails is printed with the command that replays
-//! it; put its number into `seeds.txt` with a word on what it found.
+//! The crate's documentation says what seeds cannot cover. A failing seed is printed with the command that replays it;
+//! add its number to `seeds.txt` with a note on what it found.
 
 use covenant_sim::batch::{Batch, replay, sentence};
 use covenant_sim::{Planted, TAKE_OVER_SEEDS, Violation, run, run_planted, run_traced};
 
-/// The seeds of the fresh batch.
+/// The first seed of the fresh batch, and the number of seeds.
 const FRESH: (u64, u64) = (0, 3_000);
 /// Threads of a batch.
 const JOBS: u64 = 2;
-/// The fewest transactions and faults of a seed.
+/// The minimum number of transactions and of faults per seed.
 const FEWEST: (u64, u64) = (10, 5);
 
 fn all(violations: &[Violation]) -> String {
