@@ -54,10 +54,10 @@ impl Browser {
             session: format!("http://{address}/session"),
             _driver: driver,
         };
-        // The same engine without a window's controls needs much less processor time.
+        // The headless shell is the same engine without a user interface, and uses much less CPU.
         let found = program("sh -c 'command -v chromium-headless-shell'").output()?;
         let options = json!({"binary": found.stdout.trim(), "args": flags});
-        // It does not know the tests' private authorities.
+        // Chromium does not trust the tests' private certificate authorities.
         let wanted = json!({"acceptInsecureCerts": true, "goog:chromeOptions": options});
         let made = browser
             .post("", json!({"capabilities": {"alwaysMatch": wanted}}))
@@ -84,7 +84,7 @@ impl Browser {
             .await
     }
 
-    /// The value of a JavaScript expression, also where the page itself may run no script.
+    /// Evaluates a JavaScript expression, even on a page that forbids scripts.
     pub async fn eval(&self, expression: &str) -> Result<Value> {
         let params = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
         let mut answer = self.devtools("Runtime.evaluate", params).await?;
@@ -161,7 +161,8 @@ impl Browser {
         Err(why.context(self.text().await?))
     }
 
-    /// Clicks the first link or button with these words. `WHERE | WORDS` looks only in such a row, or under such a heading.
+    /// Clicks the first link or button with this text. `WHERE | WORDS` looks only in the row, or under the heading,
+    /// that contains `WHERE`.
     pub async fn click(&self, words: &str) -> Result<()> {
         let (within, words) = match words.split_once(" | ") {
             Some((at, words)) => (
@@ -208,7 +209,7 @@ impl Browser {
         .await
     }
 
-    /// The same, followed by Enter.
+    /// Types over the field's text, presses Enter and waits for the next page.
     pub async fn submit(&self, id: &str, text: &str) -> Result<()> {
         self.leave(self.fill(id, &format!("{text}\n"))).await
     }

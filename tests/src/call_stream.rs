@@ -11,20 +11,20 @@ use tonic::{Status, Streaming};
 
 use crate::cluster::PATIENCE;
 
-/// One stream.
+/// The caller's side of an `ExecuteMany` stream.
 pub struct CallStream {
     out: Option<mpsc::Sender<ExecuteManyRequest>>,
     frames: Streaming<ExecuteManyResponse>,
     waiting: Vec<(u64, Answer)>,
 }
 
-/// A call of this number.
+/// Builds a numbered call for a transaction.
 pub fn call(number: u64, transaction: &Transaction) -> NumberedCall {
     let execute = Some(request(transaction));
     NumberedCall { number, execute }
 }
 
-/// What a caller of the unary door sends for it.
+/// Builds the unary Execute request for a transaction.
 pub fn request(transaction: &Transaction) -> ExecuteRequest {
     let branches = transaction.branches.iter().map(|branch| Branch {
         participant: branch.participant.clone(),
@@ -40,7 +40,7 @@ pub fn request(transaction: &Transaction) -> ExecuteRequest {
 }
 
 impl CallStream {
-    /// Opens one.
+    /// Opens a stream to the coordinator at `url`.
     pub async fn open(url: &str) -> Result<Self> {
         let mut client = TransactionServiceClient::connect(url.to_owned()).await?;
         let (out, requests) = mpsc::channel(1);
@@ -61,7 +61,7 @@ impl CallStream {
             .context("the stream ended")
     }
 
-    /// Ends the side of the caller.
+    /// Closes the sending side of the stream.
     pub fn say_no_more(&mut self) {
         self.out = None;
     }
@@ -80,7 +80,7 @@ impl CallStream {
         Ok(self.waiting.remove(0))
     }
 
-    /// Reads until the coordinator ends the stream, and says how.
+    /// Reads until the coordinator ends the stream, and returns its status.
     pub async fn ended(&mut self) -> Result<Status> {
         crate::rogue::final_status(&mut self.frames).await
     }

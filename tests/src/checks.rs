@@ -13,7 +13,7 @@ use crate::cluster::PATIENCE;
 use crate::offline::Fate;
 use crate::snapshot::Snapshot;
 
-/// What a caller was told of an id. [`Told::Nothing`] is what UNKNOWN and a lost connection come to.
+/// What a caller was told about an id. UNKNOWN and a lost connection count as [`Told::Nothing`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Told {
     /// COMMITTED.
@@ -39,15 +39,15 @@ impl From<&Outcome> for Told {
 /// What one caller knows.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Caller {
-    /// Its transaction.
+    /// The transaction id.
     pub id: String,
-    /// Its first time for it.
+    /// When the caller first sent it.
     pub created: UnixMillis,
     /// What it was told.
     pub told: Told,
 }
 
-/// Nothing is in doubt or under way, and nothing is held.
+/// Checks that nothing is in doubt, in progress or held.
 pub fn quiet(snapshot: &Snapshot) -> Result<()> {
     for ledger in &snapshot.ledgers {
         let holds = &ledger.holds;
@@ -65,8 +65,8 @@ pub fn quiet(snapshot: &Snapshot) -> Result<()> {
     Ok(())
 }
 
-/// S1, over what is shown: a COMMITTED transaction has its effect at every branch that committed, an ABORTED one
-/// nowhere, and no effect belongs to neither.
+/// S1, over a snapshot: a COMMITTED transaction has its effect at every branch that committed, an ABORTED one nowhere,
+/// and every effect belongs to a known transaction.
 pub fn s1_agreement(snapshot: &Snapshot) -> Result<()> {
     let mut effects: HashMap<Xid, BTreeSet<&str>> = HashMap::new();
     for ledger in &snapshot.ledgers {
@@ -144,8 +144,8 @@ pub async fn s11_caller_truth(client: &Client, callers: &[Caller]) -> Result<()>
         .await
 }
 
-/// S14: every ledger adds up to 0 with its system accounts, all clearing accounts together to 0, and the customers have
-/// together what they had at the opening.
+/// S14: every ledger sums to 0 including its system accounts, all clearing accounts sum to 0, and the customer accounts
+/// sum to `customers`.
 pub fn s14_conservation(snapshot: &Snapshot, customers: i128) -> Result<()> {
     let (mut clearing, mut owned) = (0, 0);
     for ledger in &snapshot.ledgers {

@@ -1,5 +1,5 @@
-//! A coordinator and two ledgers as processes, with the accounts of the case study: alice has 5,000.00 THB at ledger A,
-//! bob nothing at ledger B.
+//! Starts and checks the standard test cluster: a coordinator and two ledgers as processes. Alice has 5,000.00 THB at
+//! ledger A, and bob has nothing at ledger B.
 
 use std::time::Duration;
 
@@ -31,10 +31,10 @@ pub const LEDGER_B: &str = "ledger-b";
 /// What alice has at the opening, in minor units; bob has nothing.
 pub const OPENING: i64 = 500_000;
 
-/// How long everything may take to end once every process is back ("What it must show").
+/// The time allowed for all transactions to finish once every process is back.
 pub const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a caller of a transfer waits and sends it again.
+/// How long a caller keeps waiting and retrying.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The start of the command line for a transfer from alice to bob.
@@ -52,7 +52,7 @@ pub enum Who {
 }
 
 impl Who {
-    /// All three, in the order in which they are stopped.
+    /// All three, the ledgers first.
     pub const ALL: [Self; 3] = [Self::LedgerA, Self::LedgerB, Self::Coordinator];
 }
 
@@ -86,7 +86,7 @@ impl Plan {
         })
     }
 
-    /// The directory in which everything of the cluster will be.
+    /// The directory that will hold all of the cluster's files.
     pub fn directory(&self) -> &std::path::Path {
         self.directory.path()
     }
@@ -206,12 +206,12 @@ impl Cluster {
         }
     }
 
-    /// A caller of the coordinator.
+    /// A client of the coordinator.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The directory in which everything of this cluster is.
+    /// The directory that holds all of the cluster's files.
     pub fn directory(&self) -> &std::path::Path {
         self.directory.path()
     }
@@ -233,7 +233,7 @@ impl Cluster {
         .await
     }
 
-    /// Sends a transfer, again and again if need be, and says what its caller is told.
+    /// Sends a transfer, retrying as needed, and returns its outcome.
     pub async fn execute(&self, transfer: &Transfer) -> Result<Outcome> {
         Ok(self.client.execute(&transfer.transaction(), PATIENCE).await?)
     }
@@ -268,7 +268,7 @@ impl Cluster {
         self.covenant(line).exits(code).await
     }
 
-    /// The same with `-o json`, parsed.
+    /// Like `exits`, but adds `-o json` and parses the output.
     pub async fn json(&self, code: i32, line: &str) -> Result<Value> {
         self.covenant(line).json(code).await
     }
@@ -303,7 +303,8 @@ impl Cluster {
         Ok(bob.context("bob has no account")?.posted)
     }
 
-    /// The usual end of a test: [`Cluster::check`], bob has this balance, [`Cluster::stop_and_check_logs`].
+    /// The usual end of a test: runs [`Cluster::check`], asserts bob's balance, then runs
+    /// [`Cluster::stop_and_check_logs`].
     pub async fn ends_with(self, bob: i64) -> Result<()> {
         self.check(&[]).await?;
         anyhow::ensure!(self.bob().await? == bob);
@@ -317,7 +318,7 @@ impl Cluster {
             .await
     }
 
-    /// What can be seen of it.
+    /// Takes a snapshot of the transactions and both ledgers.
     pub async fn world(&self) -> Result<Snapshot> {
         Ok(Snapshot {
             transactions: transactions(&self.client, StateFilter::Unspecified).await?,
@@ -325,13 +326,13 @@ impl Cluster {
         })
     }
 
-    /// What can be seen of a ledger.
+    /// Reads a ledger's accounts, entries and holds.
     pub async fn ledger(&self, who: Who) -> Result<LedgerView> {
         let view = self.readers[usize::from(who != Who::LedgerA)].view().await;
         view.with_context(|| format!("{who:?} does not answer"))
     }
 
-    /// Waits until everything has ended, with no caller's help.
+    /// Waits until every transaction has finished, without sending any again.
     pub async fn quiet(&self, deadline: Duration) -> Result<Snapshot> {
         wait_until("everything to end", deadline, async || {
             let world = self.world().await?;
@@ -347,7 +348,7 @@ impl Cluster {
         .await
     }
 
-    /// The invariants that can be judged from outside, at a quiet point.
+    /// Waits until the cluster is quiet, then checks the invariants that can be seen from outside.
     pub async fn check(&self, callers: &[Caller]) -> Result<Snapshot> {
         let world = self.quiet(QUIET_TIMEOUT).await?;
         checks::s1_agreement(&world)?;

@@ -1,4 +1,4 @@
-//! A collector of traces: what a server sends over OTLP/gRPC, read with OpenTelemetry's own types.
+//! Collects the spans that a server sends over OTLP/gRPC, and decodes them with OpenTelemetry's own types.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,10 +20,10 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-/// A span as a test looks at it.
+/// A received span, simplified for assertions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Seen {
-    /// `service.name` of who sent it.
+    /// The sender's `service.name`.
     pub service: String,
     /// Its name.
     pub name: String,
@@ -31,13 +31,13 @@ pub struct Seen {
     pub trace_id: String,
     /// Its id.
     pub id: String,
-    /// The span above it.
+    /// The id of its parent span.
     pub parent: String,
     /// The spans that it is linked to.
     pub links: Vec<String>,
     /// Its attributes as text.
     pub attributes: BTreeMap<String, String>,
-    /// It did not come to its end.
+    /// Whether its status is ERROR.
     pub failed: bool,
     /// How long it took, in nanoseconds.
     pub took_ns: u64,
@@ -57,7 +57,7 @@ pub struct State {
     seen: Vec<Seen>,
     /// The headers of the last export.
     pub headers: tonic::metadata::MetadataMap,
-    /// For the next exports, last first: an error, or how many spans to report as rejected.
+    /// Replies for the next exports, taken from the end: an error, or how many spans to report as rejected.
     pub answers: Vec<Result<i64, Status>>,
 }
 
@@ -69,10 +69,10 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Starts one on a free port.
+    /// Starts a collector on a free port.
     ///
     /// # Errors
-    /// If there is none.
+    /// If no port is free.
     pub async fn start() -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
@@ -87,13 +87,13 @@ impl Collector {
         Ok(collector)
     }
 
-    /// Where it is.
+    /// The collector's URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// All that was sent so far.
+    /// All spans received so far.
     #[must_use]
     pub fn seen(&self) -> Vec<Seen> {
         self.state().seen.clone()
@@ -158,7 +158,7 @@ fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The place of a caller in its trace: both ids in hexadecimal.
+/// A caller's trace context, from a trace id and a span id in hexadecimal.
 #[must_use]
 pub fn caller(trace_id: &str, span_id: &str, sampled: bool) -> TraceContext {
     TraceContext {

@@ -30,7 +30,7 @@ use crate::metrics::page;
 use crate::prelude::*;
 use crate::server::{READY_TIMEOUT, free_port};
 
-/// How long one look at a server may take: a paused one never answers.
+/// The timeout of one probe, because a paused server never answers.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Member {
@@ -48,7 +48,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts so many members with these extra flags, and waits until they serve.
+    /// Starts `members` members with these extra flags, and waits until they serve.
     pub async fn start(members: usize, flags: &str) -> Result<Self> {
         let member = |_| {
             let ports = [free_port()?, free_port()?, free_port()?];
@@ -169,7 +169,7 @@ pub async fn complete(coordinators: &[&Launch]) -> Result<usize> {
 }
 
 impl Launch {
-    /// A connection to this very server. Unlike a link, it does not look for the owner.
+    /// A connection to exactly this server. Unlike a link, it does not look for the owner.
     pub async fn channel(&self) -> Result<Channel> {
         let files = self.called_with.as_deref().map(Files::in_dir);
         let credentials = Credentials::load(&files.unwrap_or_default())?;
@@ -194,9 +194,9 @@ impl Launch {
 }
 
 impl Plan {
-    /// With so many coordinators on this etcd: c1, which owns the log at first, and copies of it named c2 and so on.
+    /// Runs `coordinators` coordinators on this etcd: c1, which owns the log at first, and copies named c2 and so on.
     ///
-    /// Call [`Plan::with_tls`] before. Afterwards [`Plan::set`] changes all of them, and [`Plan::with`] only c1.
+    /// Call [`Plan::with_tls`] first. Afterwards [`Plan::set`] changes all of them, and [`Plan::with`] only c1.
     pub fn on_etcd(self, etcd: &Etcd, coordinators: usize) -> Result<Self> {
         let mut plan = self.set("etcd.url", etcd.url()).set("etcd.create", true);
         let mut urls = plan.coordinator.url();
@@ -235,7 +235,7 @@ impl Cluster {
         owner(&self.launches()).await
     }
 
-    /// The same, once all the others can take over.
+    /// Waits until there is an owner and all the others can take over. Returns the owner's number.
     pub async fn complete(&self) -> Result<usize> {
         complete(&self.launches()).await
     }

@@ -1,11 +1,11 @@
-//! The gRPC messages in the bytes that one side of an HTTP/2 connection wrote.
+//! Extracts gRPC messages from the bytes that one side of an HTTP/2 connection wrote.
 //!
-//! Only DATA frames are looked at, so that no header needs decoding. Compressed messages are not understood: nothing
-//! here compresses.
+//! It reads only DATA frames, so no header needs decoding. It does not support compression, which Covenant does not
+//! use.
 
 use std::collections::BTreeMap;
 
-/// What a client says first on a connection.
+/// The client's connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 const FRAME_HEADER_BYTES: usize = 9;
@@ -18,11 +18,11 @@ const PADDED: u8 = 8;
 pub struct Framed {
     /// The message, without its header.
     pub bytes: Vec<u8>,
-    /// The place of its last byte in what was written, from 0.
+    /// The offset in the written bytes at which the frame that completes the message ends.
     pub last: usize,
 }
 
-/// The messages of all streams, in the order in which they were complete. A part at the end is left out.
+/// The messages of all streams, in order of completion. Incomplete ones are left out.
 pub fn messages(written: &[u8]) -> Vec<Framed> {
     let mut streams: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
     let mut found = Vec::new();

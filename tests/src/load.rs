@@ -26,7 +26,7 @@ impl Load {
         Self::through(cluster.client(), "L", count, patience, pause)
     }
 
-    /// The same through any client, with ids that begin with `prefix`.
+    /// Like `start`, through any client and with ids that begin with `prefix`.
     pub fn through(
         client: &Client,
         prefix: &'static str,
@@ -54,7 +54,7 @@ impl Load {
         Self { committed, callers }
     }
 
-    /// Waits until so many transfers have committed.
+    /// Waits until `transfers` transfers have committed in total.
     pub async fn reach(&self, transfers: usize) -> Result<()> {
         eventually(async || {
             ensure!(*self.committed.borrow() >= transfers);
@@ -63,7 +63,7 @@ impl Load {
         .await
     }
 
-    /// Waits until so many more transfers have committed.
+    /// Waits until `transfers` more transfers have committed.
     pub async fn advance(&self, transfers: usize) -> Result<()> {
         let committed = *self.committed.borrow();
         self.reach(committed + transfers).await

@@ -9,20 +9,20 @@ use crate::report::progress;
 /// How many transfers are under way in a full load.
 pub const CONCURRENCY: u64 = 256;
 
-/// Runs a `covenant bench` for so many seconds and returns its report.
+/// Runs a `covenant bench` for `seconds` and returns its report.
 pub async fn bench(command: Cmd, callers: u64, seconds: u64) -> Result<Value> {
     let flags = format!("--warm-up 1s --concurrency {callers} --duration {seconds}s");
     let timeout = Duration::from_secs(seconds + 300);
     command.words(flags).timeout(timeout).json(0).await
 }
 
-/// The same on a running cluster.
+/// Runs `covenant bench` against a running cluster and returns its report.
 pub async fn load(cluster: &Cluster, callers: u64, seconds: u64) -> Result<Value> {
     let command = cluster.covenant("bench").words(cluster.ledger_flags());
     bench(command, callers, seconds).await
 }
 
-/// Runs loads until at least so many transfers have committed. Returns their number and their rate.
+/// Runs loads until at least `transfers` transfers have committed. Returns their number and their rate per second.
 pub async fn fill(cluster: &Cluster, transfers: u64, seconds: u64) -> Result<(u64, f64)> {
     let (mut committed, mut measured) = (0, 0.0);
     while committed < transfers {
@@ -34,7 +34,7 @@ pub async fn fill(cluster: &Cluster, transfers: u64, seconds: u64) -> Result<(u6
     Ok((committed, committed as f64 / measured))
 }
 
-/// Kills and starts a server five times: the median time until it is ready.
+/// Kills and restarts a server five times. Returns the median milliseconds until it is ready.
 pub async fn restart_ms(server: &mut Server) -> Result<f64> {
     let mut times = [0.0; 5];
     for time in &mut times {

@@ -11,21 +11,21 @@ use tokio::time::timeout;
 use crate::cluster::PATIENCE;
 use crate::{Launch, Server, wait_until};
 
-/// How long a page may take.
+/// The timeout for fetching a page.
 pub const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The answer to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// The status of HTTP.
+    /// The HTTP status code.
     pub status: u16,
-    /// Its text.
+    /// The body.
     pub text: String,
 }
 
-/// Asks for a page over a connection of its own.
+/// Fetches a page over a new connection.
 pub async fn page(address: &str, path: &str) -> Result<Page> {
-    // Of this version nobody answers in chunks, and everybody closes.
+    // With HTTP/1.0 the server never chunks the body, and closes the connection after it.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
     let answer = timeout(PAGE_TIMEOUT, raw(address, request.as_bytes()))
         .await
@@ -50,7 +50,7 @@ pub async fn raw(address: &str, bytes: &[u8]) -> Result<String> {
 }
 
 impl Server {
-    /// Waits until its readiness has this status and says this.
+    /// Waits until `/readyz` has this status and contains this text.
     pub async fn wait_readiness(&self, status: u16, says: &str) -> Result<()> {
         let address = self.launch().metrics()?;
         wait_until("the readiness to say so", PATIENCE, async || {
@@ -68,7 +68,7 @@ impl Server {
 }
 
 impl Launch {
-    /// The metrics of the server at its address.
+    /// Fetches the server's metrics.
     pub async fn samples(&self) -> Result<Samples> {
         let address = self.metrics()?;
         let page = match &self.called_with {
@@ -80,12 +80,12 @@ impl Launch {
     }
 }
 
-/// The samples of a page, by name and labels as they stand there.
+/// The samples of a metrics page, keyed by name and labels exactly as written there.
 #[derive(Clone, Debug)]
 pub struct Samples(pub BTreeMap<String, f64>);
 
 impl Samples {
-    /// Reads a page.
+    /// Parses a metrics page.
     pub fn read(text: &str) -> Result<Self> {
         let mut samples = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -106,7 +106,7 @@ impl Samples {
         Ok(())
     }
 
-    /// The value of one.
+    /// The value of one sample. Fails if it is missing.
     pub fn value(&self, name: &str) -> Result<f64> {
         let value = self.0.get(name);
         value

@@ -25,7 +25,7 @@ impl Network {
         Ok(Self { hosts, names })
     }
 
-    /// The words that start a program on this host.
+    /// The command prefix that runs a program on this host.
     pub fn inside(&self, name: &str) -> Result<Vec<OsString>> {
         let index = self.names.iter().position(|one| *one == name);
         Ok(self.hosts.inside(HOSTS[index.context("no such host")?]))

@@ -43,7 +43,7 @@ impl Log {
         Self::read_with(data_dir, Options::new(role))
     }
 
-    /// The same with other options.
+    /// Like `read`, with these journal options.
     pub fn read_with(data_dir: &Path, options: Options) -> Result<Self> {
         let opened = Journal::open(data_dir, options).context("it does not open")?;
         opened.refuse_lost_tail()?;
@@ -71,7 +71,7 @@ impl Log {
     }
 }
 
-/// How often each record of an attempt stands in one log.
+/// How often each kind of record appears for one attempt in one log.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Fate {
     /// PREPARED; only in a ledger's.
@@ -106,8 +106,8 @@ pub fn ledger(data_dir: &Path) -> Result<BTreeMap<Vec<u8>, Fate>> {
     fates(data_dir, "ledger", count)
 }
 
-/// The same of a ledger that was kept in a database, whose server runs. An aborted attempt leaves nothing there, and one
-/// that is still prepared shows as that.
+/// The attempts in a ledger's database, which must be running. Aborted attempts leave no trace there; those still
+/// prepared are listed as prepared.
 pub async fn database(url: &str) -> Result<BTreeMap<Vec<u8>, Fate>> {
     let client = crate::postgres::connect(url).await?;
     let fates =
@@ -121,7 +121,7 @@ pub async fn database(url: &str) -> Result<BTreeMap<Vec<u8>, Fate>> {
     Ok(rows.iter().map(|row| (row.get(0), fate(row.get(1)))).collect())
 }
 
-/// The attempts at a ledger that has ended, wherever it was kept.
+/// The attempts of a stopped ledger, from its log or its database.
 pub async fn attempts(launch: &Launch) -> Result<BTreeMap<Vec<u8>, Fate>> {
     match launch.database() {
         Some(url) => database(url).await,
@@ -152,7 +152,8 @@ pub fn disk_bytes(directory: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// Writes all records of a stopped coordinator's log again, as `change` gives them. `more` adds an unreadable one of that kind.
+/// Rewrites a stopped coordinator's log, applying `change` to every record. `more` adds an unreadable record of that
+/// kind.
 pub async fn rewrite(data: &Path, change: impl Fn(&mut Envelope), more: Option<u8>) -> Result<()> {
     let opened = Journal::open(data, Options::new("coordinator"))?;
     let mut records = Records::new();

@@ -8,13 +8,13 @@ use covenant_codec::record;
 use covenant_journal::{Force, HeadRef, Journal, Options, Records};
 use covenant_rules::{AbortReason, Incarnation, Lineage, Outcome, Record, TransactionId, UnixMillis, Xid};
 
-/// How long before its first outcome such a log was made.
+/// The time between the log's creation and its first outcome.
 const BIRTH_BEFORE_MS: u64 = 3_600_000;
 
-/// The records of one entry.
+/// Records per journal entry.
 const TOGETHER: usize = 256;
 
-/// Writes a log of one start, in which these ids were aborted at these times, the earliest first; at least one.
+/// Writes a log with one start, in which these ids were aborted at these times. Give at least one, the earliest first.
 pub fn write(data_dir: &Path, aborted: &[(String, UnixMillis)]) -> Result<()> {
     let journal = Journal::open(data_dir, Options::new("coordinator"))?.journal;
     let (lineage, incarnation) = (Lineage(7), Incarnation { counter: 1, bits: 9 });

@@ -16,7 +16,8 @@ const WINDOW_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct PartialCalls(Vec<(ResponseFuture, SendStream<Bytes>, usize)>);
 
 impl PartialCalls {
-    /// Begins so many calls of a method, and sends all but the last byte of each message, as far as the server takes them.
+    /// Begins `count` calls of a method, and sends all but the last byte of each message, as far as the server accepts
+    /// them.
     pub async fn begin(address: &str, path: &str, count: u32, bytes: u32) -> Result<Self> {
         let socket = tokio::net::TcpStream::connect(address).await?;
         let (client, connection) = h2::client::handshake(socket).await?;

@@ -1,4 +1,4 @@
-//! A PostgreSQL server for tests, real and on the disk of the target directory.
+//! Runs a real PostgreSQL server for tests, with its data under the target directory.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -9,8 +9,8 @@ use tokio_postgres::{Client, NoTls};
 
 use crate::binary::scratch;
 
-/// What is not PostgreSQL's default: branches are prepared, deadlocks are found before a lock is waited for too long, what is
-/// committed without a force is not forced by chance, and a start after a crash syncs the file system and not each file.
+/// The non-default settings. They allow prepared transactions, detect deadlocks before a lock wait times out, keep
+/// unforced commits from being flushed by chance, and make crash recovery sync the file system instead of each file.
 pub const SETTINGS: &[&str] = &[
     "max_prepared_transactions=200",
     "max_connections=200",
@@ -20,7 +20,7 @@ pub const SETTINGS: &[&str] = &[
     "shared_buffers=32MB",
 ];
 
-/// PostgreSQL's programs.
+/// Finds the installed PostgreSQL programs.
 pub fn installed() -> Result<Installed> {
     Installed::find().context("run tests/install-packages")
 }
@@ -33,14 +33,14 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// A new one with these settings.
+    /// Starts a new server with these settings.
     ///
     /// # Errors
-    /// As [`installed`]; what the server says.
+    /// As [`installed`], or if the server does not start.
     pub fn new(settings: &[&str]) -> Result<Self> {
         let installed = installed()?;
         let directory = scratch()?;
-        // The user postgres must get through it.
+        // The `postgres` user must be able to traverse the directory.
         std::fs::set_permissions(
             directory.path(),
             std::os::unix::fs::PermissionsExt::from_mode(0o755),
@@ -56,7 +56,7 @@ impl Postgres {
         })
     }
 
-    /// The one that the tests of this process share, for as long as one of them has it.
+    /// The server shared by this process's tests. It runs as long as one of them holds it.
     ///
     /// # Errors
     /// As [`Postgres::new`].
@@ -71,10 +71,10 @@ impl Postgres {
         Ok(new)
     }
 
-    /// Makes an empty database, and says its address.
+    /// Creates an empty database and returns its URL.
     ///
     /// # Errors
-    /// If there is one of that name.
+    /// If a database of that name exists.
     pub async fn database(&self, name: &str) -> Result<String> {
         let server = connect(&self.server.url("postgres")).await?;
         server.batch_execute(&format!("CREATE DATABASE {name}")).await?;
@@ -82,13 +82,13 @@ impl Postgres {
     }
 }
 
-/// A plain connection, for what a test does beside a participant.
+/// Opens a plain connection, for a test's own queries.
 ///
 /// # Errors
-/// If the database takes none.
+/// If the connection fails.
 pub async fn connect(url: &str) -> Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.context("connecting")?;
-    // It ends with the client.
+    // The task ends when the client is dropped.
     tokio::spawn(connection);
     Ok(client)
 }

@@ -199,14 +199,14 @@ pub fn memory_kib(id: u32, field: &str) -> Result<u64> {
     Ok(number.with_context(|| format!("no {field}"))?.parse()?)
 }
 
-/// A command and all that it starts, recognised by a private `TMPDIR`. Dropping it kills what is left of them.
+/// A command and all its descendants, recognised by a private `TMPDIR`. Dropping it kills any that still run.
 pub struct Family {
     /// Their `TMPDIR`.
     pub tmp: TempDir,
 }
 
 impl Family {
-    /// One without members.
+    /// An empty family.
     pub fn new() -> Result<Self> {
         crate::binary::scratch().map(|tmp| Self { tmp })
     }

@@ -14,7 +14,7 @@ use crate::metrics::page;
 use crate::server::free_port;
 use crate::{Cluster, Process, program, wait_until};
 
-/// One that runs until it is dropped.
+/// A Prometheus server that runs until it is dropped.
 pub struct Prometheus {
     address: String,
     _process: Process,
@@ -28,7 +28,7 @@ impl Prometheus {
         Self::watching_with(cluster, &[]).await
     }
 
-    /// The same, and also consumers of events at these addresses.
+    /// Like `watching`, and also watches event consumers at these addresses.
     pub async fn watching_with(cluster: &Cluster, consumers: &[&str]) -> Result<Self> {
         let job =
             format!("- job_name: covenant-consumer\n  static_configs: [{{ targets: {consumers:?} }}]\n");
@@ -61,7 +61,7 @@ impl Prometheus {
         answer.list("data.result").cloned()
     }
 
-    /// The names of the alerts that fire now, each as often as it does.
+    /// The names of the alerts that fire now, once per firing instance.
     pub async fn firing(&self) -> Result<Vec<String>> {
         let answer = self.ask("/api/v1/alerts").await?;
         let alerts = answer["data"]["alerts"].as_array().context("a list of alerts")?;

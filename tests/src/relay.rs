@@ -1,4 +1,4 @@
-//! What tests of relays share: a webhook receiver, a running consumer, and events to send.
+//! Helpers for relay tests: a webhook receiver, functions that publish events, and waits on a consumer's state.
 
 use covenant_client::Event;
 use tempfile::TempDir;

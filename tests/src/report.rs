@@ -46,7 +46,7 @@ fn rows(name: &str, value: &Value) {
     }
 }
 
-/// Says how far a run is. On a terminal each line replaces the last.
+/// Prints a progress line. On a terminal each line replaces the last.
 pub fn progress(line: &str) {
     if std::io::stderr().is_terminal() {
         eprint!("\r\x1b[2K{line}");
@@ -55,7 +55,7 @@ pub fn progress(line: &str) {
     }
 }
 
-/// Says how many of all are done; without a terminal only at each tenth.
+/// Prints `done` of `all` as progress; without a terminal only at each tenth.
 pub fn counted(what: &str, done: usize, all: usize) {
     if std::io::stderr().is_terminal() || done.is_multiple_of((all / 10).max(1)) {
         progress(&format!("{what}: {done} of {all}"));

@@ -19,17 +19,17 @@ use tonic::transport::Channel;
 use crate::cluster::PATIENCE;
 use crate::{Cluster, Transfer};
 
-/// The frames that wait between the test and the socket.
+/// The capacity of the queue between the test and the socket.
 const QUEUED_FRAMES: usize = 4;
 
-/// A session.
+/// A hand-driven participant session.
 pub struct Rogue {
     out: mpsc::Sender<JoinRequest>,
     frames: Streaming<JoinResponse>,
     waiting: VecDeque<CoordinatorMessage>,
 }
 
-/// The Hello of a participant of this name, of a lineage of its own.
+/// The Hello of a participant with this name and a fixed lineage.
 pub fn hello(name: &str, connection: u64) -> Hello {
     Hello {
         protocol_versions: vec![PROTOCOL_VERSION],
@@ -118,12 +118,12 @@ impl Rogue {
         self.say(vec![message(xid, vote(VoteKind::Yes))]).await
     }
 
-    /// Joins.
+    /// Connects to the coordinator at `url` and joins.
     pub async fn join(url: &str, hello: Hello) -> Result<Self> {
         Self::join_over(ParticipantServiceClient::connect(url.to_owned()).await?, hello).await
     }
 
-    /// Joins over a connection that is there.
+    /// Joins over an existing connection.
     pub async fn join_over(mut client: ParticipantServiceClient<Channel>, hello: Hello) -> Result<Self> {
         let (out, requests) = mpsc::channel(QUEUED_FRAMES);
         let first = JoinRequest {
@@ -164,7 +164,8 @@ impl Rogue {
         ))
     }
 
-    /// Waits until everything that was said is taken: asks for this attempt, and reads until it is answered.
+    /// Waits until the coordinator has processed everything sent so far, by inquiring about `unknown` and awaiting the
+    /// answer.
     pub async fn taken(&mut self, unknown: Xid) -> Result<()> {
         self.say(vec![message(unknown, Content::Inquiry(Inquiry {}))])
             .await?;
@@ -172,7 +173,7 @@ impl Rogue {
         Ok(())
     }
 
-    /// The attempt of the next PREPARE, other messages aside.
+    /// Waits for the next PREPARE, skipping other messages, and returns its attempt.
     pub async fn prepare(&mut self) -> Result<Xid> {
         loop {
             if let (xid, coordinator_message::Content::Prepare(_)) = self.next().await? {
@@ -192,7 +193,7 @@ impl Rogue {
         }
     }
 
-    /// Reads until the coordinator ends the session, and says how.
+    /// Reads until the coordinator ends the session, and returns its status.
     pub async fn ended(&mut self) -> Result<tonic::Status> {
         final_status(&mut self.frames).await
     }

@@ -1,7 +1,7 @@
-//! A coordinator or a ledger as a process: launched, killed, restarted on the same data directory and port.
+//! Starts, kills and restarts a coordinator or ledger process, on the same data directory and port.
 //!
-//! The port is a free one that the harness has bound, without listening, for as long as the server's [`Launch`]
-//! lives: nobody else is given it while the server is down, not even as the source port of a connection to it.
+//! The harness keeps the port bound, without listening, for as long as the server's [`Launch`] lives. So no other
+//! socket gets it while the server is down, not even as a source port.
 //!
 //! A server is killed when the thread that started it ends, so that none outlives a test that is killed.
 
@@ -20,8 +20,8 @@ use tokio::net::TcpSocket;
 use crate::binary::binary;
 use crate::{Cmd, Process, Ran, covenant};
 
-/// How long a server may take to be ready: longer than its log may take to open, so that it says itself what is wrong. A
-/// ledger that finds no coordinator says so after 3 s.
+/// How long a server may take to be ready. It exceeds the log's open timeout, so that the server reports its own error
+/// first. A ledger that finds no coordinator says so after 3 s.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// How long a server that was asked to stop may take: its drain of 10 s, its margin, and the debug build's slowness.
@@ -49,14 +49,14 @@ pub struct Launch {
     listen: SocketAddr,
     /// Holds the port.
     _port: Arc<TcpSocket>,
-    /// The address of its metrics, and what holds that port.
+    /// The metrics address, and the socket that reserves its port.
     metrics: Option<(SocketAddr, Arc<TcpSocket>)>,
     arguments: Vec<OsString>,
     crash_at: Vec<String>,
     variables: Vec<(String, String)>,
     under: Vec<OsString>,
     inside: Vec<OsString>,
-    /// What takes the flags of `covenant ledger` in its place; empty: itself.
+    /// The command that replaces `covenant ledger`; empty for none.
     program: Vec<OsString>,
     /// With TLS, the credentials with which the test calls it.
     pub(crate) called_with: Option<PathBuf>,
@@ -133,7 +133,7 @@ impl Launch {
         }
     }
 
-    /// A ledger that is another program with the same flags; also after a restart.
+    /// Runs this command, with the same flags, instead of `covenant ledger`. Restarts do too.
     #[must_use]
     pub fn program(mut self, words: Vec<OsString>) -> Self {
         self.program = words;
@@ -168,14 +168,14 @@ impl Launch {
         self.argument("--open").argument(account)
     }
 
-    /// Dies at this crash point: `NAME[:TRANSACTION_ID]`. A restart does not.
+    /// Makes the server die at this crash point: `NAME[:TRANSACTION_ID]`. Restarts do not inherit it.
     #[must_use]
     pub fn crash_at(mut self, point: impl Into<String>) -> Self {
         self.crash_at.push(point.into());
         self
     }
 
-    /// Writes a checkpoint after so many records.
+    /// Writes a checkpoint after every `records` records.
     pub fn checkpoint_after(self, records: u64) -> Self {
         match self.role {
             Role::Coordinator => self.variable("COVENANT_LOG__CHECKPOINT_RECORDS", records),
@@ -197,26 +197,27 @@ impl Launch {
         self
     }
 
-    /// With an address for those who watch it, the same after a restart.
+    /// Serves metrics on a reserved address, which stays the same after a restart.
     pub fn watched(mut self) -> Result<Self> {
         self.metrics = Some(free_port()?);
         Ok(self)
     }
 
-    /// Where it is watched.
+    /// The metrics address. Fails unless `watched` was called.
     pub fn metrics(&self) -> Result<String> {
         let metrics = self.metrics.as_ref().context("nobody watches it")?;
         Ok(metrics.0.to_string())
     }
 
-    /// Started by this command, which is given the server's own as its last arguments.
+    /// Runs the server under this wrapper command, which gets the server's command line as its last arguments.
     #[must_use]
     pub fn under(mut self, wrapper: &[&str]) -> Self {
         self.under = wrapper.iter().map(OsString::from).collect();
         self
     }
 
-    /// At this address of another host, where this command starts what it is given; also a restart is there.
+    /// Runs the server on a simulated host: it listens on `listen` and is started, and restarted, with the prefix
+    /// `inside`.
     #[must_use]
     pub fn elsewhere(mut self, listen: SocketAddr, inside: Vec<OsString>) -> Self {
         self.listen = listen;
@@ -224,12 +225,12 @@ impl Launch {
         self.argument("--insecure")
     }
 
-    /// Where its log is.
+    /// Its data directory.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// Its address.
+    /// Its URL.
     pub fn url(&self) -> String {
         let scheme = if self.called_with.is_some() {
             "https"
@@ -239,12 +240,12 @@ impl Launch {
         format!("{scheme}://{}", self.listen)
     }
 
-    /// Its address, for who speaks no HTTP.
+    /// Its socket address.
     pub fn address(&self) -> SocketAddr {
         self.listen
     }
 
-    /// The same without crash points and without a wrapper.
+    /// A copy without crash points and without a wrapper.
     pub fn plain(&self) -> Self {
         Self {
             crash_at: Vec::new(),
@@ -304,7 +305,7 @@ impl Launch {
     }
 }
 
-/// An address that nobody else is given for as long as the socket is there, which does not listen.
+/// Reserves a free loopback port. It stays reserved while the returned socket, which does not listen, is alive.
 pub fn free_port() -> Result<(SocketAddr, Arc<TcpSocket>)> {
     let port = TcpSocket::new_v4()?;
     port.set_reuseaddr(true)?;
@@ -335,7 +336,7 @@ impl Server {
         Ok(())
     }
 
-    /// The line that said that it is ready; null before.
+    /// The JSON line that announced readiness; null before that.
     pub fn ready(&self) -> &Value {
         &self.ready
     }
@@ -345,7 +346,7 @@ impl Server {
         &self.launch
     }
 
-    /// Its address.
+    /// Its URL.
     pub fn url(&self) -> String {
         self.launch.url()
     }
@@ -377,7 +378,7 @@ impl Server {
         self.covenant(line).exits(code).await
     }
 
-    /// The same with `-o json`, parsed.
+    /// Like `exits`, but adds `-o json` and parses the output.
     pub async fn json(&self, code: i32, line: &str) -> Result<Value> {
         self.covenant(line).json(code).await
     }
@@ -409,7 +410,7 @@ impl Server {
         self.process.exited(STOP_TIMEOUT).await
     }
 
-    /// SIGTERM; it must exit with 0, having said one line on stdout in its life.
+    /// Sends SIGTERM. The server must exit with 0 and have printed exactly one line on stdout.
     pub async fn stop_cleanly(&mut self) -> Result<()> {
         self.process.terminate()?;
         let ran = self.process.finished(STOP_TIMEOUT).await?.exits(0)?;
@@ -427,7 +428,7 @@ impl Server {
         self.respawn_as(&self.launch.plain())
     }
 
-    /// Starts it again in another way.
+    /// Starts it again from `launch`, and does not wait.
     pub fn respawn_as(&mut self, launch: &Launch) -> Result<()> {
         ensure!(self.process.has_ended()?, "it still runs");
         *self = launch.spawn()?;

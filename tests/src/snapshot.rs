@@ -13,7 +13,6 @@ use covenant_proto::ledger::v1::{
 use covenant_proto::v1::StateFilter;
 use tonic::transport::{Channel, Endpoint};
 
-/// The items of a page.
 const PAGE_SIZE: u32 = 1_000;
 
 /// The most pages of one list that are read.
@@ -22,12 +21,12 @@ const MAX_PAGES: usize = 1_000;
 /// How long one call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A ledger as it shows itself.
+/// A ledger's contents, as its API reports them.
 #[derive(Clone, Debug)]
 pub struct LedgerView {
     /// The name under which it joined.
     pub name: String,
-    /// All its accounts, those of the system too.
+    /// All its accounts, including system accounts.
     pub accounts: Vec<Account>,
     /// The entries of all its accounts, newest first within an account.
     pub entries: Vec<Entry>,
@@ -35,7 +34,7 @@ pub struct LedgerView {
     pub holds: Vec<Hold>,
 }
 
-/// A cluster as it shows itself.
+/// A cluster's state, as its APIs report it.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// Every transaction that the coordinator lists.
@@ -45,7 +44,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The balance of an account.
+    /// The first account with this name in any ledger.
     pub fn account(&self, name: &str) -> Result<&Account> {
         let mut accounts = self.ledgers.iter().flat_map(|ledger| &ledger.accounts);
         accounts
@@ -82,7 +81,7 @@ impl LedgerReader {
         Ok(reader)
     }
 
-    /// All of it.
+    /// Reads all accounts, entries and holds.
     pub async fn view(&self) -> Result<LedgerView> {
         let accounts = self.accounts().await?;
         let mut entries = Vec::new();
@@ -97,7 +96,7 @@ impl LedgerReader {
         })
     }
 
-    /// Its accounts, those of the system too.
+    /// Its accounts, including system accounts.
     pub async fn accounts(&self) -> Result<Vec<Account>> {
         let mut client = self.client.clone();
         pages(async move |page_token| {

@@ -1,7 +1,7 @@
-//! What strace saw of one process: its calls in order, and the gRPC messages in what it wrote to its sockets.
+//! Parses the strace output of one process into its system calls and the gRPC messages that it sent.
 //!
-//! A call has two places in the trace, where it began and where it ended: with threads, strace may write them as two
-//! lines. That A is before B means that A had ended when B began. Written for `strace -f -yy -xx -s BIG`.
+//! A call has two line numbers, where it began and where it ended: with threads, strace may split it into two lines. "A
+//! is before B" means that A had ended when B began. It expects the output of `strace -f -yy -xx -s BIG`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::grpc_frames;
 
-/// How to trace a server; the file is the last but one of the words. The server stays the direct child (`-D`), so that
-/// its end and its signals are its own.
+/// The wrapper command that traces a server into the file `into`. `-D` keeps the server the direct child, so that
+/// signals and its exit status work as usual.
 pub fn strace(into: &Path) -> Vec<String> {
     let calls = "trace=openat,open,flock,fcntl,unlink,unlinkat,rename,renameat2,fadvise64,preadv2,read,pread64,mmap,write,writev,\
                  pwrite64,pwritev,pwritev2,sendto,sendmsg,fsync,fdatasync,sync_file_range,ftruncate,fallocate,close";
@@ -20,10 +20,10 @@ pub fn strace(into: &Path) -> Vec<String> {
     words.chain([into.display().to_string(), "--".into()]).collect()
 }
 
-/// Whether a trace is whole: it says how this process ended.
+/// Whether the trace is complete, that is, it records the exit of this process.
 pub fn has_ended(text: &str, process: u32) -> bool {
     let process = process.to_string();
-    // It stands near the end; small numbers are padded.
+    // The exit line is near the end, and short process ids are padded.
     text.lines().rev().take(1_000).any(|line| {
         let mut words = line.split_whitespace();
         words.next() == Some(&process) && words.next() == Some("+++")
@@ -37,15 +37,15 @@ pub struct Call {
     pub name: String,
     /// The file or socket of its first descriptor; else the path that it names; else empty.
     pub on: String,
-    /// The bytes that it was given, as far as it took them; of a path nothing.
+    /// The data passed, cut to the length that the call returned. Paths are not included.
     pub data: Vec<u8>,
-    /// All its arguments as strace writes them, for those that need more.
+    /// All its arguments, as strace writes them.
     pub arguments: String,
     /// What it returned; negative for an error.
     pub result: i64,
-    /// Where it began.
+    /// The line on which it began.
     pub began: usize,
-    /// Where it ended.
+    /// The line on which it ended.
     pub ended: usize,
 }
 
@@ -92,7 +92,7 @@ impl Trace {
         Ok(Self { calls })
     }
 
-    /// The same without the calls of these names, as if the program had left them out.
+    /// A copy without the calls of these names, as if the program had left them out.
     pub fn without(&self, names: &[&str]) -> Self {
         let kept = self
             .calls
@@ -103,16 +103,16 @@ impl Trace {
         }
     }
 
-    /// The successful calls of this name on a file or socket whose name ends so.
+    /// The successful calls with one of these names, on a file or socket whose name ends with `end`.
     pub fn on<'a>(&'a self, names: &'a [&str], end: &'a str) -> impl Iterator<Item = &'a Call> {
         self.calls.iter().filter(move |call| {
             names.contains(&call.name.as_str()) && call.on.ends_with(end) && call.result >= 0
         })
     }
 
-    /// Makes sure that between two places of the trace a record was written and then forced: a write to the log with
-    /// these bytes in it began after `after`, and an fdatasync of the log that began after that write ended, had
-    /// itself ended when `before` began. Returns where the write began.
+    /// Checks that a record was written and then forced between two lines of the trace. A write of `bytes` to `log`
+    /// must begin after `after`, and a force must begin after that write and end before `before`. Returns the line on
+    /// which the write began.
     pub fn forced_between(&self, log: &str, bytes: &[u8], after: usize, before: usize) -> Result<usize> {
         let holds = |call: &&Call| call.data.windows(bytes.len()).any(|window| window == bytes);
         let in_time = |call: &&Call| call.began > after && call.ended < before;
@@ -132,7 +132,7 @@ impl Trace {
 
     /// Every gRPC message that left, in order.
     pub fn sent(&self) -> Vec<Sent> {
-        // A descriptor that is closed may come again for another socket; its name has both ends, so it differs.
+        // Descriptor numbers are reused, so sockets are keyed by name, which includes both ends.
         let mut sockets: BTreeMap<&str, Written> = BTreeMap::new();
         for call in &self.calls {
             if SENDS.contains(&call.name.as_str()) && call.on.starts_with("TCP") && call.result > 0 {
@@ -163,14 +163,14 @@ impl Trace {
 #[derive(Default)]
 struct Written {
     bytes: Vec<u8>,
-    /// Of each call, how many bytes there were after it, and where it began.
+    /// For each call: the total bytes written after it, and the line on which it began.
     ends: Vec<(usize, usize)>,
 }
 
 /// Calls that write to a file.
 pub const WRITES: &[&str] = &["write", "writev", "pwrite64", "pwritev", "pwritev2"];
 
-/// Calls that force a file. `sync_file_range` is none of them: it does not cover the disk's cache and the file's length.
+/// Calls that force a file. `sync_file_range` is not one: it covers neither the disk's cache nor the file's length.
 pub const FORCES: &[&str] = &["fsync", "fdatasync"];
 
 /// Calls that write to a socket.
@@ -200,7 +200,7 @@ fn call(text: &str, began: usize, ended: usize) -> Option<Call> {
     })
 }
 
-/// What stands between angle brackets behind the first argument, if that is a descriptor.
+/// The name in angle brackets after the first argument, if that is a descriptor.
 fn descriptor(arguments: &str) -> Option<String> {
     let digits = arguments.bytes().take_while(u8::is_ascii_digit).count();
     let rest = arguments[digits..].strip_prefix('<').filter(|_| digits > 0)?;

@@ -27,11 +27,11 @@ pub struct Place {
 pub struct Transfer {
     /// The transaction's id.
     pub id: String,
-    /// The caller's first time for it.
+    /// When the caller first sent it.
     pub created: UnixMillis,
-    /// Where from.
+    /// The account to debit.
     pub from: Place,
-    /// Where to.
+    /// The account to credit.
     pub to: Place,
     /// Minor units of [`CURRENCY`].
     pub amount: i64,
@@ -42,7 +42,8 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// From alice at ledger A to bob at ledger B, created now, with a deadline that a crash and a restart fit into.
+    /// A transfer from alice at ledger A to bob at ledger B, created now. Its timeout leaves room for a crash and a
+    /// restart.
     pub fn new(id: impl Into<String>, amount: i64) -> Self {
         let place = |ledger: &str, account: &str| Place {
             ledger: ledger.to_owned(),
@@ -70,7 +71,7 @@ impl Transfer {
         self
     }
 
-    /// Its caller, who was told this.
+    /// The record of this transfer's caller, with the answer `told`.
     pub fn caller(&self, told: Told) -> Caller {
         let (id, created) = (self.id.clone(), self.created);
         Caller { id, created, told }
@@ -107,7 +108,7 @@ pub fn branch(ledger: &str, operation: Operation) -> Branch {
     Branch::new(ledger, operation.encode_to_vec())
 }
 
-/// A branch that looks and changes nothing: the account has at least so much available.
+/// A read-only branch that checks that the account has at least `at_least` available.
 pub fn assert_branch(ledger: &str, account: &str, at_least: i64) -> Branch {
     let assertion = Assertion {
         account: account.to_owned(),

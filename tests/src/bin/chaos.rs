@@ -1,6 +1,6 @@
-//! Runs transfers through faults that a seed chooses, over real processes. `--help` has the flags and exit codes.
+//! Runs transfers on real processes while injecting faults chosen by a seed. `--help` lists the flags and exit codes.
 //!
-//! The last line of stdout is the verdict; with `-o json` that line is all.
+//! The last line of stdout is the verdict; with `-o json` it is the only line.
 
 #![allow(clippy::print_stdout, reason = "printing is what it is for")]
 
@@ -33,11 +33,11 @@ fn carry_out(options: &Options) -> Result<Verdict> {
         None => report::build()?,
     }
     if options.namespaces || options.kinds().contains(&Kind::DiskFull) {
-        // Before there is any other thread or child.
+        // This replaces the process, so it must come before any thread or child is started.
         private::enter(options.namespaces)?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    // Whoever stops it leaves no process behind: what runs is dropped, and killed by that.
+    // A signal drops the run, which kills its servers, so that no process is left behind.
     let report = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         tokio::select! {

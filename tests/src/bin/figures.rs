@@ -1,8 +1,8 @@
-//! Measures a cluster beside what it is made of, all in one run on one machine: a forced journal write, a loopback gRPC
-//! round trip, one transfer at a time, many at a time, and with `--million` what a million outcomes cost.
+//! Measures transfers and the cost of their building blocks in one run: a forced journal write, a loopback gRPC round
+//! trip, single transfers, concurrent transfers, and with `--million` a million retained outcomes.
 //!
-//! `cargo run --release -p covenant-tests --bin figures -- [--million] [-o json]`. Nothing is asserted about speed: only
-//! the ratios travel from machine to machine. That the money adds up is asserted.
+//! `cargo run --release -p covenant-tests --bin figures -- [--million] [-o json]`. It asserts that the money adds up,
+//! but nothing about speed: only the ratios carry over to other machines.
 
 use std::time::Instant;
 
@@ -16,10 +16,9 @@ use serde_json::json;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// How often each of the single measurements has its turn.
+/// The number of turns that each single measurement gets.
 const ROUNDS: u32 = 5;
 
-/// The bytes of the measured journal record.
 const RECORD_BYTES: usize = 200;
 
 #[derive(Parser)]
@@ -28,10 +27,10 @@ struct Arguments {
     /// How long each single measurement takes, in seconds; the load takes 3 times as long.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// The transfers at a time in the load.
+    /// The number of concurrent transfers in the load.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     callers: u64,
-    /// Also run a million transfers, or so many, and look at what their outcomes cost: minutes.
+    /// Also run a million transfers, or this many, and measure what their outcomes cost. Takes minutes.
     #[arg(long, value_name = "TRANSFERS", num_args = 0..=1, require_equals = true, default_missing_value = "1000000")]
     million: Option<u64>,
     /// How to print the figures.
@@ -96,7 +95,7 @@ async fn one_at_a_time(cluster: &Cluster, turn: Duration) -> Result<Value> {
         time(turn, &mut trips, trip).await?;
         let transfer = async |number: usize| {
             let mut transfer = Transfer::new(format!("one-{number}"), 1);
-            // The money goes back in time, so that alice never runs out.
+            // Reverse the direction regularly, so that alice never runs out of money.
             if number % 2_000 > 1_000 {
                 std::mem::swap(&mut transfer.from, &mut transfer.to);
             }

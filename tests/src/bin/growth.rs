@@ -17,7 +17,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-/// The participants of the open transactions: they vote YES and do not acknowledge.
+/// The participants of the open transactions. They vote YES and do not acknowledge.
 const SILENT: [&str; 2] = ["silent-0", "silent-1"];
 
 #[derive(Parser)]
@@ -75,7 +75,7 @@ async fn main() -> Result<()> {
 
     large.coordinator.stop_cleanly().await?;
     growth["sizes"]["coordinator_disk"] = disk(&large.coordinator, "coordinator")?;
-    // Outcomes younger than the longest deadline and a minute are never deleted, so that deadline must be short.
+    // An outcome is kept for at least the longest deadline plus a minute, so that deadline must be short.
     let deleting = (large.coordinator.launch().clone())
         .variable("COVENANT_RETENTION__MAX_RETAINED_OUTCOMES", arguments.outcomes)
         .variable("COVENANT_TRANSACTIONS__MAX_DEADLINE_MS", 1_000)
@@ -151,7 +151,7 @@ async fn by_callers(cluster: &Cluster, arguments: &Arguments) -> Result<Value> {
     Ok(rows.into())
 }
 
-/// What the files of a stopped server take, beside the bytes of its records and archive items.
+/// Compares a stopped server's disk usage with the size of its records and archive items.
 fn disk(server: &Server, role: &str) -> Result<Value> {
     let log = Log::read(&server.data_dir(), role)?;
     let mut live: usize = log.archive.iter().map(Vec::len).sum();
@@ -163,7 +163,7 @@ fn disk(server: &Server, role: &str) -> Result<Value> {
     Ok(json!({"files_mb": files, "live_mb": live, "ratio": files / live}))
 }
 
-/// Commits so many transactions that stay in doubt at both silent participants, which then go away.
+/// Commits `count` transactions that stay in doubt at both silent participants, which then disconnect.
 async fn open_transactions(cluster: &Cluster, count: u64) -> Result<()> {
     progress("opening transactions");
     let _silent = join(cluster, 1, false).await?;
@@ -176,7 +176,7 @@ async fn open_transactions(cluster: &Cluster, count: u64) -> Result<()> {
     in_doubt(cluster, count).await
 }
 
-/// Waits until each silent participant has so many branches in doubt.
+/// Waits until each silent participant has `count` branches in doubt.
 async fn in_doubt(cluster: &Cluster, count: u64) -> Result<()> {
     for name in SILENT {
         let show = format!("participant show {name}");

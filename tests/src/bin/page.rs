@@ -22,7 +22,7 @@ const PATHS: &str = "/ /in-doubt /in-doubt?participant=cut-off /branches?partici
 /// Make screenshots of the page, or measure it
 #[derive(Parser)]
 struct Arguments {
-    /// Use this covenant, and build none.
+    /// Use this covenant binary instead of building one.
     #[arg(long, global = true)]
     binary: Option<PathBuf>,
     /// How to print the result.
@@ -124,7 +124,8 @@ async fn measure(in_doubt: u64, seconds: u64) -> Result<Value> {
     }))
 }
 
-/// Commits transactions that this ledger prepared and never hears of again. A second participant votes only once it is cut off.
+/// Leaves `count` committed transactions in doubt at a ledger. A second participant delays its votes until the ledger
+/// has prepared and is cut off.
 async fn leave_in_doubt(cluster: &Cluster, launch: Launch, count: u64) -> Result<Server> {
     let (mut ledger, mut gate, mut votes) = (launch.start().await?, Rogue::at(cluster).await?, Vec::new());
     let send = |number| {
@@ -135,7 +136,7 @@ async fn leave_in_doubt(cluster: &Cluster, launch: Launch, count: u64) -> Result
         transaction.branches[1].participant = "cut-off".into();
         cluster.send(transaction)
     };
-    // A connection carries only so many calls, and a transaction goes on without its caller.
+    // A connection carries a limited number of calls. Cancelling a call does not stop its transaction.
     for first in (0..count).step_by(100) {
         let callers = Vec::from_iter((first..count).take(100).map(send));
         for _ in &callers {

@@ -1,7 +1,8 @@
-//! Cuts the power of a cluster under load, at thousands of points, and checks what each leaves.
+//! Simulates a power cut of a loaded cluster at thousands of points, and checks each resulting disk image.
 //!
-//! `cargo run --release -p covenant-tests --bin power-cut -- --seed 1 --points 3000 [-o json]`. The last line is the verdict, on
-//! stdout, or with `-o json` on stderr; exit 0 only if all held. A point that failed prints the command that replays it on the recording, which is kept.
+//! `cargo run --release -p covenant-tests --bin power-cut -- --seed 1 --points 3000 [-o json]`. The last line is the
+//! verdict, on stdout, or with `-o json` on stderr. It exits with 0 only if every check held. After a failure it keeps
+//! the recording and prints the flags that replay a point.
 
 #![allow(clippy::print_stdout, reason = "printing is what it is for")]
 

@@ -1,4 +1,4 @@
-//! A participant that keeps the rules, or breaks one of them on purpose: see `covenant_tests::wrong`.
+//! Runs a participant that follows the rules, or breaks one on purpose: see `covenant_tests::wrong`.
 
 use clap::Parser;
 use covenant_tests::wrong::{Args, run};

@@ -1,4 +1,4 @@
-//! The callers: each asks for one thing after the other, with the same id until it has a final answer.
+//! Generates the load: each caller sends one transaction at a time, and retries its id until it has a final answer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,29 +11,29 @@ use super::dice::Dice;
 use super::history::{ACCOUNTS, Asked, Manner, Move, Said, When};
 use super::run::Options;
 
-/// How long one call of a caller goes on before it is noted and made again.
+/// The timeout of one call. After it the result is recorded and the call repeated.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The most calls for one id while faults are injected; then it is left for the time when all is mended.
+/// The maximum number of calls for one id during the load. After that, the id waits until the faults have ended.
 const MAX_CALLS: usize = 8;
 
 /// More than any account ever has.
 const TOO_MUCH: i64 = 1_000_000_000_000;
 
-/// What the callers do, counted while they do it.
+/// Live counters of the callers' progress.
 #[derive(Default)]
 pub struct Counts {
     /// Ids that were sent.
     pub asked: AtomicU64,
     /// Ids that committed while faults were injected.
     pub committed: AtomicU64,
-    /// Ids that aborted meanwhile.
+    /// Ids that aborted while faults were injected.
     pub aborted: AtomicU64,
     /// Calls without a final answer.
     pub open: AtomicU64,
-    /// Ids whose callers are through with them.
+    /// Ids that their callers have finished with.
     over: AtomicU64,
-    /// While this is set, the callers go on past their end.
+    /// While this is set, the callers continue past their end time.
     pub is_extended: AtomicBool,
 }
 
@@ -42,18 +42,18 @@ impl Counts {
         Instant::now() >= until && !self.is_extended.load(Ordering::Relaxed)
     }
 
-    /// How many ids their callers are through with, as the beginning of a time that [`Counts::under_way_since`] ends.
+    /// The number of finished ids. Pass it to [`Counts::under_way_since`] later.
     pub fn over(&self) -> u64 {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// How many ids were under way at some time since then.
+    /// The number of ids that were in progress at any time since `over` was read.
     pub fn under_way_since(&self, over: u64) -> u64 {
         self.asked.load(Ordering::Relaxed).saturating_sub(over)
     }
 }
 
-/// One caller's whole life.
+/// Runs one caller until the load ends, and returns its history.
 pub async fn call(
     load: Options,
     until: Instant,
@@ -85,7 +85,7 @@ pub async fn call(
     history
 }
 
-/// What is asked for next.
+/// Draws the next transaction.
 fn next(dice: &mut Dice, load: &Options, id: String) -> Asked {
     let manner = match dice.below(100) {
         0..60 => Manner::Plain,
@@ -107,9 +107,9 @@ fn next(dice: &mut Dice, load: &Options, id: String) -> Asked {
         amount,
     };
     let moves = match dice.below(10) {
-        // Only looks, unless it should ask for too much.
+        // A read-only transaction, unless an overdraft is wanted.
         0 if manner != Manner::Overdraft => Vec::new(),
-        // To two accounts of which one may be at a third ledger.
+        // Credits two accounts, one of which may be at a third ledger.
         1 | 2 => {
             let third = (from + 1 + dice.below(load.participants - 1)) % load.participants;
             let mut moves = vec![moved(dice, from, -2 * amount), moved(dice, to, amount)];
@@ -137,7 +137,7 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant
         Manner::HangUp => {
             let transaction = asked.transaction();
             let patience = Duration::from_millis(dice.within(0, 20));
-            // Whatever it would have been told, it does not hear.
+            // The caller hangs up, so any answer is discarded.
             let _ = tokio::time::timeout(patience, client.execute(&transaction, PATIENCE)).await;
             settle(client, asked, until, counts).await;
         }
@@ -169,7 +169,7 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant
     }
 }
 
-/// Sends it until it has a final answer, or it is enough for now.
+/// Retries until there is a final answer, `MAX_CALLS` is reached or the load ends.
 async fn settle(client: &Client, asked: &mut Asked, until: Instant, counts: &Counts) {
     let transaction = asked.transaction();
     for _ in 0..MAX_CALLS {

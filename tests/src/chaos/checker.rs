@@ -1,6 +1,6 @@
-//! Judges what the callers of a run were told against what the ledgers hold at its end, claim by claim.
+//! Checks the answers that callers got in a chaos run against the ledgers' final state, claim by claim.
 //!
-//! It is a function of plain values, so that tests can feed it falsified ones.
+//! It is a pure function, so that tests can feed it falsified histories.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -13,31 +13,33 @@ use super::history::{
 use super::nodes::CHECKPOINT_RECORDS;
 use crate::checks;
 
-/// The most violations of one claim that are told in words; the others are counted.
+/// The maximum number of violations described per claim. The rest are only counted.
 pub const MAX_TOLD: usize = 10;
 
-/// What a data directory may take beside what it must keep, in bytes: the segments of sled and a checkpoint under way.
-/// Measured: at most 2.1 MB.
+/// The fixed disk allowance of a data directory, in bytes, for sled's segments and a checkpoint in progress. Measured:
+/// at most 2.1 MB.
 pub const LOG_BASE_BYTES: u64 = 8 << 20;
 
-/// What it may take for each outcome or entry that it must keep, in bytes. Measured over 174,372 ids: 307 of an outcome,
-/// 108 of an entry.
+/// The disk allowance per retained outcome or entry, in bytes. Measured over 174,372 ids: 307 per outcome, 108 per
+/// entry.
 pub const LOG_BYTES_PER_KEPT: u64 = 512;
 
-/// What a start may replay beside one record of each earlier start: the records up to the checkpoint that is due, those
-/// that came while one was written, and the checkpoint's own. Measured: at most 606. A log that nothing shortens has
-/// some 2 records for each id; its bytes do not tell, because what a checkpoint drops, the archive takes.
+/// The maximum number of records that a start may replay, besides one per earlier start. It covers the records until
+/// the next checkpoint is due, those appended while it is written, and its own. Measured: at most 606.
+///
+/// Without checkpoints a log has about 2 records per id. Disk usage would not reveal that, because the archive takes
+/// what a checkpoint drops.
 pub const MAX_REPLAYED: u64 = 4 * CHECKPOINT_RECORDS;
 
-/// What is said of a claim, or of a run; the worst comes last.
+/// The verdict on a claim or a run, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// Something was looked at, and all of it is right.
+    /// At least one item was checked, and none violates the claim.
     Holds,
-    /// There was nothing to look at: it may hold or not.
+    /// There was nothing to check, so the claim is untested.
     NotMet,
-    /// Something is wrong.
+    /// At least one item violates the claim.
     Violated,
 }
 
@@ -58,23 +60,23 @@ const CLAIMS: &str = "
     leaks: no process is left behind
     logs: a data directory is bounded by what it must keep, and a replay by checkpoints (L4)";
 
-/// One claim.
+/// The result of checking one claim.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Check {
     /// Its name.
     pub name: &'static str,
     /// What must hold.
     pub claim: &'static str,
-    /// How many things were looked at.
+    /// How many items were checked.
     pub looked_at: usize,
     /// How many of them violate it.
     pub violated: usize,
-    /// The first [`MAX_TOLD`] of those.
+    /// Descriptions of the first [`MAX_TOLD`] violations.
     pub told: Vec<String>,
 }
 
 impl Check {
-    /// The check of this name in [`CLAIMS`], before it has looked at anything.
+    /// An empty check for the claim with this name in [`CLAIMS`].
     pub(super) fn new(name: &'static str) -> Self {
         let claim = CLAIMS
             .lines()
@@ -86,7 +88,7 @@ impl Check {
         }
     }
 
-    /// Looks at each item.
+    /// Checks `holds` on each item.
     fn all<T: Debug>(name: &'static str, items: impl IntoIterator<Item = T>, holds: fn(&T) -> bool) -> Self {
         let mut check = Self::new(name);
         for item in items {
@@ -105,7 +107,7 @@ impl Check {
         }
     }
 
-    /// Whether it holds.
+    /// The verdict on this claim.
     pub fn verdict(&self) -> Verdict {
         match (self.violated, self.looked_at) {
             (0, 0) => Verdict::NotMet,
@@ -124,7 +126,7 @@ impl std::fmt::Display for Check {
     }
 }
 
-/// Everything that must hold.
+/// Checks the claims that apply to every run.
 pub fn check(asked: &[Asked], ledgers: usize, ends: &Ends) -> Vec<Check> {
     let decided = asked.iter().filter(|one| one.told().is_some());
     let overdrafts = asked.iter().filter(|one| one.manner == Manner::Overdraft);
@@ -149,7 +151,7 @@ pub fn check(asked: &[Asked], ledgers: usize, ends: &Ends) -> Vec<Check> {
             !matches!(one.told(), Some(Said::Committed(_)))
         }),
         Check::all("other content", other_content, |one| {
-            // A fence has no content of its own and matches every one.
+            // A fence has no content, so it matches any.
             let fence = Said::Aborted("FENCED_BEFORE_EXECUTE".to_owned());
             let mut answers = one.to_other_content.iter();
             answers.all(|answer| !answer.said.is_final() || answer.said == fence)
@@ -170,7 +172,7 @@ pub fn check(asked: &[Asked], ledgers: usize, ends: &Ends) -> Vec<Check> {
 fn stays_final(one: &Asked) -> bool {
     let mut after = one.answers.iter().skip_while(|answer| !answer.said.is_final());
     let differs = after.any(|answer| match &answer.said {
-        // These deny the answer: no run lasts as long as the retention.
+        // These contradict the final answer, because no run outlasts the retention time.
         Said::Open(word) => ["NOT_FOUND", "EXPIRED"].contains(word),
         Said::Refused(reason) => reason == "OTHER_CONTENT",
         said => Some(said) != one.told(),
@@ -182,7 +184,7 @@ fn stays_final(one: &Asked) -> bool {
 /// The entries of one id: (ledger, account, amount, attempt), sorted.
 type Entries = Vec<(String, String, i64, String)>;
 
-/// What a committed transaction must have left, the clearing entry of each ledger with it.
+/// The entries that a committed transaction must have left, including each ledger's clearing entry.
 fn expected(one: &Asked, xid: &str) -> Entries {
     let mut entries = Entries::new();
     let mut clearing: BTreeMap<usize, i64> = BTreeMap::new();

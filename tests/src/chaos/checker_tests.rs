@@ -27,7 +27,7 @@ fn moved(ledger: usize, account: usize, amount: i64) -> Move {
     }
 }
 
-/// The last answer is told again when all is mended and when all was started again.
+/// A request whose last answer is repeated after the faults end and after the restart.
 fn asked(id: &str, manner: Manner, said: &[Said]) -> Asked {
     let last = said.last().into_iter();
     let again = last.flat_map(|last| [(When::Mended, last), (When::Restarted, last)]);
@@ -144,7 +144,7 @@ fn nothing_to_look_at_is_not_met_and_no_violation() {
     assert_eq!(names.join(", "), expected);
 }
 
-/// This change of the good history violates exactly these claims.
+/// Asserts that this change to the good history violates exactly `claims`.
 #[track_caller]
 fn breaks(claims: &str, falsify: impl FnOnce(&mut Vec<Asked>, &mut Ends)) {
     let (mut history, mut ends) = good();

@@ -1,9 +1,8 @@
-//! The wall clock of one process, stepped from outside.
+//! Shifts the wall clock of one process from outside.
 //!
-//! A library of one function, `clock.c`, is loaded before the C library of the server and adds an offset to its wall
-//! clock: the product has no option for it and runs as it is shipped. The library counts what it told, so that a step
-//! that nobody saw does not pass for one. Needs a C compiler, which linking Rust needs too, and a server that is linked
-//! dynamically; the monotonic clock does not step, as on any machine.
+//! The preloaded library `clock.c` adds an offset to the server's wall clock, so the product runs unchanged. The
+//! library counts the shifted readings, so that a step which the server never saw does not count as a fault. The
+//! monotonic clock is not affected. It needs a C compiler and a dynamically linked server.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -29,7 +28,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that tells the time as it is, in this file.
+    /// Creates a clock with no offset, shared through the file at `path`.
     pub fn new(library: &Path, path: &Path) -> Result<Self> {
         std::fs::write(path, [0; 16])?;
         Ok(Self {
@@ -39,19 +38,19 @@ impl Clock {
         })
     }
 
-    /// The launch of a server that goes by this clock.
+    /// Makes a server use this clock.
     pub fn governs(&self, launch: Launch) -> Launch {
         launch
             .variable("LD_PRELOAD", self.library.display())
             .variable("CHAOS_CLOCK", self.path.display())
     }
 
-    /// Sets how far it goes ahead of the true time, in milliseconds.
+    /// Sets the offset from the true time, in milliseconds.
     pub fn step(&self, offset_ms: i64) -> Result<()> {
         Ok(self.shared.write_all_at(&offset_ms.to_ne_bytes(), 0)?)
     }
 
-    /// How often a time that was not the true one was told.
+    /// How often the process has read a shifted time.
     pub fn told(&self) -> Result<i64> {
         let mut bytes = [0; 8];
         self.shared.read_exact_at(&mut bytes, 8)?;

@@ -1,11 +1,11 @@
 //! Seeded random numbers (splitmix64) for chaos and power cuts. A seed keeps its meaning across versions.
 
-/// A stream of numbers.
+/// A seeded random number generator.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// The stream of a seed; `stream` tells several streams of one seed apart.
+    /// A generator for one of several independent streams of a seed.
     pub fn new(seed: u64, stream: u64) -> Self {
         let mut dice = Self(seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93));
         dice.next_u64();
@@ -32,12 +32,12 @@ impl Dice {
         (self.next_u64() % count.max(1) as u64) as usize
     }
 
-    /// The one stream of a seed.
+    /// A generator for a seed that needs only one stream.
     pub fn seeded(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// True so many times of a hundred.
+    /// True with a probability of `percent` percent.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.next_u64() % 100 < percent
     }

@@ -1,8 +1,8 @@
-//! A small file system of its own for one data directory, which can be filled up.
+//! Gives one data directory a small file system that a test can fill up.
 //!
-//! An ext4 image, mounted over a loop device: the journal refuses file systems in memory, and a limit on file sizes
-//! would end the process by a signal instead of failing its write. Mounting needs root, and the mounts are made in a
-//! mount namespace of the process ([`super::private::enter`]), so that they go with it however it ends.
+//! It is an ext4 image on a loop device: the journal refuses in-memory file systems, and a file size limit would kill
+//! the process with a signal instead of failing its write. Mounting needs root. The mounts are in a private mount
+//! namespace ([`super::private::enter`]), so they vanish however the process ends.
 
 use std::fs::File;
 use std::io;
@@ -14,10 +14,10 @@ use rustix::io::Errno;
 
 use crate::program;
 
-/// The size of one file system, in bytes: sparse, so that only what is used takes room.
+/// The size of one file system, in bytes. The image is sparse.
 pub const DISK_BYTES: u64 = 1 << 30;
 
-/// The largest piece by which a disk is filled, in bytes; the smallest is a block.
+/// The largest allocation used to fill a disk. The smallest is one block.
 const LARGEST_PIECE_BYTES: u64 = 64 << 20;
 const BLOCK_BYTES: u64 = 4_096;
 
@@ -27,7 +27,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes `NAME.img` in a directory and mounts it on `NAME` beside it.
+    /// Creates `NAME.img` in `directory` and mounts it on `NAME.disk` next to it.
     pub fn mount(directory: &Path, name: &str) -> Result<Self> {
         let [image, mounted] = ["img", "disk"].map(|end| directory.join(format!("{name}.{end}")));
         File::create(&image)?.set_len(DISK_BYTES)?;
@@ -38,7 +38,7 @@ impl Disk {
         Ok(Self { mounted })
     }
 
-    /// Where the data directory may be.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.mounted
     }
@@ -58,7 +58,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Fills it up but for so many bytes.
+    /// Fills the disk until only `bytes` are free.
     pub fn fill_but(&self, bytes: u64) -> Result<()> {
         let disk = rustix::fs::statvfs(&self.mounted)?;
         let taken = (disk.f_bavail * disk.f_frsize).saturating_sub(bytes);
@@ -81,7 +81,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // At the latest it goes with the mount namespace.
+        // If this fails, the mount vanishes with the mount namespace.
         let _ = program("umount --lazy").arg(&self.mounted).output();
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::snapshot::Snapshot;
 use crate::transfer::{assert_branch, branch, leg};
 
-/// The accounts of each ledger.
+/// The number of accounts in each ledger.
 pub const ACCOUNTS: usize = 8;
 
 /// What each account has at the opening, in minor units.
@@ -27,21 +27,21 @@ pub fn account_name(account: usize) -> String {
     format!("a{account}")
 }
 
-/// What a caller does with its id, beside sending it until it has an answer.
+/// What a caller does besides retrying until it has an answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Manner {
     /// Nothing else.
     Plain,
-    /// Goes away in the middle of its first call.
+    /// Hangs up during its first call.
     HangUp,
     /// Sends it again after the answer.
     Again,
-    /// Aborts it meanwhile.
+    /// Sends an abort while the transaction runs.
     Abort,
     /// Sends other content under the same id after the answer.
     OtherContent,
-    /// Asks for more than there is.
+    /// Debits more than the account has.
     Overdraft,
 }
 
@@ -52,23 +52,23 @@ pub struct Move {
     pub ledger: usize,
     /// The account there, from 0.
     pub account: usize,
-    /// Minor units that come to it; below 0 for those that go.
+    /// The credit in minor units; negative for a debit.
     pub amount: i64,
 }
 
-/// When something was said.
+/// The phase of the run in which an answer came.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum When {
     /// While faults were injected.
     Load,
-    /// After everything was mended.
+    /// After all faults had ended.
     Mended,
     /// After everything was killed and started once more.
     Restarted,
 }
 
-/// What was said.
+/// The result of a call.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Said {
@@ -78,12 +78,12 @@ pub enum Said {
     Aborted(String),
     /// IN_PROGRESS, UNKNOWN, NOT_FOUND or EXPIRED.
     Open(&'static str),
-    /// An error that surely ran nothing: its reason.
+    /// An error that guarantees that nothing ran, with its reason.
     Refused(String),
 }
 
 impl Said {
-    /// Reads what a call came to.
+    /// Classifies the result of a call.
     pub fn of(result: &Result<Outcome, covenant_client::Error>) -> Self {
         match result {
             Ok(Outcome::Committed(view)) => Self::Committed(view.xid.map(xid_text).unwrap_or_default()),
@@ -94,7 +94,7 @@ impl Said {
         }
     }
 
-    /// Whether no other may follow.
+    /// Whether the answer may never change.
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Committed(_) | Self::Aborted(_))
     }
@@ -103,33 +103,33 @@ impl Said {
 /// One answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Answer {
-    /// When.
+    /// The phase in which it came.
     pub when: When,
-    /// What.
+    /// The result.
     pub said: Said,
 }
 
-/// One id, and all that became of it in its callers' eyes.
+/// One transaction id, with every answer that its caller got.
 #[derive(Clone, Debug, Serialize)]
 pub struct Asked {
     /// The transaction's id.
     pub id: String,
-    /// The caller's first time for it.
+    /// When the caller first sent it.
     pub created: UnixMillis,
-    /// What the caller does beside.
+    /// What the caller does besides retrying.
     pub manner: Manner,
-    /// What moves.
+    /// The movements of money.
     pub moves: Vec<Move>,
-    /// A ledger that is only looked at.
+    /// The ledger of a read-only branch, if there is one.
     pub looks_at: Option<usize>,
-    /// Answers to it, without repetitions.
+    /// The answers in order, without consecutive duplicates.
     pub answers: Vec<Answer>,
     /// Answers to other content under its id.
     pub to_other_content: Vec<Answer>,
 }
 
 impl Asked {
-    /// One that is created now, and has no answers yet.
+    /// A request created now, with no answers yet.
     pub fn new(id: String, manner: Manner, moves: Vec<Move>, looks_at: Option<usize>) -> Self {
         Self {
             id,
@@ -142,12 +142,12 @@ impl Asked {
         }
     }
 
-    /// What is sent.
+    /// The transaction to send.
     pub fn transaction(&self) -> Transaction {
         self.with_amounts(1)
     }
 
-    /// Other content: every amount is another.
+    /// A transaction with the same id and different amounts.
     pub fn other_content(&self) -> Transaction {
         self.with_amounts(3)
     }
@@ -181,7 +181,7 @@ impl Asked {
         }
     }
 
-    /// Notes an answer, unless it says what the last one said.
+    /// Records an answer, unless it equals the previous one.
     pub fn answered(&mut self, when: When, said: Said) {
         let answer = Answer { when, said };
         if self.answers.last() != Some(&answer) {
@@ -209,11 +209,11 @@ pub fn xid_text(xid: Xid) -> String {
 /// The size of one data directory at the end.
 #[derive(Clone, Debug, Serialize)]
 pub struct LogSize {
-    /// Whose.
+    /// The name of the process.
     pub process: String,
-    /// Its files together, in bytes.
+    /// The disk usage of its files, in bytes.
     pub bytes: u64,
-    /// What it must keep: the outcomes of all ids at a coordinator, entries at a ledger.
+    /// The number of items that it must keep: outcomes at a coordinator, entries at a ledger.
     pub kept: u64,
     /// The records that one more start would replay.
     pub replayed: u64,
@@ -221,17 +221,17 @@ pub struct LogSize {
     pub starts: u64,
 }
 
-/// What was left at the end, when everything was mended, quiet, and then stopped.
+/// The final state, after the faults have ended and the servers have become idle and stopped.
 #[derive(Clone, Debug)]
 pub struct Ends {
-    /// The ledgers, as they show themselves; of the coordinator what is not finished.
+    /// The ledgers' contents and the coordinator's unfinished transactions.
     pub world: Snapshot,
-    /// What went wrong with processes: ends that nobody caused, panics, starts that failed, stops that were not clean.
+    /// Process failures: unexpected exits, panics, failed starts and unclean stops.
     pub processes: Vec<String>,
     /// Processes that were still there after all were stopped.
     pub leaked: Vec<String>,
     /// The sizes of the data directories.
     pub logs: Vec<LogSize>,
-    /// How many starts and stops were looked at.
+    /// How many starts and stops were checked.
     pub lives: usize,
 }

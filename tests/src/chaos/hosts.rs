@@ -1,16 +1,17 @@
-//! Each process on a host of its own, and cuts between hosts.
+//! Runs each process on its own simulated host, and cuts the network between hosts.
 //!
-//! A host is a network namespace with one link, whose other end is a port of a bridge; the bridge has a namespace to
-//! itself, and the host of the callers is where this process runs, which [`super::private::enter`] has given a network of
-//! its own. A host is unplugged by taking its port down. What one host sends to one other is lost by telling it a wrong
-//! hardware address of the other, behind which the bridge has a hole: the other's packets still arrive. TCP knows nothing
-//! of either; it repeats, and a connection goes on when the cut ends before anybody has given it up.
+//! A host is a network namespace linked to a bridge, which has its own namespace. The callers' host is this process, in
+//! the private network made by [`super::private::enter`]. Namespaces are files in the run's directory and have no
+//! machine-wide names.
 //!
-//! Whether a cut met anything is what the kernel counted: the packets that came to the hole of that line, and those that
-//! the unplugged host could not send.
+//! To unplug a host, its bridge port is taken down. To lose one direction only, the sender is given a wrong hardware
+//! address for its peer, which the bridge forwards to a dead-end link (a *hole*). TCP sees neither: it retransmits, and
+//! a connection survives if the cut ends before either side gives up.
 //!
-//! It cannot show packets that come late, twice or in another order, nor a loss of some of them: all are lost or none.
-//! Namespaces are known by files in the directory of the run and by no name of the machine's.
+//! The kernel's counters show whether a cut hit any traffic: packets that reached the hole, and packets that the
+//! unplugged host could not send.
+//!
+//! A cut loses all packets or none. It cannot delay, duplicate or reorder them.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -24,35 +25,35 @@ use super::private;
 use crate::expect::Fields;
 use crate::{Cmd, program};
 
-/// The port of every server: below those that a host gives to its own connections.
+/// The port of every server. It is below the ephemeral range.
 const PORT: u16 = 7_400;
 
-/// The last part of the addresses, 192.0.2.x (reserved for documentation: nobody's).
+/// The last byte of each address in 192.0.2.x, a range reserved for documentation.
 const COORDINATOR: u8 = 1;
 const CALLERS: u8 = 2;
 const FIRST_PARTICIPANT: u8 = 3;
 
-/// What every namespace runs first: IPv6 would talk by itself, which would be counted.
+/// Runs first in every namespace: disables IPv6, whose background traffic would be counted.
 const QUIET: &str = "\
     for off in all default; do
         off=/proc/sys/net/ipv6/conf/$off/disable_ipv6
         test ! -e $off || echo 1 > $off
     done";
 
-/// What a host runs to have its link. `$1` is the last part of its address, `$2` the namespace of the bridge.
+/// Creates a host's link. `$1` is the last byte of its address, `$2` the namespace of the bridge.
 const JOIN: &str = "\
     ip link set dev lo up
     ip link add dev eth0 type veth peer name port$1 netns $2
     ip address add 192.0.2.$1/24 dev eth0
     ip link set dev eth0 up";
 
-/// What the namespace of the bridge runs. A bridge that listens to who wants which multicasts talks by itself too.
+/// Creates the bridge. Multicast snooping is off, because it also causes background traffic.
 const BRIDGE: &str = "\
     ip link add name bridge type bridge mcast_snooping 0
     ip link set dev bridge up";
 
-/// What it runs when a host has its link: its port, and the hole of its line, to which the bridge sends nothing but what
-/// has the hole's address.
+/// Runs in the bridge's namespace: attaches a host's port and creates its hole, which gets only packets for the hole's
+/// address.
 const PLUG: &str = "\
     ip link set dev port$1 master bridge
     ip link set dev port$1 up
@@ -65,7 +66,7 @@ const PLUG: &str = "\
 
 /// A network namespace.
 struct Namespace {
-    /// What it is mounted on; none: that of this process.
+    /// The file that it is mounted on; `None` for this process's own namespace.
     mounted: Option<PathBuf>,
 }
 
@@ -77,7 +78,7 @@ impl Namespace {
         Ok(Self { mounted: Some(file) })
     }
 
-    /// The words that start a program in it.
+    /// The command prefix that runs a program in this namespace.
     fn inside(&self) -> Vec<OsString> {
         let enter = |mounted| vec!["nsenter".into(), net(mounted)];
         self.mounted.as_deref().map(enter).unwrap_or_default()
@@ -102,7 +103,7 @@ impl Namespace {
 impl Drop for Namespace {
     fn drop(&mut self) {
         if let Some(mounted) = &self.mounted {
-            // At the latest it goes with the mount namespace.
+            // If this fails, the mount vanishes with the mount namespace.
             let _ = program("umount --lazy").arg(mounted).output();
         }
     }
@@ -117,7 +118,7 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Makes them, plugged in; the files of their namespaces are in this directory.
+    /// Creates and connects the hosts. Their namespace files go into `directory`.
     pub fn join(directory: &Path, participants: usize) -> Result<Self> {
         ensure!(
             private::has_entered()?,
@@ -154,7 +155,7 @@ impl Hosts {
         (address(self.far(line).1), PORT).into()
     }
 
-    /// What starts a process on its host.
+    /// The command prefix that runs a process on its host.
     pub fn inside(&self, who: Who) -> Vec<OsString> {
         match who {
             Who::Coordinator => self.coordinator.inside(),
@@ -208,7 +209,7 @@ impl Hosts {
         lines.map(lost).sum()
     }
 
-    /// The host at the end of a line that is not the coordinator's, and the last part of its address.
+    /// The host at the far end of a line from the coordinator, and the last byte of its address.
     fn far(&self, line: Line) -> (&Namespace, u8) {
         match line {
             Line::Coordinator => (&self.coordinator, COORDINATOR),
@@ -235,7 +236,7 @@ mod tests {
     use std::net::UdpSocket;
     use std::time::Duration;
 
-    /// Whether the answer came to a packet from the callers to the coordinator's host, where no such port is open.
+    /// Whether a packet from the callers to a closed port on the coordinator's host gets its refusal back.
     fn is_answered() -> bool {
         let socket = UdpSocket::bind((address(CALLERS), 0)).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
@@ -248,7 +249,7 @@ mod tests {
         }
     }
 
-    /// In a network of its own, where it is started once more.
+    /// Runs itself again in a private network namespace.
     #[tokio::test]
     async fn a_cut_loses_what_goes_its_way_and_counts_it_and_nothing_else_as_root() {
         if private::ran_in_child(true).unwrap() {
@@ -274,7 +275,7 @@ mod tests {
             hosts.cut(line, Cut::Unplug).unwrap();
             assert!(!is_answered(), "{line:?}");
             hosts.mend(line, Cut::Unplug).unwrap();
-            // A host asks again for an address that was not told only after a while.
+            // A host retries a failed ARP request only after a while.
             wait_until("an answer", Duration::from_secs(10), async || {
                 ensure!(is_answered(), "there is none");
                 Ok(())

@@ -9,11 +9,11 @@ use super::callers::Counts;
 use super::nodes::{Node, Nodes, kill_database};
 use super::plan::{Fault, Injected};
 
-/// How long a process that ended because its disk is full stays down, as under any supervisor.
+/// The delay before restarting a process that a full disk ended, as a supervisor would wait.
 const STARVED_PAUSE: Duration = Duration::from_millis(100);
 
-/// Injects one fault and ends it; says whether it met anything: a process that ran and callers that waited meanwhile, a
-/// connection in use, packets between hosts, a write that found no room, somebody who looked at the clock.
+/// Injects one fault and ends it. Returns whether it hit anything: a running process while calls were in progress, a
+/// connection in use, packets between hosts, a failed write, or a reading of the clock.
 pub(super) async fn inject(nodes: &Nodes, counts: &Counts, fault: Fault) -> Result<bool> {
     let over = counts.over();
     let lasts = Duration::from_millis(fault.for_ms);
@@ -64,8 +64,8 @@ pub(super) async fn inject(nodes: &Nodes, counts: &Counts, fault: Fault) -> Resu
     }
 }
 
-/// Fills the disk of a process. What ends is started again while it is full, which may fail, and once more afterwards,
-/// which may not. Says whether the process met it: it ended, or took no new work.
+/// Fills a process's disk. If the process exits, it is restarted while the disk is full (which may fail) and again
+/// afterwards (which must succeed). Returns whether the process noticed: it exited or refused new work.
 async fn starve(node: &Node, lasts: Duration) -> Result<bool> {
     let Some(disk) = &node.disk else {
         bail!("{} has no disk of its own", node.name)
@@ -86,7 +86,7 @@ async fn starve(node: &Node, lasts: Duration) -> Result<bool> {
     let lines = life.server.process().stderr();
     let noticed = lines.iter().any(|line| line.contains("the disk is full"));
     disk.free()?;
-    // One that was starting may have met the full disk, or have come up.
+    // A process that was starting may have hit the full disk, or may have come up.
     if !life.server.process().has_ended()? && life.server.wait_ready().await.is_ok() {
         life.starved = false;
         return Ok(noticed || life.starved_ends > before);

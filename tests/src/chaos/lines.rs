@@ -12,7 +12,7 @@ use super::proxy::Proxy;
 use super::replicas::Replicas;
 use crate::Launch;
 
-/// The lines that callers share.
+/// The number of lines that the callers share.
 pub const CALLER_LINES: usize = 2;
 
 /// Either each process has a host of its own, or all share one and each line has a proxy.
@@ -73,7 +73,7 @@ impl Lines {
         Ok(())
     }
 
-    /// How often such cuts of this line have hit any traffic.
+    /// How often cuts of this kind have hit traffic on this line.
     pub fn met(&self, line: Line, cut: Cut) -> Result<u64> {
         match &self.hosts {
             Some(hosts) => hosts.met(line, cut),

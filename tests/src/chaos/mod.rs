@@ -1,17 +1,16 @@
-//! Chaos: real processes under load, and faults that a seed chooses.
+//! Runs real processes under load while injecting faults chosen by a seed.
 //!
-//! A coordinator and some ledgers run as shipped; callers send transfers, read-only assertions, overdrafts, aborts and
-//! other content under the same id, and send each id again until it has an answer. Meanwhile a plan that follows from
-//! the seed kills and pauses processes, cuts lines, fills disks and steps wall clocks. Then everything is
-//! mended, every id is asked for again, everything is killed and started once more, every id is asked for again, and the
-//! checker judges what callers were told against what the ledgers hold.
+//! A coordinator and some ledgers run unmodified. Callers send transfers, read-only assertions, overdrafts, aborts and
+//! different content under the same id, and retry each id until it has an answer. Meanwhile a plan derived from the
+//! seed kills and pauses processes, cuts *lines* (connections to the coordinator), fills disks and steps wall clocks.
+//! Then the faults end and every id is queried; all servers are killed and restarted, and every id is queried again.
+//! Finally the checker compares the answers with the ledgers.
 //!
-//! Lines are cut by a proxy in each of them, all processes on one host; or each process is a host of its own, in a network
-//! namespace, and hosts are cut from each other, both ways or one way.
+//! Lines are cut either by a proxy in each, with all processes on one host, or between network namespaces, in one
+//! direction or both.
 //!
-//! The plan is the same for the same seed; the processes' own timing is not, so a seed that failed may pass the next
-//! time. It cannot show the loss of unsynced data (a killed process leaves the page cache behind), nor clocks of
-//! different rates.
+//! The same seed gives the same plan but not the same timing, so a failed seed may pass the next time. Chaos does not
+//! cover the loss of unsynced data (the page cache survives a kill), or clocks that run at different rates.
 
 pub mod callers;
 pub mod checker;

@@ -24,23 +24,23 @@ use crate::transfer::CURRENCY;
 use crate::wait::wait_until;
 use crate::{Launch, Server};
 
-/// A checkpoint is taken after so many records, so that many are taken and replayed.
+/// Records between checkpoints. It is small, so that many checkpoints are written and replayed.
 pub const CHECKPOINT_RECORDS: u64 = 500;
 
 /// How long all participants may take to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long one question to a server may take.
+/// The timeout of one call to a server.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a ledger is kept in.
+/// A ledger's storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Kept {
     /// Its journal, on sled.
     Sled,
     /// A PostgreSQL server of its own.
     Postgres,
-    /// SQLite; it is the ledger in Python.
+    /// SQLite, with the Python ledger.
     Python,
 }
 
@@ -50,7 +50,7 @@ pub type Database = Arc<std::sync::Mutex<Postgres>>;
 /// The name of the database on its server.
 const DATABASE: &str = "ledger";
 
-/// One process.
+/// One server, across its restarts.
 pub struct Node {
     /// Its name in reports.
     pub name: String,
@@ -58,33 +58,33 @@ pub struct Node {
     pub clock: Clock,
     /// Its disk, if disks are filled.
     pub disk: Option<Disk>,
-    /// What its data is kept in.
+    /// Its storage.
     pub kept: Kept,
     /// Its database, if it is kept in one.
     pub database: Option<Database>,
     /// How it is started.
     pub launch: Launch,
     log: PathBuf,
-    /// The process, for one fault at a time.
+    /// The current process. The lock allows one fault at a time.
     pub life: Mutex<Life>,
 }
 
-/// The process as it is, and what was wrong with it so far.
+/// A server's current process, and its failures so far.
 pub struct Life {
     /// The process.
     pub server: Server,
     /// How often it was started and ended.
     pub lives: usize,
-    /// What was wrong.
+    /// Descriptions of its failures.
     pub wrong: Vec<String>,
-    /// Whether its disk was full during this life: then it may end by itself.
+    /// Whether its disk was full while this process ran, which permits an exit.
     pub starved: bool,
     /// How often it ended by itself while its disk was full.
     pub starved_ends: usize,
 }
 
 impl Drop for Node {
-    /// Keeps the last words of a process, for a run that ends early.
+    /// Saves the process's stderr, in case the run ends early.
     fn drop(&mut self) {
         let said = self.life.get_mut().server.process().stderr().join("\n");
         let _ = std::fs::write(self.log.with_extension("last.log"), said);
@@ -114,7 +114,7 @@ impl Node {
         })
     }
 
-    /// Notes how the life that ended was, before the next begins.
+    /// Saves the stderr of the process that ended and records any failure. Call it before the restart.
     pub fn record_end(&self, life: &mut Life, was_ended_by_us: bool) -> Result<()> {
         let stderr = life.server.process().stderr();
         let mut log = File::options().create(true).append(true).open(&self.log)?;
@@ -129,7 +129,7 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the next life and waits until it is ready; that it is not is noted.
+    /// Restarts the server and waits until it is ready. A failed start is recorded.
     pub async fn begin(&self, life: &mut Life) -> Result<()> {
         life.server.respawn()?;
         if let Err(error) = life.server.wait_ready().await {
@@ -160,7 +160,7 @@ pub async fn kill_database(database: &Database, lasts: Duration) -> Result<()> {
     killed.await?
 }
 
-/// What is wrong with the end of a life. A full disk ends a server by `abort()` or an exit, and never by a panic.
+/// Describes a panic or an unexpected exit. A full disk excuses `abort()` or an exit, but never a panic.
 fn wrong_end(name: &str, stderr: &[String], was_ended_by_us: bool, starved: bool) -> Option<String> {
     let panicked = stderr
         .iter()
@@ -172,7 +172,7 @@ fn wrong_end(name: &str, stderr: &[String], was_ended_by_us: bool, starved: bool
     (!was_ended_by_us && !starved).then(|| format!("{name} ended by itself; it said last: {}", tail()))
 }
 
-/// All of them.
+/// All servers of a run.
 pub struct Nodes {
     /// The coordinator, or the three on etcd.
     pub coordinators: Vec<Node>,
@@ -180,12 +180,12 @@ pub struct Nodes {
     pub participants: Vec<Node>,
     /// The lines of participants and callers to the coordinator.
     pub lines: Lines,
-    /// A caller that no proxy is before, except on etcd.
+    /// A client that bypasses the proxies, except on etcd.
     pub client: Client,
 }
 
 impl Nodes {
-    /// Starts them in a directory and waits until every participant has joined.
+    /// Starts the servers in `directory` and waits until every participant has joined.
     pub async fn start(directory: &Path, kept: &[Kept], with_disks: bool, options: &Options) -> Result<Self> {
         let library = clock::build(directory)?;
         let place = |name: &str| -> Result<(Clock, Option<Disk>, PathBuf)> {
@@ -251,7 +251,7 @@ impl Nodes {
         self.coordinators.iter().chain(&self.participants)
     }
 
-    /// One of them.
+    /// The node for `who`. On etcd, the coordinator is the first of the three.
     pub fn node(&self, who: Who) -> &Node {
         match who {
             Who::Coordinator => &self.coordinators[0],
@@ -270,7 +270,7 @@ impl Nodes {
         .await
     }
 
-    /// Kills all of them, then starts all of them.
+    /// Kills all servers, then restarts them.
     pub async fn kill_and_start_all(&self) -> Result<()> {
         for node in self.all() {
             let mut life = node.life.lock().await;
@@ -290,7 +290,7 @@ impl Nodes {
         self.wait_joined().await
     }
 
-    /// Stops all of them by SIGTERM, participants first; one that does not end with 0 is noted.
+    /// Stops all servers with SIGTERM, participants first. An exit code other than 0 is recorded.
     pub async fn stop_all(&self) -> Result<()> {
         for node in self.participants.iter().chain(&self.coordinators) {
             let mut life = node.life.lock().await;

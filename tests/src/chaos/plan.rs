@@ -1,7 +1,7 @@
-//! What is injected, when and where: a plan that follows from the seed, the duration and the chosen kinds alone.
+//! Plans which faults are injected, when and where, from the seed, the duration and the chosen kinds.
 //!
-//! Faults of different processes overlap; those of one process do not, so that each of them meets a process that runs.
-//! Each chosen kind comes once, in a shuffled order, before any comes again.
+//! Faults of different processes may overlap. Those of one process do not, so that each hits a running process. Each
+//! chosen kind comes once, in a shuffled order, before any comes again.
 
 use serde::Serialize;
 
@@ -13,19 +13,19 @@ pub const MEAN_GAP_MS: u64 = 500;
 /// The longest pause of a process: longer than the keep-alive of a session (2 s and 3 s).
 pub const MAX_PAUSE_MS: u64 = 6_000;
 
-/// The longest cut: longer than the keep-alive of a session and of a caller's connection is apart from its time-out.
+/// The longest cut: longer than a session's keep-alive, and than the keep-alive interval of a caller's connection.
 pub const MAX_CUT_MS: u64 = 7_000;
 
-/// How long a session waits without a word before it is given up: its interval and its time-out.
+/// How long a session may be silent before it is dropped: the keep-alive interval plus its timeout.
 pub const KEEP_ALIVE_MS: u64 = 5_000;
 
-/// The longest of the short cuts, over whose end TCP brings a connection before anybody gives it up.
+/// The longest short cut, which a connection survives through TCP retransmission.
 pub const SHORT_CUT_MS: u64 = 1_500;
 
-/// How many cuts between hosts come before chance decides: each for long and for short.
+/// The number of fixed cuts between hosts before the random ones: each kind once long and once short.
 const FIRST_HOST_CUTS: usize = 2 * Cut::OF_HOSTS.len();
 
-/// How long a process that was killed, or whose disk was full, is given before its next fault, in milliseconds.
+/// The time that a process or line gets to recover before its next fault.
 const RESTART_MS: u64 = 2_000;
 
 /// A kind of fault.
@@ -88,11 +88,11 @@ pub enum Who {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
-    /// That of the participant of this number.
+    /// The line of the participant with this number.
     Participant(usize),
-    /// That of the callers with this number.
+    /// The callers' line with this number.
     Callers(usize),
-    /// All of them at once: that of the coordinator's host.
+    /// The link of the coordinator's host, which carries all lines.
     Coordinator,
 }
 
@@ -100,7 +100,7 @@ pub enum Line {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cut {
-    /// Every connection is reset; new ones are taken.
+    /// Every connection is reset; new ones are accepted.
     Reset,
     /// Every connection is reset, new ones too.
     Refuse,
@@ -144,15 +144,15 @@ impl Cut {
 pub enum Injected {
     /// kill -9 of a process; started again afterwards.
     Kill { who: Who },
-    /// kill -9 of the database of the participant with this number; started again afterwards.
+    /// kill -9 of the database of the participant with this number; restarted afterwards.
     KillDatabase { of: usize },
     /// SIGSTOP; SIGCONT afterwards.
     Pause { who: Who },
     /// A connection is cut in this way.
     Cut { line: Line, cut: Cut },
-    /// The disk of a process is full; room again afterwards.
+    /// The disk of a process is filled, and freed afterwards.
     DiskFull { who: Who },
-    /// The wall clock of a process steps; back afterwards.
+    /// The wall clock of a process steps, and steps back afterwards.
     Clock { who: Who, step_ms: i64 },
 }
 
@@ -182,7 +182,7 @@ pub struct Fault {
     pub what: Injected,
 }
 
-/// What a plan is made for.
+/// The inputs of a plan.
 #[derive(Clone, Debug)]
 pub struct Scope {
     /// The seed.
@@ -197,15 +197,15 @@ pub struct Scope {
     pub caller_lines: usize,
     /// Whether each process is a host of its own, and cuts are made between hosts.
     pub as_hosts: bool,
-    /// The kinds of faults, without a double.
+    /// The kinds of faults, without duplicates.
     pub kinds: Vec<Kind>,
 }
 
-/// The plan, by the time of beginning.
+/// Plans the faults of a run. They are not sorted by time: a fault waits until its target is free.
 pub fn plan(scope: &Scope) -> Vec<Fault> {
     let mut dice = Dice::new(scope.seed, 0);
     let kinds = firsts(&mut dice, scope);
-    // Until when each process, and each connection, has a fault.
+    // The time until which each process or line is busy with a fault.
     let mut busy: std::collections::BTreeMap<String, u64> = std::collections::BTreeMap::new();
     let mut faults = Vec::new();
     let mut host_cuts = 0;
@@ -235,7 +235,7 @@ pub fn plan(scope: &Scope) -> Vec<Fault> {
         let free = busy.entry(place).or_default();
         let begins = at_ms.max(*free);
         if begins >= scope.duration_ms {
-            // The first of each kind is what its name was chosen for.
+            // Every chosen kind must occur at least once, so try again from the start of the run.
             if faults.len() < kinds.len() {
                 at_ms = 0;
             }
@@ -276,7 +276,7 @@ fn roll(dice: &mut Dice, kind: Kind, scope: &Scope) -> (Injected, u64) {
         }
         Kind::Pause => {
             let who = any(dice);
-            // Mostly shorter than anybody's keep-alive, sometimes longer.
+            // Usually shorter than any keep-alive, sometimes longer.
             let longest = if dice.chance(25) { MAX_PAUSE_MS } else { 1_000 };
             (Injected::Pause { who }, dice.within(20, longest))
         }
@@ -299,7 +299,7 @@ fn roll(dice: &mut Dice, kind: Kind, scope: &Scope) -> (Injected, u64) {
         }
         Kind::Clock => {
             let who = any(dice);
-            // A step of an hour back makes every caller's time lie ahead (R5): rarely, or nothing would run.
+            // An hour back puts every caller's time in the future (R5), so it must be rare or nothing would run.
             let far = if dice.chance(20) { 3_600_000 } else { 45_000 };
             let size = i64::try_from(dice.within(500, far)).unwrap_or(i64::MAX);
             let step_ms = if dice.chance(50) { size } else { -size };
@@ -308,7 +308,7 @@ fn roll(dice: &mut Dice, kind: Kind, scope: &Scope) -> (Injected, u64) {
     }
 }
 
-/// What comes first, shuffled: each kind once, and each cut between hosts once long and once short.
+/// The kinds of the first faults, shuffled: each kind once, and each cut between hosts once long and once short.
 fn firsts(dice: &mut Dice, scope: &Scope) -> Vec<Kind> {
     let mut kinds = scope.kinds.clone();
     if scope.as_hosts && kinds.contains(&Kind::Cut) {
@@ -320,8 +320,8 @@ fn firsts(dice: &mut Dice, scope: &Scope) -> Vec<Kind> {
     kinds
 }
 
-/// A cut between hosts: each of them once longer than the keep-alive and then once short, each time of another line; from
-/// then on as the dice fall.
+/// Draws a cut between hosts. Each kind first comes once longer than the keep-alive and then once short, on the lines
+/// in turn. Later cuts are random.
 fn cut_host(dice: &mut Dice, scope: &Scope, before: usize) -> (Injected, u64) {
     let cuts = Cut::OF_HOSTS;
     let is_first = before < FIRST_HOST_CUTS;

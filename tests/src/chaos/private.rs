@@ -8,20 +8,20 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::binary::{binary, this_program};
 
-/// Set in a process that [`enter`] has started again, to the mounts of who started it.
+/// Set in a process that [`enter`] has restarted, to the mount namespace that it came from.
 const ENTERED_FROM: &str = "CHAOS_ENTERED_FROM";
 
-/// What names the mounts that a process sees.
+/// The link that identifies this process's mount namespace.
 const MOUNTS: &str = "/proc/self/ns/mnt";
 
-/// Starts this program again, with the same arguments, where mounts are its own, and the network too if that is said; does
-/// nothing there.
+/// Re-executes this program with the same arguments in a private mount namespace and, if `with_network`, a private
+/// network. Does nothing in the re-executed process.
 pub fn enter(with_network: bool) -> Result<()> {
     if has_entered()? {
         return Ok(());
     }
     if with_network {
-        // What that fetches is not to be had any more afterwards.
+        // Build now: the build may need downloads, which the private network cannot make.
         binary()?;
     }
     let error = again(with_network)?.args(std::env::args_os().skip(1)).exec();
@@ -46,12 +46,12 @@ pub fn ran_in_child(with_network: bool) -> Result<bool> {
 
 /// Whether this process is one that [`again`] has started.
 pub(super) fn has_entered() -> Result<bool> {
-    // Where it was set and nothing was entered, the mounts are still the same.
+    // The variable alone is no proof: the mount namespace must also have changed.
     let mounts = std::fs::read_link(MOUNTS).context("what mounts these are")?;
     Ok(std::env::var_os(ENTERED_FROM).is_some_and(|from| Path::new(&from) != mounts))
 }
 
-/// This program, to be started once more where mounts and perhaps the network are its own; without arguments.
+/// The command that runs this program, without arguments, with private mounts and optionally a private network.
 pub(super) fn again(with_network: bool) -> Result<Command> {
     let root = rustix::process::geteuid().is_root();
     ensure!(

@@ -1,8 +1,8 @@
-//! A TCP proxy before the coordinator, whose connections can be reset, refused, slowed, or held in one direction.
+//! Proxies TCP connections so that they can be reset, refused, slowed, or held in one direction.
 //!
-//! What is held is not lost and not passed: the peers see a connection that is open and silent, as over a network that
-//! drops packets and whose end nobody was told of. When the hold ends, what was held goes on, as TCP would repeat it;
-//! [`Cut::Lose`] resets instead. It works on bytes and does not know what they mean.
+//! Held bytes are neither lost nor delivered: the peers see an open but silent connection, as on a network that drops
+//! packets. When the hold ends they are delivered, as after a TCP retransmission; [`Cut::Lose`] resets the connection
+//! instead. The proxy does not interpret the bytes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::plan::Cut;
 
-/// The most connections through one proxy at a time; one more is reset.
+/// The maximum number of concurrent connections through one proxy. Further ones are reset.
 pub const MAX_CONNECTIONS: usize = 256;
 
-/// How much is taken from a socket at a time, in bytes.
+/// The size of one read from a socket.
 const CHUNK_BYTES: usize = 16 * 1_024;
 
 /// How long each chunk waits on a slow line.
 const SLOW: Duration = Duration::from_millis(15);
 
-/// What becomes of the bytes of one direction.
+/// How one direction's bytes are treated.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Flow {
     #[default]
@@ -41,7 +41,7 @@ struct State {
     up: Flow,
     down: Flow,
     refuse: bool,
-    /// Rises; a connection ends when it is not what it was at its beginning.
+    /// Counts resets. A connection ends when this differs from its value at the connection's start.
     resets: u64,
 }
 
@@ -53,7 +53,7 @@ struct Counts {
     met: AtomicU64,
 }
 
-/// A proxy before one address. Dropping it ends its connections.
+/// A proxy for one address. Dropping it ends its connections.
 pub struct Proxy {
     listen: SocketAddr,
     state: watch::Sender<State>,
@@ -62,7 +62,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// A proxy on a free port of the loopback address, before `to`.
+    /// Starts a proxy for `to` on a free loopback port.
     pub async fn start(to: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
@@ -96,7 +96,7 @@ impl Proxy {
             Cut::HoldDown => state.down = Flow::Hold,
             Cut::HoldBoth | Cut::Lose => (state.up, state.down) = (Flow::Hold, Flow::Hold),
             Cut::Slow => (state.up, state.down) = (Flow::Slow, Flow::Slow),
-            // It passes bytes of connections and has no part in a network's packets; nobody asks it to.
+            // These cuts apply only between hosts, and are never planned for a proxy.
             Cut::Unplug | Cut::LoseUp | Cut::LoseDown => {}
         });
     }
@@ -112,7 +112,7 @@ impl Proxy {
         });
     }
 
-    /// How often a cut met something: a connection that it reset or refused, bytes that it held or slowed.
+    /// How often a cut has hit something: a connection reset or refused, or bytes held or slowed.
     pub fn met(&self) -> u64 {
         self.counts.met.load(Ordering::Relaxed)
     }
@@ -136,7 +136,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, state: watch::Receiver<St
     loop {
         tokio::select! {
             taken = listener.accept() => {
-                // An error is of the one connection that was not taken.
+                // An accept error affects only that one connection.
                 let Ok((socket, _)) = taken else { continue };
                 if state.borrow().refuse {
                     counts.met.fetch_add(1, Ordering::Relaxed);
@@ -159,9 +159,9 @@ async fn accept(listener: TcpListener, to: SocketAddr, state: watch::Receiver<St
     }
 }
 
-/// The socket says RST, not FIN, when it is dropped.
+/// Makes the socket send RST instead of FIN when it is dropped.
 fn reset(socket: &TcpStream) {
-    // A socket whose peer is gone already needs none.
+    // If the peer is already gone, no reset is needed.
     let _ = socket.set_zero_linger();
 }
 
@@ -171,7 +171,7 @@ async fn carry(mut inner: TcpStream, to: SocketAddr, mut state: watch::Receiver<
         return reset(&inner);
     };
     for socket in [&inner, &outer] {
-        // Only delays come of it.
+        // A failure only adds latency.
         let _ = socket.set_nodelay(true);
     }
     let ended_well = {
@@ -180,10 +180,10 @@ async fn carry(mut inner: TcpStream, to: SocketAddr, mut state: watch::Receiver<
         let up = pump(from_inner, to_outer, state.clone(), |state| state.up, &counts);
         let down = pump(from_outer, to_inner, state.clone(), |state| state.down, &counts);
         let both = async { tokio::try_join!(up, down).is_ok() };
-        // The sender lives as long as the proxy, whose end ends this task too.
+        // The watch sender lives as long as the proxy, and dropping the proxy ends this task.
         let was_reset = async { state.wait_for(|state| state.resets != resets).await.is_err() };
         tokio::select! {
-            // A reset before the end of a hold: what was held is lost with it.
+            // Check for a reset before the end of a hold, so that the held bytes are lost.
             biased;
             _ = was_reset => {
                 counts.met.fetch_add(1, Ordering::Relaxed);
@@ -198,7 +198,7 @@ async fn carry(mut inner: TcpStream, to: SocketAddr, mut state: watch::Receiver<
     }
 }
 
-/// Carries one direction to its end.
+/// Copies one direction until it ends.
 async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
@@ -212,7 +212,7 @@ async fn pump(
         if flow(&state.borrow()) != Flow::Pass {
             counts.met.fetch_add(1, Ordering::Relaxed);
         }
-        // Nobody is told of an end either while the direction is held.
+        // The end of the stream is held back too.
         let now = *state.wait_for(|state| flow(state) != Flow::Hold).await?;
         let read @ 1.. = read? else {
             return Ok(to.shutdown().await?);

@@ -11,7 +11,7 @@ use crate::etcd::Etcd;
 /// The number of coordinators, and of etcd's members.
 pub const MEMBERS: usize = 3;
 
-/// The least that is allowed, so that etcd is trimmed all the time and replicas must be copied.
+/// The minimum allowed, so that etcd is trimmed constantly and replicas must be copied.
 const KEEP_BYTES: u64 = 64 << 10;
 
 /// etcd, and the proxies around each coordinator.
@@ -22,7 +22,7 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Starts etcd and the proxies. Also returns how to start the coordinators, which are like `model`.
+    /// Starts etcd and the proxies. Also returns the coordinators' launches, derived from `model`.
     pub async fn start(model: &Launch, lease_ms: u64) -> Result<(Self, Vec<Launch>)> {
         let etcd = Etcd::start(MEMBERS, "").await?;
         let (mut proxies, mut launches) = (Vec::new(), Vec::new());

@@ -1,4 +1,5 @@
-//! One run of chaos: its options, then load and faults, mending, asking for every id, and the final look.
+//! Defines the options of a chaos run and carries it out: load and faults, recovery, querying every id, and the final
+//! checks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,16 +34,16 @@ use crate::report::{Format, progress};
 use crate::snapshot::{LedgerReader, Snapshot, transactions};
 use crate::wait::wait_until;
 
-/// How long everything may take to end once every fault is mended (L1, L2, L3).
+/// The time allowed for all transactions to finish after the faults have ended (L1, L2, L3).
 pub const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many ids are asked for at a time.
+/// The number of ids queried concurrently.
 const ASKING: usize = 32;
 
-/// The most ids of a run: the lists that are read at its end have a bound.
+/// The maximum number of ids in a run, because the lists read at its end are bounded.
 pub const MAX_ASKED: u64 = 900_000;
 
-/// Run transfers through faults and check that nothing was lost, made or left.
+/// Run transfers through faults and check that no money was lost, created or left held.
 #[derive(Parser, Clone)]
 #[command(after_help = "\
 Without a fault flag all kinds are injected. --disk-full needs root and loop devices; --clock needs a C compiler.
@@ -60,16 +61,16 @@ has hit something, and reports the longest time that a ledger held money.
 Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
 but a kind of fault or a claim met nothing; 70 not carried through.")]
 pub struct Options {
-    /// The seed of the plan of faults and of what callers ask for.
+    /// The seed for the fault plan and the callers' transactions.
     #[arg(long, default_value_t = 7)]
     pub seed: u64,
     /// How long the load lasts, e.g. 60s or 30m; at least 1s.
     #[arg(long, default_value = "60s", value_parser = duration)]
     duration: Duration,
-    /// The ledgers.
+    /// The number of ledgers.
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(2..=16))]
     pub participants: usize,
-    /// What the ledgers are kept in, over and over from the first on.
+    /// The storage of each ledger; the list is repeated as needed.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "sled")]
     ledgers: Vec<Kept>,
     /// Kill processes: all kinds of them, or those named.
@@ -87,7 +88,7 @@ pub struct Options {
     /// Step wall clocks.
     #[arg(long)]
     clock: bool,
-    /// Make each process a host of its own; cuts are between hosts then.
+    /// Give each process its own simulated host, and make cuts between hosts.
     #[arg(long)]
     pub namespaces: bool,
     /// Run three coordinators on etcd, and make them take over from each other.
@@ -102,10 +103,10 @@ pub struct Options {
     /// Test this program instead of building one.
     #[arg(long, value_name = "PATH")]
     pub covenant: Option<PathBuf>,
-    /// The callers.
+    /// The number of callers.
     #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1_000))]
     pub callers: usize,
-    /// The ids per second of all callers, at most.
+    /// The maximum number of ids per second, over all callers.
     #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub rate: u64,
     /// How to print the report.
@@ -169,7 +170,7 @@ impl Options {
     }
 }
 
-/// Runs it to its end. If a claim does not hold, the directory is kept and named in the report.
+/// Carries out a run. If a claim is violated, the directory is kept and named in the report.
 pub async fn run(options: &Options) -> Result<Summary> {
     let kills_database = options.kill.iter().flatten().any(|who| *who == Victim::Database);
     ensure!(
@@ -291,7 +292,7 @@ async fn load_and_inject(
     }
 }
 
-/// Makes sure that every process runs and waits until everything has ended: the milliseconds that took.
+/// Restarts dead servers and waits until all transactions have finished. Returns the milliseconds that took.
 async fn mend(nodes: &Nodes) -> Result<u64> {
     let began = Instant::now();
     for node in nodes.all() {
@@ -303,7 +304,7 @@ async fn mend(nodes: &Nodes) -> Result<u64> {
     Ok(u64::try_from(began.elapsed().as_millis())?)
 }
 
-/// What the coordinator has not finished.
+/// The coordinator's unfinished transactions.
 async fn open(client: &Client) -> Result<Vec<View>> {
     let mut open = Vec::new();
     for state in [
@@ -335,7 +336,7 @@ async fn quiet(nodes: &Nodes) -> Result<()> {
     .await
 }
 
-/// Asks for every id; one that has no outcome is sent once more.
+/// Queries every id, and sends again those without a final outcome.
 async fn ask_all(client: &Client, history: &mut [Asked], when: When) {
     let ask = async |asked: &mut Asked| {
         let said = Said::of(&client.get(&asked.id, Some(asked.created), PATIENCE).await);
@@ -348,7 +349,7 @@ async fn ask_all(client: &Client, history: &mut [Asked], when: When) {
     stream::iter(history).for_each_concurrent(ASKING, ask).await;
 }
 
-/// What is left, and then the stop.
+/// Reads the final state, stops the servers, and inspects their logs.
 async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
     let mut world = Snapshot {
         transactions: open(&nodes.client).await?,
@@ -397,7 +398,7 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
     })
 }
 
-/// What a database should not have any more when its ledger has stopped.
+/// Describes any prepared or announced transactions left in a stopped ledger's database.
 async fn left_in(name: &str, url: &str) -> Result<Option<String>> {
     let left = "SELECT (SELECT count(*) FROM pg_prepared_xacts), (SELECT count(*) FROM covenant.announced)";
     let row = connect(url).await?.query_one(left, &[]).await?;
@@ -409,12 +410,12 @@ async fn left_in(name: &str, url: &str) -> Result<Option<String>> {
     )
 }
 
-/// The processes that were started on a directory.
+/// The running processes whose command line names `directory`.
 fn running_in(directory: &Path) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
         let path: PathBuf = entry?.path();
-        // A process that ends meanwhile is none that is left.
+        // A process that exits meanwhile has not leaked.
         let line = std::fs::read(path.join("cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
         if line.contains(&*directory.to_string_lossy()) {

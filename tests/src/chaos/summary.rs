@@ -72,14 +72,14 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// A violation, or else that something was not tested, or else that all holds.
+    /// `Violated` if any claim is; else `NotMet` if anything went untested; else `Holds`.
     pub fn verdict(&self) -> Verdict {
         let claims = self.checks.iter().map(Check::verdict);
         let unmet = (!self.unmet().is_empty()).then_some(Verdict::NotMet);
         claims.chain(unmet).max().unwrap_or(Verdict::NotMet)
     }
 
-    /// The kinds of faults and the claims about which this run shows nothing.
+    /// The fault kinds and claims that this run did not test.
     fn unmet(&self) -> Vec<&'static str> {
         let hit = |kind: Kind| {
             self.faults
@@ -109,7 +109,7 @@ impl Summary {
         }
     }
 
-    /// All of it, for programs.
+    /// The whole result as JSON.
     pub fn json(&self) -> Value {
         let mut value = self.figures.clone();
         value["checks"] = json!(self.checks);

@@ -59,7 +59,7 @@ const KINDS: [(Kind, &str); 6] = [
 #[derive(Default, serde::Serialize)]
 struct Tally {
     injected: usize,
-    /// Faults that left money held when the owner went, made a standby copy a replica, or killed a leader.
+    /// Faults that left money held when the owner was lost, made a standby copy a replica, or killed etcd's leader.
     met: usize,
     longest_held_ms: u64,
     /// From the fault until a new transfer had committed.
@@ -71,11 +71,11 @@ struct Tally {
 pub(super) struct Findings {
     pub(super) checks: Vec<Check>,
     pub(super) figures: Value,
-    /// The transfers that were sent beside those of the callers.
+    /// The probe transfers sent in addition to the callers'.
     pub(super) history: Vec<Asked>,
 }
 
-/// Measures holds from each ledger's own time of preparing until a look no longer finds them. Aborted ones count too.
+/// Measures each hold from the ledger's own prepare time until a poll no longer finds it. Aborted holds count too.
 struct Holds {
     ledgers: Vec<LedgerReader>,
     /// Everything that was held before this Unix time is released and measured.
@@ -95,7 +95,7 @@ impl Holds {
     async fn measure(&self) -> ! {
         loop {
             let asked = unix_now();
-            // A look that fails counts as time in which money was held.
+            // A failed poll counts as time in which money was held.
             if let Ok(oldest) = self.oldest().await {
                 let since = self.released_before.replace(oldest.unwrap_or(asked).min(asked));
                 let held = unix_now().saturating_sub(since);
@@ -126,7 +126,7 @@ struct Injector<'a> {
     deposed: Check,
 }
 
-/// Injects faults until that time, and until every kind has hit something. The callers go on for as long.
+/// Injects faults until `until`, and then until every kind has hit something. The callers continue meanwhile.
 pub(super) async fn inject(
     options: &Options,
     nodes: &Nodes,
@@ -215,7 +215,7 @@ impl Injector<'_> {
         let (nodes, replicas, owner) = (self.nodes, self.replicas, self.owner().await?);
         let standby = (owner + 1 + self.dice.below(MEMBERS - 1)) % MEMBERS;
         let node = &nodes.coordinators[if kind == Kind::WipeStandby { standby } else { owner }];
-        // What a cut held up either arrives late or is lost.
+        // The bytes that a cut holds back either arrive late or are lost.
         let cut = [Cut::HoldBoth, Cut::Lose][self.dice.below(2)];
         let proxies = &replicas.proxies[owner][usize::from(kind == Kind::CutFromEtcd)..];
         let (mut etcd, mut life) = (replicas.etcd.lock().await, node.life.lock().await);
@@ -290,7 +290,7 @@ impl Injector<'_> {
     }
 }
 
-/// Asks one coordinator for an id, and to abort it. Returns the outcomes that it names; a refusal names none.
+/// Sends GetTransaction and AbortTransaction for an id to one coordinator. Returns the outcomes, without refused calls.
 async fn ask(channel: Channel, id: &str) -> Vec<Outcome> {
     let [mut one, mut other] = [channel.clone(), channel].map(TransactionServiceClient::new);
     let created = Some(std::time::SystemTime::now().into());

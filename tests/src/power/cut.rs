@@ -1,7 +1,7 @@
-//! Chooses the moments at which the power goes, builds the disk image of each, and has it judged.
+//! Chooses the moments of the power cuts, builds the disk image for each, and passes it to a checker.
 //!
-//! A point is a seed and a number: with the same recording it gives the same image. Some points treat all nodes alike, some choose
-//! for each node, and some damage one node while the others lose nothing.
+//! A seed and a number define a point: with the same recording they give the same image. Some points treat all nodes
+//! alike, some choose per node, and some damage one node while the others lose nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -15,7 +15,7 @@ use super::tear::{self, Survival};
 use crate::binary::scratch;
 use crate::chaos::dice::Dice;
 
-/// How many events of a process count as its start: what opening a log does to it, and the first force.
+/// The number of a process's first events that count as its start: opening the log, and the first force.
 const START_EVENTS: usize = 150;
 
 /// One moment and what survives it.
@@ -30,18 +30,18 @@ pub struct Point {
     dice: Dice,
 }
 
-/// Where in the events something happens at which a cut is worth more than elsewhere.
+/// The events at which a cut is most likely to reveal a bug.
 #[derive(Default, Debug)]
 pub struct Moments {
     starts: Vec<Vec<usize>>,
     /// Just before a sync is known to have ended.
     sync_ends: Vec<usize>,
-    /// Just after somebody was told something.
+    /// Just after a caller got an answer.
     answers: Vec<usize>,
 }
 
 impl Moments {
-    /// Of these events, with the times of the answers.
+    /// Finds the moments in `events`, given the times at which callers got answers.
     pub fn of(events: &[Event], answers_ns: impl IntoIterator<Item = u64>) -> Self {
         let mut starts: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
         let mut sync_ends = Vec::new();
@@ -81,7 +81,7 @@ impl Moments {
     }
 }
 
-/// The point of this number.
+/// Draws the point with this number.
 pub fn point(seed: u64, number: usize, nodes: &[&str], moments: &Moments, events: usize) -> Point {
     let mut dice = Dice::seeded(seed.wrapping_mul(0x0100_0000_01B3) ^ number as u64);
     let event = moments.choose(events, &mut dice);
@@ -106,7 +106,7 @@ pub fn point(seed: u64, number: usize, nodes: &[&str], moments: &Moments, events
     }
 }
 
-/// The point of this number for one node alone, at one of these events.
+/// Draws the point with this number for a single node, at one of `events`.
 pub fn point_of(seed: u64, number: usize, node: &str, events: &[usize]) -> Point {
     let mut dice = Dice::seeded(seed.wrapping_mul(0x0100_0000_01B3) ^ number as u64);
     let event = events.get(dice.below(events.len())).copied().unwrap_or(0);
@@ -124,9 +124,9 @@ pub fn point_of(seed: u64, number: usize, node: &str, events: &[usize]) -> Point
 pub struct Report {
     /// Images built and checked.
     pub images: usize,
-    /// Of these, how many cut a process in its start.
+    /// How many of them cut a process during its start.
     pub in_a_start: usize,
-    /// How many lost or tore something: unsynced changes were there, and not all survived by choice.
+    /// How many had unsynced changes and a survival other than `All` for some node.
     pub lossy: usize,
     /// How often each kind of survival was chosen for a node.
     pub survival: BTreeMap<Survival, usize>,
@@ -214,7 +214,7 @@ pub fn disk_at(events: &[Event], event: usize) -> Result<Disk> {
 }
 
 impl Point {
-    /// Builds its image in a directory that is there or can be made.
+    /// Builds this point's image in `into`, which is created if needed.
     pub fn image(&self, events: &[Event], into: &Path) -> Result<()> {
         let disk = disk_at(events, self.event)?;
         tear::write(&disk, &self.survival, &mut self.dice.clone(), into)

@@ -1,7 +1,7 @@
-//! A disk with what is on it for sure and what is not yet: the state between two events of a trace.
+//! Models which changes on a disk are durable and which are pending, as the events of a recording are applied.
 //!
-//! A sync of a file makes everything that was done to it before the sync began durable, its length too, but not its name; a sync of a
-//! directory its names. Nothing else makes anything durable. That is weaker than any file system in use, on purpose.
+//! Syncing a file makes its earlier content and length changes durable, but not its name. Syncing a directory makes its
+//! names durable. Nothing else does. This is deliberately weaker than any real file system.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -11,15 +11,15 @@ use anyhow::{Context, Result, bail};
 
 use super::events::{Change, Event};
 
-/// Number of a file or a directory, never used twice.
+/// The id of a file or directory. Unlike an inode number, it is never reused.
 pub type Id = usize;
 
 /// A file: what is durable, and what was done since.
 #[derive(Clone, Default, Debug)]
 pub struct File {
-    /// What survives for sure, unless it is overwritten below.
+    /// The content that survives a cut, unless a pending change overwrites it.
     pub durable: Vec<u8>,
-    /// In order: writings, lengths and holes.
+    /// The unsynced writes, length changes and holes, in order.
     pub pending: Vec<Change>,
     /// How many changes are folded into `durable`.
     folded: usize,
@@ -30,18 +30,18 @@ pub struct File {
 pub enum Naming {
     /// A name for a new file or directory.
     Made(String, Id),
-    /// Another name, which loses what it meant before.
+    /// A rename from the first name to the second, replacing any existing entry.
     Renamed(String, String),
-    /// No name any more.
+    /// A name is removed.
     Removed(String),
 }
 
-/// A directory: its durable names, those now, and what was done between.
+/// A directory: its durable names, its current names, and the changes between them.
 #[derive(Clone, Default, Debug)]
 pub struct Directory {
-    /// The names that survive for sure, unless they change below.
+    /// The names that survive a cut, unless a pending change affects them.
     pub durable: BTreeMap<String, Id>,
-    /// In order.
+    /// The unsynced name changes, in order.
     pub pending: Vec<Naming>,
     now: BTreeMap<String, Id>,
     folded: usize,
@@ -56,7 +56,7 @@ pub enum Node {
     Directory(Directory),
 }
 
-/// The disk below the root of a cluster. The root itself is there for sure.
+/// The disk below a cluster's root directory. The root itself is always durable.
 #[derive(Clone, Debug)]
 pub struct Disk {
     nodes: Vec<Node>,
@@ -67,7 +67,7 @@ pub struct Disk {
 /// The root.
 pub const ROOT: Id = 0;
 
-/// Makes these changes of names.
+/// Applies name changes to a directory's entries.
 pub fn rename<'a>(names: &mut BTreeMap<String, Id>, namings: impl IntoIterator<Item = &'a Naming>) {
     for naming in namings {
         match naming {
@@ -92,7 +92,7 @@ pub fn resize(content: &mut Vec<u8>, length: usize) {
     content.append(&mut vec![0; length - content.len()]);
 }
 
-/// Makes one change of a file's content.
+/// Applies one change to a file's content.
 pub fn apply(content: &mut Vec<u8>, change: &Change) {
     match change {
         Change::Written { offset, bytes } => {
@@ -160,7 +160,7 @@ impl Disk {
         &self.nodes[id]
     }
 
-    /// All of them, those without a name too.
+    /// All files and directories, including unlinked ones.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter()
     }
@@ -172,7 +172,7 @@ impl Disk {
         }
     }
 
-    /// The directory above a path, and the last name of it.
+    /// A path's parent directory and its last component.
     fn above(&mut self, path: &Path) -> Result<(Id, String)> {
         let name = path.file_name().context("the root has no name")?;
         let mut id = ROOT;
@@ -189,10 +189,10 @@ impl Disk {
             .with_context(|| format!("inode {} was never opened", event.inode))
     }
 
-    /// Does what an event says; events come in their order.
+    /// Applies the next event of the recording.
     ///
     /// # Errors
-    /// If it does not fit what came before: then something escaped the recording.
+    /// If the event contradicts earlier ones, which means that the recording missed something.
     pub fn advance(&mut self, event: &Event) -> Result<()> {
         match &event.change {
             Change::Opened { path, made: true } => {
@@ -213,7 +213,8 @@ impl Disk {
                 if above == other {
                     self.name(above, Naming::Renamed(old, new))?;
                 } else {
-                    // Each directory keeps its half by itself: less than any file system promises.
+                    // The two directories persist their halves independently, which is weaker than any real file
+                    // system.
                     let id = self.directory(above)?.now.get(&old).copied();
                     let id = id.with_context(|| format!("{} was made unseen", from.display()))?;
                     self.name(other, Naming::Made(new, id))?;
@@ -266,7 +267,7 @@ impl Disk {
     fn fold(&mut self, id: Id, covers: usize) {
         match &mut self.nodes[id] {
             Node::File(file) => {
-                // Another sync that began later may have ended before.
+                // A sync that began later may already have ended.
                 let count = covers.saturating_sub(file.folded);
                 for change in file.pending.drain(..count) {
                     apply(&mut file.durable, &change);

@@ -1,7 +1,7 @@
-//! What the shim recorded: every change and every sync of a cluster's data directories, in one order.
+//! Reads the shim's traces into one ordered list of every change and sync in a cluster's data directories.
 //!
-//! A process's own order is exact. Between processes the monotonic clock of the machine orders, which is enough: no two
-//! of them change the same file at the same time, and a message takes longer than the clock is off.
+//! The order within a process is exact. Between processes the machine's monotonic clock decides, which is enough: no
+//! two change the same file at once, and a message takes longer than the clock's error.
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,7 @@ pub enum Change {
     Directory(PathBuf),
     /// A sync of this number began.
     SyncBegan(u64),
-    /// It returned without error.
+    /// The sync of this number returned without error.
     SyncEnded(u64),
 }
 
@@ -42,19 +42,19 @@ pub struct Event {
     pub time_ns: u64,
     /// The process.
     pub process: u32,
-    /// The inode number; 0 where names alone change.
+    /// The inode number; 0 if only names change.
     pub inode: u64,
-    /// What.
+    /// What was done.
     pub change: Change,
 }
 
-/// The time on the clock of the traces.
+/// The current time on the monotonic clock that the traces use.
 pub fn now_ns() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
 
-/// Reads all traces in a directory; `root` is what the processes were told is theirs, without symbolic links.
+/// Reads all traces in a directory. `root` is the directory that the shim watched, without symbolic links.
 pub fn read(traces: &Path, root: &Path) -> Result<Vec<Event>> {
     let mut events = Vec::new();
     for entry in std::fs::read_dir(traces)? {
@@ -64,7 +64,7 @@ pub fn read(traces: &Path, root: &Path) -> Result<Vec<Event>> {
         let bytes = std::fs::read(&path)?;
         read_process(&bytes, process, root, &mut events).with_context(|| path.display().to_string())?;
     }
-    // A stable sort: what one process noted stays in its order.
+    // The sort is stable, which keeps each process's own order.
     events.sort_by_key(|event| event.time_ns);
     Ok(events)
 }

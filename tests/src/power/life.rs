@@ -24,7 +24,7 @@ pub(super) struct Life {
     /// Records of 20 to 48 kB and no checkpoint, instead of small ones with a checkpoint after every third.
     pub(super) large: bool,
     pub(super) unchunked: bool,
-    /// It is killed after so many changes to its files.
+    /// If set, the process is killed after this many changes to its files.
     pub(super) killed_after: Option<usize>,
 }
 
@@ -126,7 +126,8 @@ impl History {
         earlier
     }
 
-    /// The log opens, has every record that was reported durable or a checkpoint over it, and has nothing else but requested records.
+    /// Checks that the log opens, that every record reported durable is present or checkpointed, and that it has only
+    /// requested records.
     pub(super) fn check(&self, image: &Path) -> Result<()> {
         let mut options = Options::new("life");
         // Damage can make sled spin for ever.

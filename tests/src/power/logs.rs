@@ -1,7 +1,7 @@
-//! The three logs of an image, opened as a start opens them, and what must be in them.
+//! Opens the three logs of a disk image as a server would, and checks them against each other and the callers' answers.
 //!
-//! Archived outcomes and entries count too. What the logs promise is judged as the protocol would end it: a branch that is prepared
-//! and not aborted ends with its coordinator's decision. Balances are left to the real servers.
+//! Archived outcomes and entries count too. A branch that is prepared and not aborted is taken to follow its
+//! coordinator's decision. Balances are checked only when real servers start on the image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,12 +1,12 @@
-//! The power-cut proof: what real servers did to their files is recorded below them, images of any moment are built as a loss of power
-//! could leave them, and each must open and hold what anybody had been told.
+//! Tests that the logs survive power cuts. It records the file operations of real servers, builds the disk images that
+//! a cut could leave at any moment, and checks that each opens and agrees with every answer given.
 //!
-//! [`shim`] records [`events`] while [`recording`] runs a load. [`disk_model`] follows what is durable, [`cut`] chooses moments,
-//! [`tear`] builds their images, [`logs`] judges them, and [`proof`] runs all of that. [`starts`] does the
+//! [`shim`] records [`events`] while [`recording`] runs a load. [`disk_model`] tracks what is durable, [`cut`] chooses
+//! moments, [`tear`] builds their images, [`logs`] checks them, and [`proof`] runs all of that. [`starts`] does the
 //! same for a journal alone.
 //!
-//! It shows what holds for every order in which a disk may keep unsynced writes, under the load that was recorded. It cannot show that a
-//! disk keeps what it synced, that a sector is never torn inside, or what a file system does to its own structures.
+//! Under the recorded load, unsynced writes may survive in any order. It assumes that a disk keeps what it synced and
+//! never tears a sector, and does not model the file system's own structures.
 
 pub mod cut;
 pub mod disk_model;

@@ -1,5 +1,5 @@
-//! The whole proof over one recording: images whose logs are opened, images on which the real servers are started, and images of
-//! the power going again while these start.
+//! Records a load and checks its images in three ways: by opening the logs, by starting the real servers, and by
+//! cutting the power again during that start.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,10 +28,10 @@ use crate::report::{Format, counted, progress};
 #[derive(Parser)]
 #[command(about = "Cut the power of a cluster under load and check what is left")]
 pub struct Options {
-    /// Tests let it lie, to show that the proof can fail.
+    /// Tests set this to `Lies`, to show that the proof can fail.
     #[arg(skip = Fdatasync::Works)]
     pub fdatasync: Fdatasync,
-    /// Of the load and of every point.
+    /// The seed for the load and for every point.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Images whose three logs are opened and judged.
@@ -40,7 +40,7 @@ pub struct Options {
     /// Images on which the three servers are started; a 30th of the points if not given.
     #[arg(long)]
     pub starts: Option<usize>,
-    /// Images of the power going again, for each of these starts.
+    /// Images of a second power cut during each of these starts.
     #[arg(long, default_value_t = 10)]
     pub points_of_a_start: usize,
     /// Transfers in the load.
@@ -49,7 +49,7 @@ pub struct Options {
     /// Callers at a time.
     #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     pub callers: usize,
-    /// How often a node is cut off or stopped during the load, and started again.
+    /// How often a node is killed or stopped during the load, and restarted.
     #[arg(long, default_value_t = 24)]
     pub outages: usize,
     /// Threads that build and open images.
@@ -66,31 +66,31 @@ pub struct Options {
     pub output: Format,
 }
 
-/// What came of it.
+/// The result of the proof.
 #[derive(Serialize, Debug)]
 pub struct Verdict {
     /// Transfers recorded.
     pub transfers: usize,
     /// Changes and syncs recorded.
     pub events: usize,
-    /// Syncs among these.
+    /// How many of the events are completed syncs.
     pub syncs: usize,
-    /// Starts of a server among these, by how many processes were recorded.
+    /// Server starts recorded.
     pub processes: usize,
     /// sled snapshots that were removed in the load, most of them by starts.
     pub snapshots_removed: usize,
     /// Images whose logs were opened.
     pub logs: Report,
-    /// Images on which the servers were started; `failures` numbers them on from the points.
+    /// Images on which the servers were started. Their point numbers follow those of `logs`.
     pub servers: Report,
-    /// Images of the power going again during these starts.
+    /// Images of a second power cut during these starts.
     pub again: Report,
     /// Where the recording was kept, if anything failed.
     pub recording: Option<PathBuf>,
 }
 
 impl Verdict {
-    /// Whether all held.
+    /// Whether no image failed.
     pub fn holds(&self) -> bool {
         [&self.logs, &self.servers, &self.again]
             .iter()
@@ -101,7 +101,7 @@ impl Verdict {
 /// Records a load and checks it.
 ///
 /// # Errors
-/// If the recording fails, or images cannot be built. What is wrong with an image stands in the verdict.
+/// If the recording fails, or images cannot be built. Failed images are reported in the verdict.
 pub async fn prove(options: &Options) -> Result<Verdict> {
     progress("recording");
     let shim = Shim::compile()?;
@@ -162,7 +162,7 @@ fn moments(recording: &Recording) -> Moments {
     Moments::of(&recording.events, recording.told_ns.iter().copied())
 }
 
-/// One point of a recording that was kept, once more: its logs, its servers, and cuts of their start, which is a new one.
+/// Checks one point of a kept recording again: its logs, its servers, and cuts of their start, which is recorded anew.
 pub async fn replay(recording: &Path, number: usize, options: &Options) -> Result<()> {
     let seed = options.seed;
     let recording = Recording::load(recording)?;
@@ -178,7 +178,7 @@ pub async fn replay(recording: &Path, number: usize, options: &Options) -> Resul
     }
 }
 
-/// The real servers on an image: they open, end what is open and hold what was told; and then the power goes again.
+/// Starts the real servers on an image, checks that they recover and honour every answer, then cuts that start.
 async fn started(recording: &Recording, point: &Point, options: &Options) -> Result<Report> {
     let (base, again) = start(recording, point).await?;
     let (seed, callers) = (options.seed, recording.told_by(point.event));
@@ -188,7 +188,7 @@ async fn started(recording: &Recording, point: &Point, options: &Options) -> Res
     let check = |image: &Path, _: &Point| logs::check(image, callers);
     let mut report = block_in_place(|| cut_all(&base, &again, points, options.jobs, &check))
         .with_context(|| format!("the start on {point:?}"))?;
-    // A failure is replayed by the point whose start was cut.
+    // Report the outer point's number, because that is the one to replay.
     for (number, why) in &mut report.failures {
         *why = format!("cut {number} of its start: {why}");
         *number = point.number;
@@ -196,8 +196,7 @@ async fn started(recording: &Recording, point: &Point, options: &Options) -> Res
     Ok(report)
 }
 
-/// How long everything may take to end after a start: what is found in doubt may have to wait for a dial, and once for the
-/// longest pause before it is asked about or sent again.
+/// The time allowed for recovery after a start. A branch in doubt may wait for one dial and one longest retry pause.
 fn end_timeout() -> Duration {
     Duration::from_millis(DIAL_CAP_MS + Limits::default().retry_cap_ms)
 }

@@ -1,7 +1,7 @@
-//! A cluster under load with its files recorded: three real servers, callers who note what they were told and when, and
-//! nodes that lose their power, stop and start all the while.
+//! Records the file operations of three real servers under load, while they are killed, stopped and restarted. It also
+//! records each caller's answers and their times.
 //!
-//! A node that is down while the others go on is, for every cut in that time, a node cut alone.
+//! A cut while one node is down stands for that node losing power alone.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -24,18 +24,18 @@ use crate::{Cluster, Transfer, Who, program};
 /// The names of the nodes' directories.
 pub const NODES: [&str; 3] = ["c1", crate::cluster::LEDGER_A, crate::cluster::LEDGER_B];
 
-/// The most that a transfer moves that should commit.
+/// The maximum amount of a transfer that is meant to commit.
 const AMOUNT_MAX: usize = 50;
 
 /// How long a caller waits for one answer, and how long votes may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long the end of everything may take before the recording stops. It judges nothing: one look at thousands of transfers
-/// takes seconds on a busy machine. What is judged is how soon everything ends on an image.
+/// The time allowed for all transfers to finish before the recording stops. It is generous, because listing thousands
+/// of transfers takes seconds on a busy machine. Recovery time is checked on the images instead.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Everything that a load left to be cut at.
+/// A recorded load: its file events and its callers' answers.
 #[derive(Serialize, Deserialize)]
 pub struct Recording {
     root: PathBuf,
@@ -66,7 +66,7 @@ impl Recording {
         Ok(recording)
     }
 
-    /// A recording that was kept.
+    /// Loads a recording that was kept.
     pub fn load(directory: &Path) -> Result<Self> {
         let answers = std::fs::read(directory.join("answers.json"))
             .with_context(|| format!("{} is no recording", directory.display()))?;
@@ -75,7 +75,7 @@ impl Recording {
         Ok(recording)
     }
 
-    /// What callers had been told when the power went after this event.
+    /// The answers that callers may have received before a cut after this event.
     pub fn told_by(&self, event: usize) -> &[Caller] {
         // Until the next event the disk is the same.
         let until = self.events.get(event + 1).map_or(u64::MAX, |next| next.time_ns);
@@ -83,7 +83,7 @@ impl Recording {
     }
 }
 
-/// What was recorded, played to its end, gives the files that are there, byte by byte.
+/// Checks that replaying the recording reproduces the real files byte for byte.
 fn nothing_escaped(events: &[Event], root: &Path) -> Result<()> {
     let last = events.len().checked_sub(1).context("nothing was recorded")?;
     let place = crate::binary::scratch()?;
@@ -142,7 +142,7 @@ fn transfer(number: usize, dice: &mut Dice) -> Transfer {
     transfer
 }
 
-/// Takes nodes down and up, each at its share of the transfers.
+/// Kills or stops nodes and restarts them, at even intervals of the load.
 async fn outages(cluster: &mut Cluster, shim: &Shim, load: &Options, next: &AtomicUsize) -> Result<()> {
     let mut dice = Dice::seeded(load.seed ^ 0x0007_A6E5);
     for number in 1..=load.outages {
@@ -161,7 +161,7 @@ async fn outages(cluster: &mut Cluster, shim: &Shim, load: &Options, next: &Atom
         }
         pause(dice.below(150)).await;
         server.respawn()?;
-        // Now and then it dies in the middle of its start, once more and then for the last time.
+        // Sometimes kill it once more during its start.
         if dice.chance(30) {
             pause(dice.below(40)).await;
             shim.kill(server).await?;

@@ -15,15 +15,15 @@ use crate::program;
 use crate::server::Server;
 use crate::wait::wait_until;
 
-/// How long a change that is under way may take.
+/// The longest wait for a file change in progress to finish.
 const GATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a server is told of the disk.
+/// Whether fdatasync has any effect in the recording.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fdatasync {
-    /// As it is.
+    /// Every fdatasync is recorded.
     Works,
-    /// To the trace it does nothing and says that it did.
+    /// No fdatasync is recorded, as if it reported success and did nothing.
     Lies,
 }
 
@@ -34,7 +34,7 @@ pub struct Shim {
 }
 
 impl Shim {
-    /// Compiles it.
+    /// Compiles the shim into a new temporary directory.
     pub fn compile() -> Result<Self> {
         let directory = scratch()?;
         let library = directory.path().join("shim.so");
@@ -44,17 +44,17 @@ impl Shim {
         Ok(Self { library, directory })
     }
 
-    /// Where the traces are.
+    /// The directory of the traces.
     pub fn traces(&self) -> PathBuf {
         self.directory.path().join("traces")
     }
 
-    /// Where all of it is.
+    /// The directory with the library and everything recorded.
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Leaves everything where it is, and says where.
+    /// Keeps the directory instead of deleting it, and returns its path.
     pub fn keep(self) -> PathBuf {
         self.directory.keep()
     }

@@ -16,20 +16,20 @@ use super::tear::Survival;
 use crate::binary::example;
 use crate::chaos::dice::Dice;
 
-/// Records of a life that is not killed.
+/// The number of records written by a process that is not killed.
 const RECORDS_OF_A_LIFE: usize = 60;
 
-/// Records of a start that is recorded apart.
+/// The number of records written by a start that is recorded separately.
 const RECORDS_AGAIN: usize = 3;
 
-/// Changes of the files after which a life is killed: in its start, and anywhere.
+/// Upper bounds on the file changes before a kill: for a kill during the start, and for one at any time.
 const CHANGES_OF_A_START: usize = 45;
 const CHANGES_OF_A_LIFE: usize = 500;
 
-/// Bytes of a segment of sled's log, as the journal leaves it.
+/// The segment size of sled's log in the journal.
 const SEGMENT_BYTES: usize = 512 * 1024;
 
-/// What the disk leaves out, after the first start, which makes the directory.
+/// Which syncs are ignored, to show that they are needed. The first start, which creates the directory, is exempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeftOut {
     /// Nothing.
@@ -38,25 +38,26 @@ pub enum LeftOut {
     Snapshots,
     /// Every sync of the directory.
     Directory,
-    /// Every sync of the log until a start gives back the records. Its own first is not enough: sled syncs the log too when it cuts
-    /// the tail off, which it leaves out only where the tail ends with a segment.
+    /// Every sync of the log until the start returns its records. Ignoring only the journal's first is not enough: sled
+    /// also syncs when it truncates the tail, unless the tail ends at a segment boundary.
     LogAtStart,
 }
 
-/// What was recorded on a disk.
+/// One recording of the journal.
 struct Recorded {
-    /// The disk before it, unless it follows a kill after the event `killed_at` of the long recording.
+    /// The initial disk. Ignored if the recording follows a kill after the event `killed_at` of the long recording.
     before: Disk,
     killed_at: Option<usize>,
     events: Vec<Event>,
-    /// Numbers of the events of each start: to the first record that was told.
+    /// The event numbers of each start, up to its first record reported durable.
     starts: Vec<Vec<usize>>,
-    /// When the start of a process gave back the records.
+    /// When each process had opened its log and returned its records.
     opened_ns: HashMap<u32, u64>,
     history: History,
 }
 
-/// Many lives of one journal, and starts on what cuts and kills within their starts left.
+/// A long recording of many processes (*lives*) on one journal, and short recordings of starts after cuts and kills in
+/// it.
 pub struct Lives {
     seed: u64,
     lives: Recorded,
@@ -91,7 +92,7 @@ impl Recorded {
 }
 
 impl LeftOut {
-    /// The events without it: such a sync began and never ended.
+    /// The events with these syncs changed so that they begin and never end.
     fn of(self, recorded: &Recorded, spared: Option<u32>) -> Vec<Event> {
         let mut events = recorded.events.clone();
         let mut paths: HashMap<u64, PathBuf> = HashMap::new();
@@ -123,7 +124,7 @@ impl LeftOut {
 }
 
 impl Lives {
-    /// Records so many lives, and so many starts on what was left of them.
+    /// Records `lives` processes in a row, and `again` starts on images taken from them.
     pub fn record(seed: u64, lives: usize, again: usize) -> Result<Self> {
         let program = example("life")?;
         let place = Place::new(&program)?;
@@ -154,7 +155,8 @@ impl Lives {
         })
     }
 
-    /// Cuts at so many points within the starts of the long recording, and so many within each later start.
+    /// Cuts at `points` points within the starts of the long recording, and at `points_again` within each separate
+    /// start.
     pub fn cut(&self, left_out: LeftOut, points: usize, points_again: usize) -> Result<Report> {
         let (lives, among) = (&self.lives, self.lives.starts[1..].concat());
         let events = left_out.of(lives, Some(lives.events[0].process));
@@ -172,7 +174,7 @@ impl Lives {
     }
 }
 
-/// Where a start that went on to clear a segment had just given its snapshot a name in the directory.
+/// The events at which a start renamed its snapshot into place, in starts that then cleared a segment.
 fn named_before_clearing(lives: &Recorded) -> Vec<usize> {
     let of_start = |start: &Vec<usize>| {
         let change = |number: &usize| &lives.events[*number].change;
@@ -186,7 +188,8 @@ fn named_before_clearing(lives: &Recorded) -> Vec<usize> {
     lives.starts[1..].iter().filter_map(of_start).collect()
 }
 
-/// Records a start on what was left: by a kill just after a snapshot got its name, by one just after a write, or by a cut in a start.
+/// Records a start after one of three failures: a kill just after a snapshot's rename, a kill just after a write, or a
+/// cut in a start.
 fn start_again(program: &Path, lives: &Recorded, seed: u64, number: usize) -> Result<Recorded> {
     let place = Place::new(program)?;
     let later = lives.starts[1].first().copied().unwrap_or(0);
@@ -209,7 +212,7 @@ fn start_again(program: &Path, lives: &Recorded, seed: u64, number: usize) -> Re
         ..Life::default()
     };
     let ran = history.live(&place, &life, &mut Dice::seeded(seed))?;
-    // What a start did not sync may go as long as nobody syncs it: all of this short life counts as its start.
+    // What a start did not sync can be lost until something syncs it, so this whole short process counts as its start.
     let all = Lived {
         started_ns: u64::MAX,
         ..ran

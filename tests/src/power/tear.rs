@@ -1,8 +1,8 @@
-//! From the state of a disk to what is found on it after the power was cut: which of the unsynced changes survive.
+//! Builds the disk image that a power cut leaves, by choosing which unsynced changes survive.
 //!
-//! Content survives in units, sectors of 512 bytes or pages of 4 KiB: of each unit one of its states since the last sync, since the
-//! page cache never writes half of what it holds of a unit. Lengths and names survive as a prefix of their changes,
-//! each file's and each directory's of its own.
+//! Content survives in units: sectors of 512 bytes or pages of 4 KiB. Each unit keeps one of its states since the last
+//! sync, because the page cache never writes half a unit. Lengths and names keep a prefix of their changes, chosen
+//! separately for each file and directory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -36,9 +36,9 @@ pub enum Survival {
     LastOnly,
     /// All but one unit.
     OneLost,
-    /// Each sector for itself.
+    /// A random choice per sector.
     Sectors,
-    /// Each page for itself.
+    /// A random choice per page.
     Pages,
 }
 
@@ -55,7 +55,7 @@ impl Survival {
         Self::Pages,
     ];
 
-    /// One of them; the torn ones more often.
+    /// Draws a kind of survival, favouring `Sectors` and `Pages`.
     pub fn any(dice: &mut Dice) -> Self {
         if dice.chance(40) {
             return [Self::Sectors, Self::Pages][dice.below(2)];
@@ -64,12 +64,12 @@ impl Survival {
     }
 }
 
-/// How many changes of all survive, where they do so as a prefix.
+/// Draws the length of the prefix of `all` changes that survives.
 fn prefix(survival: Survival, all: usize, dice: &mut Dice) -> usize {
     match survival {
         Survival::None => 0,
         Survival::All => all,
-        // The extremes are what programs fall over.
+        // Favour the extremes, which expose the most bugs.
         _ => match dice.below(4) {
             0 => 0,
             1 => all,
@@ -178,13 +178,13 @@ fn choose(units: &mut BTreeMap<usize, Vec<usize>>, all: usize, survival: Surviva
     kept_length
 }
 
-/// Makes the image of a disk in a new directory: each top directory, a node's, by its own choice.
+/// Writes the image of a disk into `into`. Each top directory is a node, with its own survival (`All` if not given).
 pub fn write(disk: &Disk, nodes: &HashMap<String, Survival>, dice: &mut Dice, into: &Path) -> Result<()> {
     fs::create_dir_all(into)?;
     let Node::Directory(root) = disk.node(ROOT) else {
         return Ok(());
     };
-    // A node's directory too may not have been there for sure; its node then decides.
+    // A node's directory may itself not be durable yet. That node's survival decides.
     let mut names = root.durable.clone();
     for naming in &root.pending {
         let of_this = match naming {
@@ -219,7 +219,7 @@ fn write_node(disk: &Disk, id: Id, survival: Survival, dice: &mut Dice, path: &P
     }
 }
 
-/// Zeros become holes, as they are where nothing was written.
+/// Writes a file, leaving all-zero pages as holes, like ranges that were never written.
 fn write_file(content: &[u8], path: &Path) -> Result<()> {
     let file = fs::File::create_new(path)?;
     file.set_len(content.len() as u64)?;

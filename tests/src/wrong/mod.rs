@@ -1,11 +1,11 @@
-//! A participant that keeps the rules of PROTOCOL.md, or breaks exactly one of them: what `covenant conformance` must find.
+//! Implements a participant that follows PROTOCOL.md or breaks exactly one rule, to test `covenant conformance`.
 //!
-//! It is written straight from the tables, on the wire and without the SDK, in the plainest way: one frame at a time, a file
-//! that is written anew after each, and answers after that. It never syncs: a process that is killed loses nothing that was
-//! written. A real participant must, and `covenant conformance` may not say that this one does.
+//! It follows the tables directly, without the SDK: it handles one frame at a time, rewrites its state file, and then
+//! replies. It never syncs, because a kill loses nothing that was written. A real participant must sync, so `covenant
+//! conformance` must not claim that this one does.
 //!
-//! Its operations are words: `add` (YES, and 1 more is seen), `refuse` (NO), `look` (READ_ONLY), `take` (YES to one at a time),
-//! `once` (YES until it was committed), `ponder` (no vote, ever).
+//! Its operations are words: `add` (YES; a commit adds 1), `refuse` (NO), `look` (READ_ONLY), `take` (YES to one at a
+//! time), `once` (YES until one has committed), `ponder` (never votes).
 
 mod fault;
 mod rows;
@@ -24,7 +24,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 pub use fault::Fault;
 use store::{BY_HAND, Store};
 
-/// When [`Fault::LetsGoInTime`] releases a branch: later than any rule that does not wait for it.
+/// The age at which [`Fault::LetsGoInTime`] releases a branch. Only a rule that waits for expiry runs this long.
 pub const EXPIRY: Duration = Duration::from_secs(5);
 
 /// The command line. The file `seen` in the directory says how much was added.
@@ -39,7 +39,7 @@ pub struct Args {
     /// Instead tell the running participant to decide a branch: "XID commit" or "XID abort".
     #[arg(long)]
     resolve: Option<String>,
-    /// What it does wrongly.
+    /// The fault to inject.
     #[arg(long)]
     fault: Option<Fault>,
 }
@@ -94,7 +94,7 @@ async fn session(store: &mut Store, url: &str, last_frame: &mut Option<JoinRespo
     if let Some(old) = last_frame.take().filter(|_| Fault::RepeatsTheOldSession.is_on()) {
         store.receive(old)?;
     }
-    // The fault that counts its inquiries asks slowly, so that only a rule that waits for them meets it.
+    // `GivesUp` counts inquiries, so it asks slowly: only a rule that waits for them should trigger it.
     let period = Duration::from_millis(if Fault::GivesUp.is_on() { 1_000 } else { 50 });
     let mut inquired = Instant::now();
     while store.out.is_empty() || out.send(store.replies()).is_ok() {

@@ -35,7 +35,7 @@ impl Store {
             Forget(xid) => self.forget(xid),
         };
         self.out.extend(reply);
-        // P3: the attempt that they wait for may have ended.
+        // P3: the attempt that a waiting PREPARE is blocked by may have ended.
         for branch in std::mem::take(&mut self.waiting) {
             let vote = self.prepare(branch);
             self.out.extend(vote);
@@ -67,7 +67,7 @@ impl Store {
         }
     }
 
-    /// P1 to P6; none as long as another attempt is prepared.
+    /// P1 to P6. Returns `None` while the vote must wait, as when another attempt is prepared.
     fn vote(&self, new: &Branch) -> Option<Vote> {
         if self.is_below_floor(new.xid()) && !VotesBelowTheFloor.is_on() {
             return Some(no(NoReason::BELOW_FLOOR));

@@ -29,7 +29,7 @@ pub(super) struct Written {
     pub(super) branches: Vec<Branch>,
 }
 
-/// An aborted branch is not kept. The flags say whether an operator committed it.
+/// A branch's state; aborted branches are not kept. The flags say whether the operator chose commit.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum State {
     #[default]
@@ -210,7 +210,7 @@ impl Store {
         self.write()
     }
 
-    /// Takes the messages that wait.
+    /// Drains the outgoing messages into one frame.
     pub(super) fn replies(&mut self) -> JoinRequest {
         let mut frame = JoinRequest::default();
         for mut message in self.out.drain(..).map(|one| frame::to_coordinator(&one)) {
@@ -240,7 +240,7 @@ impl Store {
         Ok(fs::remove_file(BY_HAND)?)
     }
 
-    /// Writes what the probe sees, and what the next start finds.
+    /// Writes the file `seen` for the conformance probe, and the state file for the next start.
     fn write(&mut self) -> Result<()> {
         let is_early = |one: &&Branch| AppliesTooEarly.is_on() && one.operation == "add" && one.is_prepared();
         let early = self.written.branches.iter().filter(is_early).count();
