@@ -1,8 +1,8 @@
-//! `covenant.v1.ParticipantAdminService`: what a participant has in doubt, and how a person decides it.
+//! Serves `covenant.v1.ParticipantAdminService`, with which an operator lists branches in doubt and decides them.
 //!
-//! A program that serves gRPC adds it beside its own services; it is there when the coordinator is not:
+//! It works while the coordinator is down. Add it to your own gRPC server:
 //! `Server::builder().add_service(ParticipantAdminServiceServer::new(AdminService::new(name, handle)))`.
-//! Off loopback, put a [`Gate`](crate::Gate) in front: without one, anybody may decide.
+//! Off loopback, put a [`Gate`](crate::Gate) in front of it; otherwise anybody can decide a branch.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,13 +22,11 @@ use tonic_types::{ErrorDetails, StatusExt};
 use crate::handle::{AgedBranch, Handle, JoinState};
 use crate::{Error, Refusal};
 
-/// The most branches of one page.
 const MAX_PAGE_SIZE: usize = 1_000;
 
-/// The page size of a call that names none.
 const DEFAULT_PAGE_SIZE: usize = 100;
 
-/// The service of one participant; clones share it.
+/// The admin service of one participant.
 #[derive(Clone, Debug)]
 pub struct AdminService {
     name: Name,
@@ -36,19 +34,19 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// The service of the participant behind this handle, which joins under `name`.
+    /// Creates the service for the participant that runs behind `handle` and joins as `name`.
     #[must_use]
     pub fn new(name: Name, handle: Handle) -> Self {
         Self { name, handle }
     }
 
-    /// The branch with this attempt, if it waits for anything.
+    /// Finds the branch if it is waiting for a decision or for FORGET.
     async fn branch(&self, xid: Xid) -> Result<Option<AgedBranch>, Status> {
         let page = self.handle.branches(Some(xid), 1).await.map_err(status)?;
         Ok(page.branches.into_iter().find(|found| found.branch.xid == xid))
     }
 
-    /// The attempt that an operator means, if its branch is still as he saw it.
+    /// Validates the xid, and checks that the branch still has the etag that the operator saw.
     async fn as_seen(&self, xid: Option<v1::Xid>, seen: &str, validate_only: bool) -> Result<Xid, Status> {
         let xid = xid.map(ids::from_xid);
         let xid = xid.ok_or_else(|| invalid("xid", "it is required: the attempt"))?;
@@ -64,7 +62,7 @@ impl AdminService {
             .map(|found| etag(&found))
             .unwrap_or_default();
         let is_as_seen = seen == present || (validate_only && seen.is_empty());
-        // What is not known here is refused by the rules, in better words.
+        // An unknown branch passes here, because the state machine refuses it with a better message.
         if !is_as_seen && !present.is_empty() {
             let why = "the branch is not as it was when you looked at it, and nothing was done; look again";
             return Err(refusal(Code::FailedPrecondition, "OTHER_STATE", why));
@@ -174,7 +172,7 @@ fn local_branch(found: &AgedBranch) -> LocalBranch {
     }
 }
 
-/// Names a state of a branch: nothing else of it can change under an operator.
+/// The state serves as the etag: nothing else that matters to an operator can change.
 fn etag(found: &AgedBranch) -> String {
     format!("{:?}", found.branch.state)
 }
@@ -211,7 +209,7 @@ fn refusal(code: Code, reason: &str, message: &str) -> Status {
 
 fn status(error: Error) -> Status {
     let Error::Refused(refused) = &error else {
-        // It may have been decided: no ErrorInfo.
+        // No ErrorInfo, because the order may have been carried out.
         return Status::unavailable(error.to_string());
     };
     match (refused.denial(), refused) {

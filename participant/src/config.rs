@@ -9,29 +9,29 @@ use tonic::transport::{Endpoint, Uri};
 
 use crate::Error;
 
-/// The most inputs (frames, completions, commands) that go into one frame out.
+/// The maximum number of inputs (frames, completions, commands) that the driver handles before it sends a frame.
 pub const MAX_INPUTS_PER_FRAME: usize = 256;
 
-/// The most messages that wait for a coordinator that does not take them, beside one for each branch that is kept (on
-/// joining each may have something to say). Past it the session is cut and joined again, which repeats what is due.
+/// The maximum number of unsent messages, plus one per kept branch, since each branch may send one on joining. Beyond
+/// it the participant reconnects and sends again whatever is still due.
 pub const MAX_OUTGOING_MESSAGES: usize = 65_536;
 
-/// The frames that may wait between the driver and the socket.
+/// The capacity, in frames, of the queue between the driver and the socket.
 pub const OUTGOING_FRAMES: usize = 4;
 
-/// The operators' requests that may wait for the driver; more of them wait in their callers.
+/// The capacity of the driver's request queue. When it is full, callers wait.
 pub const MAX_WAITING_COMMANDS: usize = 64;
 
-/// The most branches in doubt that one listing shows.
+/// The maximum number of branches in doubt in one listing.
 pub const MAX_LISTED_IN_DOUBT: usize = 1_000;
 
-/// The most branches, tombstones included, that a page of them looks at.
+/// The maximum number of branches, tombstones included, that are scanned for one page.
 pub const MAX_SCANNED_BRANCHES: usize = 10_000;
 
-/// How long a connection with its TLS handshake may take.
+/// The timeout for connecting, including the TLS handshake.
 pub const CONNECT_TIMEOUT_MS: u64 = 1_000;
 
-/// How long connecting and joining may take together, up to Welcome.
+/// The timeout for connecting and joining together, until Welcome arrives.
 pub const DIAL_TIMEOUT_MS: u64 = 5_000;
 
 /// The first pause between two dials.
@@ -40,36 +40,36 @@ pub const DIAL_BASE_MS: u64 = 50;
 /// The longest pause between two dials.
 pub const DIAL_CAP_MS: u64 = 1_000;
 
-/// A session that lasted this long was a success: the next dial starts with the first pause again.
+/// After a session that lasted this long, the pause between dials is reset to its first value.
 pub const STABLE_SESSION_MS: u64 = 1_000;
 
-/// How often a silent connection is asked for a sign of life (section 8).
+/// The interval between keep-alive pings on a silent connection (section 8).
 pub const KEEP_ALIVE_INTERVAL_MS: u64 = 2_000;
 
 /// The interval after a server or proxy has complained of too many pings: gRPC's default permits one in five minutes.
 pub const SLOW_KEEP_ALIVE_INTERVAL_MS: u64 = 330_000;
 
-/// How long that sign may take before the session is dead.
+/// How long a ping may stay unanswered before the session counts as dead.
 pub const KEEP_ALIVE_TIMEOUT_MS: u64 = 3_000;
 
-/// How long a participant that leaves waits for the coordinator to end the session too.
+/// How long a participant that shuts down waits for the coordinator to close its side of the session.
 pub const LINGER_MS: u64 = 500;
 
-/// The time for leaving when the last [`Handle`](crate::Handle) is dropped without a shutdown.
+/// The shutdown deadline when the last [`Handle`](crate::Handle) is simply dropped.
 pub const DEFAULT_LEAVE_MS: u64 = 5_000;
 
-/// What a participant is told at its start.
+/// The settings that a participant starts with.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name under which it joins; the same for the life of its data.
+    /// The name under which it joins. It must not change while its data exists.
     pub name: Name,
     /// The coordinator, as `http://HOST:PORT` or `https://HOST:PORT`; for a cluster, several with commas between them.
     pub coordinator: String,
-    /// The bounds of its machine.
+    /// The limits of its state machine.
     pub limits: Limits,
-    /// Where to crash on purpose: nowhere, but in tests.
+    /// Crash points for tests; none by default.
     pub crash: CrashPlan,
-    /// Where the spans of branches go whose callers record a trace; `None`: nowhere.
+    /// Receives the spans of branches whose callers record a trace. `None` turns tracing off.
     pub spans: Option<Spans>,
 }
 
@@ -87,7 +87,7 @@ impl Config {
         }
     }
 
-    /// The time-outs of a session, and the coordinator's addresses.
+    /// Returns an endpoint with the session's timeouts, and the coordinator's addresses.
     pub(crate) fn endpoint(&self) -> Result<(Endpoint, Vec<Uri>), Error> {
         let addresses = covenant_net::addresses(&self.coordinator).map_err(|_| Error::Address {
             value: self.coordinator.clone(),

@@ -1,4 +1,4 @@
-//! What can go wrong in the SDK. None of it is ever a vote or an outcome.
+//! Defines the SDK's errors. An error is never a vote or an outcome.
 
 use std::error::Error as StdError;
 use std::fmt::Write;
@@ -7,15 +7,15 @@ use covenant_rules::Decision;
 use covenant_rules::orders::{Case, judge};
 use covenant_rules::participant::{MAX_QUESTIONS, Refusal};
 
-/// Why a call did not do what it was asked to, or why a session is away.
+/// Why a call failed, or why there is no session.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The resource does not know the result of a call: the driver calls again (RC4).
     #[error("the resource does not know the result of the call; the same call is safe to repeat")]
     Resource(#[source] Box<dyn StdError + Send + Sync>),
-    /// How a [`Resource`](crate::Resource) says that somebody had ended the branch behind its back, and unlike it was asked to
-    /// (RC11): an answer, and not repeated.
+    /// Returned by a [`Resource`](crate::Resource) if somebody else already ended the branch the other way (RC11). The
+    /// driver treats it as an answer and does not repeat the call.
     #[error("somebody ended the branch by hand: it is {0:?}")]
     EndedByHand(Decision),
     /// The coordinator's address cannot be used.
@@ -23,9 +23,9 @@ pub enum Error {
         "the coordinator address {value:?} cannot be used; give http://HOST:PORT or https://HOST:PORT, or a list with one scheme"
     )]
     Address {
-        /// What was given.
+        /// The address that was given.
         value: String,
-        /// What the parser said, if it was asked.
+        /// The parser's error, if there was one.
         #[source]
         source: Option<tonic::transport::Error>,
     },
@@ -49,18 +49,17 @@ pub enum Error {
     /// The participant has stopped, so nothing can be asked of it.
     #[error("the participant has stopped; start it again")]
     Stopped,
-    /// Calls were still under way when the participant left, or messages had not been handed to the connection. Their
-    /// branches are as durable as they were.
+    /// The participant shut down with calls still running or messages unsent. Nothing that was durable is lost.
     #[error(
         "left with {calls} resource calls under way and {messages} messages unsent: the {deadline_ms} ms for leaving \
          were over, or the session ended; the next start repeats what is due"
     )]
     Leaving {
-        /// How many calls.
+        /// The number of calls still running.
         calls: usize,
-        /// How many messages.
+        /// The number of unsent messages.
         messages: usize,
-        /// The time that was given.
+        /// The shutdown deadline.
         deadline_ms: u64,
     },
     /// The coordinator could not be reached.
@@ -81,13 +80,13 @@ pub enum Error {
     /// The coordinator ended the stream.
     #[error("the coordinator ended the session")]
     Ended,
-    /// The coordinator does not take what is sent: the session was cut.
+    /// The coordinator stopped reading messages, so the participant closed the session.
     #[error("the coordinator left MAX_OUTGOING_MESSAGES = {0} messages waiting: the session is cut")]
     NotDraining(usize),
 }
 
 impl Error {
-    /// How a [`Resource`](crate::Resource) says that it does not know the result of a call (RC4).
+    /// Wraps the error of a [`Resource`](crate::Resource) call whose result is unknown (RC4).
     pub fn resource(source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self::Resource(source.into())
     }
@@ -97,13 +96,13 @@ impl Error {
     pub fn report(&self) -> String {
         let mut line = self.to_string();
         if matches!(self, Self::Status(_)) {
-            // It names the cause that counts.
+            // The message already names the root cause.
             return line;
         }
         let mut cause = self.source();
         while let Some(error) = cause {
             let text = error.to_string();
-            // A status says everything in its own message already, and some errors their cause's.
+            // Skip causes whose text is already in the line, as a status's always is.
             if error.downcast_ref::<tonic::Status>().is_none() && !line.ends_with(&text) {
                 let _ = write!(line, ": {text}");
             }

@@ -1,4 +1,4 @@
-//! The handle by which a program asks, instructs and stops its participant.
+//! Defines the handle with which a program queries, commands and stops its participant.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use crate::tally::Figures;
 /// Whether a session is up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JoinState {
-    /// Away: dialling, or refused.
+    /// There is no session: the participant is dialling, or was refused.
     Away {
         /// Why the last dial or session ended; `None` before the first.
         reason: Option<Arc<str>>,
     },
     /// Joined to this coordinator.
     Joined {
-        /// The coordinator's log.
+        /// The lineage of the coordinator's log.
         lineage: Lineage,
-        /// Its start.
+        /// The coordinator's current incarnation.
         incarnation: Incarnation,
     },
-    /// The resource can never answer again, so the participant has ended; its process should, too.
+    /// The resource can never answer again, so the participant has ended. Its process should exit.
     Ended {
-        /// Why.
+        /// The reason that the resource gave.
         reason: Arc<str>,
     },
 }
@@ -45,9 +45,9 @@ impl JoinState {
 pub struct InDoubtBranch {
     /// The attempt.
     pub xid: Xid,
-    /// The caller's id.
+    /// The id that the caller gave the transaction.
     pub transaction_id: TransactionId,
-    /// How long it has been so in this start.
+    /// How long it has been in doubt, at most since this process started.
     pub age: Duration,
 }
 
@@ -60,21 +60,21 @@ pub struct InDoubtList {
     pub branches: Vec<InDoubtBranch>,
 }
 
-/// A branch that waits for a decision or for FORGET, with how long it has been so in this start.
+/// A branch that waits for a decision or for FORGET, with its age.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AgedBranch {
     /// The branch.
     pub branch: OpenBranch,
-    /// Its age.
+    /// How long it has waited, at most since this process started.
     pub age: Duration,
 }
 
-/// Some of the branches that wait.
+/// One page of the branches that wait for a decision or for FORGET.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BranchPage {
     /// Sorted by attempt.
     pub branches: Vec<AgedBranch>,
-    /// Where the next page begins; `None`: this was the last.
+    /// The first xid of the next page; `None` on the last page.
     pub next: Option<Xid>,
 }
 
@@ -83,7 +83,7 @@ pub(crate) enum Command {
     InDoubt(oneshot::Sender<InDoubtList>),
     Figures(oneshot::Sender<Box<Figures>>),
     Branches(Option<Xid>, usize, oneshot::Sender<BranchPage>),
-    /// Without an operator it is a dry run; so is `Forget`.
+    /// Without an operator, `Resolve` and `Forget` are dry runs.
     Resolve(Xid, Decision, Option<Operator>, Reply),
     Forget(Xid, Option<Operator>, Reply),
     Shutdown(Duration, Reply),
@@ -91,7 +91,7 @@ pub(crate) enum Command {
 
 pub(crate) type Reply = oneshot::Sender<Result<(), Error>>;
 
-/// A running participant. Cheap to clone; when the last one is dropped the participant leaves.
+/// A running participant. Cheap to clone; dropping the last clone shuts the participant down.
 #[derive(Clone, Debug)]
 pub struct Handle {
     pub(crate) commands: mpsc::Sender<Command>,
@@ -99,7 +99,7 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Whether a session is up, to look at and to wait on.
+    /// Returns a receiver with which to read the state of the session or wait for a change.
     #[must_use]
     pub fn joined(&self) -> watch::Receiver<JoinState> {
         self.joined.clone()
@@ -113,7 +113,7 @@ impl Handle {
         self.ask(Command::InDoubt).await
     }
 
-    /// What it did since its start, in numbers.
+    /// Returns the participant's metrics since its start.
     ///
     /// # Errors
     /// [`Error::Stopped`].
@@ -121,8 +121,8 @@ impl Handle {
         Ok(*self.ask(Command::Figures).await?)
     }
 
-    /// The branches from this attempt on that wait for a decision or for FORGET, at most `limit`; there may be fewer, or
-    /// none, and still a next page.
+    /// Lists up to `limit` branches that wait for a decision or for FORGET, starting at `from`. A short or empty page
+    /// may still have a next page.
     ///
     /// # Errors
     /// [`Error::Stopped`].
@@ -130,18 +130,19 @@ impl Handle {
         self.ask(|reply| Command::Branches(from, limit, reply)).await
     }
 
-    /// Decides a prepared branch by hand (P14); completes when the heuristic is durable. The coordinator is asked first:
-    /// only if it answers UNKNOWN, or nothing for `answer_silence_ms` (5 s), is it left to the operator.
+    /// Decides a prepared branch by hand (P14), and completes when the heuristic is durable. The coordinator is asked
+    /// first; `what` is applied only if it answers UNKNOWN or is silent for `answer_silence_ms` (5 s).
     ///
     /// # Errors
-    /// [`Error::Refused`]: nothing was decided by hand; what the coordinator answered was carried out. [`Error::Stopped`]: it
-    /// is not known; look again after the next start.
+    /// [`Error::Refused`]: nothing was decided by hand; if the coordinator sent a decision, that was applied.
+    /// [`Error::Stopped`]: the result is unknown; check after the next start.
     pub async fn resolve(&self, xid: Xid, what: Decision, by: Operator) -> Result<(), Error> {
         let by = Some(by);
         self.ask(|reply| Command::Resolve(xid, what, by, reply)).await?
     }
 
-    /// Whether [`Handle::resolve`] would be carried out now. The coordinator is asked, and what it answers is carried out.
+    /// Checks whether [`Handle::resolve`] would be accepted now. It asks the coordinator, and applies any decision that
+    /// comes back.
     ///
     /// # Errors
     /// As [`Handle::resolve`].
@@ -150,27 +151,28 @@ impl Handle {
         self.ask(|reply| Command::Resolve(xid, what, by, reply)).await?
     }
 
-    /// Forgets what was decided by hand where no coordinator can say so (P19); completes when that is durable. Without `by` it
-    /// only says whether it would be done.
+    /// Forgets a decision by hand for which no coordinator can send FORGET (P19), and completes when that is durable.
+    /// Without `by` it is a dry run.
     ///
     /// # Errors
-    /// [`Error::Refused`]: a coordinator will say FORGET, or there is nothing to forget. [`Error::Stopped`]: it is not known.
+    /// [`Error::Refused`]: a coordinator will send FORGET, or there is nothing to forget. [`Error::Stopped`]: the
+    /// result is unknown.
     pub async fn forget(&self, xid: Xid, by: Option<Operator>) -> Result<(), Error> {
         self.ask(|reply| Command::Forget(xid, by, reply)).await?
     }
 
-    /// Takes no new work, lets the calls under way complete and their messages leave, and leaves the session. What is
-    /// prepared stays prepared, durably.
+    /// Stops taking new work, lets running calls complete, sends their messages and ends the session. Prepared branches
+    /// stay prepared.
     ///
     /// # Errors
     /// [`Error::Leaving`]: the deadline passed first, or the session ended before every message was handed to it.
-    /// [`Error::Stopped`]: somebody else was faster.
+    /// [`Error::Stopped`]: the participant had already stopped or was stopping.
     pub async fn shutdown(&self, deadline: Duration) -> Result<(), Error> {
         self.ask(|reply| Command::Shutdown(deadline, reply)).await?
     }
 
-    /// Completes when the participant has stopped, for whatever reason. A server that did not ask for it must exit; if the
-    /// resource has ended, [`Handle::joined`] says why.
+    /// Completes when the participant has stopped, for any reason. A server that did not ask for the stop must exit. If
+    /// the resource has ended, [`Handle::joined`] says why.
     pub async fn ended(&self) {
         let mut joined = self.joined.clone();
         while joined.changed().await.is_ok() {}

@@ -1,11 +1,11 @@
 //! The participant SDK: a [`Resource`], and the driver that joins it to a coordinator.
 //!
-//! A program implements [`Resource`] (contract RC1 to RC15 in its docs), checks it with [`suite`], and gives it to
-//! [`Participant::start`]. From there the driver does everything else: it dials, joins and joins again with jittered
-//! pauses of at most a second, votes, acknowledges, inquires for what is in doubt and reports what was decided by hand.
-//! The rules are `covenant_rules::participant`; this crate adds time, sockets and the calls.
+//! A program implements [`Resource`] (contract RC1 to RC15 in its docs), checks it with [`suite`], and passes it to
+//! [`Participant::start`]. The driver does the rest: it connects and reconnects (with jittered pauses of at most a
+//! second), votes, acknowledges, inquires about branches in doubt and reports decisions made by hand. The state machine
+//! is `covenant_rules::participant`; this crate adds time, sockets and the resource calls.
 //!
-//! What is not here: a log. The resource's own log is the participant's log.
+//! The SDK has no log of its own; it relies on the resource's.
 //!
 //! `participant/README.md` has a complete example.
 

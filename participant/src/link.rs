@@ -1,7 +1,7 @@
 //! Connects to the coordinator, and again whenever the session is lost (PROTOCOL.md, section 8).
 //!
-//! The pauses grow to [`DIAL_CAP_MS`] with jitter, in a cluster only to 100 ms; a session that lasted resets them. A reason that repeats is told
-//! once: a coordinator that refuses for an hour is one line, not thousands.
+//! The pauses between dials grow with jitter up to [`DIAL_CAP_MS`] (100 ms in a cluster), and a stable session resets
+//! them. A repeated failure reason is logged only once.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -26,7 +26,6 @@ const DIAL_BACKOFF: Backoff = Backoff {
     cap_ms: DIAL_CAP_MS,
 };
 
-/// What the link has to say.
 pub(crate) enum LinkInput {
     /// The pause is over: dial.
     Dial,
@@ -47,11 +46,10 @@ enum State {
     Pausing(Pin<Box<Sleep>>),
     Dialling(Dialling),
     Up(Box<Session>),
-    /// Nothing is dialled any more.
+    /// Closed for good.
     Down,
 }
 
-/// The link of one participant.
 pub(crate) struct Link {
     endpoint: Endpoint,
     dialer: Dialer,
@@ -59,9 +57,9 @@ pub(crate) struct Link {
     identity: Identity,
     state: State,
     dials: u64,
-    /// Dials since the last session that lasted.
+    /// Failures since the last stable session.
     failures: u32,
-    /// The reason that was told last; none after a joining.
+    /// The last reason logged; cleared on joining.
     told: Option<Arc<str>>,
 }
 
@@ -81,7 +79,7 @@ impl Link {
         }
     }
 
-    /// What happened on the link. Frames are taken only while `reading`.
+    /// Polls for the next input. Frames are read only while `reading` is true.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>, reading: bool) -> Poll<LinkInput> {
         match &mut self.state {
             State::Pausing(pause) => {
@@ -111,7 +109,6 @@ impl Link {
         }
     }
 
-    /// Begins to dial.
     pub(crate) fn dial(&mut self, hello: Hello) {
         assert!(matches!(self.state, State::Pausing(_)), "a dial follows a pause");
         self.dials += 1;
@@ -122,7 +119,6 @@ impl Link {
         )));
     }
 
-    /// The session that is up.
     pub(crate) fn session(&mut self) -> Option<&mut Session> {
         match &mut self.state {
             State::Up(session) => Some(session),
@@ -130,7 +126,7 @@ impl Link {
         }
     }
 
-    /// Drops the dial or the session and plans the next dial. Gives the reason if it was not told last.
+    /// Drops the dial or session and schedules the next dial. Returns the reason unless it repeats the last one.
     pub(crate) fn lost(&mut self, error: &Error) -> Option<Arc<str>> {
         let stable = Duration::from_millis(STABLE_SESSION_MS);
         if self
@@ -139,7 +135,7 @@ impl Link {
         {
             self.failures = 0;
         }
-        // The schedule takes the name of what it is about: here a dial, numbered within this start.
+        // The back-off derives its jitter from an xid, so make one from the dial's number.
         let Identity { lineage, incarnation } = self.identity;
         let about = Xid {
             lineage,
@@ -158,7 +154,7 @@ impl Link {
         };
         self.state = State::Pausing(Box::pin(tokio::time::sleep(pause)));
         let reason: Arc<str> = Arc::from(error.report());
-        // gRPC servers say it in their GOAWAY frame, or in the status of the call.
+        // gRPC servers report this in the GOAWAY frame or in the call's status.
         if reason.contains("too_many_pings") || reason.contains("Too many pings") {
             let slow = Duration::from_millis(SLOW_KEEP_ALIVE_INTERVAL_MS);
             self.endpoint = self.endpoint.clone().http2_keep_alive_interval(slow);
@@ -173,7 +169,7 @@ impl Link {
         Some(reason)
     }
 
-    /// Drops what there is, for good.
+    /// Drops the dial or session, and never dials again.
     pub(crate) fn close(&mut self) {
         self.state = State::Down;
     }

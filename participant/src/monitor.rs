@@ -14,7 +14,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Those of this participant.
+    /// Creates the monitor of the participant behind `handle`.
     #[must_use]
     pub fn new(handle: Handle) -> Self {
         Self { handle }

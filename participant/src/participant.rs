@@ -1,4 +1,4 @@
-//! The start of a participant.
+//! Starts a participant: recovers the resource, checks its holds and spawns the driver.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use crate::driver::Driver;
 use crate::link::Link;
 use crate::{Config, Error, Handle, InDoubt, JoinState, Resource};
 
-/// A resource that takes part in transactions.
+/// The entry point for running a resource as a participant.
 #[derive(Debug)]
 pub struct Participant;
 
 impl Participant {
-    /// Starts the resource, puts its prepared branches back, and runs the driver in a task of the present tokio
-    /// runtime. Returns before the first joining; [`Handle::joined`] tells about that.
+    /// Starts the resource, restores its prepared branches, and spawns the driver on the current tokio runtime. It
+    /// returns before the participant has joined; watch [`Handle::joined`] for that.
     ///
     /// # Errors
-    /// [`Error::Address`] for a coordinator address that is none, [`Error::Resource`] if the resource does not start,
+    /// [`Error::Address`] for an invalid coordinator address, [`Error::Resource`] if the resource does not start,
     /// [`Error::Contract`] if it breaks RC5, [`Error::Credentials`] for TLS files that cannot be used.
     pub async fn start<R: Resource>(config: Config, resource: Arc<R>) -> Result<Handle, Error> {
         Self::start_with(config, resource, None).await
     }
 
-    /// The same, with other credentials for an `https://` address than [`Credentials::of_process`].
+    /// Like `start`, but uses `credentials` for an `https://` address instead of [`Credentials::of_process`].
     ///
     /// # Errors
     /// As [`Participant::start`].
@@ -52,7 +52,7 @@ impl Participant {
     }
 }
 
-/// RC5: new work may come only when every prepared branch holds again.
+/// Checks that `start` and `in_doubt` name the same prepared branches, before any new work is taken (RC5).
 fn check_holds(recovered: &Recovered, in_doubt: Vec<InDoubt>) -> Result<(), Error> {
     let prepared: BTreeSet<InDoubt> = recovered.branches.iter().filter_map(prepared).collect();
     let listed: BTreeSet<InDoubt> = in_doubt.into_iter().collect();

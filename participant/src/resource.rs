@@ -1,9 +1,8 @@
-//! The contract of a resource: what takes part in transactions, and keeps its own log.
+//! Defines the trait that a service implements to take part in transactions, and its contract.
 //!
-//! The SDK has no log. For a ledger on a journal that journal is the log; for a database its prepared
-//! transactions are. So everything that section 2 of PROTOCOL.md asks a participant to make durable is asked of
-//! the [`Resource`], and a call that completed *is* the durable event. The driver decides when to call; the
-//! rules ([`covenant_rules::Participant`]) decide what.
+//! The SDK has no log, so the [`Resource`] must make durable everything that section 2 of PROTOCOL.md requires of a
+//! participant. A ledger uses its journal for that, a database its prepared transactions. The driver takes a completed
+//! call as proof of durability. The state machine ([`covenant_rules::Participant`]) decides which calls are made.
 
 pub use covenant_proto::v1::Event;
 use covenant_rules::participant::{Branch, Recovered};
@@ -16,7 +15,7 @@ use crate::{Error, Logged};
 pub struct InDoubt {
     /// The attempt.
     pub xid: Xid,
-    /// The caller's id.
+    /// The id that the caller gave the transaction.
     pub transaction_id: TransactionId,
 }
 
@@ -31,8 +30,7 @@ impl From<&Branch> for InDoubt {
 
 /// Something that can prepare, commit and abort its share of a transaction.
 ///
-/// The numbered contract (R1 to R7 are rules of section 7); [`suite`](crate::suite) tests what can be tested from
-/// outside.
+/// The contract follows. [`suite`](crate::suite) tests the rules that can be observed from outside.
 ///
 /// * **RC1, completion is durability.** `Ok(Vote::Yes)` from `prepare` means that PREPARED is durable; `Ok` from
 ///   `commit` that effect and COMMITTED are, from `resolve` that HEURISTIC_x and its effect are, from `forget` that
@@ -45,20 +43,20 @@ impl From<&Branch> for InDoubt {
 ///   an answer: what can never work (an operation that does not decode) is a NO. [`Error::EndedByHand`] is an answer, too.
 /// * **RC5, holds survive.** What a prepared branch holds is back before `start` returns, and `in_doubt` lists exactly
 ///   the prepared branches.
-/// * **RC6, record before release.** `abort` appends ABORTED before it releases. It is lazy: `Ok` does not wait for a
-///   force. Of a branch that is not known it does nothing and is `Ok`. Nothing is kept of an aborted branch.
+/// * **RC6, record before release.** `abort` appends ABORTED before it releases, but need not wait for a force. For an
+///   unknown branch it does nothing and returns `Ok`. Nothing is kept of an aborted branch.
 /// * **RC7, one atomic unit.** The effect, its entries and COMMITTED become durable together, and once.
-/// * **RC8, effects are ordered.** Whatever a call decides in memory it does before it first waits: the driver polls
-///   each call once before it makes the next one, so the order of calls is the order of appends and of changes
-///   of state. A `prepare` after a `commit` may build on its effect; outsiders see the effect when it is durable.
+/// * **RC8, effects are ordered.** A call makes its in-memory decisions before its first await. The driver polls each
+///   call once before it starts the next, so appends and state changes happen in call order. A `prepare` after a
+///   `commit` may build on its effect; outside readers see the effect when it is durable.
 /// * **RC9, once per transaction.** While it keeps an entry of an effect (by `commit` or `resolve`), `prepare` of
 ///   another xid with that transaction id is NO(`DUPLICATE_TRANSACTION`), also after `floor` and restarts (P2).
 /// * **RC10, floors.** After `floor` COMMITTED and FORGOTTEN branches of that lineage below it may be dropped, once
 ///   the floor itself is durable; PREPARED and HEURISTIC_x ones never (section 6).
-/// * **RC11, heuristics.** `resolve` is forced before holds or effects change, and who, when and why stand in its
-///   record. `forget` keeps whether there was an effect. Where others can end a prepared branch behind the resource's back,
-///   as a database's administrator can, `commit`, `abort` and `resolve` find that out. If it is not what they were asked for they
-///   record it as HEURISTIC_x, forced, bring what the branch held to that end, and answer [`Error::EndedByHand`].
+/// * **RC11, heuristics.** `resolve` forces a record of who, when and why before holds or effects change. `forget`
+///   remembers whether there was an effect. If others can end a prepared branch, as a database administrator can,
+///   `commit`, `abort` and `resolve` must detect that. If the branch was ended the other way, they force HEURISTIC_x,
+///   settle the holds to match, and return [`Error::EndedByHand`].
 /// * **RC12, no trace.** NO and READ_ONLY hold nothing and write nothing.
 /// * **RC13, identity.** Each `start` forces an incarnation with a higher counter and new random bits; the lineage
 ///   stays. `prepare` stores `branch.position`, and `start` returns the highest of each coordinator lineage.
@@ -69,10 +67,11 @@ impl From<&Branch> for InDoubt {
 ///
 /// A resource whose log fails must end its process (section 2): it must not return.
 pub trait Resource: Send + Sync + 'static {
-    /// Does the start-up of section 2: replay, holds back (RC5), a new incarnation forced (RC13). Called once, first.
+    /// Starts up as in section 2: replays the log, restores the holds (RC5) and forces a new incarnation (RC13). Called
+    /// once, before any other call.
     ///
     /// # Errors
-    /// The participant does not start.
+    /// Any error keeps the participant from starting.
     fn start(&self) -> impl Future<Output = Result<Recovered, Error>> + Send;
 
     /// Validates, holds, appends PREPARED, forces it; or says NO or READ_ONLY (P2, P4, P5, P6, RC14).
@@ -104,31 +103,31 @@ pub trait Resource: Send + Sync + 'static {
     /// Forgets a heuristic (P19, RC11).
     fn forget(&self, xid: Xid) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// The same by an operator's order, because no coordinator can say FORGET. A resource that keeps what operators order keeps
-    /// this one, too; by default it stands in the program's log.
+    /// Forgets a heuristic on an operator's order, because no coordinator can send FORGET. A resource with an audit
+    /// trail should record the order; the default only logs it.
     fn forget_by_hand(&self, xid: Xid, by: Operator) -> impl Future<Output = Result<(), Error>> + Send {
         tracing::warn!(%xid, who = &*by.who, why = &*by.why, "an operator lets a decision by hand be forgotten");
         self.forget(xid)
     }
 
-    /// Hears that a floor rose (RC10). It must not block: it notes the floor, and a lazy record follows when it suits.
-    /// It is called for about every frame, so a record for each call would be too many.
+    /// Reports that a floor rose (RC10). It must not block. It is called for almost every frame, so note the floor in
+    /// memory and write a lazy record only now and then.
     fn floor(&self, lineage: Lineage, floor: Floor);
 
     /// The prepared branches, in any order.
     ///
     /// # Errors
-    /// They cannot be told now.
+    /// The branches cannot be listed now.
     fn in_doubt(&self) -> impl Future<Output = Result<Vec<InDoubt>, Error>> + Send;
 
-    /// The short way for `prepare` and `commit`, if this resource keeps one log and decides in memory. By default there is none.
+    /// The fast path for `prepare` and `commit`, for a resource that keeps one log and decides in memory. None by
+    /// default.
     fn logged(&self) -> Option<&dyn Logged> {
         None
     }
 
-    /// Completes when this resource can never answer again, such as when another process has taken its place: the participant
-    /// then ends, and [`JoinState::Ended`](crate::JoinState::Ended) says why, in the words that this gives. By default it never
-    /// completes.
+    /// Completes, with the reason, when this resource can never answer again, e.g. because another process replaced it.
+    /// The participant then ends with [`JoinState::Ended`](crate::JoinState::Ended). By default it never completes.
     fn ended(&self) -> impl Future<Output = String> + Send {
         std::future::pending()
     }

@@ -1,7 +1,7 @@
-//! One session with a coordinator: dialled, joined and welcomed (section 8), then two streams of frames.
+//! Opens one session with a coordinator (section 8), and converts between its frames and the machine's messages.
 //!
-//! A session is one connection with one `Join` stream, so a session that is dropped takes its frames with it:
-//! none of a replaced session can reach the machine. What is not here: when to dial, and what frames mean.
+//! A session is one connection with one `Join` stream. Dropping it drops its frames, so no frame of a replaced session
+//! can reach the machine.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,21 +27,21 @@ use tonic::transport::Endpoint;
 use crate::Error;
 use crate::config::{DIAL_TIMEOUT_MS, OUTGOING_FRAMES};
 
-/// The most aborts that one frame confirms, and the most bytes that each takes.
+/// The maximum number of aborts confirmed per frame, and the maximum size of each.
 const MAX_RELEASED: usize = 1_024;
 const RELEASED_BYTES: usize = 64;
 
 /// A message, and the events that go with it if it is a YES.
 pub(crate) type Outgoing = (ToCoordinator, Vec<v1::Event>);
 
-/// The most bytes of tags and lengths that an event adds to a frame.
+/// The maximum bytes of tags and lengths that an event adds to a frame.
 const EVENT_OVERHEAD_BYTES: usize = 8;
 
 /// A session that is up.
 pub(crate) struct Session {
     pub(crate) welcome: Welcome,
     takes_events: bool,
-    /// The frame that brought the Welcome: it may carry more.
+    /// The frame with the Welcome, which may also carry messages.
     pub(crate) first: Option<JoinResponse>,
     pub(crate) inbound: Streaming<JoinResponse>,
     pub(crate) outbound: PollSender<JoinRequest>,
@@ -97,7 +97,7 @@ async fn join(endpoint: Endpoint, dialer: Dialer, hello: Hello) -> Result<Sessio
 }
 
 impl Session {
-    /// Gives a frame to the connection; its place was reserved.
+    /// Queues a frame on the connection. The caller must have reserved a slot in `outbound`.
     pub(crate) fn send(&mut self, frame: JoinRequest) -> Result<(), Error> {
         self.handed_over += frame_bytes(frame.encoded_len());
         self.outbound.send_item(frame).map_err(|_| Error::Ended)
@@ -110,7 +110,7 @@ impl Session {
         covenant_proto::events::check(events)
     }
 
-    /// Takes the messages of one frame off the queue: those that fit, and none after one that `ends` it.
+    /// Takes as many messages off the queue as fit into one frame, but none after one for which `ends` is true.
     pub(crate) fn next_frame(
         &self,
         queue: &mut VecDeque<Outgoing>,
@@ -136,7 +136,7 @@ impl Session {
         }
     }
 
-    /// Confirms as many of these aborts as fit into one frame; its place was reserved.
+    /// Confirms as many of these aborts as fit into one frame. The caller must have reserved a slot in `outbound`.
     pub(crate) fn confirm(&mut self, released: impl Iterator<Item = Xid>) -> Result<(), Error> {
         let released = released.take((self.room() / RELEASED_BYTES).clamp(1, MAX_RELEASED));
         self.send(JoinRequest {
@@ -145,7 +145,7 @@ impl Session {
         })
     }
 
-    /// The bytes of a frame that its content may take.
+    /// The bytes available for messages in one frame.
     fn room(&self) -> usize {
         let bound = MAX_FRAME_BYTES.min(self.welcome.max_frame_bytes as usize);
         bound.saturating_sub(FRAME_OVERHEAD_BYTES)
@@ -162,8 +162,8 @@ impl Session {
     }
 }
 
-/// A frame as the machine takes it. It is read from the one stream that its session's Welcome came on, so its floor and
-/// its position are those of the lineage that the Welcome named, and can be no other coordinator's.
+/// Decodes a frame. It came on the same stream as the Welcome, so its floor and position belong to the lineage that the
+/// Welcome named.
 pub(crate) fn event(frame: JoinResponse) -> Result<Event, Error> {
     let messages = frame
         .messages

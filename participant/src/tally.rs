@@ -7,7 +7,7 @@ use covenant_monitor::Spread;
 use covenant_rules::participant::{AlarmCode, Effect, Event};
 use covenant_rules::{Millis, Participant, ToCoordinator, Vote, Xid, XidMap};
 
-/// What a participant did since its start; all of it only rises, but what is in doubt.
+/// A participant's metrics since its start. All are counters, except those about branches in doubt.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
     /// YES votes, those that were sent again included.
@@ -16,9 +16,9 @@ pub struct Figures {
     pub votes_no: u64,
     /// READ_ONLY votes.
     pub votes_read_only: u64,
-    /// Branches that COMMIT was carried out on.
+    /// Branches committed on the coordinator's decision.
     pub commits: u64,
-    /// Branches that ABORT was carried out on.
+    /// Branches aborted on the coordinator's decision.
     pub aborts: u64,
     /// Branches that were decided by hand.
     pub by_hand: u64,
@@ -26,26 +26,26 @@ pub struct Figures {
     pub inquiries: u64,
     /// Alarms, by code.
     pub alarms: BTreeMap<AlarmCode, u64>,
-    /// Milliseconds for which branches held what they needed, from YES to the decision.
+    /// How long branches kept their holds, from YES to the decision, in milliseconds.
     pub held_ms: Spread,
     /// Branches in doubt now.
     pub in_doubt: usize,
-    /// For how long the oldest of them has been so in this start.
+    /// How long the oldest branch has been in doubt, at most since this process started.
     pub oldest_in_doubt: Option<Duration>,
-    /// What became of its spans; `None`: it has no collector.
+    /// The span exporter's counters; `None` if tracing is off.
     pub spans: Option<covenant_trace::Figures>,
 }
 
 pub(crate) struct Tally {
     figures: Figures,
-    /// Since when each branch in doubt is; those that a start finds, since then.
+    /// When each branch became in doubt; 0 for recovered branches.
     in_doubt: XidMap<Millis>,
 }
 
 impl Tally {
     pub(crate) fn new(machine: &Participant) -> Self {
         let figures = Figures {
-            // Every code from the beginning: a rise from nothing would go unseen.
+            // Start every code at 0, or monitoring would miss the first alarm.
             alarms: AlarmCode::ALL.map(|code| (code, 0)).into(),
             ..Figures::default()
         };

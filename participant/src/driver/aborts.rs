@@ -8,7 +8,7 @@ use covenant_rules::{BranchState, Limits, Participant, ToParticipant, Xid};
 
 use crate::session::Session;
 
-/// As many as a coordinator tracks.
+/// The coordinator tracks no more than this.
 const MAX_UNCONFIRMED: usize = Limits::DEFAULT.max_participant_branches;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ impl UnconfirmedAborts {
                     _ => None,
                 }));
             }
-            // The coordinator repeats them in the next session.
+            // The coordinator repeats unconfirmed ABORTs in the next session.
             Event::SessionEnded => self.0.clear(),
             _ => {}
         }

@@ -45,7 +45,7 @@ impl<R: Resource> Driver<R> {
         Poll::Ready(())
     }
 
-    /// An operator waits for the answer to this request.
+    /// Stores `reply` until the machine answers, and returns the request's number.
     fn ordered(&mut self, reply: Reply) -> u64 {
         let request = self.next_request;
         self.next_request += 1;

@@ -1,5 +1,5 @@
-//! The crash points of section 9 that belong to the driver: `p.prepare.received`, `p.vote.sent`,
-//! `p.decision.received` and `p.ack.sent`. The others are the resource's. Without a plan nothing is kept.
+//! Triggers the driver's crash points (section 9): `p.prepare.received`, `p.vote.sent`, `p.decision.received` and
+//! `p.ack.sent`. The resource triggers the others.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use covenant_fault::{CrashPlan, CrashPoint, crash};
 use covenant_rules::participant::Event;
 use covenant_rules::{ToCoordinator, ToParticipant, TransactionId, Xid};
 
-/// The most ids that are remembered for points armed with one.
+/// Bounds the ids kept for crash points that name a transaction.
 const MAX_REMEMBERED_IDS: usize = 100_000;
 
-/// The plan, and the ids of the branches that were asked for while there is one.
+/// The crash plan, and each branch's transaction id. No ids are kept if the plan is empty.
 pub(crate) struct Points {
     plan: CrashPlan,
     ids: BTreeMap<Xid, TransactionId>,
@@ -26,7 +26,7 @@ impl Points {
         Self { plan, ids }
     }
 
-    /// Ends the process if a message of this frame is a point of the plan.
+    /// Crashes if a message of this frame matches the plan.
     pub(crate) fn received(&mut self, frame: &Event) {
         if self.plan.is_empty() {
             return;
@@ -52,7 +52,7 @@ impl Points {
         }
     }
 
-    /// The point at which the process ends once this message has left the socket.
+    /// Returns the crash point to trigger once this message has left the socket.
     pub(crate) fn sent(&self, message: &ToCoordinator) -> Option<CrashPoint> {
         if self.plan.is_empty() {
             return None;

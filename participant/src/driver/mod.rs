@@ -5,10 +5,10 @@
 //! 3. commands from [`Handle`](crate::Handle)s,
 //! 4. the clock, at the machine's next deadline.
 //!
-//! The loop is one `poll` without an `await` in it: it never waits for a send or a force. It takes what is there, up
-//! to [`MAX_INPUTS_PER_FRAME`] inputs, and then hands over one frame. Resource calls are answered or polled once in the
-//! order in which the machine asked for them, before anything else happens (RC8). A session that does not take its
-//! frames is cut; joining again repeats what is due.
+//! The loop is one `poll` function without `await`, so it never waits for a send or a force. Each round handles up to
+//! [`MAX_INPUTS_PER_FRAME`] ready inputs and then sends one frame. Each resource call is started at once, in the order
+//! in which the machine asked for it (RC8). If the coordinator stops reading frames, the driver reconnects and sends
+//! again whatever is still due.
 
 mod aborts;
 mod commands;
@@ -44,7 +44,6 @@ use crate::session;
 use crate::tally::Tally;
 use crate::{Error, Resource};
 
-/// The loop and all it owns.
 pub(crate) struct Driver<R> {
     machine: Participant,
     resource: Arc<R>,
@@ -59,17 +58,17 @@ pub(crate) struct Driver<R> {
     next_request: u64,
     joined: watch::Sender<JoinState>,
     timer: Pin<Box<Sleep>>,
-    /// When the timer rings; never later than the machine's next deadline.
+    /// When the timer fires; never later than the machine's next deadline.
     timer_at: Option<Millis>,
     leave: Option<Shutdown>,
     alarms: RepeatedLines<AlarmCode>,
     tally: Tally,
-    /// Only with a collector.
+    /// `None` if tracing is off.
     traced: Option<Box<Traced>>,
     points: Points,
-    /// At a `sent` crash point: nothing else happens any more.
+    /// Set at a `sent` crash point. The driver then only waits for the frame to leave, and crashes.
     crashing: Option<Pin<Box<dyn Future<Output = Infallible> + Send>>>,
-    /// Something changed after its source was polled: another round is due.
+    /// Requests another round, because something changed after its source was polled.
     again: bool,
 }
 
@@ -114,7 +113,7 @@ impl<R: Resource> Driver<R> {
         }
     }
 
-    /// Runs until the participant has left.
+    /// Runs until the participant has shut down or the resource has ended.
     pub(crate) async fn run(mut self) {
         let resource = Arc::clone(&self.resource);
         tokio::select! {
@@ -134,7 +133,7 @@ impl<R: Resource> Driver<R> {
         }
     }
 
-    /// One round: what is there comes in, one frame goes out.
+    /// Runs one round: handles the ready inputs and sends one frame.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Some(crashing) = &mut self.crashing {
             let Poll::Pending = crashing.as_mut().poll(cx);
@@ -167,7 +166,7 @@ impl<R: Resource> Driver<R> {
         Poll::Pending
     }
 
-    /// Takes what the sources have, in turns so that none starves; whether it left off at the bound.
+    /// Polls the sources in turns, so that none starves. Returns true if it stopped at the limit.
     fn take_inputs(&mut self, cx: &mut Context<'_>) -> bool {
         let sources = [
             Self::poll_completion,
@@ -187,7 +186,7 @@ impl<R: Resource> Driver<R> {
                     left -= 1;
                 }
             }
-            // Each was asked after the last input: it will wake this task.
+            // Every source returned `Pending` after the last input, so each will wake this task.
             if left == before {
                 return false;
             }
@@ -234,7 +233,7 @@ impl<R: Resource> Driver<R> {
         Poll::Ready(())
     }
 
-    /// Takes the session down, if one is up, and plans the next dial.
+    /// Drops the session, if there is one, and schedules the next dial.
     fn away(&mut self, cx: &mut Context<'_>, error: &Error) {
         let unsent = self.outgoing.len();
         self.outgoing.clear();
@@ -301,10 +300,10 @@ impl<R: Resource> Driver<R> {
         }
     }
 
-    /// A YES never leaves without its events. If they cannot go, NO leaves instead, and the branch stays prepared until
-    /// the coordinator has answered ABORT (E3).
+    /// Queues a YES with its events. If the events cannot be sent, it queues a NO instead, and the branch stays
+    /// prepared until the coordinator answers ABORT (E3).
     fn vote_yes(&mut self, xid: Xid) {
-        // Without an operation the decision came in the same frame, and this vote counts no more.
+        // No operation means that the decision came in the same frame, so this vote no longer counts.
         let operation = self.machine.prepared_operation(xid);
         let events = operation.map_or_else(Vec::new, |operation| self.resource.events(xid, operation));
         let checked = self.link.session().map_or(Ok(()), |up| up.can_send(&events));
@@ -318,7 +317,7 @@ impl<R: Resource> Driver<R> {
             .extend([no, ToCoordinator::Inquire(xid)].map(|message| (message, Vec::new())));
     }
 
-    /// Hands over what waits, as far as the connection has room for it now.
+    /// Sends queued messages while the connection has room.
     fn send_frames(&mut self, cx: &mut Context<'_>) {
         while !self.outgoing.is_empty() && self.crashing.is_none() {
             let session = self
@@ -351,7 +350,7 @@ impl<R: Resource> Driver<R> {
         }
     }
 
-    /// Sets the timer if the machine's next deadline is earlier; a ring that is too early does no harm.
+    /// Only moves the timer earlier, since firing too early does no harm.
     fn arm_timer(&mut self, cx: &mut Context<'_>) {
         let Some(at) = self.machine.next_deadline() else {
             return;

@@ -1,7 +1,7 @@
 //! Calls the resource, repeats a call until it is answered (RC4), and returns the answers as events.
 //!
-//! Most calls of a resource that keeps one log are answered at once and wait here, in order, for the log ([`Logged`]). All
-//! others are futures.
+//! A [`Logged`] resource answers most calls at once; the answers wait here, in order, until its log is durable. All
+//! other calls are futures.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -24,9 +24,9 @@ pub(crate) struct Calls<R> {
     running: FuturesUnordered<Running>,
     /// Completions of calls that were answered when they were made.
     completed: VecDeque<Event>,
-    /// Answers that count once the log is durable up to their position.
+    /// Answers that are held back until the log is durable up to their position.
     appended: VecDeque<(Position, Event)>,
-    /// Whether one of them was not handed over yet.
+    /// Whether anything was appended since the last `hand_over`.
     kept_back: bool,
     /// How far the log is known to be durable.
     durable: Position,
@@ -48,12 +48,12 @@ impl<R: Resource> Calls<R> {
         }
     }
 
-    /// How many are not over, or not told yet.
+    /// Counts the calls whose completion the machine has not seen yet.
     pub(crate) fn len(&self) -> usize {
         self.running.len() + self.completed.len() + self.appended.len()
     }
 
-    /// Makes a call. It decides before this returns: the order of calls is the order of appends (RC8).
+    /// Starts a call and polls it once before returning, so that records are appended in call order (RC8).
     pub(crate) fn make(&mut self, cx: &mut Context<'_>, call: Call) {
         let answer = self.resource.logged().and_then(|log| call.answer(log));
         if let Some((event, position)) = answer {
@@ -72,7 +72,7 @@ impl<R: Resource> Calls<R> {
         }
     }
 
-    /// Lets the records of the calls that were made go to the disk together.
+    /// Tells the log to write the records of the calls so far as one batch.
     pub(crate) fn hand_over(&mut self) {
         if std::mem::take(&mut self.kept_back)
             && let Some(log) = self.resource.logged()
@@ -81,7 +81,6 @@ impl<R: Resource> Calls<R> {
         }
     }
 
-    /// The next completion.
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         if let Some(event) = self.completed.pop_front() {
             return Poll::Ready(event);
@@ -126,10 +125,9 @@ pub(crate) enum Call {
     ForgetByHand(Xid, Operator),
 }
 
-/// A call under way.
 type Running = Pin<Box<dyn Future<Output = Event> + Send>>;
 
-/// Makes the call, again and again while its result is not known.
+/// Repeats the call with back-off until it gets an answer.
 fn until_answered<R: Resource>(resource: Arc<R>, call: Call, backoff: Backoff) -> Running {
     Box::pin(async move {
         let mut failures: u32 = 0;
@@ -137,7 +135,7 @@ fn until_answered<R: Resource>(resource: Arc<R>, call: Call, backoff: Backoff) -
             match once(&*resource, &call).await {
                 Ok(event) => return event,
                 Err(error) => {
-                    // One line per doubling: a resource that is down has thousands of calls waiting.
+                    // Log only at powers of two: a resource that is down has thousands of calls waiting.
                     if (failures + 1).is_power_of_two() {
                         let (xid, cause) = (call.xid(), error.report());
                         tracing::warn!(call = call.name(), %xid, failures, cause, "the resource did not answer; calling again");
@@ -198,7 +196,7 @@ fn complain_of_code(xid: Xid, vote: &Vote) {
 }
 
 impl Call {
-    /// What a resource that keeps one log says to it at once, and from which position of the log on that counts.
+    /// Tries the fast path. Returns the answer and the log position that must be durable first.
     fn answer(&self, log: &dyn Logged) -> Option<(Event, Position)> {
         match self {
             Self::Prepare(branch) => {

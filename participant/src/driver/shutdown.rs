@@ -12,14 +12,13 @@ use crate::config::LINGER_MS;
 use crate::handle::Reply;
 use crate::session::Session;
 
-/// A participant on its way out.
 pub(crate) struct Shutdown {
     deadline_ms: u64,
     deadline: Pin<Box<Sleep>>,
     /// Runs once our side of the session is closed.
     linger: Option<Pin<Box<Sleep>>>,
     reply: Option<Reply>,
-    /// Messages that went with the session that had to take them.
+    /// Messages that were still queued when the session was lost.
     unsent: usize,
 }
 
@@ -35,7 +34,7 @@ impl Shutdown {
         }
     }
 
-    /// Whether the participant is out; with `work` left, only when its time is over.
+    /// Ready when the shutdown is complete or, if `work` remains, when the deadline has passed.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -57,7 +56,7 @@ impl Shutdown {
         });
         loop {
             match Pin::new(&mut session.inbound).poll_next(cx) {
-                // No new work: the coordinator sends it again when the participant joins again.
+                // Ignore new work; the coordinator sends it again after the next join.
                 Poll::Ready(Some(Ok(_))) => {}
                 Poll::Ready(Some(Err(_)) | None) => return Poll::Ready(()),
                 Poll::Pending => return linger.as_mut().poll(cx),
@@ -65,12 +64,12 @@ impl Shutdown {
         }
     }
 
-    /// The session ended with so many messages that it had not taken.
+    /// Counts messages that were still queued when the session ended.
     pub(crate) fn lost(&mut self, messages: usize) {
         self.unsent += messages;
     }
 
-    /// Tells who asked for it how it went: what was still under way, and what still waited to be sent.
+    /// Replies to the caller of `shutdown`, with an error if calls or messages were left over.
     pub(crate) fn done(self, calls: usize, waiting: usize) {
         if let Some(reply) = self.reply {
             let (deadline_ms, messages) = (self.deadline_ms, self.unsent + waiting);
@@ -83,7 +82,7 @@ impl Shutdown {
                     deadline_ms,
                 })
             };
-            // A caller that is gone does not want to know.
+            // The caller may have gone away.
             let _ = reply.send(result);
         }
     }

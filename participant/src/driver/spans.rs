@@ -1,8 +1,7 @@
 //! Records the resource's calls and inquiries as spans of the caller's trace.
 //!
-//! One hook sees each event and each effect of the machine, as the tally does; without a collector there is none. Each call of
-//! the resource has a span, and so has the time in which the coordinator was asked what became of a branch. What follows a restart
-//! is in the same trace, if the resource stored where that is.
+//! Each resource call gets a span, and so does the time spent inquiring about a branch. Work after a restart stays in
+//! the same trace if the resource stored the trace context.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use covenant_rules::participant::{Effect, Event};
 use covenant_rules::{Decision, Participant, ToCoordinator, TraceContext, Vote, Xid};
 use covenant_trace::{Figures, Kind, Span, Spans};
 
-/// Something that is under way for a branch.
+/// A span that has started but not ended.
 struct Begun {
     context: Arc<TraceContext>,
     name: &'static str,
@@ -24,7 +23,7 @@ pub(crate) struct Traced {
     spans: Spans,
     /// Calls of the resource; at most one for each branch.
     calls: HashMap<Xid, Begun>,
-    /// Branches that the coordinator was asked about, and how often.
+    /// Running inquiries, with the number of times each was sent.
     inquiries: HashMap<Xid, (Begun, i64)>,
 }
 
@@ -41,7 +40,7 @@ impl Traced {
         self.spans.figures()
     }
 
-    /// What the machine is about to be told.
+    /// Ends the span of the call that this event completes.
     pub(crate) fn event(&mut self, event: &Event) {
         let (xid, vote, by_hand) = match event {
             Event::Prepared(xid, vote) => (xid, Some(vote), None),
@@ -70,7 +69,7 @@ impl Traced {
         self.spans.add(span);
     }
 
-    /// What the machine asks for.
+    /// Starts a span for a resource call or an inquiry. A call ends the span of the branch's inquiry.
     pub(crate) fn effect(&mut self, effect: &Effect, machine: &Participant) {
         let (xid, name) = match effect {
             Effect::Prepare(branch) => (branch.xid, "prepare"),

@@ -1,4 +1,4 @@
-//! A conformance suite for any [`Resource`]: one function per rule of the contract that can be seen from outside.
+//! Tests any [`Resource`] against the rules of the contract that can be observed from outside.
 //!
 //! ```no_run
 //! # async fn example<R: covenant_participant::Resource>(open_my_store: impl AsyncFn() -> R) {
@@ -16,8 +16,8 @@
 //! # fn balance<R>(_: &R) -> String { String::new() }
 //! ```
 //!
-//! It cannot show RC3 and RC4, which bind the driver, RC15, which asks for a second process, nor that RC7's unit is atomic in a power cut: a store that loses
-//! what was not forced belongs under `open` for that.
+//! It does not test RC3 and RC4, which bind the driver, or RC15, which needs a second process. To test RC7's atomicity
+//! in a power cut, make `open` use a store that loses unforced writes.
 
 mod rules;
 mod subject;
@@ -27,18 +27,17 @@ use std::sync::Arc;
 use crate::Resource;
 use subject::Subject;
 
-/// Operations of the resource under test, and a view of it.
+/// Sample operations for the resource under test, and a way to read its state.
 pub struct Samples<R> {
     /// Votes YES, about 40 times in a row, and each commit changes `state`.
     pub yes: Arc<[u8]>,
-    /// Votes NO for a reason of its own.
+    /// Votes NO, for a reason defined by the resource.
     pub no: Arc<[u8]>,
     /// Votes READ_ONLY, if there is such an operation.
     pub read_only: Option<Arc<[u8]>>,
-    /// Votes YES on the store as it is opened first, and while it is prepared the same operation of another transaction
-    /// votes NO; if there is one.
+    /// Optional: votes YES on a fresh store, and NO while another transaction has the same operation prepared.
     pub exclusive: Option<Arc<[u8]>>,
-    /// What outsiders read, as a text to compare.
+    /// Returns what outside readers see, as text that can be compared.
     #[allow(
         clippy::type_complexity,
         reason = "a named alias would say less than the signature"
@@ -46,8 +45,8 @@ pub struct Samples<R> {
     pub state: Box<dyn Fn(&R) -> String>,
 }
 
-/// Runs every rule against one store. Each `open` is a restart on that store, at the first one without a
-/// branch; the resource opened before has been dropped by then.
+/// Runs every rule against one store, which must have no branches at first. Each call of `open` is a restart on that
+/// store; the previous resource has been dropped by then.
 ///
 /// # Panics
 /// With the name of the rule that does not hold, e.g. `RC9: ...`.

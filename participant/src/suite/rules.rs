@@ -12,7 +12,7 @@ impl<R: Resource, F: AsyncFn() -> R> Subject<'_, R, F> {
         let (xid, operation) = (self.prepared().await.xid, self.samples.yes.clone());
         self.restart().await;
         self.check(self.recovered(xid), Some(Prepared { operation }));
-        // One that was recovered, and one that was not.
+        // Commit one recovered branch and one new branch.
         for xid in [xid, self.prepared().await.xid] {
             let before = self.state();
             self.commit(xid).await;

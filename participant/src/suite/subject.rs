@@ -11,7 +11,7 @@ use covenant_rules::{Decision, Floor, Incarnation, Lineage, Operator, Transactio
 use super::Samples;
 use crate::{Error, Logged, Position, Resource};
 
-/// The coordinator log whose attempts the suite makes up.
+/// The lineage of the suite's imaginary coordinator.
 pub(super) const COORDINATOR: Lineage = Lineage(0x5017_e000_0000_4000_8000_0000_0000_0001);
 const INCARNATION: Incarnation = Incarnation {
     counter: 2,
@@ -171,7 +171,7 @@ fn answered<T>(result: Result<T, Error>) -> T {
     result.expect("RC4: a call knows its result on a sound store")
 }
 
-/// Waits as the driver does until an answer counts (RC1).
+/// Waits, as the driver does, until `position` is durable (RC1).
 async fn durable(log: &dyn Logged, position: Position) {
     log.hand_over();
     if position > 0 {

@@ -1,4 +1,4 @@
-//! The driver's crash points (section 9), each in a process of its own: this test program, started again.
+//! Tests the driver's crash points (section 9), each in a child process that runs this test program again.
 
 use std::process::Stdio;
 
@@ -7,7 +7,7 @@ use covenant_participant::Participant;
 use crate::script::*;
 use crate::shelf::Shelf;
 
-/// Set in the other process: the coordinator's address and the crash point.
+/// Set in the child process: the coordinator's address and the crash point.
 const CHILD: &str = "COVENANT_TEST_CRASH_AT";
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Joining, refusals and joining again (section 8).
+//! Tests joining, refusals and joining again (section 8).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,7 +125,7 @@ async fn a_coordinator_that_does_not_take_its_messages_is_cut_and_joined_again()
     session.floor = Some(u64::MAX);
     session.send("").await;
     let below: String = (1..=10_000).map(|seq| format!("commit {seq}, ")).collect();
-    // More answers than may wait, and the windows of the connection on top.
+    // Provoke more ACKs than the queue and the connection's flow-control windows hold.
     for _ in 0..MAX_OUTGOING_MESSAGES / 10_000 + 30 {
         session.send(&below).await;
     }

@@ -1,4 +1,4 @@
-//! Leaving: what is under way completes and its messages leave, all bounded.
+//! Tests shutdown: running calls complete and their messages are sent, within the deadline.
 
 use std::time::Duration;
 

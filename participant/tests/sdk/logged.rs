@@ -1,4 +1,4 @@
-//! A resource that keeps one log: it answers at once, and the driver waits for the log.
+//! Tests the `Logged` fast path: the resource answers at once, and the driver waits for the log.
 
 use std::pin::Pin;
 use std::sync::Mutex;
@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use crate::script::*;
 use crate::shelf::Shelf;
 
-/// Answers a shelf's additions and reads.
+/// A fake log that answers the shelf's `+N` and `?` operations.
 #[derive(Default)]
 pub(crate) struct Log {
     appended: Mutex<Position>,
-    /// How long the log was at each handing over.
+    /// The length of the log at each `hand_over`.
     handed_over: Mutex<Vec<Position>>,
-    /// What the driver waited for.
+    /// The positions that the driver waited for.
     waited: Mutex<Vec<Position>>,
     durable: watch::Sender<Position>,
 }
@@ -62,7 +62,7 @@ async fn answers_leave_when_the_log_is_durable_and_one_wait_serves_many() {
     shelf.log = Some(Log::default());
     let (shelf, _handle, mut session, _) = joined(shelf).await;
     let log = shelf.log.as_ref().unwrap();
-    // The read waits for no record and overtakes the others: so those were not sent yet.
+    // READ_ONLY needs no record and arrives first, which shows that the YES votes were held back.
     let frame = "prepare 1 +1, prepare 2 +1, prepare 3 +1, prepare 4 ?";
     session.asks(frame, "READ_ONLY 4").await;
     assert_eq!(*log.handed_over.lock().unwrap(), [3], "one frame is one batch");

@@ -1,5 +1,5 @@
-//! The SDK from outside: the suite over an in-memory resource, and the driver against a coordinator that is a
-//! script. They cannot show what a real log or a real coordinator does.
+//! Tests the SDK through its public API: the suite on an in-memory resource, and the driver against a scripted
+//! coordinator. No real log or coordinator is involved.
 
 #![allow(clippy::unwrap_used, reason = "all of it is tests")]
 

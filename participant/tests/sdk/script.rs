@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::shelf::Shelf;
 
-/// How long a test waits for what must come.
+/// The timeout for everything that a test expects.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) const HOME: Lineage = Lineage(42);
@@ -175,7 +175,7 @@ impl Session {
         self.waiting.pop_front()
     }
 
-    /// Expects these messages, or `end`. Inquiries and reports are repeated by a timer, so others of them are skipped.
+    /// Expects these messages, or `end`. Unexpected inquiries and reports are skipped, because a timer repeats them.
     pub(crate) async fn hears(&mut self, expected: &str) {
         let until = Instant::now() + PATIENCE;
         for expected in expected.split(", ") {

@@ -1,4 +1,4 @@
-//! A shelf of goods: the sample resource. Its disk outlives it, so that opening it again is a restart.
+//! An in-memory resource for the tests: a shelf of goods. Reopening it on the same `Disk` simulates a restart.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use crate::logged::Log;
 use crate::script::xid;
 
-/// What the suite must find out.
+/// A planted bug that the suite must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Fault {
     #[default]
@@ -44,13 +44,13 @@ pub(crate) struct Disk {
     pub(crate) failures: u32,
 }
 
-/// An operation is `-N`, `+N`, or `?` to look.
+/// An operation is `-N` (take), `+N` (add) or `?` (read).
 #[derive(Default)]
 pub(crate) struct Shelf {
     disk: Arc<Mutex<Disk>>,
     fault: Fault,
     holds: Mutex<BTreeMap<Xid, i64>>,
-    /// A permit lets one force return; without a semaphore each returns at once.
+    /// Each permit lets one force return. With `None`, forces return at once.
     forces: Option<Semaphore>,
     /// No abort returns while a test holds this.
     pub(crate) abort_gate: tokio::sync::Mutex<()>,
@@ -212,7 +212,7 @@ impl Resource for Shelf {
         Ok(vote)
     }
 
-    /// Adding 1,000 or more is news, with that many bytes of data.
+    /// Adding N goods, for N of 1,000 or more, emits an event with N bytes of data.
     fn events(&self, xid: Xid, _operation: &[u8]) -> Vec<covenant_participant::Event> {
         let amount = self.holds.lock().unwrap().get(&xid).copied();
         Vec::from_iter(

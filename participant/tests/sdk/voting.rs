@@ -1,4 +1,4 @@
-//! Votes, decisions and their order: nothing is said before it is durable (S5).
+//! Tests votes, decisions and their order: nothing is sent before it is durable (S5).
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ async fn resolve(handle: &Handle, what: Decision) -> Result<(), Refusal> {
 #[tokio::test]
 async fn yes_and_ack_leave_after_the_force_and_duplicates_have_no_effect() {
     let (shelf, _handle, mut session, _) = joined(Shelf::slow()).await;
-    // A vote that needs no force overtakes the YES that waits for one: so that was not sent yet.
+    // READ_ONLY needs no force and arrives first, which shows that the YES was held back.
     session.asks("prepare 1 +5, prepare 2 ?", "READ_ONLY 2").await;
     shelf.let_force(1);
     session.hears("YES 1").await;
@@ -50,7 +50,7 @@ async fn a_call_that_is_not_answered_is_made_again_and_is_never_a_vote() {
     shelf.disk().failures = 2;
     resolve(&handle, Decision::Commit).await.unwrap();
     assert_eq!(shelf.calls(), ["resolve 1"; 3]);
-    // Nobody is told of an ABORT; but a retry of its transaction waits until it is done (P3).
+    // ABORT has no reply to wait for, but a retry of its transaction waits until the abort is done (P3).
     for (frame, answer, call) in [
         ("prepare 3 +5", "YES 3", "prepare 3"),
         ("commit 2", "ack 2", "commit 2"),
@@ -145,7 +145,7 @@ async fn an_abort_is_confirmed_only_after_the_resource_has_aborted() {
 #[tokio::test]
 async fn e3_a_yes_never_leaves_without_its_events() {
     let (shelf, _handle, mut session, mut coordinator) = joined(Shelf::default()).await;
-    // Together they are more than one frame holds.
+    // Together, these events exceed one frame.
     let each = |text: fn(u32) -> String| Vec::from_iter((1..=80).map(text)).join(", ");
     session
         .asks(
