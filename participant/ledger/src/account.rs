@@ -1,9 +1,9 @@
 //! Defines an account, its name and its currency.
 //!
-//! An account has one currency and a balance in its minor units. Beside what is *posted* stands what prepared
-//! branches hold: *pending debits*, which are not available any more, and *pending credits*, which are not
-//! available yet. Every currency has two system accounts, `@clearing:CUR` and `@opening:CUR`, which take the other
-//! side of what branches and openings do not balance themselves; they alone may go below zero.
+//! An account has one currency and a *posted* balance in minor units. Prepared branches add *pending debits*, which are
+//! no longer available, and *pending credits*, which are not available yet. Each currency has two system accounts,
+//! `@clearing:CUR` and `@opening:CUR`, which balance one-sided branches and opening amounts. Only they may go below
+//! zero.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -33,7 +33,7 @@ pub enum NameError {
     Currency(String),
 }
 
-/// Cuts what a caller sent to what a message may show.
+/// Shortens a caller's input for an error message.
 fn shown(text: &str) -> String {
     text.chars().take(MAX_ACCOUNT_NAME_BYTES).collect()
 }
@@ -81,7 +81,7 @@ impl AccountName {
     /// A customer's account: 1 to 64 bytes of printable ASCII without space and `/`, not beginning with `@`.
     ///
     /// # Errors
-    /// [`NameError`] says what is wrong and the bound.
+    /// [`NameError`] if the text breaks one of these rules.
     pub fn new(text: &str) -> Result<Self, NameError> {
         let name = Self::any(text)?;
         if name.is_system() {
@@ -91,10 +91,10 @@ impl AccountName {
         }
     }
 
-    /// An account of either kind, as stored records name them.
+    /// A customer's or a system account's name, as found in stored records.
     ///
     /// # Errors
-    /// As [`AccountName::new`], but for a system account.
+    /// As [`AccountName::new`], except that a leading `@` is allowed.
     pub fn any(text: &str) -> Result<Self, NameError> {
         if text.is_empty() {
             return Err(NameError::Empty);
@@ -108,13 +108,13 @@ impl AccountName {
         Ok(Self(Arc::from(text)))
     }
 
-    /// `@clearing:CUR`: the other side of what branches do not balance themselves.
+    /// `@clearing:CUR`, which balances branches whose legs do not add up to 0.
     #[must_use]
     pub fn clearing(currency: Currency) -> Self {
         Self::system("@clearing:", currency)
     }
 
-    /// `@opening:CUR`: the other side of what accounts were opened with.
+    /// `@opening:CUR`, which is debited with the opening amounts of accounts.
     #[must_use]
     pub fn opening(currency: Currency) -> Self {
         Self::system("@opening:", currency)
@@ -130,7 +130,7 @@ impl AccountName {
         self.0.starts_with('@')
     }
 
-    /// Whether it is the same name, without a look at it if one is a copy of the other.
+    /// Compares names, with a shortcut for clones of the same `Arc`.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self == other
     }
@@ -165,15 +165,15 @@ impl fmt::Debug for AccountName {
 pub struct Account {
     /// Its only currency.
     pub currency: Currency,
-    /// The balance: what committed branches left.
+    /// The balance from the opening amount and committed branches.
     pub posted: i64,
     /// What prepared branches will take if they commit, and what is reserved; at least 0.
     pub pending_debit: i64,
     /// What prepared branches will bring if they commit; at least 0.
     pub pending_credit: i64,
-    /// Floors of prepared branches, ascending: while one stands, `available` does not fall below it.
+    /// The minimums that prepared branches assert, ascending. `available` may not fall below any of them.
     pub floors: Vec<i64>,
-    /// Whether it takes no part in new branches.
+    /// Whether it is closed to new branches.
     pub closed: bool,
     /// The archive index of its newest entry.
     pub last_entry: Option<u64>,
@@ -184,7 +184,7 @@ impl Account {
         Self::stored(currency, 0, false, None)
     }
 
-    /// As a checkpoint stores it: without holds.
+    /// Builds an account without holds, as a checkpoint stores it.
     pub(crate) fn stored(currency: Currency, posted: i64, closed: bool, last_entry: Option<u64>) -> Self {
         Self {
             currency,
@@ -197,7 +197,7 @@ impl Account {
         }
     }
 
-    /// What can be spent however the prepared branches end: posted less pending debits.
+    /// What can be spent however the prepared branches end: posted minus pending debits.
     #[must_use]
     pub fn available(&self) -> i64 {
         self.posted - self.pending_debit
@@ -210,21 +210,21 @@ impl Account {
     }
 }
 
-/// What to open: `NAME=AMOUNT:CURRENCY`, e.g. `alice=500000:THB`; the amount is in minor units, at least 0.
+/// An account to open: `NAME=AMOUNT:CURRENCY`, e.g. `alice=500000:THB`. The amount is in minor units, at least 0.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OpenSpec {
     /// The new account.
     pub account: AccountName,
     /// Its currency.
     pub currency: Currency,
-    /// What it starts with, in minor units.
+    /// The opening balance, in minor units.
     pub opening: i64,
 }
 
 /// Why an [`OpenSpec`] was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenSpecError {
-    /// The text has not the form `NAME=AMOUNT:CURRENCY`.
+    /// The text is not of the form `NAME=AMOUNT:CURRENCY`.
     #[error("{0:?} is not NAME=AMOUNT:CURRENCY, e.g. alice=500000:THB")]
     Form(String),
     /// The amount is not a whole number from 0 to 9223372036854775807.
@@ -239,7 +239,7 @@ impl FromStr for OpenSpec {
     type Err = OpenSpecError;
 
     fn from_str(text: &str) -> Result<Self, OpenSpecError> {
-        // From the right: names may contain '=' and ':'.
+        // Split from the right, because names may contain '=' and ':'.
         let parts = text.rsplit_once(':').and_then(|(left, currency)| {
             left.rsplit_once('=')
                 .map(|(account, amount)| (account, amount, currency))

@@ -12,37 +12,37 @@ use crate::read::{Hold, HoldPlace};
 use crate::service::show_account;
 use crate::store::Ledger;
 
-/// What was written to a ledger's log; all of it only rises while its process runs.
+/// Counters of writes to a ledger's log. They only rise while its process runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
-    /// Forces.
+    /// The number of forces.
     pub forces: u64,
-    /// Records.
+    /// The number of records.
     pub records: u64,
-    /// Their bytes.
+    /// The size of the records, in bytes.
     pub bytes: u64,
 }
 
-/// Some entries of an account.
+/// One page of an account's entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EntryPage {
     /// The account's currency.
     pub currency: Currency,
     /// Newest first; each has at least the account's own line.
     pub entries: Vec<Entry>,
-    /// The number of the entry that follows, if one does.
+    /// The number of the next page's first entry; `None` on the last page.
     pub next: Option<u64>,
 }
 
 /// A ledger behind the service. It returns only durable data; any call fails if its store cannot be read.
 pub trait Backend: Clone + Send + Sync + 'static {
-    /// Opens an account, if there is none of that name; the account as it is, and whether this call opened it.
+    /// Opens an account unless it exists. Returns the account and whether this call opened it.
     ///
     /// # Errors
     /// [`Error::Open`], also for an account of that name in another currency.
     fn open_account(&self, spec: &OpenSpec) -> impl Future<Output = Result<(Account, bool), Error>> + Send;
 
-    /// Closes an account whose balance is 0 and on which nothing is held; one that is closed stays so.
+    /// Closes an account with a balance of 0 and no holds. Closing it again succeeds.
     ///
     /// # Errors
     /// [`Error::Close`].
@@ -54,7 +54,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// [`Error::NoAccount`].
     fn account(&self, name: &AccountName) -> impl Future<Output = Result<Account, Error>> + Send;
 
-    /// At most `limit` accounts behind that name, sorted by name.
+    /// Lists up to `limit` accounts after the name `after`, sorted by name.
     fn accounts(
         &self,
         after: Option<AccountName>,
@@ -62,7 +62,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
         with_system: bool,
     ) -> impl Future<Output = Result<Vec<(AccountName, Account)>, Error>> + Send;
 
-    /// Accounts that were just read, as the service shows them. By default without reservations and versions.
+    /// Converts accounts that were just read to their gRPC form. The default omits reservations and versions.
     fn show(
         &self,
         accounts: Vec<(AccountName, Account)>,
@@ -71,7 +71,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
         std::future::ready(Ok(shown.collect()))
     }
 
-    /// At most `limit` entries of an account, newest first, from the one numbered `from` or from the newest on.
+    /// Lists up to `limit` entries of an account, newest first, starting at number `from` or at the newest.
     ///
     /// # Errors
     /// [`Error::NoAccount`]; [`Error::NoSuchPlace`] if `from` is no entry of the account.
@@ -82,34 +82,34 @@ pub trait Backend: Clone + Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<EntryPage, Error>> + Send;
 
-    /// At most `limit` lines of what prepared branches hold behind that place, oldest branch first; and the place of the
-    /// last one.
+    /// Lists up to `limit` holds after the cursor `after`, oldest branch first. Also returns the last hold's cursor.
     fn holds(
         &self,
         after: Option<HoldPlace>,
         limit: usize,
     ) -> impl Future<Output = Result<(Vec<Hold>, Option<HoldPlace>), Error>> + Send;
 
-    /// At most `limit` effects, newest first, from that place or from the newest on.
+    /// Lists up to `limit` effects, newest first, starting at the cursor `from` or at the newest.
     ///
     /// # Errors
-    /// [`Error::NoSuchPage`]; that they cannot be read.
+    /// [`Error::NoSuchPage`] for an invalid cursor.
     fn effects(
         &self,
         from: Option<Vec<u8>>,
         limit: usize,
     ) -> impl Future<Output = Result<EffectPage, Error>> + Send;
 
-    /// What these transactions did, whichever attempt it was (P2), and what these very attempts were kept from by hand.
+    /// Finds the effects of these transactions, by any attempt (P2), and which of these exact attempts were aborted by
+    /// hand.
     fn effects_of(
         &self,
         attempts: Vec<(Xid, TransactionId)>,
     ) -> impl Future<Output = Result<EffectPage, Error>> + Send;
 
-    /// What operators ordered here, at most `limit` from the one numbered `from` on.
+    /// Lists up to `limit` operators' orders, starting at number `from`.
     fn audit(&self, from: u64, limit: usize) -> impl Future<Output = Result<Vec<AuditLink>, Error>> + Send;
 
-    /// What was written to the log.
+    /// Returns the counters of writes to the log.
     fn figures(&self) -> impl Future<Output = Result<Figures, Error>> + Send;
 }
 
@@ -140,7 +140,7 @@ impl Backend for Ledger {
 
     async fn show(&self, accounts: Vec<(AccountName, Account)>) -> Result<Vec<proto::Account>, Error> {
         self.expire().await?;
-        // They are read again, so that balance and version are of the same moment.
+        // Read the accounts again, so that balance and version come from the same moment.
         let read = move |ledger: &Self| {
             let state = &ledger.inner.folded()?.state;
             let shown = accounts.iter().filter_map(|(name, _)| {

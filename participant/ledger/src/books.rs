@@ -1,12 +1,11 @@
 //! Holds all accounts of a ledger; the only code that changes a balance.
 //!
-//! Double entry: the amounts of every opening and of every branch add up to 0 per currency, so at any moment
-//! the posted balances of a currency do, and its pending debits equal its pending credits. A prepared debit is held
-//! out of what is available; a prepared credit is checked for overflow together with all others and becomes
-//! available only when it is posted; a floor keeps what is available from falling below it. So whatever subset of the
-//! prepared branches commits, no customer's account goes below 0 and no balance leaves 64 bits.
+//! Double entry: the amounts of every opening and every branch add up to 0 per currency, so the posted balances always
+//! do too. A prepared debit is subtracted from what is available. A prepared credit is checked for overflow together
+//! with all others, and becomes available only when posted. A prepared assertion is a *floor* under what is available.
+//! So whichever prepared branches commit, no customer's account goes below 0 and no balance overflows 64 bits.
 //!
-//! Pure: no clock, no disk, no identity of branches. Whoever holds must post or release the same movements later.
+//! The books do not know branches: a caller that holds movements must later post or release the same ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -17,7 +16,7 @@ use crate::account::{Account, AccountName, Currency, OpenSpec};
 use crate::operation::{Movement, Movements};
 use crate::refusal::Refusal;
 
-/// The most accounts of one ledger, system accounts included.
+/// The maximum number of accounts in one ledger, system accounts included.
 pub const MAX_ACCOUNTS: usize = 1_000_000;
 
 /// What posting did to one account.
@@ -67,16 +66,16 @@ pub enum CloseRefusal {
 /// All accounts of a ledger.
 #[derive(Clone, Debug, Default)]
 pub struct Books {
-    /// In the order in which they came. None ever goes, so each keeps its place.
+    /// In order of creation. Accounts are never removed, so each keeps its index (its *place*).
     accounts: Vec<(AccountName, Account)>,
-    /// The version of each account, at the same place.
+    /// The version of each account, at the same index.
     versions: Vec<u64>,
     places: HashMap<AccountName, usize>,
-    /// The names in order, for those who read page by page.
+    /// Sorted names, for paging.
     names: BTreeSet<AccountName>,
 }
 
-/// The same accounts, in whatever order they came.
+/// Ignores the order in which the accounts were created.
 impl PartialEq for Books {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.after(None).eq(other.after(None))
@@ -116,7 +115,7 @@ impl Books {
         self.accounts.is_empty()
     }
 
-    /// Whether an account can be opened.
+    /// Checks whether an account can be opened.
     ///
     /// # Errors
     /// [`OpenRefusal`] says why not, with the bound.
@@ -145,7 +144,7 @@ impl Books {
         }
     }
 
-    /// Opens an account, and the system accounts of its currency if it is the first in it.
+    /// Opens an account, and the system accounts of its currency if they are missing.
     ///
     /// # Errors
     /// As [`Books::check_open`]; nothing changed then.
@@ -171,7 +170,7 @@ impl Books {
         Ok(sides.map(post).to_vec())
     }
 
-    /// Whether an account can be closed; a closed one can.
+    /// Checks whether an account can be closed. One that is already closed passes.
     ///
     /// # Errors
     /// [`CloseRefusal`] says why not.
@@ -197,11 +196,11 @@ impl Books {
         Ok(())
     }
 
-    /// Whether a branch can be prepared, with its own debits counted as held.
+    /// Checks whether a branch can be prepared, with its own debits counted as held.
     ///
     /// # Errors
-    /// The [`Refusal`] that becomes the NO vote: of the customers' accounts first, by name, then of the clearing
-    /// accounts, then of the assertions in the order given.
+    /// The first [`Refusal`] found, which becomes the NO vote. Customers' accounts are checked first, by name, then
+    /// clearing accounts, then the assertions in the order given.
     pub fn check(&self, movements: &Movements) -> Result<(), Refusal> {
         let of = |system: bool| {
             movements
@@ -246,8 +245,8 @@ impl Books {
         Ok(())
     }
 
-    /// Where the accounts of these movements stand, which saves a search when the branch holds and when it posts. The
-    /// names become the books' own.
+    /// Returns the indexes of the movements' accounts, to save look-ups in hold and post. Also replaces each name with
+    /// the books' own `Arc`, so that names compare by pointer.
     pub(crate) fn places(&self, movements: &mut Movements) -> Vec<usize> {
         let place = |movement: &mut Movement| {
             let place = self.place(&movement.account, None);
@@ -257,7 +256,7 @@ impl Books {
         movements.movements.iter_mut().map(place).collect()
     }
 
-    /// Holds for a branch that was checked against these balances; `places` are its accounts', or none.
+    /// Holds for a branch that was already checked. `places` are the indexes of its accounts, or empty.
     pub(crate) fn hold_checked(&mut self, movements: &Movements, places: &[usize]) {
         for (at, movement) in movements.movements.iter().enumerate() {
             let account = self.account_at(&movement.account, places.get(at));
@@ -274,14 +273,14 @@ impl Books {
         }
     }
 
-    /// Lets go of what [`Books::hold`] held.
+    /// Releases what [`Books::hold`] held.
     pub fn release(&mut self, movements: &Movements) {
         if !movements.is_read_only() {
             self.release_checked(movements);
         }
     }
 
-    /// Lets go of what [`Books::hold_checked`] held.
+    /// Releases what [`Books::hold_checked`] held.
     pub(crate) fn release_checked(&mut self, movements: &Movements) {
         for movement in &movements.movements {
             release_one(self.account_mut(&movement.account), movement);
@@ -310,7 +309,8 @@ impl Books {
         posted
     }
 
-    /// The same; each account is shown after it, sorted by name. `places` are as for [`Books::hold_checked`].
+    /// Posts each movement, in order of name, and calls `after` on its account. `places` as for
+    /// [`Books::hold_checked`].
     pub(crate) fn post_each(
         &mut self,
         movements: &Movements,
@@ -331,7 +331,7 @@ impl Books {
         self.release_floors(movements);
     }
 
-    /// The sum of the posted balances, per currency: 0 each.
+    /// The sum of the posted balances per currency; each should be 0.
     #[must_use]
     pub fn totals(&self) -> BTreeMap<Currency, i128> {
         let mut totals = BTreeMap::new();
@@ -341,7 +341,7 @@ impl Books {
         totals
     }
 
-    /// Puts back an account as it was stored.
+    /// Inserts or replaces an account, without checks.
     pub fn put(&mut self, name: AccountName, account: Account) {
         if let Some(place) = self.places.get(&name) {
             self.accounts[*place].1 = account;
@@ -362,7 +362,7 @@ impl Books {
         self.versions[self.places[name]] = version;
     }
 
-    /// Notes the newest entry of an account and gives the one before.
+    /// Sets the number of an account's newest entry and returns the previous one.
     pub fn link(&mut self, name: &AccountName, entry: u64) -> Option<u64> {
         self.account_mut(name).last_entry.replace(entry)
     }
@@ -393,7 +393,7 @@ impl Books {
         &mut self.accounts[place].1
     }
 
-    /// Where the account stands: at this place, if that is its own.
+    /// Returns the account's index, using the hint `place` if it is correct.
     fn place(&self, name: &AccountName, place: Option<&usize>) -> usize {
         let is_there = |place: &usize| self.accounts.get(*place).is_some_and(|(at, _)| at.is(name));
         // The account was checked to exist, and none is ever removed.
@@ -404,7 +404,6 @@ impl Books {
     }
 }
 
-/// Lets go of what one movement of a prepared branch holds.
 fn release_one(account: &mut Account, movement: &Movement) {
     let pending = if movement.amount < 0 {
         &mut account.pending_debit
@@ -419,7 +418,7 @@ fn release_one(account: &mut Account, movement: &Movement) {
     );
 }
 
-/// Changes a balance by what was checked before; the balance after it.
+/// Adds an amount that was already checked, and returns the new balance.
 fn add(account: &mut Account, name: &AccountName, amount: i64) -> i64 {
     let after = account.posted.checked_add(amount);
     account.posted = after.expect("holds were checked against overflow");

@@ -8,7 +8,7 @@ use covenant_rules::{Decision, TransactionId, UnixMillis, Xid};
 use crate::operation::Movements;
 use crate::record::{ByHand, Prepared, Record};
 
-/// Where a branch stands in the log.
+/// The state of a branch in the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     /// It holds what its operation needs.
@@ -28,16 +28,16 @@ pub(crate) struct Branch {
     pub(crate) phase: Phase,
 }
 
-/// A branch that holds something.
+/// A view of a prepared branch.
 #[derive(Clone, Copy, Debug)]
 pub struct PreparedBranch<'a> {
     /// The attempt.
     pub xid: Xid,
-    /// The caller's id.
+    /// The id that the caller gave the transaction.
     pub transaction_id: &'a TransactionId,
-    /// What it will do, and the floors that stand until then.
+    /// Its movements and assertions.
     pub movements: &'a Movements,
-    /// Since when, on the wall clock.
+    /// When it was prepared, by the wall clock.
     pub prepared_at: UnixMillis,
 }
 
@@ -49,7 +49,7 @@ impl Branch {
         }
     }
 
-    /// What a checkpoint stores of it.
+    /// The records that a checkpoint stores for this branch.
     pub(crate) fn records(&self, xid: Xid) -> impl Iterator<Item = Record> + use<> {
         let record = match &self.phase {
             Phase::Prepared(prepared) => Record::Prepared(Arc::clone(prepared)),
@@ -77,12 +77,11 @@ impl Branch {
         }
     }
 
-    /// Whether a floor above it may drop it (section 6).
+    /// Whether the branch may be dropped once the floor passes it (section 6).
     pub(crate) fn is_tombstone(&self) -> bool {
         matches!(self.phase, Phase::Committed { .. } | Phase::Forgotten(_))
     }
 
-    /// Its state for the SDK.
     pub(crate) fn recovered(&self) -> RecoveredState {
         match &self.phase {
             Phase::Prepared(prepared) => RecoveredState::Prepared {
@@ -96,7 +95,7 @@ impl Branch {
         }
     }
 
-    /// Its state in the words of section 4.
+    /// The state's name in section 4.
     pub(crate) fn state_name(&self) -> &'static str {
         match &self.phase {
             Phase::Prepared(_) => "PREPARED",

@@ -66,7 +66,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<(Movements, Vec<Claim>), NoReason
         Err(Refusal::Empty) if !claims.is_empty() => Movements::default(),
         other => other?,
     };
-    // A floor of 0 has the account and its currency checked, keeps it open, and shows the branch in ListHolds.
+    // Asserting at least 0 checks the account and its currency, keeps it open, and shows the branch in ListHolds.
     let unmoved = claims.iter().filter(|claim| claim.kind != ClaimKind::Post);
     movements.assertions.extend(unmoved.map(|claim| Assertion {
         account: claim.account.clone(),

@@ -1,8 +1,7 @@
 //! Triggers the ledger's crash points (PROTOCOL.md, section 9) from the stages of the journal.
 //!
-//! While a plan is armed, the kind and the transaction of every appended record are remembered by LSN until the
-//! record is durable; the journal's probe then finds what an entry holds and ends the process where the plan says
-//! so. Without a plan nothing is remembered and the journal has no probe.
+//! The journal's probe reports only LSNs. So while a plan is armed, the kind and transaction of each appended record
+//! are remembered until it is durable. Without a plan the journal has no probe.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,14 +11,14 @@ use covenant_journal::{Probe, Stage};
 use covenant_proto::log::v1::LedgerRecordKind as Kind;
 use covenant_rules::{Lsn, TransactionId};
 
-/// An armed plan and what was appended under it.
+/// A crash plan, and the appended records that are not durable yet.
 pub(crate) struct Armed {
     plan: CrashPlan,
     appended: Mutex<BTreeMap<Lsn, (Kind, Option<TransactionId>)>>,
 }
 
 impl Armed {
-    /// The plan, unless it is empty.
+    /// Returns `None` for an empty plan.
     pub(crate) fn new(plan: CrashPlan) -> Option<Arc<Self>> {
         (!plan.is_empty()).then(|| {
             Arc::new(Self {
@@ -47,7 +46,7 @@ impl Armed {
         })
     }
 
-    /// The first crash point of the plan that this stage of these records is.
+    /// Returns the first crash point of the plan that these records match at this stage.
     fn reached(&self, stage: Stage, first: Lsn, last: Lsn) -> Option<CrashPoint> {
         let of_the_journal = match stage {
             Stage::StartSynced => Some(CrashPoint::PStartSynced),

@@ -1,6 +1,6 @@
 //! Lists what each transaction did to the ledger, for `covenant reconcile`.
 //!
-//! An effect is one entry with all its lines. What is told is durable, and stays so: entries are never changed.
+//! An effect is one entry with all its lines. Only durable entries are listed, and entries never change.
 
 use covenant_rules::{TransactionId, UnixMillis, Xid};
 
@@ -11,10 +11,10 @@ use crate::folded::Folded;
 use crate::operation::Movement;
 use crate::store::Ledger;
 
-/// The most attempts that one call looks up.
+/// The maximum number of attempts that one call looks up.
 pub const MAX_ATTEMPTS: usize = 256;
 
-/// The most entries that a page looks at, openings included.
+/// The maximum number of entries scanned for one page, openings included.
 const MAX_SCANNED: usize = 2_000;
 
 /// All that one branch did.
@@ -22,27 +22,27 @@ const MAX_SCANNED: usize = 2_000;
 pub struct Effect {
     /// The attempt.
     pub xid: Xid,
-    /// The caller's id.
+    /// The id that the caller gave the transaction.
     pub transaction_id: TransactionId,
-    /// One for each account; of each currency they add up to 0.
+    /// One per account; they add up to 0 per currency.
     pub movements: Vec<Movement>,
-    /// When the branch was prepared or, if it was aborted by hand, when that was; on the wall clock.
+    /// When the branch was prepared, or aborted by hand if it was; by the wall clock.
     pub prepared_at: UnixMillis,
 }
 
-/// Some effects, newest first.
+/// One page of effects, newest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EffectPage {
-    /// At most as many as were asked for.
+    /// The effects, at most as many as requested.
     pub effects: Vec<Effect>,
-    /// Of attempts that were asked for: what was not done, because somebody aborted it by hand.
+    /// What the requested attempts would have done had they not been aborted by hand.
     pub withheld: Vec<Effect>,
-    /// Where the next page begins, in the ledger's own form of at most 40 bytes; `None`: this is the last.
+    /// The cursor of the next page, opaque and at most 40 bytes; `None` on the last page.
     pub next: Option<Vec<u8>>,
 }
 
 impl Ledger {
-    /// At most `limit` effects, newest first, from that place or from the newest on.
+    /// Lists up to `limit` effects, newest first, starting at the cursor `from` or at the newest.
     ///
     /// # Errors
     /// [`Error::NoSuchPage`]; [`Error::Journal`] and [`Error::Entry`] if the archive is damaged.
@@ -69,12 +69,13 @@ impl Ledger {
         })
     }
 
-    /// What these transactions did, whichever attempt it was (P2), and what these very attempts were kept from by hand.
+    /// Finds the effects of these transactions, by any attempt (P2), and which of these exact attempts were aborted by
+    /// hand.
     ///
     /// # Errors
     /// [`Error::Journal`] and [`Error::Entry`] if the archive is damaged.
     pub fn effects_of(&self, attempts: &[(Xid, TransactionId)]) -> Result<EffectPage, Error> {
-        // The live side has the index, the folded side what is durable.
+        // Only the live state has the index. The entries come from the folded state, so they are durable.
         let indexes = self.inner.change(|live| {
             let of = |(_, id): &(Xid, TransactionId)| live.candidates(id);
             attempts.iter().map(of).collect::<Vec<_>>()
@@ -102,7 +103,7 @@ impl Ledger {
     }
 }
 
-/// What the entry with that number did; `None` for an opening, and for one that is not durable yet.
+/// Reads entry `index` as an effect; `None` for an opening or an entry that is not durable yet.
 fn effect(folded: &Folded, index: u64) -> Result<Option<Effect>, Error> {
     let Some(Entry {
         cause: Some((xid, transaction_id)),

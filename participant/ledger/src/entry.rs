@@ -1,8 +1,8 @@
 //! Encodes and decodes entries, the permanent record of each committed branch and each opened account.
 //!
-//! An entry has one line per account, and the amounts of one currency add up to 0. It is one item of the journal's
-//! archive; its number there is its name. Each line names the account's previous entry, so that the entries
-//! of an account, newest first, are a chain that starts at `Account::last_entry`.
+//! An entry has one line per account, and the amounts add up to 0 per currency. It is one item of the journal's
+//! archive, and is identified by its number there. Each line points to the account's previous entry, so an account's
+//! entries form a chain, newest first, from `Account::last_entry`.
 
 use covenant_codec::fields::{put_bytes, put_number, put_optional, put_signed};
 use covenant_proto::log::v1 as proto;
@@ -33,11 +33,11 @@ pub struct Entry {
     pub lines: Vec<Line>,
     /// When it was prepared; for an opening, when it was opened. For display.
     pub prepared_at: UnixMillis,
-    /// When it was committed, for display; 0 if that is not known any more.
+    /// When it was committed, for display; 0 if unknown.
     pub committed_at: UnixMillis,
 }
 
-/// An entry as a record has just made it.
+/// The entry that applying a record has just produced.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NewEntry {
     /// As [`Entry::cause`].
@@ -46,11 +46,11 @@ pub(crate) struct NewEntry {
     pub(crate) item: Vec<u8>,
 }
 
-/// Writes an archive item, a `LedgerEntry`, from what is at hand.
+/// Encodes a `LedgerEntry` directly, without building the message first.
 pub(crate) struct ItemWriter(Vec<u8>);
 
 impl ItemWriter {
-    /// What most items have room in.
+    /// Enough for most items.
     const ITEM_BYTES: usize = 192;
 
     pub(crate) fn new(cause: Option<(Xid, &TransactionId)>) -> Self {
@@ -62,7 +62,7 @@ impl ItemWriter {
         Self(item)
     }
 
-    /// One [`Line`], in the order of the accounts.
+    /// Adds one [`Line`]. Lines must be added in order of account.
     pub(crate) fn line(
         &mut self,
         account: &AccountName,
@@ -78,7 +78,7 @@ impl ItemWriter {
         put_signed(item, 3, balance_after);
         put_optional(item, 4, previous);
         let length = item.len() - start;
-        // A name has 64 bytes at most, so a line has 99, and its length one.
+        // A name has at most 64 bytes, so a line has at most 99 and its length fits in one byte.
         assert!(length < 0x80, "a line of {length} bytes for {account}");
         item[start - 1] = length as u8;
     }
@@ -121,18 +121,17 @@ impl Entry {
         })
     }
 
-    /// The transaction id of an archive item, empty for an opening: all that a start needs of a million of them.
+    /// Decodes only the transaction id (empty for an opening), which is all that start-up needs to build the index.
     pub(crate) fn decode_transaction_id(item: &[u8]) -> Result<String, String> {
         let head = proto::LedgerEntryHead::decode(item).map_err(|error| error.to_string())?;
         Ok(head.transaction_id)
     }
 
-    /// From PREPARED to COMMITTED, in milliseconds of the wall clock; `None` for an opening and where the end is
-    /// not known.
+    /// The wall-clock milliseconds from PREPARED to COMMITTED; `None` for an opening or if the commit time is unknown.
     #[must_use]
     pub fn held_for_ms(&self) -> Option<u64> {
         let known = self.cause.is_some() && self.committed_at != 0;
-        // A wall clock may be set back: then it was held for no time that it could tell.
+        // The wall clock may have been set back.
         known.then(|| self.committed_at.saturating_sub(self.prepared_at))
     }
 

@@ -1,4 +1,4 @@
-//! Everything that can go wrong in a ledger but a NO vote, which is a [`crate::Refusal`] and no error.
+//! Defines the ledger's errors. A NO vote is not an error but a [`crate::Refusal`].
 
 use covenant_rules::{Lsn, Name, TransactionId, Xid};
 
@@ -9,16 +9,16 @@ use crate::books::{CloseRefusal, OpenRefusal};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The journal refused.
+    /// The journal failed.
     #[error(transparent)]
     Journal(#[from] covenant_journal::Error),
-    /// A record does not follow from those before it, or is damaged so that it cannot be told what it touches.
+    /// A record contradicts the ones before it, or is so damaged that its effect is unknown.
     #[error(
         "the ledger's record {} cannot be applied: {why}; keep the directory, copy it, and restore from a backup",
         place(*lsn)
     )]
     Record {
-        /// Where it stands in the log; `None` in the checkpoint.
+        /// Its LSN; `None` in the checkpoint.
         lsn: Option<Lsn>,
         /// What is wrong with it.
         why: String,
@@ -31,13 +31,13 @@ pub enum Error {
     Unreadable {
         /// The attempt.
         xid: Xid,
-        /// The caller's id.
+        /// The id that the caller gave the transaction.
         transaction_id: TransactionId,
     },
-    /// The log has records but does not say which log it is.
+    /// The log has records but no LINEAGE.
     #[error("the ledger's log has no LINEAGE record; keep the directory, copy it, and restore from a backup")]
     NoLineage,
-    /// The directory is that of a ledger of another name.
+    /// The directory belongs to a ledger with another name.
     #[error(
         "this data directory is that of the ledger {found}, not of {asked}; start it as {found}, or name another directory"
     )]
@@ -70,21 +70,21 @@ pub enum Error {
     /// An account was not closed.
     #[error(transparent)]
     Close(#[from] CloseRefusal),
-    /// The journal has more waiting than its bound.
+    /// Too many bytes are waiting to be forced.
     #[error("{waiting} bytes wait to be forced, more than MAX_BACKLOG_BYTES, {bound}; try again later")]
     Backlogged {
-        /// What waits, in bytes.
+        /// The bytes waiting.
         waiting: usize,
         /// The bound, in bytes.
         bound: usize,
     },
-    /// The database that a ledger is kept in did not do what it was asked to.
+    /// A call to the ledger's database failed.
     #[error("the ledger's database did not answer as it should; try again")]
     Database(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The account to show does not exist.
     #[error("this ledger has no account {0:?}; list the accounts to see which there are")]
     NoAccount(AccountName),
-    /// A place to go on from in a list is no place of that list.
+    /// A page cursor does not point to an entry of this account.
     #[error("entry {index} is no entry of the account {account}; begin with the first page")]
     NoSuchPlace {
         /// The account whose entries are listed.
@@ -92,7 +92,7 @@ pub enum Error {
         /// The number of the entry.
         index: u64,
     },
-    /// A place to go on from in the list of effects is none of this ledger's.
+    /// A page cursor for the list of effects is invalid.
     #[error("the page token is none of this ledger's effects; begin with the first page")]
     NoSuchPage,
     /// A call about a branch that the log does not know.
@@ -103,7 +103,7 @@ pub enum Error {
     WrongState {
         /// The attempt.
         xid: Xid,
-        /// Where the branch stands.
+        /// The branch's state.
         state: &'static str,
         /// What was asked.
         call: &'static str,
@@ -115,7 +115,7 @@ pub enum Error {
     SecondEffect {
         /// The branch.
         xid: Xid,
-        /// The caller's id.
+        /// The id that the caller gave the transaction.
         transaction_id: TransactionId,
         /// The attempt that took effect.
         effect: Xid,

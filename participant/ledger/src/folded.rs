@@ -1,8 +1,7 @@
 //! Keeps a second copy of the state with durable records only, for readers and checkpoints.
 //!
-//! It lags behind the live side by what is not durable yet, so nothing it shows can be lost by a crash
-//! (section 4), and a checkpoint taken from it is never a fold of the live machine (section 2). Entries since
-//! the last checkpoint wait here, encoded, until the next one moves them to the archive.
+//! A crash cannot lose anything that this copy shows (section 4), and checkpoints never see the live state (section 2).
+//! Entries made since the last checkpoint wait here, encoded, until the next one moves them to the archive.
 
 use std::collections::VecDeque;
 
@@ -18,7 +17,7 @@ use crate::state::{Source, State};
 /// The durable state and the entries that the archive does not have yet.
 pub(crate) struct Folded {
     pub(crate) state: State,
-    /// The last record taken.
+    /// The LSN of the last record applied.
     pub(crate) lsn: Lsn,
     archive: ArchiveReader,
     /// The number of the first entry of `waiting`.
@@ -27,7 +26,7 @@ pub(crate) struct Folded {
 }
 
 impl Folded {
-    /// The state that replay left, with the entries that it made.
+    /// Starts from the state after replay and the entries that replay produced.
     pub(crate) fn new(state: State, lsn: Lsn, archive: ArchiveReader, waiting: VecDeque<Vec<u8>>) -> Self {
         let first = archive.end();
         assert!(
@@ -45,7 +44,7 @@ impl Folded {
         }
     }
 
-    /// Takes the next durable record, and the entry that it made at the live side.
+    /// Applies the next durable record, and keeps the entry that the live state made for it.
     pub(crate) fn take(&mut self, Appended { lsn, record, entry }: Appended) -> Result<(), Error> {
         assert!(lsn == self.lsn + 1, "record {lsn} does not follow {}", self.lsn);
         let applied = self.state.apply(&record, Source::Folded);
@@ -58,7 +57,7 @@ impl Folded {
         Ok(())
     }
 
-    /// The fold, as a checkpoint; no other may be running.
+    /// Builds a checkpoint of this state. No other checkpoint may be running.
     pub(crate) fn checkpoint(&self) -> Checkpoint {
         let mut records = Records::new();
         for record in self.state.checkpoint() {
@@ -74,7 +73,6 @@ impl Folded {
         }
     }
 
-    /// The entry with that number.
     pub(crate) fn entry(&self, index: u64) -> Result<Option<Entry>, Error> {
         let item = match index.checked_sub(self.first) {
             Some(at) => self
@@ -87,8 +85,8 @@ impl Folded {
         entry.map_err(|why| Error::Entry { index, why })
     }
 
-    /// At most `limit` entries of an account, newest first, from the one numbered `from` or from its newest; and
-    /// the number of the one that follows.
+    /// Lists up to `limit` entries of an account, newest first, starting at number `from` or at the newest. Also
+    /// returns the next entry's number.
     pub(crate) fn entries(
         &self,
         account: &AccountName,

@@ -1,16 +1,14 @@
 //! The demo participant: a double-entry ledger on the journal.
 //!
-//! A branch is a list of legs on this ledger's accounts, each a debit or a credit in integer minor units, and of
-//! assertions. What the legs do not balance goes against the currency's clearing account, so of every currency all
-//! balances add up to 0. Preparing holds: debits are not available any more, credits not yet, and an assertion
-//! that comes with legs is a floor; so transfers on one account are in flight together as long as they fit. An
-//! operation of assertions alone changes nothing and votes READ_ONLY. Refusals are NO votes with stable codes
-//! ([`Refusal`]). The README describes reservations and account versions.
+//! An operation is a list of legs (debits and credits in integer minor units) and assertions on this ledger's accounts.
+//! Whatever the legs do not balance goes to the currency's clearing account, so balances add up to 0 per currency.
+//! Preparing does not lock an account: it holds the debits, the credits and any asserted minimum, so several transfers
+//! on one account can be in flight as long as they fit. An operation with only assertions votes READ_ONLY. Refusals are
+//! NO votes with stable codes ([`Refusal`]). The README describes reservations and account versions.
 //!
-//! [`Ledger`] is a `covenant_participant::Resource`; [`LedgerService`] shows and opens accounts, also
-//! those of a ledger that is kept elsewhere ([`Backend`]). Readers
-//! see only what is durable. What a ledger leaves out: interest, currencies' exchange, and any authority over
-//! who may move what.
+//! [`Ledger`] is a `covenant_participant::Resource`. [`LedgerService`] shows and opens accounts over gRPC, for any
+//! [`Backend`]. Readers see only what is durable. There is no interest, no currency exchange and no per-account
+//! authorization.
 
 mod account;
 mod backend;

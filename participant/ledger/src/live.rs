@@ -1,12 +1,12 @@
 //! Validates new work and appends its records, against a state that includes what is not durable yet.
 //!
-//! In a ledger everything here happens under one lock, which is never held during a force: validate, change the state, append. So
-//! append order is the order of changes of state (section 2). Each appended record also waits here for the folded
-//! side, which takes it once it is durable.
+//! Validating, changing the state and appending happen under one lock, which is never held during a force. So records
+//! are appended in the order of the state changes (section 2). Each record also waits here until it is durable and the
+//! folded state applies it.
 //!
-//! *Once* (P2): the transaction id of every effect stands in an index over all entries, for as long as
-//! entries are kept, which is for ever. It costs 10 to 21 bytes of memory per committed branch, and the ids of the
-//! entries since the last checkpoint beside it; an id that is not there never touches the disk.
+//! To refuse a second effect (P2), the transaction ids of all entries stay indexed for ever. That costs 10 to 21 bytes
+//! of memory per committed branch, plus the ids since the last checkpoint. Looking up an id that is not in the index
+//! never reads the disk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::refusal::Refusal;
 use crate::state::{Source, State};
 use crate::wire;
 
-/// Tombstones after which a floor is recorded: a record for every frame would be too many.
+/// The number of new tombstones after which a floor is recorded. A record per frame would be too many.
 pub(crate) const FLOOR_TOMBSTONES: usize = 256;
 
 /// A vote, and the record that must be durable before it leaves.
@@ -45,7 +45,7 @@ pub enum Voted {
 }
 
 impl Voted {
-    /// As the coordinator is told; a NO waits for no record.
+    /// Converts to the SDK's vote and the LSN to wait for, which is 0 for a NO.
     pub(crate) fn told(self) -> (Vote, Lsn) {
         match self {
             Self::Yes(lsn) => (Vote::Yes, lsn),
@@ -55,7 +55,7 @@ impl Voted {
     }
 }
 
-/// An appended record that the folded side has not taken.
+/// An appended record that the folded state has not applied yet.
 pub(crate) struct Appended {
     pub(crate) lsn: Lsn,
     pub(crate) record: Record,
@@ -63,7 +63,7 @@ pub(crate) struct Appended {
     pub(crate) entry: Option<Vec<u8>>,
 }
 
-/// The effects whose entries may not be in the archive yet.
+/// The xids and transaction ids of entries that may not be in the archive yet.
 #[derive(Default)]
 struct Recent {
     /// The number of the first entry of `causes`.
@@ -71,10 +71,10 @@ struct Recent {
     causes: VecDeque<Option<(Xid, TransactionId)>>,
 }
 
-/// The live state and what leads from it to the log.
+/// The live state with its log and its index of transaction ids.
 pub(crate) struct Live<L = JournalLog> {
     pub(crate) state: State,
-    /// What the folded side has not taken, in order.
+    /// Records that the folded state has not applied yet, in order.
     pub(crate) unfolded: VecDeque<Appended>,
     pub(crate) log: L,
     index: IdIndex,
@@ -85,12 +85,12 @@ pub(crate) struct Live<L = JournalLog> {
     pub(crate) last_expiry: Lsn,
     /// Tombstones made since a floor was recorded, and those that replay found.
     tombstones: usize,
-    /// How many of them make a floor worth a record.
+    /// The value of `tombstones` at which a floor is recorded.
     floor_tombstones: usize,
 }
 
 impl<L: Log> Live<L> {
-    /// Over an archive whose entries are not indexed yet, and a state before its first record.
+    /// Starts with an empty state and an empty index; call `index_archive` and `replay` next.
     pub(crate) fn new(log: L, floor_tombstones: usize) -> Self {
         let archived = log.archived();
         Self {
@@ -130,7 +130,7 @@ impl<L: Log> Live<L> {
         Ok(())
     }
 
-    /// Takes one record of a replay, from the checkpoint if it has no LSN; the entry that it made, encoded.
+    /// Replays one record (`lsn` is `None` in the checkpoint), and returns the encoded entry if it made one.
     pub(crate) fn replay(
         &mut self,
         lsn: Option<Lsn>,
@@ -153,9 +153,9 @@ impl<L: Log> Live<L> {
         Ok(made.map(|made| self.note(made)))
     }
 
-    /// The end of a replay: refuses a branch whose holds cannot be told.
+    /// Finishes a replay. Fails if a damaged PREPARED leaves a branch's holds unknown.
     pub(crate) fn replayed(&mut self) -> Result<(), Error> {
-        // Else starts that each make few tombstones would never record a floor.
+        // Count the old tombstones too, or a series of short runs would never record a floor.
         let tombstones = self.state.branches.values().filter(|one| one.is_tombstone());
         self.tombstones = tombstones.count();
         match self.state.unreadable.iter().next() {
@@ -167,11 +167,10 @@ impl<L: Log> Live<L> {
         }
     }
 
-    /// The log's identity: `new` on a new log, whose LINEAGE is appended. A log without a name takes the one that is asked
-    /// for.
+    /// Returns the log's lineage. A new log gets `new`, and a log without a name gets `asked`; either appends LINEAGE.
     ///
     /// # Errors
-    /// [`Error::NoLineage`] for a log that is not new and names none; [`Error::OtherName`], and nothing is appended.
+    /// [`Error::NoLineage`] for a used log without LINEAGE; [`Error::OtherName`]. Nothing is appended then.
     pub(crate) fn identify(
         &mut self,
         new: Lineage,
@@ -196,7 +195,7 @@ impl<L: Log> Live<L> {
         Ok(lineage)
     }
 
-    /// Appends this start; it counts once the record with that LSN is durable.
+    /// Appends a new incarnation, which counts once the returned LSN is durable.
     pub(crate) fn start(&mut self, bits: u64) -> Result<(Incarnation, Lsn), Error> {
         let incarnation = Incarnation {
             counter: self.state.next_counter(),
@@ -206,7 +205,7 @@ impl<L: Log> Live<L> {
         Ok((incarnation, lsn))
     }
 
-    /// Notes the cause of the entry that the state has just made, and gives its item.
+    /// Indexes the entry that the state has just made, and returns its encoded form.
     fn note(&mut self, NewEntry { cause, item }: NewEntry) -> Vec<u8> {
         let index = self.state.entries - 1;
         assert!(
@@ -230,7 +229,7 @@ impl<L: Log> Live<L> {
         self.appended
     }
 
-    /// Changes the state and appends, as one; the caller has checked that the record follows.
+    /// Applies a record to the state and appends it. The caller has already validated it.
     pub(crate) fn append(&mut self, record: Record) -> Result<Lsn, Error> {
         let lsn = self.log.next_lsn();
         self.log.note(&record, &self.state);
@@ -248,7 +247,7 @@ impl<L: Log> Live<L> {
         Ok(lsn)
     }
 
-    /// P2, P4, P5, P6 for debits and credits, while no version is asserted.
+    /// Votes on plain debits and credits (P2, P4, P5, P6). Correct only while no branch asserts a version.
     pub(crate) fn prepare(&mut self, asked: &Asked, at: UnixMillis) -> Result<Voted, Error> {
         if let Some(voted) = self.early_vote(asked)? {
             return Ok(voted);
@@ -259,12 +258,12 @@ impl<L: Log> Live<L> {
         }
     }
 
-    /// The vote, if it does not depend on what the operation asks for.
+    /// Returns the vote if it does not depend on the operation's content.
     pub(crate) fn early_vote(&self, asked: &Asked) -> Result<Option<Voted>, Error> {
         let xid = asked.xid;
         if let Some(branch) = self.state.branches.get(&xid) {
             return match &branch.phase {
-                // Its record was appended before: what was appended last covers it.
+                // A repeated PREPARE. Waiting for the last appended record also covers the branch's own.
                 Phase::Prepared(prepared) if prepared.operation == asked.operation => {
                     Ok(Some(Voted::Yes(self.appended)))
                 }
@@ -312,7 +311,7 @@ impl<L: Log> Live<L> {
         self.append(Record::Prepared(Arc::new(prepared))).map(Voted::Yes)
     }
 
-    /// P12; again for a branch that committed before.
+    /// Commits a prepared branch (P12). Repeating it succeeds.
     pub(crate) fn commit(&mut self, xid: Xid, at: UnixMillis) -> Result<Lsn, Error> {
         let branch = self.state.branches.get(&xid).ok_or(Error::UnknownBranch(xid))?;
         match &branch.phase {
@@ -325,7 +324,7 @@ impl<L: Log> Live<L> {
         }
     }
 
-    /// P10; nothing for a branch that is unknown.
+    /// Aborts a prepared branch (P10). Does nothing for an unknown one.
     pub(crate) fn abort(&mut self, xid: Xid) -> Result<(), Error> {
         let Some(branch) = self.state.branches.get(&xid) else {
             return Ok(());
@@ -336,7 +335,7 @@ impl<L: Log> Live<L> {
         }
     }
 
-    /// P14; again for a branch that was decided by hand in the same way.
+    /// Decides a prepared branch by hand (P14). Repeating the same decision succeeds.
     pub(crate) fn resolve(
         &mut self,
         xid: Xid,
@@ -371,7 +370,7 @@ impl<L: Log> Live<L> {
         }))
     }
 
-    /// P19, P20; nothing for a branch that is unknown (P7).
+    /// Forgets a decision by hand (P19, P20). Does nothing for an unknown branch (P7).
     pub(crate) fn forget(&mut self, xid: Xid) -> Result<Lsn, Error> {
         let Some(branch) = self.state.branches.get(&xid) else {
             return Ok(self.appended);
@@ -383,7 +382,7 @@ impl<L: Log> Live<L> {
         }
     }
 
-    /// The same by an operator's order, which the audit keeps beside the record.
+    /// Like `forget`, and adds the operator's order to the audit.
     pub(crate) fn forget_by_hand(&mut self, xid: Xid, by: &Operator, at: UnixMillis) -> Result<Lsn, Error> {
         let before = self.appended;
         let lsn = self.forget(xid)?;
@@ -396,7 +395,7 @@ impl<L: Log> Live<L> {
         Ok(lsn)
     }
 
-    /// Opens an account; `None` if it is there already, in the same currency.
+    /// Opens an account; `None` if it already exists in the same currency.
     pub(crate) fn open_account(&mut self, spec: &OpenSpec, at: UnixMillis) -> Result<Option<Lsn>, Error> {
         let known = self.state.books.get(spec.account.as_str());
         if known.is_some_and(|account| account.currency == spec.currency) {
@@ -407,7 +406,7 @@ impl<L: Log> Live<L> {
         self.append(Record::AccountOpened(spec.clone(), at)).map(Some)
     }
 
-    /// Closes an account; again for one that is closed.
+    /// Closes an account. Repeating it succeeds.
     pub(crate) fn close_account(&mut self, name: &AccountName) -> Result<Lsn, Error> {
         self.state.books.check_close(name)?;
         if self
@@ -422,7 +421,7 @@ impl<L: Log> Live<L> {
         self.append(Record::AccountClosed(name.clone()))
     }
 
-    /// Section 6: a floor is recorded, lazily, when many tombstones could go by it; the next one is higher anyway.
+    /// Records a floor once enough tombstones have gathered (section 6). Skipping one is safe: the next is higher.
     pub(crate) fn raise_floor(&mut self, lineage: Lineage, floor: Floor) -> Result<(), Error> {
         let risen = self.state.floors.get(&lineage).is_none_or(|known| *known < floor);
         if !risen || self.tombstones < self.floor_tombstones {
@@ -445,8 +444,8 @@ impl<L: Log> Live<L> {
         Ok(movements)
     }
 
-    /// The attempt of the transaction that has its effect here, if one has (P2). For a branch that is not known it
-    /// may even be its own, whose tombstone a floor has dropped: that one has no second effect either (S9).
+    /// Finds the attempt of this transaction that took effect here (P2). That may be the very attempt being prepared,
+    /// if a floor has dropped its tombstone; it must not take effect twice either (S9).
     fn effect_of(&self, transaction_id: &TransactionId) -> Result<Option<Xid>, Error> {
         for index in self.index.candidates(transaction_id.as_str().as_bytes()) {
             if let Some((effect, id)) = self.cause(index)?

@@ -1,7 +1,7 @@
-//! What the live side needs of a log: to append, and the entries that checkpoints took out of it.
+//! Defines the log that the live state appends to, and implements it on the journal.
 //!
-//! The ledger's log is the journal; a simulation brings its own. A log numbers its records without gaps and hands
-//! an appended record back never: what is durable is the business of whoever owns the log.
+//! The simulation has its own implementation. LSNs have no gaps. The trait cannot read records back or wait for
+//! durability; the log's owner does that.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,29 +15,25 @@ use crate::error::Error;
 use crate::record::Record;
 use crate::state::State;
 
-/// More waits to be forced than may.
+/// Reports that too many bytes are waiting to be forced.
 pub(crate) struct Backlog {
-    /// What waits, in bytes.
     pub(crate) waiting: usize,
-    /// The bound, in bytes.
     pub(crate) bound: usize,
 }
 
-/// A log that the live side appends to.
 pub(crate) trait Log {
     /// The LSN of the next record.
     fn next_lsn(&self) -> Lsn;
 
-    /// Hears of a record before it is applied to this state and appended.
+    /// Called before a record is applied and appended; `before` is the state without it.
     fn note(&self, record: &Record, before: &State);
 
-    /// Appends, and says as what.
     fn append(&mut self, record: &Record) -> Lsn;
 
-    /// Keeps an operator's order for ever, with the record that was appended last.
+    /// Adds an operator's order to the audit, in the same batch as the last appended record.
     fn keep(&mut self, _order: Vec<u8>) {}
 
-    /// Whether too much waits to be forced.
+    /// `Some` if too many bytes are waiting to be forced.
     fn backlog(&self) -> Option<Backlog>;
 
     /// Whether its disk has no room for new work.
@@ -51,7 +47,8 @@ pub(crate) trait Log {
     /// One archived entry, encoded; `None` if it is not there.
     fn entry(&self, index: u64) -> Result<Option<Vec<u8>>, Error>;
 
-    /// Takes what `see` makes of each archived entry, encoded, with the entry's number; ends with the first error.
+    /// Maps each encoded archived entry with `see`, and passes its number and the result to `take`. Stops at the first
+    /// error.
     fn read_entries<T: Send>(
         &self,
         see: impl Fn(&[u8]) -> T + Send,
@@ -59,13 +56,13 @@ pub(crate) trait Log {
     ) -> Result<(), Error>;
 }
 
-/// The journal as the log. Appended records have their numbers at once, and wait here to be handed over together.
+/// The journal as a `Log`. Records get their LSN at once, but are buffered until `hand_over`.
 pub(crate) struct JournalLog {
     journal: Journal,
     archive: ArchiveReader,
     armed: Option<Arc<Armed>>,
     room: Option<Room>,
-    /// The next record that the journal gets, and those from it on.
+    /// The LSN of the first record in `waiting`.
     next: Lsn,
     waiting: Records,
 }
@@ -120,7 +117,7 @@ impl Log for JournalLog {
     }
 
     fn append(&mut self, record: &Record) -> Lsn {
-        // Every other record that an older version cannot read comes after such a one.
+        // Older releases cannot read claims. Any other record that they cannot read follows such a PREPARED.
         if matches!(record, Record::Prepared(prepared) if !prepared.claims.is_empty()) {
             self.journal.use_format(FORMAT_WITH_SAGAS);
         }

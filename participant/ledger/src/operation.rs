@@ -1,16 +1,15 @@
 //! Defines the operation of a branch and computes its net effect on each account.
 //!
-//! A leg takes an amount from an account or gives it one. An assertion says that an account has at least so much
-//! available. [`Movements`] is the whole effect of an operation on this ledger, one signed amount per account, with
-//! the clearing account of each currency taking the other side, so that the amounts of a currency add up to 0. It
-//! follows from the operation alone, never from balances: replay computes the same again.
+//! A leg debits or credits an account. An assertion requires a minimum available amount. [`Movements`] is the net
+//! effect: one signed amount per account, balanced to 0 per currency by the clearing account. It depends only on the
+//! operation, never on balances, so replay computes the same result.
 
 use crate::account::{AccountName, Currency};
 use crate::refusal::Refusal;
 
-/// The most legs of one operation.
+/// The maximum number of legs in one operation.
 pub const MAX_LEGS: usize = 64;
-/// The most assertions of one operation.
+/// The maximum number of assertions in one operation.
 pub const MAX_ASSERTIONS: usize = 64;
 
 /// Which way a leg goes.
@@ -27,7 +26,7 @@ pub enum Direction {
 pub struct Leg {
     /// A customer's account.
     pub account: AccountName,
-    /// From it or to it.
+    /// Debit or credit.
     pub direction: Direction,
     /// Minor units, above 0.
     pub amount: i64,
@@ -37,9 +36,9 @@ pub struct Leg {
 
 /// A condition: the account has at least this much available.
 ///
-/// Alone it is looked at once and promises nothing (P5). With legs it is checked with the debits of the same branch
-/// held and its credits not yet there, and it *holds*: while the branch is prepared, no other branch may take the
-/// account below it.
+/// In an operation without legs it is checked once and promises nothing (P5). With legs it is checked after the
+/// branch's own debits but before its credits, and it *holds*: while the branch is prepared, no other branch may take
+/// the account below it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Assertion {
     /// A customer's account.
@@ -53,13 +52,13 @@ pub struct Assertion {
 /// The payload of a branch, decoded: at most [`MAX_LEGS`] legs and [`MAX_ASSERTIONS`] assertions, not both empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Operation {
-    /// What moves.
+    /// The debits and credits.
     pub legs: Vec<Leg>,
-    /// Under which conditions.
+    /// The conditions that must be true.
     pub assertions: Vec<Assertion>,
 }
 
-/// What becomes of one account if a branch commits.
+/// The change to one account if a branch commits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Movement {
     /// The account, maybe a clearing account.
@@ -70,21 +69,21 @@ pub struct Movement {
     pub amount: i64,
 }
 
-/// The whole effect of an operation, and the floors that stand while it is prepared.
+/// The net effect of an operation, and the assertions that hold while it is prepared.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Movements {
-    /// One per account, sorted by account; of each currency they add up to 0.
+    /// One per account, sorted by account; they add up to 0 per currency.
     pub movements: Vec<Movement>,
     /// The assertions, in the order given.
     pub assertions: Vec<Assertion>,
 }
 
 impl Movements {
-    /// What the operation comes to.
+    /// Computes the net effect of an operation.
     ///
     /// # Errors
     /// A [`Refusal`] if the operation cannot be done whatever the balances are: MALFORMED_OPERATION,
-    /// AMOUNT_NOT_POSITIVE, SAME_ACCOUNT, OVERFLOW.
+    /// AMOUNT_NOT_POSITIVE, SAME_ACCOUNT, CURRENCY_MISMATCH, OVERFLOW.
     pub fn of(operation: &Operation) -> Result<Self, Refusal> {
         let Operation { legs, assertions } = operation;
         if legs.is_empty() && assertions.is_empty() {
@@ -96,7 +95,7 @@ impl Movements {
         if assertions.len() > MAX_ASSERTIONS {
             return Err(Refusal::TooManyAssertions(assertions.len()));
         }
-        // At most 64 amounts of at most 2^63: i128 cannot overflow. So few are found by looking at all.
+        // At most 64 amounts of at most 2^63, so i128 cannot overflow and a linear search is fast enough.
         let mut sums = Vec::with_capacity(legs.len() + 1);
         for leg in legs {
             add_leg(&mut sums, leg)?;
@@ -120,14 +119,14 @@ impl Movements {
         })
     }
 
-    /// Whether it only looks (P5).
+    /// Whether it moves no money (P5).
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.movements.is_empty()
     }
 }
 
-/// One movement, whose negative is an amount too.
+/// Builds a movement. It refuses `i64::MIN`, which cannot be negated.
 fn movement(account: AccountName, currency: Currency, sum: i128) -> Result<Movement, Refusal> {
     match i64::try_from(sum) {
         Ok(amount) if amount != i64::MIN => Ok(Movement {

@@ -1,6 +1,6 @@
 //! Checks page sizes, and reads and writes page tokens.
 //!
-//! A token says where the next page begins and nothing else, so that it outlives a restart.
+//! A token holds only the position of the next page, so it stays valid across a restart.
 
 use covenant_rules::Xid;
 
@@ -8,9 +8,7 @@ use crate::account::AccountName;
 use crate::effect::MAX_ATTEMPTS;
 use crate::read::HoldPlace;
 
-/// The items of a page whose size is not given.
 pub(crate) const DEFAULT_PAGE_SIZE: usize = 100;
-/// The most items of a page.
 pub(crate) const MAX_PAGE_SIZE: usize = 1000;
 /// The longest page token, in bytes.
 pub(crate) const MAX_TOKEN_BYTES: usize = 256;
@@ -30,7 +28,7 @@ pub(crate) enum PageError {
     Attempt(String),
 }
 
-/// How many items a page has at most.
+/// Validates a requested page size; 0 means the default.
 pub(crate) fn size(asked: u32) -> Result<usize, PageError> {
     match usize::try_from(asked) {
         Ok(0) => Ok(DEFAULT_PAGE_SIZE),
@@ -52,17 +50,17 @@ pub(crate) fn place<T>(token: &str, read: impl FnOnce(&str) -> Option<T>) -> Res
         .ok_or_else(|| PageError::Token(token.to_owned()))
 }
 
-/// Behind which account a page begins.
+/// Parses the name of the previous page's last account.
 pub(crate) fn read_account(token: &str) -> Option<AccountName> {
     AccountName::any(token).ok()
 }
 
-/// At which entry a page begins.
+/// Parses the number of the page's first entry.
 pub(crate) fn read_entry(token: &str) -> Option<u64> {
     token.parse().ok()
 }
 
-/// Where a page of effects begins: its bytes in hexadecimal.
+/// Parses the hexadecimal cursor of a page of effects.
 pub(crate) fn read_hex(token: &str) -> Option<Vec<u8>> {
     let digits = token.as_bytes().chunks(2);
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
@@ -76,7 +74,7 @@ pub(crate) fn write_hex(place: &[u8]) -> String {
     place.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Behind which hold a page begins: since, xid in hexadecimal, line.
+/// Parses the position of the previous page's last hold: `since.xid.line`, with the xid in hexadecimal.
 pub(crate) fn read_hold(token: &str) -> Option<HoldPlace> {
     let (since, rest) = token.split_once('.')?;
     let (xid, line) = rest.split_once('.')?;

@@ -1,7 +1,7 @@
 //! Encodes and decodes the payloads of records, the `covenant.log.v1.Ledger*` messages.
 //!
-//! Reading never panics: what does not decode says why, and [`Header::salvage`] tells what the head of its envelope
-//! alone still says. For a record whose effect is its kind and xid that is everything but what people read.
+//! Decoding never panics. If a payload is damaged, [`Header::salvage`] recovers what the envelope's head still tells.
+//! For many kinds that is the whole effect, and only details for display are lost.
 
 use std::sync::Arc;
 
@@ -89,7 +89,6 @@ impl Record {
         .expect("a vector grows to what is encoded into it");
     }
 
-    /// Reads a record back.
     pub(crate) fn decode(envelope: &Envelope) -> Result<Self, String> {
         let (header, payload) = (Header::of(&envelope.head)?, &*envelope.payload);
         Ok(match header.kind {
@@ -173,7 +172,7 @@ fn read_reservation(stored: proto::LedgerReservation) -> Result<Record, String> 
     Ok(Record::Reservation((account, stored.name.into()), reservation))
 }
 
-/// A `LedgerPrepared`.
+/// Encodes a `LedgerPrepared` directly, without copying the operation into a message first.
 fn write_prepared(prepared: &Prepared, buffer: &mut Vec<u8>) {
     put_bytes(buffer, 1, &prepared.operation);
     put_number(buffer, 2, prepared.position);
@@ -185,19 +184,19 @@ fn write_prepared(prepared: &Prepared, buffer: &mut Vec<u8>) {
 
 /// What is still known of a record whose payload did not decode.
 pub(crate) enum Salvage {
-    /// Its whole effect: only times, names and reasons are lost.
+    /// The whole effect is known; only times, names and reasons are lost.
     Effect(Record),
-    /// Nothing that may not be lost: a floor or a position that will come again, or quarantined bytes.
+    /// Safe to lose: a floor or position that will come again, or quarantined bytes.
     Harmless,
-    /// One start, with an unknown counter.
+    /// An INCARNATION whose counter is unknown.
     Start,
-    /// This branch holds something here, and nobody can tell what.
+    /// A PREPARED whose holds are unknown.
     Holds(Xid, TransactionId),
-    /// Accounts, the identity of the log, or not even that can be told.
+    /// The effect is unknown: it may concern accounts or the log's identity, or the head itself is unusable.
     Nothing,
 }
 
-/// A head in our own types.
+/// The head of an envelope, decoded.
 pub(crate) struct Header {
     pub(crate) kind: Kind,
     pub(crate) xid: Option<Xid>,
@@ -217,7 +216,7 @@ impl Header {
         })
     }
 
-    /// What the head alone tells of a record whose payload did not decode.
+    /// Recovers what the head tells about a record whose payload did not decode.
     pub(crate) fn salvage(&self) -> Salvage {
         let effect = match self.kind {
             Kind::Committed => self.committed(0),
@@ -309,7 +308,7 @@ fn whole(high: u64, low: u64) -> Lineage {
     Lineage((u128::from(high) << 64) | u128::from(low))
 }
 
-/// The longest beginning of the text that is at most `max` bytes.
+/// Truncates to at most `max` bytes, at a character boundary.
 fn cut(text: &str, max: usize) -> &str {
     &text[..text.floor_char_boundary(max)]
 }

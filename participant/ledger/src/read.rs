@@ -15,18 +15,18 @@ use crate::store::Ledger;
 /// What a prepared branch holds on one account.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Held {
-    /// What it will add, in minor units; negative for a debit.
+    /// The amount that the branch will add, in minor units; negative for a debit.
     Amount(i64),
-    /// The floor under what is available, in minor units.
+    /// The minimum that must stay available, in minor units.
     AtLeast(i64),
 }
 
-/// One line of what prepared branches hold.
+/// One hold of a prepared branch on one account.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hold {
     /// The attempt.
     pub xid: Xid,
-    /// The caller's id.
+    /// The id that the caller gave the transaction.
     pub transaction_id: TransactionId,
     /// The account, maybe a clearing account.
     pub account: AccountName,
@@ -34,13 +34,13 @@ pub struct Hold {
     pub currency: Currency,
     /// What is held.
     pub held: Held,
-    /// Since when, on the wall clock.
+    /// When the branch was prepared, by the wall clock.
     pub since: UnixMillis,
 }
 
 impl Hold {
-    /// At most `limit` lines of what these branches hold behind that place, oldest branch first; and the place of the last
-    /// one.
+    /// Lists up to `limit` holds of these branches after the cursor `after`, oldest branch first. Also returns the last
+    /// hold's cursor.
     #[must_use]
     pub fn page(
         mut branches: Vec<PreparedBranch<'_>>,
@@ -49,7 +49,7 @@ impl Hold {
     ) -> (Vec<Self>, Option<HoldPlace>) {
         let begun = after.map(|place| (place.since, place.xid));
         branches.retain(|branch| Some((branch.prepared_at, branch.xid)) >= begun);
-        // Each branch has at least one line, and the first may be told already.
+        // Every branch has at least one hold, but the first branch's may all be on earlier pages.
         if branches.len() > limit + 1 {
             branches.select_nth_unstable_by_key(limit, |branch| (branch.prepared_at, branch.xid));
             branches.truncate(limit + 1);
@@ -65,19 +65,19 @@ impl Hold {
     }
 }
 
-/// Where a list of holds goes on: behind this line.
+/// A cursor in the list of holds. The next page begins after this hold.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HoldPlace {
-    /// Since when the branch holds.
+    /// When the branch was prepared.
     pub since: UnixMillis,
     /// The attempt.
     pub xid: Xid,
-    /// Which of its lines, from 0.
+    /// The index of the hold within its branch, from 0.
     pub line: u32,
 }
 
 impl Ledger {
-    /// Opens an account, if there is none of that name; the account as it is, and whether this call opened it.
+    /// Opens an account unless it exists. Returns the account and whether this call opened it.
     ///
     /// # Errors
     /// [`Error::Open`], also for an account of that name in another currency; [`Error::Backlogged`].
@@ -92,7 +92,7 @@ impl Ledger {
         Ok((self.read(move |ledger| ledger.account(&name)).await?, opened))
     }
 
-    /// Closes an account whose balance is 0 and on which nothing is held; one that is closed stays so.
+    /// Closes an account with a balance of 0 and no holds. Closing it again succeeds.
     ///
     /// # Errors
     /// [`Error::Close`], [`Error::Backlogged`].
@@ -114,7 +114,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Reads on a thread that may block: the folded side may be busy with a checkpoint, and old entries lie on the disk.
+    /// Reads on a blocking thread: a checkpoint may hold the folded state's lock, and old entries are on disk.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
@@ -134,10 +134,10 @@ impl Ledger {
         account.ok_or_else(|| Error::NoAccount(name.clone()))
     }
 
-    /// At most `limit` accounts behind that name, sorted by name.
+    /// Lists up to `limit` accounts after the name `after`, sorted by name.
     ///
     /// # Errors
-    /// [`Error::Record`] if the log does not fold.
+    /// [`Error::Record`] if a durable record cannot be applied.
     pub fn accounts(
         &self,
         after: Option<&AccountName>,
@@ -153,8 +153,8 @@ impl Ledger {
             .collect())
     }
 
-    /// At most `limit` entries of an account, newest first, from the entry numbered `from` or from the newest on;
-    /// and the number of the entry that follows.
+    /// Lists up to `limit` entries of an account, newest first, starting at number `from` or at the newest. Also
+    /// returns the next entry's number.
     ///
     /// # Errors
     /// [`Error::NoAccount`]; [`Error::NoSuchPlace`] if `from` is no entry of the account; [`Error::Journal`] and
@@ -168,11 +168,10 @@ impl Ledger {
         self.inner.folded()?.entries(account, from, limit)
     }
 
-    /// At most `limit` lines of what prepared branches hold behind that place, oldest branch first; and the place
-    /// of the last one.
+    /// Lists up to `limit` holds after the cursor `after`, oldest branch first. Also returns the last hold's cursor.
     ///
     /// # Errors
-    /// [`Error::Record`] if the log does not fold.
+    /// [`Error::Record`] if a durable record cannot be applied.
     pub fn holds(
         &self,
         after: Option<HoldPlace>,
@@ -182,7 +181,7 @@ impl Ledger {
         Ok(Hold::page(folded.state.prepared().collect(), after, limit))
     }
 
-    /// What operators ordered here, at most `limit` from the one numbered `from` on.
+    /// Lists up to `limit` operators' orders, starting at number `from`.
     ///
     /// # Errors
     /// [`Error::Journal`] if it cannot be read.
@@ -196,10 +195,10 @@ impl Ledger {
         Ok(links.into_iter().map(link).collect())
     }
 
-    /// The stored records that did not decode, as the last start and the checkpoints before it found them.
+    /// Lists the stored records that did not decode, at this start or at earlier ones.
     ///
     /// # Errors
-    /// [`Error::Record`] if the log does not fold.
+    /// [`Error::Record`] if a durable record cannot be applied.
     pub fn quarantined(&self) -> Result<Vec<Quarantined>, Error> {
         Ok(self.inner.folded()?.state.quarantined.clone())
     }

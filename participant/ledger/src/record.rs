@@ -17,7 +17,7 @@ use crate::claim::Claim;
 use crate::operation::Movements;
 use crate::reservations::{Key, Reservation};
 
-/// The most bytes of a quarantined record that one QUARANTINED record carries on.
+/// The maximum bytes of a damaged record that one QUARANTINED record carries.
 pub(crate) const QUARANTINE_PIECE_BYTES: usize = 40_000;
 
 /// A branch and what it holds, as PREPARED stores it.
@@ -25,12 +25,12 @@ pub(crate) const QUARANTINE_PIECE_BYTES: usize = 40_000;
 pub(crate) struct Prepared {
     pub(crate) xid: Xid,
     pub(crate) transaction_id: TransactionId,
-    /// The redo, byte for byte as it came.
+    /// The operation exactly as received, for redo.
     pub(crate) operation: Arc<[u8]>,
-    /// What the redo comes to; not stored, since it follows.
+    /// Computed from the operation; not stored.
     pub(crate) movements: Movements,
     pub(crate) claims: Vec<Claim>,
-    /// Where its accounts probably stand in the books; not stored.
+    /// A hint at the indexes of its accounts in the books; not stored.
     pub(crate) places: Noted<Vec<usize>>,
     /// The highest position seen of the xid's lineage.
     pub(crate) position: Lsn,
@@ -46,21 +46,21 @@ pub(crate) struct ByHand {
     pub(crate) what: Decision,
     pub(crate) by: Operator,
     pub(crate) at: UnixMillis,
-    /// In a checkpoint, the operation that was not done; else empty, because PREPARED has it.
+    /// The operation of a branch aborted by hand. Empty in the log, where PREPARED has it; filled in checkpoints.
     pub(crate) withheld: Arc<[u8]>,
 }
 
 impl ByHand {
-    /// The order as the audit keeps it.
+    /// Encodes the order for the audit.
     pub(crate) fn audited(&self) -> Vec<u8> {
         resolved_by_hand(self.at, &self.by, &self.transaction_id, self.xid, self.what)
     }
 }
 
-/// A stored record that did not decode, or a piece of one: kept and shown.
+/// A stored record that did not decode, or a piece of one. It is kept for operators to inspect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quarantined {
-    /// Where it stood in the log; `None` in a checkpoint.
+    /// Its LSN; `None` if it was found in a checkpoint.
     pub lsn: Option<Lsn>,
     /// The attempt, if its envelope shows it.
     pub xid: Option<Xid>,
@@ -75,14 +75,14 @@ pub struct Quarantined {
 /// One record of a ledger's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Record {
-    /// **Forced.** Which log this is, and under which name it joins; a second one, of the same lineage, gives a log
-    /// without a name the one it keeps.
+    /// **Forced.** The log's identity and the ledger's name. A second one, with the same lineage, names a log that had
+    /// no name.
     Lineage(Lineage, UnixMillis, Option<Name>),
     /// **Forced.** One start.
     Incarnation(Incarnation),
-    /// **Forced** before YES leaves (P6). The states that take it share it.
+    /// **Forced** before YES leaves (P6). The live and the folded state share the `Arc`.
     Prepared(Arc<Prepared>),
-    /// The effect with it; lazy, and forced before ACK leaves (P12). In a checkpoint: a tombstone.
+    /// Includes the effect. Lazy, but durable before ACK leaves (P12). In a checkpoint it is a tombstone.
     Committed(Xid, TransactionId, UnixMillis),
     /// Lazy (P10).
     Aborted(Xid),
@@ -96,7 +96,7 @@ pub(crate) enum Record {
     AccountOpened(OpenSpec, UnixMillis),
     /// **Forced.**
     AccountClosed(AccountName),
-    /// Only in checkpoints, with its version; what is pending follows from PREPARED.
+    /// Only in checkpoints. The number is the version; pending amounts are rebuilt from PREPARED.
     Account(AccountName, Account, u64),
     /// Only in checkpoints.
     Reservation(Key, Reservation),
@@ -151,7 +151,7 @@ impl Record {
         }
     }
 
-    /// Whether what depends on it waits for its force, and nothing else would bring that about soon.
+    /// Whether the record asks for a force at once or can wait for a later one.
     pub(crate) fn force(&self) -> Force {
         match self {
             Self::Committed(..) | Self::Aborted(_) | Self::Floor(..) => Force::Lazy,
@@ -159,7 +159,7 @@ impl Record {
         }
     }
 
-    /// Adds it to what the journal is handed.
+    /// Encodes the record into a batch for the journal.
     pub(crate) fn push(&self, records: &mut Records) {
         let (xid, transaction_id) = self.about();
         let xid = xid.map(|xid| xid.to_bytes());

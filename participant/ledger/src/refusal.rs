@@ -1,4 +1,4 @@
-//! Why a branch cannot be prepared: the NO votes of a ledger, each with a stable code (P2, P4).
+//! Defines why a branch cannot be prepared: the ledger's NO votes, each with a stable code (P2, P4).
 
 use covenant_journal::MIN_ROOM_BYTES;
 use covenant_rules::participant::RESOURCE_EXHAUSTED;
@@ -7,10 +7,10 @@ use covenant_rules::{NoReason, TransactionId, Xid};
 use crate::account::{AccountName, Currency, NameError};
 use crate::operation::{MAX_ASSERTIONS, MAX_LEGS};
 
-/// A NO vote: the code is [`Refusal::code`], the detail its `Display` with the values and bounds that count.
+/// A NO vote. Its code is [`Refusal::code`], and its detail is the `Display` text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// The payload is no `covenant.ledger.v1.Operation`.
+    /// The payload is not a valid `covenant.ledger.v1.Operation`.
     #[error("the operation does not decode as covenant.ledger.v1.Operation: {0}")]
     Undecodable(String),
     /// The payload is longer than the protocol allows.
@@ -63,7 +63,7 @@ pub enum Refusal {
         /// The currency of the leg or assertion.
         asked: Currency,
     },
-    /// What is available, less what must stay, does not cover the debit.
+    /// The available amount, minus any asserted minimum, does not cover the debit.
     #[error(
         "the account {account} has {available} available, of which {must_stay} must stay; the debit is {debit} {currency}"
     )]
@@ -72,14 +72,14 @@ pub enum Refusal {
         account: AccountName,
         /// Its currency.
         currency: Currency,
-        /// Posted less pending debits.
+        /// Posted minus pending debits.
         available: i64,
         /// 0, or the highest floor of a prepared branch.
         must_stay: i64,
         /// What the branch would take.
         debit: i64,
     },
-    /// What a branch asks of one account is no 64-bit amount.
+    /// The branch's net amount for one account does not fit in 64 bits.
     #[error("the branch adds {sum} to {account}; one branch moves at most {max} per account", max = i64::MAX)]
     SumOverflow {
         /// The account, maybe the clearing account of the currency.
@@ -108,7 +108,7 @@ pub enum Refusal {
     AssertionFailed {
         /// The account.
         account: AccountName,
-        /// Posted less pending debits, those of this branch included.
+        /// Posted minus pending debits, including this branch's.
         available: i64,
         /// The bound that was asserted.
         at_least: i64,
@@ -116,7 +116,7 @@ pub enum Refusal {
     /// Another attempt of the transaction has its effect here (P2).
     #[error("the transaction {transaction_id} took effect here as attempt {xid}; it has no second effect")]
     DuplicateTransaction {
-        /// The caller's id.
+        /// The id that the caller gave the transaction.
         transaction_id: TransactionId,
         /// The attempt that took effect.
         xid: Xid,
@@ -126,10 +126,10 @@ pub enum Refusal {
         "the disk of the ledger's log is full: fewer than MIN_ROOM_BYTES, {MIN_ROOM_BYTES}, are free; make room"
     )]
     DiskFull,
-    /// The journal has more waiting than its bound; the same transaction may be tried again.
+    /// Too many bytes are waiting to be forced; the same transaction may be tried again.
     #[error("{waiting} bytes wait to be forced, more than MAX_BACKLOG_BYTES, {bound}; try again later")]
     Exhausted {
-        /// What waits, in bytes.
+        /// The bytes waiting.
         waiting: usize,
         /// The journal's bound, in bytes.
         bound: usize,
@@ -137,7 +137,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Every code, for documentation and tests.
+    /// Every code of this type. Reservations and versions have more, listed in the README.
     pub const CODES: [&'static str; 11] = [
         "INSUFFICIENT_FUNDS",
         "ACCOUNT_NOT_FOUND",

@@ -14,7 +14,7 @@ use crate::books::Books;
 use crate::claim::{Claim, ClaimKind};
 use crate::operation::{Movement, Movements};
 
-/// The most reservations of one ledger, those of prepared branches included.
+/// The maximum number of reservations in one ledger, including those of prepared branches.
 pub const MAX_RESERVATIONS: usize = 100_000;
 
 /// The account and the name of a reservation.
@@ -29,10 +29,10 @@ pub(crate) struct Reservation {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Reservations {
     pub(crate) committed: BTreeMap<Key, Reservation>,
-    /// How many more prepared branches will make.
+    /// The number of reservations that prepared branches will add.
     prepared: usize,
     locked: BTreeSet<Key>,
-    /// The committed ones that are not locked.
+    /// The committed reservations that are not locked.
     by_expiry: BTreeSet<(UnixMillis, Key)>,
     /// The part of each account's pending debit that is reserved.
     reserved: BTreeMap<AccountName, i64>,
@@ -49,7 +49,7 @@ impl Reservations {
         !self.pins.is_empty()
     }
 
-    /// Whether a branch can be prepared.
+    /// Checks whether a branch can be prepared.
     pub(crate) fn check(
         &self,
         books: &Books,
@@ -109,7 +109,7 @@ impl Reservations {
                 "RESERVATION_EXCEEDED",
                 format!("the reservation {name} of {account} is {amount}; post at most that, not {asked}"),
             ),
-            // A version that is not reached yet may be reached by the prepared branch.
+            // A prepared branch may still raise the version to the asserted one, so a retry may succeed.
             (ClaimKind::Version(asserted), _) if is_moving && asserted >= version => {
                 return Err(conflict(&format!("may change the version of {account}")));
             }
@@ -170,7 +170,7 @@ impl Reservations {
         }
     }
 
-    /// A reservation that has expired by then.
+    /// Returns an unlocked reservation that has expired by `until`.
     pub(crate) fn due(&self, until: UnixMillis) -> Option<&Key> {
         let (expires_at, key) = self.by_expiry.first()?;
         (*expires_at <= until).then_some(key)
@@ -216,7 +216,7 @@ fn as_debit(claim: &Claim) -> Movements {
     }
 }
 
-/// Changes a sum, and keeps none that is 0.
+/// Changes an account's sum, and removes it at 0.
 fn add(sums: &mut BTreeMap<AccountName, i64>, account: &AccountName, amount: i64) {
     let sum = sums.remove(account).unwrap_or(0) + amount;
     if sum != 0 {

@@ -4,8 +4,8 @@
 //! completes when its record is durable; only ABORTED is not waited for (P10). READ_ONLY waits until all that its
 //! assertions saw is durable.
 //!
-//! A decision by hand also changes the live state before it is forced. Nobody can observe that: readers see only what is
-//! durable, and a YES that depends on it comes later in the log.
+//! A decision by hand also changes the live state before it is forced. Only a NO can show that early: readers see only
+//! what is durable, and a YES that depends on it comes later in the log.
 
 use std::pin::Pin;
 
@@ -98,7 +98,7 @@ impl Resource for Ledger {
     }
 }
 
-/// What did not work here is asked for again as a call of the resource, which says why.
+/// On an error these return `None`, so that the driver falls back to the `Resource` call, which reports it.
 impl Logged for Ledger {
     fn prepare(&self, branch: &Branch) -> Option<(Vote, Position)> {
         let at = self.inner.now();
@@ -123,7 +123,7 @@ impl Logged for Ledger {
     }
 }
 
-/// What the state after replay tells the machine.
+/// Converts the state after replay to what the SDK's machine recovers from.
 pub(crate) fn recovered(identity: Identity, state: &State) -> Recovered {
     let branch = |(xid, branch): (Xid, &branch::Branch)| RecoveredBranch {
         xid,

@@ -1,6 +1,6 @@
-//! `covenant.ledger.v1.LedgerService`: shows and opens accounts, and tells nothing that is not durable.
+//! Serves `covenant.ledger.v1.LedgerService`: opens and closes accounts, and shows only durable data.
 //!
-//! A caller that goes away changes nothing: what was appended stays so.
+//! A caller that disconnects undoes nothing: what was appended stays.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -83,7 +83,7 @@ impl<L: Backend> Service for LedgerService<L> {
         let request = request.into_inner();
         let size = page::size(request.page_size)?;
         let after = page::place(&request.page_token, page::read_account)?;
-        // One more than asked for tells whether there is a next page.
+        // Fetch one extra to learn whether there is a next page.
         let mut found = self
             .ledger
             .accounts(after, size + 1, request.include_system)
@@ -123,7 +123,7 @@ impl<L: Backend> Service for LedgerService<L> {
         let after = page::place(&request.page_token, page::read_hold)?;
         let (holds, last) = self.ledger.holds(after, size).await?;
         let next_page_token = match last {
-            // A full page may be the last one: then the next is empty.
+            // If a full page happens to be the last, the next one is empty.
             Some(last) if holds.len() == size => page::write_hold(&last),
             Some(_) | None => String::new(),
         };

@@ -1,10 +1,9 @@
-//! The pure part of a ledger for simulations: the same live state, records, replay and checkpoint fold, without a
-//! disk, a thread, a clock or randomness.
+//! Runs the ledger's real state, records, replay and checkpoints in a simulation, without disk, threads, clock or
+//! randomness.
 //!
-//! [`SimulatedLedger`] appends to memory, and whoever simulates the disk takes what was appended, decides what of
-//! it survives, and recovers another ledger from that. Everything that a ledger decides is the shipped code; what
-//! is not here is the journal below it, its second, folded state for outsiders, and the waiting for durability:
-//! every call answers with the LSN that must be durable before its result counts (RC1).
+//! [`SimulatedLedger`] appends to memory. The simulated disk takes those records, decides which survive a crash, and
+//! recovers a new ledger from them. Calls do not wait: each returns the LSN that must be durable before its result
+//! counts (RC1). The journal, the folded state, reservations and asserted versions are left out.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,12 +26,12 @@ use crate::{Error, OpenSpec, resource};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredRecord(Result<Record, Damaged>);
 
-/// What a stored record is, for whoever looks at a disk.
+/// A view of a stored record, for checks that inspect the simulated disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shown<'a> {
-    /// Which log this is.
+    /// LINEAGE.
     Lineage(Lineage),
-    /// One start.
+    /// INCARNATION.
     Incarnation(Incarnation),
     /// PREPARED, with what it moves.
     Prepared(Xid, &'a TransactionId, &'a Movements),
@@ -53,7 +52,7 @@ pub enum Shown<'a> {
 }
 
 impl StoredRecord {
-    /// What it is.
+    /// Returns a view of the record.
     #[must_use]
     pub fn shown(&self) -> Shown<'_> {
         match &self.0 {
@@ -80,13 +79,13 @@ impl StoredRecord {
         }
     }
 
-    /// Whether what depends on it waits for its force (section 2).
+    /// Whether the record asks for a force at once (section 2).
     #[must_use]
     pub fn is_forced(&self) -> bool {
         matches!(&self.0, Ok(record) if record.force() == covenant_journal::Force::Now)
     }
 
-    /// The same record with a payload that does not decode; its head still shows what it is about.
+    /// Returns a copy with a damaged payload and an intact head.
     #[must_use]
     pub fn damaged(&self) -> Self {
         let Ok(Envelope { head, .. }) = self.replayed() else {
@@ -116,10 +115,10 @@ impl StoredRecord {
     }
 }
 
-/// What a checkpoint left: the fold of the durable records up to its LSN, and the entries that they made.
+/// A checkpoint: the state after the durable records up to `lsn`, and their entries.
 #[derive(Clone, Default, Debug)]
 pub struct Checkpoint {
-    /// The last record that is folded into it; 0 without a checkpoint.
+    /// The LSN of the last record that it covers; 0 without a checkpoint.
     pub lsn: Lsn,
     records: Vec<StoredRecord>,
     entries: Arc<Vec<Vec<u8>>>,
@@ -195,10 +194,10 @@ pub struct SimulatedLedger {
 }
 
 impl SimulatedLedger {
-    /// Replays a checkpoint and the records above it: the state before this start is appended.
+    /// Replays a checkpoint and the records after it. Call `start` next.
     ///
     /// # Errors
-    /// As [`crate::Ledger::open`] for what a log may hold.
+    /// As [`crate::Ledger::open`] for a damaged or inconsistent log.
     pub fn replay(
         checkpoint: &Checkpoint,
         log: &[StoredRecord],
@@ -222,10 +221,10 @@ impl SimulatedLedger {
         Ok(Self { live, made })
     }
 
-    /// Appends this start, and LINEAGE before it on a new log; it counts once the returned LSN is durable.
+    /// Appends INCARNATION, after LINEAGE on a new log. The start counts once the returned LSN is durable.
     ///
     /// # Errors
-    /// [`Error::NoLineage`] for a log that is not new and names none.
+    /// [`Error::NoLineage`] for a used log without LINEAGE.
     pub fn start(
         &mut self,
         new_lineage: Lineage,
@@ -238,7 +237,7 @@ impl SimulatedLedger {
         Ok((resource::recovered(identity, &self.live.state), lsn))
     }
 
-    /// The checkpoint of a ledger that has replayed what is durable and appended nothing.
+    /// Makes a checkpoint. The ledger must have replayed only durable records and appended nothing.
     #[must_use]
     pub fn checkpoint(&self, before: &Checkpoint) -> Checkpoint {
         assert!(
@@ -289,7 +288,7 @@ impl SimulatedLedger {
     /// Raises a floor (section 6).
     ///
     /// # Errors
-    /// [`Error::Record`] if the log does not follow.
+    /// [`Error::Record`] if the record cannot be applied.
     pub fn raise_floor(&mut self, lineage: Lineage, floor: Floor) -> Result<(), Error> {
         self.live.raise_floor(lineage, floor)
     }

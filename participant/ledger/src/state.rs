@@ -1,10 +1,9 @@
 //! Applies records to the accounts and branches of a ledger.
 //!
-//! A ledger keeps two of these. The *live* one has taken every record that was appended, and new work is
-//! validated against it; the *folded* one has taken only durable records, and outsiders and checkpoints see nothing
-//! else. Both go through [`State::apply`], as replay does, so the three cannot disagree. Replay checks each record against
-//! the state: a log whose records do not follow from each other is refused, not guessed at. What the live side appends it
-//! has checked before, and the folded side takes the same.
+//! A ledger keeps two states. The *live* one has every appended record, and new work is validated against it. The
+//! *folded* one has only durable records, and serves readers and checkpoints. Both use [`State::apply`], as replay
+//! does, so they cannot disagree. Replay checks each record against the state and refuses an inconsistent log. New
+//! records are checked once, before they are appended.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,23 +22,23 @@ use crate::payload::{Header, Salvage};
 use crate::record::{Prepared, QUARANTINE_PIECE_BYTES, Quarantined, Record};
 use crate::reservations::Reservations;
 
-/// Where a record was read.
+/// Where a record comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Source {
     /// In a checkpoint: effects are in the balances already.
     Checkpoint,
-    /// In the log, by a start.
+    /// Read from the log at start-up.
     Log,
-    /// About to be appended, and checked against this very state.
+    /// About to be appended, and already checked against this state.
     Checked,
-    /// Appended by the live side, which has made its entry, and durable.
+    /// Durable, and already applied to the live state, which made its entry.
     Folded,
 }
 
-/// Why a record does not follow from those before it.
+/// Why a record contradicts the ones before it.
 type Inconsistent = String;
 
-/// The result of applying a record: its entry, if it moved money and the live state has not made that already.
+/// The entry that a record made, if any. The folded state makes none.
 type Applied = Result<Option<NewEntry>, Inconsistent>;
 
 fn out_of_order(record: &str, xid: Xid) -> Inconsistent {
@@ -49,13 +48,13 @@ fn out_of_order(record: &str, xid: Xid) -> Inconsistent {
 /// The result of all records so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct State {
-    /// Which log this is, and when it was made.
+    /// The log's lineage and creation time.
     pub(crate) lineage: Option<(Lineage, UnixMillis)>,
-    /// The name under which it joins; `None` until a start gives one.
+    /// The name under which the ledger joins; `None` until a start gives one.
     pub(crate) name: Option<Name>,
     /// Every start, ascending.
     pub(crate) incarnations: Vec<Incarnation>,
-    /// Starts after the last one whose records are damaged: their counters are taken too.
+    /// Damaged INCARNATION records after the last intact one. Their counters must not be reused.
     pub(crate) damaged_starts: u64,
     pub(crate) floors: BTreeMap<Lineage, Floor>,
     pub(crate) positions: BTreeMap<Lineage, Lsn>,
@@ -70,7 +69,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Before any record, with the number of entries that the archive holds.
+    /// Creates an empty state over an archive with this many entries.
     pub(crate) fn new(entries: u64) -> Self {
         Self {
             entries,
@@ -131,7 +130,7 @@ impl State {
         Ok(None)
     }
 
-    /// Applies a damaged record as far as its header allows; an error if its effect is unknown.
+    /// Applies a damaged record as far as its head allows. Fails if its effect is unknown.
     pub(crate) fn quarantine(
         &mut self,
         lsn: Option<Lsn>,
@@ -164,7 +163,7 @@ impl State {
         Ok(None)
     }
 
-    /// The records of a checkpoint: their fold, over the same entries, is this state.
+    /// Returns the records of a checkpoint. Applying them over the same archive rebuilds this state.
     pub(crate) fn checkpoint(&self) -> impl Iterator<Item = Record> {
         let lineage = self
             .lineage
@@ -230,7 +229,7 @@ impl State {
             return Err(format!("start {} after start {last}", incarnation.counter));
         }
         self.incarnations.push(incarnation);
-        // Its counter is above theirs.
+        // This counter already skipped those of the damaged starts.
         self.damaged_starts = 0;
         Ok(())
     }
@@ -290,7 +289,7 @@ impl State {
         Ok(self.post(&prepared, committed_at, source))
     }
 
-    /// Does what a branch held; the entry of it, unless the live side has made that.
+    /// Posts a prepared branch. Returns its entry, except in the folded state.
     fn post(&mut self, prepared: &Prepared, committed_at: UnixMillis, source: Source) -> Option<NewEntry> {
         let index = self.next_entry();
         let (xid, transaction_id) = (prepared.xid, &prepared.transaction_id);

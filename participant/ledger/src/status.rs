@@ -1,7 +1,7 @@
 //! Converts errors to gRPC statuses.
 //!
-//! Every status carries an `ErrorInfo` with the domain `covenant` and a stable reason; the message names the
-//! value, the bound and the way out.
+//! Every status carries an `ErrorInfo` with the domain `covenant` and a stable reason. The message names the value, the
+//! bound and what to do.
 
 use std::collections::HashMap;
 
@@ -41,7 +41,7 @@ impl From<PageError> for Status {
     }
 }
 
-/// A bound that is reached: its name is the reason, and stands with its value in the metadata.
+/// Reports a bound that was reached. Its name is the reason; name and value are also in the metadata.
 fn exhausted(bound: &str, value: usize, error: Error) -> Status {
     let metadata = [("bound", bound.to_owned()), ("value", value.to_string())];
     let metadata = metadata.map(|(key, value)| (key.to_owned(), value));

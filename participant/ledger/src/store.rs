@@ -1,12 +1,11 @@
-//! A ledger on a journal: open it, change it, read what is durable.
+//! Opens a ledger on a journal, keeps its live and folded states in step, and writes checkpoints.
 //!
-//! Two states stand side by side. The *live* one has taken everything that was appended: new work is validated
-//! against it and holds are placed in it. The *folded* one has taken only what is durable: every read of an
-//! outsider and every checkpoint comes from it. A change is one record, so the effect of a branch, its entry and
-//! COMMITTED are one atomic unit. Wall time decides only when reservations expire.
+//! The *live* state has everything that was appended; new work is validated and held there. The *folded* state has only
+//! what is durable, and serves all reads and checkpoints. Each change is one record, so a branch's effect, its entry
+//! and COMMITTED are atomic. The wall clock decides only when reservations expire.
 //!
-//! Opening replays the checkpoint and the records above it, refuses what cannot be told (section 2), appends this
-//! start's INCARNATION and returns when that is durable: holds are back before anything else can happen.
+//! Opening replays the checkpoint and the records after it, which restores the holds. It refuses damage whose effect is
+//! unknown (section 2), appends INCARNATION, and returns when that is durable.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -28,7 +27,7 @@ use crate::log::JournalLog;
 pub const CHECKPOINT_RECORDS: u64 = 50_000;
 /// Bytes of log since the last checkpoint after which the next one is written: 64 MiB.
 pub const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
-/// Appended records that wait for the folded side before it is brought up to what is durable.
+/// When this many records are waiting, a change also updates the folded state.
 const FOLD_RECORDS: usize = 256;
 /// The role in the data directory's format file.
 const ROLE: &str = "ledger";
@@ -39,8 +38,8 @@ pub type Clock = Arc<dyn Fn() -> UnixMillis + Send + Sync>;
 /// How to open a ledger.
 #[derive(Clone)]
 pub struct Options {
-    /// The name under which the ledger joins: the first one that a directory is opened with stays its own, and another
-    /// one is refused. `None`, the default, asks for none.
+    /// The name under which the ledger joins. A directory keeps the first name it is opened with, and refuses any
+    /// other. `None`, the default, skips the check.
     pub name: Option<Name>,
     /// Crash points of the resource; empty by default.
     pub crash: CrashPlan,
@@ -48,7 +47,7 @@ pub struct Options {
     pub clock: Clock,
     /// Records after which a checkpoint is written; [`CHECKPOINT_RECORDS`] by default, at least 1.
     pub checkpoint_records: u64,
-    /// The journal's own; its probe is replaced if `crash` is not empty.
+    /// The journal's options. Its probe is replaced if `crash` is not empty.
     pub journal: JournalOptions,
 }
 
@@ -87,11 +86,12 @@ pub(crate) struct Inner {
 }
 
 impl Ledger {
-    /// Opens the ledger of a data directory, which it makes if there is none.
+    /// Opens the ledger in a data directory, creating the directory if needed.
     ///
     /// # Errors
-    /// What the journal says of directories, of damaged bytes and of a lost tail; [`Error::Record`], [`Error::Unreadable`],
-    /// [`Error::NoLineage`] and [`Error::Entry`] for a log that is damaged where it counts; [`Error::OtherName`].
+    /// The journal's errors for a bad directory, damaged bytes or a lost tail; [`Error::Record`],
+    /// [`Error::Unreadable`], [`Error::NoLineage`] and [`Error::Entry`] for damage that cannot be quarantined;
+    /// [`Error::OtherName`].
     pub async fn open(directory: &Path, options: Options) -> Result<Self, Error> {
         let (directory, room) = (directory.to_owned(), Room::of(directory));
         Self::open_with(options, Some(room), move |options| {
@@ -122,7 +122,7 @@ impl Ledger {
         })
     }
 
-    /// Which log this is.
+    /// The lineage of the ledger's log.
     #[must_use]
     pub fn lineage(&self) -> Lineage {
         self.inner.lineage
@@ -134,33 +134,33 @@ impl Ledger {
         self.inner.journal.stats()
     }
 
-    /// Which start of it this is.
+    /// The incarnation of this start.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.inner.incarnation
     }
 
-    /// Queues a checkpoint of what is durable; whether it did, which it does not while another one runs.
+    /// Queues a checkpoint of what is durable. Returns false if one is running or nothing is new.
     ///
-    /// Ledgers write checkpoints by themselves: this is for tests and for a start that should be short.
+    /// Checkpoints are automatic; call this in tests, or to shorten the next start.
     ///
     /// # Errors
-    /// What the journal says after it stopped; [`Error::Record`].
+    /// The journal's error if it has stopped; [`Error::Record`].
     pub fn checkpoint(&self) -> Result<bool, Error> {
         let mut folded = self.inner.folded()?;
         self.inner.checkpoint(&mut folded)
     }
 
-    /// The journal below, for its figures.
+    /// The underlying journal.
     #[must_use]
     pub fn journal(&self) -> &Journal {
         &self.inner.journal
     }
 
-    /// Forces what waits and lets go of the directory; blocks for that long. Nothing may be called after it.
+    /// Forces pending records and unlocks the directory, blocking until done. Nothing may be called afterwards.
     ///
     /// # Errors
-    /// What the journal says.
+    /// The journal's error.
     pub fn close(&self) -> Result<(), Error> {
         if let Ok(mut live) = self.inner.live.lock() {
             live.log.hand_over();
@@ -176,7 +176,7 @@ impl Ledger {
 }
 
 /// # Panics
-/// If a change panicked before under this lock: what it guards cannot be trusted any more.
+/// If the lock is poisoned, since the state can no longer be trusted.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|_| panicked_before())
 }
@@ -197,7 +197,7 @@ impl Inner {
             journal_options.probe = Some(armed.probe());
         }
         let opened = open(journal_options)?;
-        // The books would go on without effects that the coordinator was told are durable.
+        // After a lost tail, the books would lack effects that the coordinator was told are durable.
         opened.refuse_lost_tail()?;
         let Opened {
             journal,
@@ -239,7 +239,7 @@ impl Inner {
         self.journal.wait_durable(lsn).await;
     }
 
-    /// Works on the live state, under its lock, and then brings the folded side up if much waits for it.
+    /// Runs `work` on the live state, hands its records to the journal, and folds if many records are waiting.
     pub(crate) fn change<T>(self: &Arc<Self>, work: impl FnOnce(&mut Live) -> T) -> T {
         let (result, waiting) = {
             let mut live = self.live();
@@ -253,12 +253,12 @@ impl Inner {
         result
     }
 
-    /// The live state, for changes that [`Inner::change`] hands over later.
+    /// Locks the live state. Records appended this way reach the journal at the next [`Inner::change`].
     pub(crate) fn live(&self) -> MutexGuard<'_, Live> {
         lock(&self.live)
     }
 
-    /// The folded side with everything that is durable.
+    /// Locks the folded state and brings it up to date with everything durable.
     pub(crate) fn folded(self: &Arc<Self>) -> Result<MutexGuard<'_, Folded>, Error> {
         let mut folded = lock(&self.folded);
         self.fold(&mut folded)?;
@@ -266,7 +266,7 @@ impl Inner {
         Ok(folded)
     }
 
-    /// The lock of the folded side is always taken before the live side's.
+    /// Applies the durable records to the folded state. Lock order: always folded before live.
     fn fold(&self, folded: &mut Folded) -> Result<(), Error> {
         let durable = self.journal.durable_lsn();
         let ready: Vec<Appended> = {
@@ -280,7 +280,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Somebody who reads or writes a checkpoint folds as well: then there is nothing to do here.
+    /// Folds unless the lock is taken; a reader or checkpoint that holds it folds anyway.
     fn fold_if_free(self: &Arc<Self>) {
         let mut folded = match self.folded.try_lock() {
             Ok(folded) => folded,
@@ -288,7 +288,7 @@ impl Inner {
             Err(TryLockError::Poisoned(_)) => panicked_before(),
         };
         if let Err(error) = self.fold(&mut folded) {
-            // The live state took the same records: going on would serve what the log does not say.
+            // The live state accepted the same records, so the states disagree and serving more would be wrong.
             panic!("the durable records do not fold: {error}");
         }
         self.start_checkpoint_if_due(&folded);
@@ -337,7 +337,7 @@ impl Inner {
     }
 }
 
-/// Takes every record of the replay into the live state; the entries that they made.
+/// Replays every record into the live state, and returns the entries that they made.
 fn replay_into(live: &mut Live, replay: Replay) -> Result<VecDeque<Vec<u8>>, Error> {
     let mut waiting = VecDeque::new();
     for replayed in replay {

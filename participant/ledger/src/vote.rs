@@ -15,7 +15,7 @@ impl Live {
     pub(crate) fn vote(&mut self, asked: &Branch, at: UnixMillis) -> Result<(Vote, Lsn), Error> {
         self.expire(at)?;
         if !self.state.reservations.has_pins() {
-            // The short way for debits and credits. It refuses the direction of a claim.
+            // Fast path for debits and credits. A claim fails it with `Direction`, and takes the full check below.
             match self.prepare(asked, at)? {
                 Voted::No(Refusal::Direction(..)) => {}
                 voted => return Ok(voted.told()),

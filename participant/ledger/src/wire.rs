@@ -1,7 +1,7 @@
 //! Encodes and decodes the operation of a branch, `covenant.ledger.v1.Operation`.
 //!
-//! Whatever is wrong with a payload is a NO vote with the code MALFORMED_OPERATION, never an error. What is wrong
-//! with a decoded operation whatever the balances are is found by [`Movements::of`](crate::Movements::of).
+//! A malformed payload is a NO vote with MALFORMED_OPERATION, never an error. [`Movements::of`](crate::Movements::of)
+//! does the remaining checks that need no balances.
 
 use covenant_proto::ledger::v1 as proto;
 use covenant_proto::v1::Event;
@@ -11,10 +11,10 @@ use crate::account::AccountName;
 use crate::operation::{Assertion, Direction, Leg, MAX_ASSERTIONS, MAX_LEGS, Operation};
 use crate::refusal::Refusal;
 
-/// What an encoded operation posts to customers' accounts, as events, if it asks for them.
+/// Returns one event per customer's account that an encoded operation posts to, if it sets `emit_events`.
 #[must_use]
 pub fn posted_events(payload: &[u8]) -> Vec<Event> {
-    /// Only this field of an operation: every YES looks at it, and the legs would cost allocations.
+    /// Decodes only `emit_events`, because this runs for every YES and decoding the legs would allocate.
     #[derive(Message)]
     struct Asks(#[prost(bool, tag = "3")] bool);
     if !matches!(Asks::decode(payload), Ok(Asks(true))) {
@@ -47,7 +47,7 @@ pub fn decode(payload: &[u8]) -> Result<Operation, Refusal> {
 pub(crate) fn message(payload: &[u8]) -> Result<proto::Operation, Refusal> {
     let operation =
         proto::Operation::decode(payload).map_err(|error| Refusal::Undecodable(error.to_string()))?;
-    // Before any of them is looked at: a payload of 32 KiB may claim thousands.
+    // Check the counts first: a payload of 32 KiB may have thousands.
     if operation.legs.len() > MAX_LEGS {
         return Err(Refusal::TooManyLegs(operation.legs.len()));
     }

@@ -1,4 +1,4 @@
-//! The books alone: double entry, holds and floors under every interleaving, and every refusal of a balance.
+//! Tests the books alone: double entry, holds and floors under random interleavings, and every refusal.
 
 use proptest::prelude::*;
 
@@ -28,7 +28,7 @@ pub(super) fn operations() -> impl Strategy<Value = String> {
     prop::collection::vec(word, 0..5).prop_map(|words| words.join(" "))
 }
 
-/// What must be true of books at any moment, with exactly these branches prepared.
+/// Checks the books' invariants, given that exactly these branches are prepared.
 pub(super) fn check(books: &Books, prepared: &[Movements]) {
     assert!(books.totals().values().all(|total| *total == 0));
     for (name, account) in books.after(None) {
@@ -142,7 +142,7 @@ fn an_account_closes_only_if_it_is_a_customers_and_not_held() {
 
 #[test]
 fn an_opening_cannot_outgrow_its_opening_account() {
-    // -(2^63 - 1) - 1 is still a number, one more is not.
+    // The opening account is now at `i64::MIN`.
     let mut books = books(&format!("a={}:THB b=1:THB", i64::MAX));
     let more: OpenSpec = "c=1:THB".parse().unwrap();
     assert!(matches!(books.open(&more), Err(OpenRefusal::Overflow(..))));

@@ -1,4 +1,4 @@
-//! What stays bounded: tombstones, the backlog, the log; and that a directory has one owner.
+//! Tests that tombstones, the backlog, the log and the accounts stay bounded, and how locks behave.
 
 use covenant_journal::Journal;
 use covenant_journal::limits::MAX_BACKLOG_BYTES;
@@ -42,7 +42,7 @@ async fn past_the_journals_bound_new_work_is_refused_and_decisions_are_not() {
     let (ledger, image) = ledger().await;
     prepare(&ledger, 1, "alice-1 bob+1").await;
     image.hang();
-    // Field 15 is unknown to the operation: protobuf passes over it.
+    // Pad the operation with the unknown field 15, which protobuf skips.
     let mut payload = encode(&op("bob+1"));
     payload.extend_from_slice(&[0x7a, 0x80, 0xf0, 0x01]);
     payload.extend_from_slice(&[0; 30 * 1024]);
@@ -84,7 +84,7 @@ async fn a_branch_in_doubt_over_many_checkpoints_is_kept_and_the_log_stays_short
         second,
         Error::Journal(covenant_journal::Error::Locked { .. })
     ));
-    // Its coordinator is gone; the others are another one's.
+    // This branch's coordinator is gone. The other branches come from another one.
     let mut doubt = branch(0, "carol-7 bob+7");
     doubt.xid.lineage = Lineage(0xDEAD);
     assert_eq!(ledger.prepare(doubt.clone()).await.unwrap(), Vote::Yes);
@@ -144,10 +144,10 @@ fn the_last_account_opens_and_the_next_is_refused_by_the_bound() {
     }
 }
 
-/// How long what the test holds back may keep the others waiting.
+/// The longest time for which the test holds the folded state's lock.
 const HOLD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The story: a checkpoint of a million accounts held up every call of the process, because an account was opened.
+/// A large checkpoint holds that lock for long, and waiting on an async thread would stall every call of the process.
 #[tokio::test]
 async fn opening_an_account_does_not_wait_on_an_async_thread_for_the_folded_side() {
     let (ledger, _) = ledger().await;
@@ -168,7 +168,7 @@ async fn opening_an_account_does_not_wait_on_an_async_thread_for_the_folded_side
     let lsn = ledger.journal().next_lsn();
     let others = async {
         ledger.journal().wait_durable(lsn).await;
-        // By then the opening has been polled with its record durable.
+        // Let `open_account` be polled now that its record is durable.
         for _ in 0..16 {
             tokio::task::yield_now().await;
         }
@@ -188,7 +188,7 @@ async fn a_poisoned_lock_stops_the_ledger() {
         panic!("planted");
     });
     assert!(panicked.join().is_err());
-    // Sooner or later a change folds what waits.
+    // Sooner or later a change tries to fold, and meets the poisoned lock.
     let changes = tokio::spawn(async move {
         for seq in 1..2_000 {
             prepare(&ledger, seq, "bob+1").await;

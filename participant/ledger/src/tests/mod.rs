@@ -1,4 +1,4 @@
-//! Tests of the ledger. What they cannot show: a real power cut, and a coordinator; other crates' tests do.
+//! Tests of the ledger. Real power cuts and a real coordinator are covered by other crates' tests.
 
 mod books;
 mod bounds;

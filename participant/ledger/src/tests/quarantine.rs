@@ -1,10 +1,10 @@
-//! Damaged records: served where the head tells the effect, refused where nobody can tell what is touched (section 2).
+//! Tests damaged records: the ledger starts if their effect is known, and refuses to otherwise (section 2).
 
 use covenant_journal::{Batch, Image, Key, Space};
 
 use super::support::*;
 
-/// How protobuf writes a number: what to look for in a stored payload.
+/// Encodes a number as protobuf does, to find it in a stored payload.
 fn varint(value: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     prost::encoding::encode_varint(value, &mut bytes);
@@ -58,7 +58,7 @@ async fn a_damaged_committed_keeps_its_effect_and_loses_only_its_time() {
         (found.len(), found[0].xid, found[0].transaction_id.clone()),
         (1, Some(xid(1)), Some(id(1)))
     );
-    // It is carried on.
+    // The quarantined record survives a checkpoint and a restart.
     checkpoint(&ledger).await;
     ledger.close().unwrap();
     assert_eq!(open(&image).await.quarantined().unwrap(), found);

@@ -69,7 +69,7 @@ fn record((kind, seq, operation, n): (u8, u64, String, u64)) -> Option<Record> {
     })
 }
 
-/// Logs in which each record follows from those before it; a drawn one that does not must change nothing.
+/// Generates consistent logs. A random record that is refused must leave the state unchanged.
 fn logs() -> impl Strategy<Value = Vec<Record>> {
     let drawn = prop::collection::vec((0..28u8, 1..8u64, operations(), any::<u64>()), 1..60);
     (drawn, any::<u128>(), "[a-z]{0,3}").prop_map(|(drawn, lineage, name)| {
@@ -136,7 +136,7 @@ proptest! {
         for record in apply(State::new(0), &log, Source::Log).checkpoint().chain(log) {
             let (mut flipped, mut foreign) = (stored(&record), stored(&record));
             if let Record::Prepared(prepared) = &record {
-                // It is encoded by hand, and comparing records ignores the trace.
+                // PREPARED has its own encoder, and comparing records ignores the trace.
                 let generated = proto::LedgerPrepared::decode(&flipped.payload[..]).unwrap();
                 prop_assert_eq!(&generated.encode_to_vec(), &flipped.payload);
                 prop_assert_eq!(generated.trace, covenant_codec::trace::context(&prepared.trace));

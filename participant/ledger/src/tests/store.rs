@@ -1,4 +1,4 @@
-//! The store: holds and refusals over restarts, what outsiders see and when, heuristics.
+//! Tests holds and refusals across restarts, what readers see and when, and decisions by hand.
 
 use covenant_participant::RecoveredState;
 use covenant_proto::ledger::v1 as proto;
@@ -40,7 +40,7 @@ async fn repeated_calls_answer_the_same_and_hold_once() {
         prepare(&ledger, 1, "alice-10 bob+10").await;
     }
     assert_eq!(balance(&ledger, "alice"), (500, 10, 0));
-    // The same attempt with another operation is no call of ours (P21).
+    // The same attempt with another operation is an error (P21).
     assert!(ledger.prepare(branch(1, "bob+1")).await.is_err());
     for _ in 0..2 {
         ledger.commit(xid(1)).await.unwrap();
@@ -94,7 +94,7 @@ async fn outsiders_and_read_only_votes_wait_for_what_is_durable() {
     image.hang();
     let mut commit = pin!(ledger.commit(xid(1)));
     assert!(is_pending(commit.as_mut()));
-    // The effect may be built upon at once, but nobody outside sees it, nor a vote that depends on it.
+    // Later branches can use the effect at once, but readers and their votes must wait for the force.
     let mut next = pin!(ledger.prepare(branch(2, "bob-100")));
     assert!(is_pending(next.as_mut()));
     let mut looked = pin!(ledger.prepare(branch(3, "alice>400")));

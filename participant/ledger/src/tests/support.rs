@@ -14,7 +14,7 @@ pub(super) use crate::{
     encode,
 };
 
-/// The coordinator's log in these tests.
+/// The coordinator's lineage in these tests.
 pub(super) const COORDINATOR: Lineage = Lineage((0xC1 << 64) + 0xC0);
 
 pub(super) fn xid(seq: u64) -> Xid {
@@ -97,7 +97,7 @@ pub(super) async fn ledger() -> (Ledger, MemoryImage) {
     (with_accounts(open(&image).await).await, image)
 }
 
-/// The same with a function that sets its clock.
+/// Like `ledger`, and also returns a function that sets its clock.
 pub(super) async fn ledger_with_clock() -> (Ledger, MemoryImage, impl Fn(u64)) {
     let (image, now) = (MemoryImage::new(), Arc::new(AtomicU64::new(1)));
     let read = Arc::clone(&now);
