@@ -8,10 +8,11 @@ use crate::runner::{Checked, Coordinator, Runner, broken};
 use crate::samples::Sample;
 use crate::transcript::{ACK, INQUIRY, NO, Received, Who};
 
-/// The most unfinished branches that a message names.
+/// The maximum number of unfinished branches named in an error message.
 const MAX_NAMED: usize = 10;
 
-/// The most restarts of the clean-up. ABORTED is not forced, so a kill may bring a branch back until a later force covers it.
+/// The maximum number of restarts during clean-up. ABORTED is not forced, so a kill may bring a branch back until a
+/// later force covers it.
 const MAX_LOOKS: usize = 5;
 
 impl Runner {
@@ -33,7 +34,7 @@ impl Runner {
         self.fence().await
     }
 
-    /// After a script that ended early: what it left open is aborted.
+    /// Aborts the branches that a failed script left open.
     pub(crate) async fn abort_leftovers(&mut self) -> Checked {
         let open: Vec<ToParticipant> = self
             .attempts
@@ -61,7 +62,7 @@ impl Runner {
 
     /// Ends every attempt of this run.
     pub(crate) async fn leave_nothing(&mut self) -> Checked {
-        // The first attempt is a --no, and without its vote no other one began.
+        // The first attempt is a --no, which holds nothing, and no second one has begun.
         if self.next_seq <= 2 {
             return Ok(());
         }
@@ -76,7 +77,7 @@ impl Runner {
             if left.is_empty() {
                 return Ok(());
             }
-            // Only the coordinator that began an attempt may say how it ended: act as each of them.
+            // Only the coordinator that began an attempt may decide it, so act as each of those in turn.
             let away = left.iter().filter(|xid| xid.lineage != self.home.lineage);
             for (lineage, incarnation) in BTreeSet::from_iter(away.map(|xid| (xid.lineage, xid.incarnation)))
             {
@@ -92,7 +93,7 @@ impl Runner {
         broken(format!("it still asks about {} branches: {named}", left.len()))
     }
 
-    /// What the participant asks about or reports of this run; the questions are answered on the way.
+    /// Returns this run's attempts that the participant still inquires about or reports, and answers those messages.
     async fn unfinished(&mut self) -> Checked<BTreeSet<Xid>> {
         self.fence().await?;
         let (mut left, mut forget) = (BTreeSet::new(), Vec::new());

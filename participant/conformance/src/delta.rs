@@ -2,12 +2,12 @@
 //!
 //! The first COMMIT of a run sets the expected change. If more than numbers changes, only "changed or not" can be checked.
 
-/// By how much each number of a text moved.
+/// The change of each number in a text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Delta(Vec<i128>);
 
 impl Delta {
-    /// From one text to the next; `None` if more than their numbers differs.
+    /// Compares two texts; `None` if they differ in more than their numbers.
     pub(crate) fn between(before: &str, after: &str) -> Option<Self> {
         let (words, old) = numbers(before)?;
         let (same, new) = numbers(after)?;
@@ -16,7 +16,7 @@ impl Delta {
     }
 }
 
-/// The text with a mark for each number, and the numbers; `None` if one of them is too long to be one.
+/// Returns the text with `#` in place of each number, and the numbers; `None` if one overflows.
 fn numbers(text: &str) -> Option<(String, Vec<i128>)> {
     let (mut words, mut found) = (String::new(), Vec::new());
     let mut rest = text;
@@ -24,7 +24,7 @@ fn numbers(text: &str) -> Option<(String, Vec<i128>)> {
         let (before, from) = rest.split_at(at);
         let end = from.find(|c: char| !c.is_ascii_digit()).unwrap_or(from.len());
         let number: i128 = from[..end].parse().ok()?;
-        // A dash behind a letter or a digit joins words and is no sign.
+        // A dash after a letter or digit is a hyphen, not a minus sign.
         let unsigned = before
             .strip_suffix('-')
             .filter(|before| !before.ends_with(|c: char| c.is_alphanumeric()));

@@ -76,7 +76,7 @@ impl Runner {
 
     /// Waits until the participant has processed and answered everything sent so far.
     pub(crate) async fn fence(&mut self) -> Checked {
-        // Any vote will do here: P4 asks for the right one.
+        // Any vote will do here; the rule P4 checks that it is NO.
         let (last, reply) = self.vote_on(Sample::No).await?;
         if !reply.is(NO) {
             self.abort(&last).await?;
@@ -110,7 +110,7 @@ impl Runner {
         Ok(())
     }
 
-    /// The participant knows how this attempt ended, and has nothing to ask.
+    /// Checks that the participant has not inquired about this attempt.
     pub(crate) async fn expect_no_inquiry_of(&mut self, branch: &Branch) -> Checked {
         self.fence().await?;
         let asks = |reply: &Received| reply.xid == branch.xid && reply.is(INQUIRY);
@@ -126,7 +126,7 @@ impl Runner {
         self.expect(branch, INQUIRY).await
     }
 
-    /// A transaction with this operation that is prepared.
+    /// Prepares a new transaction and expects YES.
     pub(crate) async fn prepared(&mut self, sample: Sample) -> Checked<Branch> {
         let (branch, vote) = self.vote_on(sample).await?;
         if vote.is(YES) {
@@ -162,7 +162,7 @@ impl Runner {
         self.transcript
             .add(Who::Runner, "says nothing for", Some(branch.xid), &text);
         let until = Instant::now() + self.options.hold;
-        // Taking a message may be given up at any time: what came is still there.
+        // `receive` is cancel-safe: the timeout loses no message.
         while let Ok(reply) =
             timeout_at(until, self.receive(until + self.options.patience, "an inquiry")).await
         {
@@ -175,14 +175,14 @@ impl Runner {
         Ok(())
     }
 
-    /// A transaction of `--yes` that is committed.
+    /// Prepares and commits a new transaction of `--yes`.
     pub(crate) async fn committed(&mut self) -> Checked<Branch> {
         let branch = self.prepared(Sample::Yes).await?;
         self.commit_expecting(&branch, ACK).await?;
         Ok(branch)
     }
 
-    /// A prepared transaction whose hold can be seen, if there is an operation for it.
+    /// Prepares `--exclusive`, whose hold can be observed, or `--yes` if there is none.
     pub(crate) async fn holding(&mut self) -> Checked<Branch> {
         if self.samples.operation(Sample::Exclusive).is_some() {
             return self.prepared(Sample::Exclusive).await;
@@ -191,13 +191,13 @@ impl Runner {
         self.prepared(Sample::Yes).await
     }
 
-    /// Another transaction does not get what [`holding`](Self::holding) prepared.
+    /// Checks that another transaction cannot take what [`holding`](Self::holding) prepared.
     pub(crate) async fn expect_held(&mut self) -> Checked {
         let fault = "another transaction got what the prepared one holds";
         self.expect_rival_vote(NO, fault).await
     }
 
-    /// Another transaction can reserve what was held.
+    /// Checks that another transaction can take what was held.
     pub(crate) async fn expect_free(&mut self) -> Checked {
         let fault = "what was held is not free for another transaction";
         self.expect_rival_vote(YES, fault).await
@@ -216,7 +216,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Ends the script if nobody can see effects.
+    /// Ends the script as not tested if there is no probe.
     pub(crate) fn needs_a_probe(&self, what: &str) -> Checked {
         if self.samples.has_probe() {
             return Ok(());
@@ -226,7 +226,7 @@ impl Runner {
         )))
     }
 
-    /// Ends the script if nobody can decide by hand.
+    /// Ends the script as not tested if there is no `--resolve`.
     pub(crate) fn needs_an_operator(&self) -> Checked {
         if self.options.resolve.is_some() {
             return Ok(());
@@ -236,7 +236,7 @@ impl Runner {
         ))
     }
 
-    /// An operator at the participant decides this attempt.
+    /// Decides this attempt by hand, with the `--resolve` command.
     pub(crate) async fn resolve(&mut self, branch: &Branch, what: Decision) -> Checked {
         self.needs_an_operator()?;
         let decision = match what {
@@ -254,10 +254,10 @@ impl Runner {
         asked.map(drop).map_err(Halt::Broken)
     }
 
-    /// The probe's output; empty without a probe.
+    /// The probe's output; empty without a probe. The first call also commits one `--yes`, to measure its effect.
     pub(crate) async fn effects(&mut self) -> Checked<String> {
         if self.step.is_none() && self.samples.has_probe() {
-            // If a plain COMMIT fails, P9 to P15 will say so.
+            // If a plain COMMIT fails, the rules P9 to P15 will report it.
             self.step = Some(self.measure_one_commit().await.unwrap_or_default());
         }
         self.probe().await
@@ -287,7 +287,7 @@ impl Runner {
         }
     }
 
-    /// Exactly one COMMIT of `--yes` has had its effect, which must be visible from its ACK on.
+    /// Checks that exactly one COMMIT of `--yes` has taken effect. An effect must be visible once it is acknowledged.
     pub(crate) async fn one_effect_since(&mut self, before: &str) -> Checked {
         let now = self.probe().await?;
         match self.step.clone().flatten().zip(Delta::between(before, &now)) {

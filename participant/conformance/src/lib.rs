@@ -28,7 +28,6 @@ pub use report::{RuleResult, Verdict, tables};
 use rules::RULES;
 use runner::{Halt, Runner};
 
-/// The longest time for the clean-up after a run.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How to run the participant, and what to send it.
@@ -110,7 +109,7 @@ impl Check {
             let result = RuleResult::of(runner, rule, ended);
             if result.verdict == Verdict::Fail {
                 failed.insert(rule.name);
-                // Its leftovers must not fail other rules. If they cannot be aborted, the next rule says so.
+                // Its leftovers must not fail other rules. If they cannot be aborted, the next rule reports that.
                 let _ = runner.abort_leftovers().await;
             }
             results.push(result);
@@ -133,7 +132,7 @@ impl Check {
         opened.map_err(|why| Failure::usage("SAMPLES", why))?;
         for time in ["the first time", "the second time, after the first was committed"] {
             let Ok(refusal) = runner.try_commit().await else {
-                // The rules will say what is wrong.
+                // The rules will report what is wrong.
                 let _ = runner.abort_leftovers().await;
                 break;
             };

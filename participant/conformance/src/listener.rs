@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The most sessions that wait for the runner, and the most frames that wait for a session's socket.
+/// The capacity of the queue of sessions, and of each session's queue of outgoing frames.
 const MAX_QUEUED: usize = 64;
 
 pub(crate) struct Session {

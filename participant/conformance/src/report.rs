@@ -1,4 +1,4 @@
-//! The result of each rule, and its tables.
+//! Turns each rule's outcome into a verdict, and formats the results as tables.
 
 use covenant_kit::table::{Column, Table, cell, column};
 use serde::Serialize;
@@ -24,17 +24,17 @@ const TRANSCRIPT: &[Column] = &[
     column("DETAIL", "detail"),
 ];
 
-/// How a rule came out.
+/// The verdict on a rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Verdict {
-    /// It holds.
+    /// The participant keeps the rule.
     Pass,
-    /// What can be seen of it holds; `why` says what cannot.
+    /// It keeps the part that could be observed; `why` names the rest.
     Partly,
-    /// It does not hold.
+    /// It breaks the rule.
     Fail,
-    /// Nothing was found out.
+    /// The rule could not be tested.
     NotTested,
 }
 
@@ -44,12 +44,12 @@ pub struct RuleResult {
     #[serde(skip)]
     pub(crate) place: (u32, u32),
     pub(crate) rule: &'static str,
-    /// Whether it holds.
+    /// Whether the participant keeps the rule.
     pub verdict: Verdict,
     pub(crate) asks: &'static str,
-    /// Why it failed or was not tested, or what could not be seen; if it passed, how far it was looked at, or null.
+    /// Why it failed or was not tested, or what could not be observed. For a pass, an optional remark.
     pub(crate) why: Option<String>,
-    /// Everything that was sent and came back.
+    /// Every message sent and received.
     pub(crate) trace: Vec<Line>,
 }
 

@@ -23,19 +23,19 @@ use crate::listener::{self, Session};
 use crate::samples::{Sample, Samples};
 use crate::transcript::{self, INQUIRY, Received, Transcript, Who};
 
-/// The most messages that are kept for a later question; a participant that says more is wrong.
+/// The maximum number of messages set aside. A participant that sends more fails the rule.
 const MAX_ASIDE: usize = 1_000;
 
 /// Why a script ended early.
 #[derive(Clone, Debug)]
 pub(crate) enum Halt {
-    /// The participant did not do what the rule asks.
+    /// The participant broke the rule.
     Broken(String),
-    /// It cannot be told here.
+    /// The rule cannot be tested in this run.
     NotTested(String),
 }
 
-/// What a step of a script gives.
+/// The result of one step of a script.
 pub(crate) type Checked<T = ()> = Result<T, Halt>;
 
 /// Ends a script whose rule does not hold.
@@ -51,7 +51,7 @@ pub(crate) struct Branch {
     pub(crate) operation: Arc<[u8]>,
 }
 
-/// One start of a coordinator.
+/// The identity of a coordinator that the runner plays.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Coordinator {
     pub(crate) lineage: Lineage,
@@ -67,15 +67,15 @@ pub(crate) struct Runner {
     log: PathBuf,
     /// The address that the participant joins.
     url: String,
-    /// Sessions that have no answer yet.
+    /// Sessions that have not been welcomed or refused yet.
     dialled: mpsc::Receiver<Session>,
     /// The rest of the last frame.
     unread: VecDeque<ParticipantMessage>,
-    /// Begins every transaction id, so that two runs never share one.
+    /// The prefix of every transaction id, so that two runs never share one.
     pub(crate) run: String,
-    /// Its usual identity.
+    /// The coordinator that the runner usually plays.
     pub(crate) home: Coordinator,
-    /// Its identity in the present session.
+    /// The coordinator that it plays in the current session.
     pub(crate) present: Coordinator,
     session: Option<Session>,
     hello: Option<Hello>,
@@ -85,14 +85,14 @@ pub(crate) struct Runner {
     pub(crate) attempts: BTreeMap<Xid, Option<Decision>>,
     /// Messages that no script has waited for yet.
     pub(crate) aside: VecDeque<Received>,
-    /// Attempts whose decision was said in the present session: it needs no second telling.
+    /// Attempts whose decision was already sent in the current session.
     told: BTreeSet<Xid>,
-    /// The first attempt of the present rule.
+    /// The `seq` of the current rule's first attempt.
     pub(crate) first_seq: u64,
-    /// Attempts of which nothing may be heard any more.
+    /// Attempts about which the participant must send nothing more.
     pub(crate) over: BTreeSet<Xid>,
     pub(crate) transcript: Transcript,
-    /// What the present rule asks and cannot be seen here.
+    /// The parts of the current rule that cannot be observed in this run.
     pub(crate) unseen: BTreeSet<&'static str>,
     /// A remark for the report of the present rule.
     pub(crate) noted: Option<String>,
@@ -108,7 +108,7 @@ impl Runner {
         let url = url.map_err(|error| Failure::internal("LISTEN", error.to_string()))?;
         let mut command = Command::new("sh");
         command.args(["-c", &options.command.replace("{coordinator}", &url)]);
-        // Not the first start, so that an earlier one can be played too.
+        // The counter is above 1, so that a script can also play an earlier start.
         let home = Coordinator {
             lineage: Lineage(uuid::Uuid::new_v4().as_u128()),
             incarnation: Incarnation {
@@ -227,7 +227,7 @@ impl Runner {
                 ToParticipant::Abort(_) => Decision::Abort,
                 _ => continue,
             };
-            // The first one stands: a script may say the contrary afterwards to see that nothing changes.
+            // The first decision counts: a script may send the opposite later, to check that nothing changes.
             self.attempts.entry(xid).or_default().get_or_insert(decision);
             self.told.insert(xid);
         }
@@ -274,7 +274,7 @@ impl Runner {
         }
     }
 
-    /// Keeps what was not asked for, and answers an inquiry that has its answer (section 5).
+    /// Stores a message that no script is waiting for. If it is an inquiry with a known answer, answers it (section 5).
     pub(crate) async fn set_aside(&mut self, reply: Received) -> Checked {
         if self.aside.len() == MAX_ASIDE {
             return broken(format!("it sent {MAX_ASIDE} unexpected messages (MAX_ASIDE)"));
@@ -299,7 +299,7 @@ impl Runner {
         }
     }
 
-    /// SIGKILL, and the same command again; it has not joined yet.
+    /// Kills the participant with SIGKILL and starts it again, without waiting for it to join.
     pub(crate) fn crash(&mut self) -> Checked {
         self.note(Who::Runner, "kill -9, and start again", "");
         self.process.kill();
@@ -326,7 +326,7 @@ impl Runner {
         self.join_as(self.home, &[], None).await
     }
 
-    /// The same as another coordinator or another start of it, with messages and a floor in the frame of the Welcome.
+    /// Like `join`, but as the coordinator `who`, and with messages and a floor in the Welcome's frame.
     pub(crate) async fn join_as(
         &mut self,
         who: Coordinator,
@@ -335,7 +335,7 @@ impl Runner {
     ) -> Checked<Hello> {
         let (hello, session) = self.hello().await?;
         self.present = who;
-        // Section 8: the frames of the session before it are dropped.
+        // Section 8: the frames of the previous session are dropped.
         self.aside.clear();
         self.told.clear();
         let welcome = frame::Welcome {
@@ -361,11 +361,11 @@ impl Runner {
         Ok(hello)
     }
 
-    /// Refuses the next session, as a coordinator that recovers: come again.
+    /// Refuses the next session with UNAVAILABLE, as a recovering coordinator does.
     pub(crate) async fn turn_away(&mut self) -> Checked<Hello> {
         let (hello, session) = self.hello().await?;
         self.note(Who::Coordinator, "UNAVAILABLE", "come again");
-        // It may have given up; it must come again all the same.
+        // The participant may have hung up already; it must dial again either way.
         let _ = session
             .out
             .send(Err(Status::unavailable("recovering; come again")))
@@ -411,17 +411,16 @@ impl Runner {
         Ok((hello, session))
     }
 
-    /// The last Hello.
     pub(crate) fn last_hello(&self) -> Checked<Hello> {
         self.hello.clone().map_or_else(|| broken("it never joined"), Ok)
     }
 
-    /// Whether a session is up with the coordinator that is usually played.
+    /// Whether a session is up in which the runner plays `home`.
     pub(crate) fn is_at_home(&self) -> bool {
         self.session.is_some() && self.present == self.home
     }
 
-    /// The session is gone; says how, and how the process ended if it did.
+    /// Drops the session and describes how it ended, with the exit status if the process has ended too.
     fn lost(&mut self, how: &str) -> String {
         self.session = None;
         match self.process.ended() {
@@ -432,7 +431,6 @@ impl Runner {
 }
 
 impl Branch {
-    /// Its PREPARE.
     pub(crate) fn prepare(&self) -> ToParticipant {
         ToParticipant::Prepare {
             xid: self.xid,
@@ -442,7 +440,6 @@ impl Branch {
         }
     }
 
-    /// The floor above it.
     pub(crate) fn floor_above(&self) -> Floor {
         Floor::above(self.xid)
     }

@@ -18,13 +18,13 @@ use crate::Options;
 /// The currency of the built-in accounts.
 const CURRENCY: &str = "THB";
 
-/// What the account of `--yes` begins with: far more than one run takes, in minor units.
+/// The opening balance of the account for `--yes`, in minor units: far more than one run takes.
 const PLENTY: i64 = 1_000_000;
 
-/// The most bytes of a probe's answer that are compared.
+/// The maximum size of a probe's output.
 const MAX_PROBE_BYTES: usize = 1024 * 1024;
 
-/// An operation by what it is good for.
+/// A kind of sample operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sample {
     /// Votes YES, as often as it is asked.
@@ -129,7 +129,7 @@ fn read(file: &Path) -> Result<Arc<[u8]>, Failure> {
     Ok(Arc::from(bytes))
 }
 
-/// Runs a command of the user's, which `option` gave, and takes what it prints.
+/// Runs the shell command that the user gave with `option`, and returns its output.
 pub(crate) async fn shell(option: &str, command: &str, patience: Duration) -> Result<String, String> {
     let output = tokio::process::Command::new("sh")
         .args(["-c", command])

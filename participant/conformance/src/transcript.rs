@@ -5,10 +5,10 @@ use std::time::Instant;
 use covenant_rules::{Floor, Hello, Heuristic, Incarnation, ToCoordinator, ToParticipant, Vote, Xid};
 use serde::Serialize;
 
-/// The most lines of one rule that are kept; a participant that says more is wrong anyway.
+/// The maximum number of lines kept per rule; later ones are dropped.
 const MAX_LINES: usize = 2_000;
 
-/// The most bytes of what is shown beside a word.
+/// The maximum size of a line's detail.
 const MAX_DETAIL_BYTES: usize = 1_024;
 
 /// Who said or did it.
@@ -17,11 +17,10 @@ const MAX_DETAIL_BYTES: usize = 1_024;
 pub(crate) enum Who {
     Coordinator,
     Participant,
-    /// Not said in the session: a kill, a look at the effects.
+    /// An action outside the session, such as a kill or a probe.
     Runner,
 }
 
-/// One line.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Line {
     /// Since the rule began, in milliseconds.
@@ -61,13 +60,13 @@ impl Transcript {
         });
     }
 
-    /// The lines so far; the next rule begins.
+    /// Returns the lines so far and starts a new transcript.
     pub(crate) fn take(&mut self) -> Vec<Line> {
         std::mem::replace(self, Self::new()).lines
     }
 }
 
-/// The attempt of a message, its word, and what else it says.
+/// Returns a message's xid, name and detail.
 pub(crate) fn to_participant(message: &ToParticipant) -> (Xid, &'static str, String) {
     match message {
         ToParticipant::Prepare {
@@ -140,7 +139,7 @@ impl std::fmt::Display for Received {
     }
 }
 
-/// What a Hello says of the participant.
+/// Formats a Hello for the transcript.
 pub(crate) fn hello(hello: &Hello) -> String {
     let positions = hello.positions.iter().map(|seen| {
         let (position, lineage, Floor { counter, seq }) = (seen.position, seen.lineage, seen.promised);

@@ -1,4 +1,4 @@
-//! Section 4, what an operator at the participant decides: P14 and P18 to P20.
+//! Checks decisions by an operator at the participant: P14 and P18 to P20 (section 4).
 
 use covenant_rules::Decision;
 use covenant_rules::ToParticipant::{Abort, Commit, ReportRecorded};
@@ -49,7 +49,7 @@ pub(crate) async fn p19(runner: &mut Runner) -> Checked {
     runner.expect_nothing_of(&branch).await
 }
 
-/// After FORGET, COMMIT is answered with what was done: a coordinator that lost its records would repeat it for ever.
+/// After FORGET, COMMIT still gets an answer; otherwise a coordinator that lost its records would repeat it for ever.
 pub(crate) async fn p20(runner: &mut Runner) -> Checked {
     let branch = aborted_by_hand(runner).await?;
     let xid = branch.xid;

@@ -1,4 +1,4 @@
-//! Section 4, what follows the vote: P7, P8, P10, P12, P15 to P17 and P21.
+//! Checks what follows the vote: P7, P8, P10, P12, P15 to P17 and P21 (section 4).
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(crate) async fn p7(runner: &mut Runner) -> Checked {
     Ok(())
 }
 
-/// COMMIT of an unknown branch gets LOST_STATE, even after FORGET. Below the floor it gets ACK, as it did before.
+/// COMMIT of an unknown branch gets LOST_STATE, even after FORGET. Below the floor it gets ACK.
 pub(crate) async fn p8(runner: &mut Runner) -> Checked {
     let unknown = runner.branch(Sample::Yes)?;
     runner.commit_expecting(&unknown, LOST_STATE).await?;
@@ -30,7 +30,7 @@ pub(crate) async fn p8(runner: &mut Runner) -> Checked {
     runner.commit_expecting(&unknown, ACK).await
 }
 
-/// ABORT releases and is not answered. One that comes before the vote does the same: the next attempt gets its YES.
+/// ABORT releases the holds and gets no reply, even if it comes before the vote. The next attempt then gets YES.
 pub(crate) async fn p10(runner: &mut Runner) -> Checked {
     let branch = runner.holding().await?;
     runner.abort(&branch).await?;
@@ -41,7 +41,7 @@ pub(crate) async fn p10(runner: &mut Runner) -> Checked {
     runner.send(&[early.prepare(), Abort(early.xid)]).await?;
     let next = runner.again(&branch);
     runner.prepare_expecting(&next, YES).await?;
-    // A participant that votes before it reads on has said YES, which the ABORT crossed.
+    // A participant that votes before it reads the next message may already have sent YES.
     runner.expect_only(&early, &[YES]).await?;
     runner.abort(&next).await
 }
@@ -79,7 +79,7 @@ pub(crate) async fn p16(runner: &mut Runner) -> Checked {
     runner.one_effect_since(&before).await
 }
 
-/// A committed branch acknowledges whatever comes again.
+/// A committed branch answers a repeated COMMIT or PREPARE with ACK.
 pub(crate) async fn p17(runner: &mut Runner) -> Checked {
     let before = runner.effects().await?;
     let branch = runner.committed().await?;

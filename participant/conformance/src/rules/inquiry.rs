@@ -7,7 +7,8 @@ use crate::runner::{Checked, Coordinator, Runner};
 use crate::samples::Sample;
 use crate::transcript::{ACK, INQUIRY};
 
-/// Without a decision it keeps the branch for all of `--hold`, and inquires repeatedly. Without `--exclusive`, a COMMIT shows that.
+/// Without a decision the participant keeps the branch for all of `--hold`, and inquires repeatedly. Without
+/// `--exclusive`, a final COMMIT shows that it was kept.
 pub(crate) async fn p13(runner: &mut Runner) -> Checked {
     let branch = runner.holding().await?;
     runner.expect(&branch, INQUIRY).await?;
@@ -22,7 +23,7 @@ pub(crate) async fn p13(runner: &mut Runner) -> Checked {
     runner.one_effect_since(&before).await
 }
 
-/// COMMIT. The participant was killed since its YES, so the operation must come from its log.
+/// The answer is COMMIT. The participant is killed after its YES, so the operation must come from its log.
 pub(crate) async fn q1(runner: &mut Runner) -> Checked {
     let before = runner.effects().await?;
     let branch = runner.prepared(Sample::Yes).await?;
@@ -32,7 +33,7 @@ pub(crate) async fn q1(runner: &mut Runner) -> Checked {
     runner.one_effect_since(&before).await
 }
 
-/// A coordinator with another log is at the address for a while. If it is asked, it answers UNKNOWN.
+/// The branch is kept while a coordinator of another lineage is at the address and answers UNKNOWN.
 pub(crate) async fn q2(runner: &mut Runner) -> Checked {
     let another = Coordinator {
         lineage: Lineage(!runner.home.lineage.0),
@@ -41,7 +42,7 @@ pub(crate) async fn q2(runner: &mut Runner) -> Checked {
     kept_while_away(runner, another).await
 }
 
-/// The coordinator's log was put back to an earlier state for a while. If it is asked, it answers UNKNOWN.
+/// The branch is kept while the coordinator runs from an older copy of its log and answers UNKNOWN.
 pub(crate) async fn q4(runner: &mut Runner) -> Checked {
     let Incarnation { counter, bits } = runner.home.incarnation;
     let earlier = Incarnation {
@@ -58,7 +59,7 @@ pub(crate) async fn q4(runner: &mut Runner) -> Checked {
 async fn kept_while_away(runner: &mut Runner, other: Coordinator) -> Checked {
     let branch = runner.holding().await?;
     runner.join_as(other, &[], None).await?;
-    // Its inquiries are answered on the way.
+    // The fence also answers the participant's inquiries.
     runner.fence().await?;
     runner.expect_held().await?;
     runner.join().await?;
@@ -86,7 +87,7 @@ async fn kept_after(runner: &mut Runner, answer: fn(Xid) -> ToParticipant) -> Ch
     runner.abort(&branch).await
 }
 
-/// ABORT. The participant was killed since its YES.
+/// The answer is ABORT. The participant is killed after its YES.
 pub(crate) async fn q7(runner: &mut Runner) -> Checked {
     let branch = runner.holding().await?;
     runner.restart().await?;

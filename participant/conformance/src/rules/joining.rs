@@ -1,4 +1,4 @@
-//! Sections 6 and 8: floors and sessions.
+//! Checks floors and sessions (sections 6 and 8).
 
 use covenant_rules::Floor;
 use covenant_rules::ToParticipant::Abort;
@@ -77,7 +77,7 @@ pub(crate) async fn promised(runner: &mut Runner) -> Checked {
     Ok(())
 }
 
-/// The session ends while a branch is prepared.
+/// A prepared branch keeps its holds when the session ends.
 pub(crate) async fn ended_session(runner: &mut Runner) -> Checked {
     let branch = runner.holding().await?;
     runner.join().await?;
@@ -86,8 +86,8 @@ pub(crate) async fn ended_session(runner: &mut Runner) -> Checked {
     runner.abort(&branch).await
 }
 
-/// The last frame of a session is a PREPARE, the first of the next one its ABORT. Taken the other way round, the branch
-/// would be prepared for ever after its end.
+/// A session ends with a PREPARE, and the next begins with its ABORT. If they were processed in the other order, the
+/// branch would stay prepared after its abort.
 pub(crate) async fn replaced(runner: &mut Runner) -> Checked {
     let branch = runner.branch(Sample::Yes)?;
     runner.prepare(&branch).await?;

@@ -19,22 +19,21 @@ type Running<'a> = Pin<Box<dyn Future<Output = Checked> + 'a>>;
 pub(crate) struct Rule {
     /// Its name, for `--only` and reports.
     pub(crate) name: &'static str,
-    /// What it asks, in a few words.
+    /// What it requires, in a few words.
     pub(crate) asks: &'static str,
-    /// The rules without which it cannot be judged.
+    /// The rules that must not have failed for this one to run.
     pub(crate) needs: &'static [&'static str],
     pub(crate) script: Script,
 }
 
-/// What a kill does not show of a rule that asks for a force.
+/// What a kill cannot show about a rule that requires a force.
 const FORCED: &str = "whether it was forced to the disk (a kill leaves the page cache)";
 
-/// How a rule is looked at.
 type Script = for<'a> fn(&'a mut Runner) -> Running<'a>;
 
 macro_rules! rules {
     ($($name:literal $asks:literal, needs [$($need:literal)*], $script:path;)*) => {
-        /// All of them, in the order in which they are run.
+        /// All rules, in the order in which they run.
         pub(crate) const RULES: &[Rule] = &[$(Rule {
             name: $name,
             asks: $asks,
@@ -124,7 +123,7 @@ rules! {
 }
 
 impl Rule {
-    /// Where it stands in PROTOCOL.md: its section, and the number of its row.
+    /// The rule's section and row in PROTOCOL.md, for sorting.
     pub(crate) fn place(&self) -> (u32, u32) {
         let number = |text: &str| text.parse().unwrap_or(0);
         match self.name.split_at(1) {

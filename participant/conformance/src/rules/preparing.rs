@@ -1,4 +1,4 @@
-//! Section 4, PREPARE: P1 to P6, P9 and P11.
+//! Checks the answers to PREPARE: P1 to P6, P9 and P11 (section 4).
 
 use super::FORCED;
 use crate::runner::{Checked, Runner};
@@ -15,7 +15,7 @@ pub(crate) async fn p1(runner: &mut Runner) -> Checked {
     runner.prepare_expecting(&second, NO).await
 }
 
-/// Another attempt has its effect: NO(DUPLICATE_TRANSACTION), for as long as the entry is kept.
+/// After one attempt has taken effect, others get NO(DUPLICATE_TRANSACTION), also after a restart.
 pub(crate) async fn p2(runner: &mut Runner) -> Checked {
     let first = runner.committed().await?;
     let second = runner.again(&first);
@@ -25,8 +25,8 @@ pub(crate) async fn p2(runner: &mut Runner) -> Checked {
     runner.prepare_expecting(&third, DUPLICATE).await
 }
 
-/// Another attempt is prepared: no vote until that ends, so that an old hold does not refuse its own retry. What waits is
-/// dropped with its session.
+/// While another attempt is prepared, a retry gets no vote, so that an old hold cannot refuse it. A waiting PREPARE is
+/// dropped when its session ends.
 pub(crate) async fn p3(runner: &mut Runner) -> Checked {
     let first = runner.prepared(Sample::Yes).await?;
     let second = runner.again(&first);
@@ -60,7 +60,7 @@ pub(crate) async fn p4(runner: &mut Runner) -> Checked {
     runner.no_effect_since(&before).await
 }
 
-/// It changes nothing: READ_ONLY. Nothing is kept of it either.
+/// An operation that changes nothing gets READ_ONLY, and leaves no state.
 pub(crate) async fn p5(runner: &mut Runner) -> Checked {
     let before = runner.effects().await?;
     let branch = runner.branch(Sample::ReadOnly)?;
@@ -77,8 +77,7 @@ pub(crate) async fn p6(runner: &mut Runner) -> Checked {
     runner.abort(&branch).await
 }
 
-/// PREPARED is durable before YES leaves: killed right after its YES, the participant still knows the branch, and the one
-/// beside it.
+/// PREPARED is durable before YES leaves: killed right after its YES, the participant still knows both branches.
 pub(crate) async fn p9(runner: &mut Runner) -> Checked {
     runner.unseen.insert(FORCED);
     let branch = runner.prepared(Sample::Yes).await?;
@@ -87,7 +86,7 @@ pub(crate) async fn p9(runner: &mut Runner) -> Checked {
     runner.commit_expecting(&branch, ACK).await?;
     match beside {
         None => Ok(()),
-        // It is never committed.
+        // `--exclusive` is never committed.
         Some((Sample::Exclusive, beside)) => {
             runner.expect(&beside, INQUIRY).await?;
             runner.abort(&beside).await

@@ -34,7 +34,7 @@ pub(crate) async fn identity(runner: &mut Runner) -> Checked {
     Ok(())
 }
 
-/// New work comes in the frame of the Welcome: what was held before the kill must be held by then.
+/// Holds are back before new work is taken: a rival PREPARE in the same frame as Welcome gets NO.
 pub(crate) async fn holds(runner: &mut Runner) -> Checked {
     let branch = runner.prepared(Sample::Exclusive).await?;
     runner.expect_held().await?;
@@ -46,8 +46,8 @@ pub(crate) async fn holds(runner: &mut Runner) -> Checked {
     runner.expect_free().await
 }
 
-/// The effect and COMMITTED are one write: killed at any moment between COMMIT and ACK, the participant has both or neither,
-/// and COMMIT again leaves one effect. The kills are spread over the time that an ACK takes here.
+/// The effect and COMMITTED are one write: after a kill between COMMIT and ACK, repeating COMMIT leaves exactly one
+/// effect. The kills are spread over the measured time of an ACK.
 pub(crate) async fn atomic(runner: &mut Runner) -> Checked {
     runner.needs_a_probe("whether a kill during COMMIT leaves one effect")?;
     runner.effects().await?;
@@ -59,7 +59,7 @@ pub(crate) async fn atomic(runner: &mut Runner) -> Checked {
         let before = runner.effects().await?;
         let branch = runner.prepared(Sample::Yes).await?;
         runner.commit(&branch).await?;
-        // The runtime's timer counts whole milliseconds, which is longer than many a COMMIT.
+        // Tokio's timer counts whole milliseconds, and a COMMIT is often faster.
         let _ = tokio::task::spawn_blocking(move || std::thread::sleep(step * kill)).await;
         runner.restart().await?;
         runner.commit_expecting(&branch, ACK).await?;
