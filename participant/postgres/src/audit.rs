@@ -9,12 +9,12 @@ use deadpool_postgres::ClientWrapper as Connection;
 use crate::sql::{execute, millis, query, signed, transaction_id, unsigned};
 use crate::{Error, Postgres, Work};
 
-/// Begins a transaction that may [`keep`] something. Writers come one after the other: each goes behind the last.
+/// Begins a transaction that may call [`keep`]. The lock serializes writers, since each link depends on the last.
 pub(crate) const BEGIN: &str = "BEGIN; LOCK TABLE covenant.audit IN EXCLUSIVE MODE";
 
-/// Writes the decision and its entry, in the open transaction. `decide` is the statement that writes a row of
-/// `covenant.heuristic` and returns its transaction id, or no row if there is nothing new to write; its parameters are the
-/// attempt, whether it committed, who decided and why.
+/// Writes a decision by hand and its audit entry, in the open transaction. `decide` is a statement that writes a row of
+/// `covenant.heuristic` and returns its transaction id, or no row if nothing was new. Its parameters are the xid,
+/// whether the branch committed, who decided and why.
 pub(crate) async fn keep(
     connection: &Connection,
     decide: &str,
@@ -41,7 +41,7 @@ pub(crate) async fn keep(
     .await
 }
 
-/// Puts an order behind the last one, in the open transaction.
+/// Appends an order to the chain, in the open transaction.
 pub(crate) async fn link(connection: &Connection, order: &[u8]) -> Result<(), Error> {
     let link = "INSERT INTO covenant.audit SELECT coalesce(max(number) + 1, 0), sha256(coalesce( \
                 (SELECT hash FROM covenant.audit ORDER BY number DESC LIMIT 1), decode(repeat('00', 32), 'hex')) || $1), $1 \
@@ -50,10 +50,10 @@ pub(crate) async fn link(connection: &Connection, order: &[u8]) -> Result<(), Er
 }
 
 impl<W: Work> Postgres<W> {
-    /// What operators ordered here, at most `limit` from the one numbered `from` on.
+    /// Lists up to `limit` operators' orders, starting at number `from`.
     ///
     /// # Errors
-    /// What the database says.
+    /// If the query fails.
     pub async fn audit(&self, from: u64, limit: usize) -> Result<Vec<AuditLink>, Error> {
         let connection = self.lend().await?;
         let page =
@@ -62,7 +62,7 @@ impl<W: Work> Postgres<W> {
         connection.give_back();
         let link = |row: &tokio_postgres::Row| AuditLink {
             number: unsigned(row.get("number")),
-            // One of another length was changed, and matches no hash.
+            // A hash of the wrong length was tampered with. It becomes zeros, which fail verification.
             hash: row.get::<_, &[u8]>("hash").try_into().unwrap_or_default(),
             order: row.get("item"),
         };

@@ -1,17 +1,16 @@
 //! Takes one branch through its four steps in the database.
 //!
-//! 1. *Announced*: a short transaction takes what the branch needs (`Work::hold`) and says in a row what can be seen of it from
-//!    now on. It is committed without a force: it lies before PREPARE TRANSACTION in the one log of the server, whose force
-//!    covers it.
-//! 2. *Prepared*: the branch's own transaction writes `covenant.committed` and `covenant.effect`, does the operation, and is
-//!    prepared. The row with its xid is written first, so that a repeated call waits for one that may still be running.
-//! 3. *Ended*: COMMIT PREPARED or ROLLBACK PREPARED. The row in `covenant.committed` tells afterwards which it was.
-//!    Somebody else may have done it, in the database itself. As long as the announcement is there nobody knows whether that was
-//!    right: the branch is in doubt, and what it held stays, until the decision comes. If that is another, it is a heuristic.
-//! 4. *Settled*: a short transaction brings what was taken to its end (`Work::release`) and takes the announcement away.
-//!    It gives its locks up before the disk has it, and the branch is done when the disk has.
+//! 1. *Announced*: a short transaction runs `Work::hold` and describes the branch in a row of `covenant.announced`,
+//!    because nobody can read a prepared transaction. It needs no force: the force of PREPARE TRANSACTION covers it.
+//! 2. *Prepared*: the branch's own transaction writes `covenant.committed` and `covenant.effect`, does the operation,
+//!    and is prepared. The row with the xid comes first, so that a repeated call waits for one that is still running.
+//! 3. *Ended*: COMMIT PREPARED or ROLLBACK PREPARED; the row in `covenant.committed` shows which. A user of the
+//!    database may have done it, so the branch stays in doubt and keeps its holds until the decision comes. If the two
+//!    differ, that is a heuristic.
+//! 4. *Settled*: a short transaction runs `Work::release` and deletes the announcement. It frees its locks before the
+//!    force; the branch is done after the force.
 //!
-//! Whatever breaks off in between is found by the next call or the next start, and goes on from there.
+//! If this is interrupted, the next call or the next start continues from the last completed step.
 
 use covenant_fault::{CrashPlan, CrashPoint, crash};
 use covenant_participant::Branch;
@@ -26,22 +25,22 @@ use crate::promises::Promises;
 use crate::sql::{announced, decision, execute, query, signed, xid as stored_xid};
 use crate::{Announced, Answer, Error, Work, audit, gid};
 
-/// Begins a transaction that is not forced by itself.
+/// Begins a transaction whose commit is not forced.
 const BEGIN_LAZY: &str = "BEGIN; SET LOCAL synchronous_commit TO off";
 
-/// Commits. In a transaction that has failed COMMIT would answer ROLLBACK and no error; any statement before it fails.
+/// Commits. A bare COMMIT of a failed transaction would roll back silently; the SELECT makes it an error.
 pub(crate) const COMMIT: &str = "SELECT 1; COMMIT";
 
-/// The same, and then a transaction that is forced, and with it everything before it. An empty one would not be.
+/// Commits, then forces the WAL with a second transaction. That must write something, or it would not be forced.
 const COMMIT_AND_FORCE: &str = "SELECT 1; COMMIT; SELECT pg_logical_emit_message(true, 'covenant', '')";
 
-/// What an announcement came to.
+/// The result of announcing a branch.
 enum Announcement {
-    /// It is there.
+    /// This call wrote the announcement.
     Made,
-    /// An earlier call of the same branch had made it.
+    /// An earlier call for the same branch wrote it.
     Found,
-    /// The branch is not prepared, and nothing was written.
+    /// The vote is NO or READ_ONLY, and nothing was written.
     Refused(Vote),
 }
 
@@ -64,7 +63,7 @@ impl<W: Work> Branches<W> {
         }
     }
 
-    /// P2, P4, P5, P6. No transaction is open on the connection afterwards, but after an error.
+    /// Votes on a branch (P2, P4, P5, P6). Only an error can leave a transaction open on the connection.
     pub(crate) async fn prepare(&self, connection: &Connection, branch: &Branch) -> Result<Vote, Error> {
         let vote = self.prepare_once(connection, branch).await?;
         if vote == Vote::Yes {
@@ -96,7 +95,7 @@ impl<W: Work> Branches<W> {
             connection.batch_execute("ROLLBACK").await?;
             return Ok(Announcement::Found);
         }
-        // First: what took effect may have left too little for a second time, and that is another answer.
+        // Check for a duplicate first: its earlier effect could make `hold` refuse with a misleading reason.
         let answer = match duplicate(connection, &branch.transaction_id).await? {
             Some(reason) => Answer::No(reason),
             None => answer(self.work.hold(connection, branch).await)?,
@@ -127,8 +126,8 @@ impl<W: Work> Branches<W> {
         }
         self.pass(CrashPoint::PPreparedAppended, &branch.transaction_id);
         let name = gid::name(&self.prefix, branch.xid);
-        // On a transaction that has failed, or that the operation has ended, PREPARE answers ROLLBACK and no error. So what
-        // counts is what is there afterwards; the question travels with the statement.
+        // If the transaction has failed or the operation has ended it, PREPARE rolls back without an error. So check
+        // afterwards, in a pipelined query, that the branch is really prepared.
         let prepare = format!("PREPARE TRANSACTION '{name}'");
         let (prepared, is_prepared) = futures_util::future::join(
             connection.batch_execute(&prepare),
@@ -148,8 +147,8 @@ impl<W: Work> Branches<W> {
         Ok(Vote::Yes)
     }
 
-    /// P12 and P10; again for a branch that ended before. Says how it ended: if not as asked, somebody was faster, and that is
-    /// recorded. An ABORT of an unknown branch does nothing.
+    /// Commits or aborts a branch (P12, P10), and returns how it really ended. If somebody else ended it the other way,
+    /// that is recorded. Safe to repeat; an ABORT of an unknown branch does nothing.
     pub(crate) async fn end(
         &self,
         connection: &Connection,
@@ -177,7 +176,7 @@ impl<W: Work> Branches<W> {
         Ok(what)
     }
 
-    /// Ends the prepared transaction; whether there was one.
+    /// Ends the prepared transaction. Returns false if there was none.
     async fn end_prepared(&self, connection: &Connection, xid: Xid, what: Decision) -> Result<bool, Error> {
         let name = gid::name(&self.prefix, xid);
         let how = match what {
@@ -193,7 +192,8 @@ impl<W: Work> Branches<W> {
         }
     }
 
-    /// Somebody ended the branch in the database itself (P14): HEURISTIC_x and what follows from it, as one, forced.
+    /// Records that somebody ended the branch directly in the database (P14), and settles it, in one forced
+    /// transaction.
     async fn record(&self, connection: &Connection, xid: Xid, found: Decision) -> Result<(), Error> {
         let (committed, why) = match found {
             Decision::Commit => (true, "COMMIT PREPARED"),
@@ -204,7 +204,7 @@ impl<W: Work> Branches<W> {
             why: why.into(),
         };
         let bytes = xid.to_bytes();
-        // An operator's order that came too late has a row already.
+        // The row already exists if an operator's order came too late.
         let insert = "INSERT INTO covenant.heuristic (xid, transaction_id, committed, who, why) \
                       SELECT xid, transaction_id, $2, $3, $4 FROM covenant.announced WHERE xid = $1 \
                       ON CONFLICT (xid) DO UPDATE SET committed = excluded.committed, who = excluded.who, why = excluded.why \
@@ -228,7 +228,7 @@ impl<W: Work> Branches<W> {
         Ok(connection.batch_execute(COMMIT).await?)
     }
 
-    /// Lets go of what an ended branch held, once.
+    /// Releases what an ended branch held, once, and forces that.
     pub(crate) async fn settle(
         &self,
         connection: &Connection,
@@ -237,11 +237,11 @@ impl<W: Work> Branches<W> {
     ) -> Result<(), Error> {
         connection.batch_execute(BEGIN_LAZY).await?;
         self.take(connection, xid, committed).await?;
-        // Also if it was settled before: that may not be on the disk.
+        // Force even if it was settled before, since that may not be durable yet.
         Ok(connection.batch_execute(COMMIT_AND_FORCE).await?)
     }
 
-    /// Takes the announcement away, if it is there, and with it what the branch held; in an open transaction.
+    /// Deletes the announcement, if there is one, and releases the branch's holds, in the open transaction.
     async fn take(&self, connection: &Connection, xid: Xid, committed: bool) -> Result<(), Error> {
         let take = "DELETE FROM covenant.announced WHERE xid = $1 RETURNING *";
         let bytes = xid.to_bytes();
@@ -253,7 +253,7 @@ impl<W: Work> Branches<W> {
             let announced = announced(row)?;
             self.work.release(connection, &announced, committed).await?;
             if !committed {
-                // A committed branch keeps it in its own row.
+                // A committed branch keeps its position in `covenant.committed`.
                 see(connection, xid.lineage, signed(announced.branch.position)).await?;
             }
         }
@@ -261,7 +261,7 @@ impl<W: Work> Branches<W> {
         Ok(())
     }
 
-    /// Writes the announcement of a branch that waits for its end, if somebody deleted it; whether somebody did.
+    /// Rewrites a prepared branch's announcement if somebody deleted it. Returns whether that was needed.
     pub(crate) async fn announce_again(&self, connection: &Connection, xid: Xid) -> Result<bool, Error> {
         let Some(branch) = self.promises.of(xid) else {
             return Ok(false);
@@ -273,7 +273,8 @@ impl<W: Work> Branches<W> {
         Ok(is_missing)
     }
 
-    /// The branches that wait for their decision: prepared, or committed by somebody who may have been wrong.
+    /// Lists the branches that wait for their decision: prepared, or committed but not settled, perhaps by somebody
+    /// else.
     pub(crate) async fn in_doubt(&self, connection: &Connection) -> Result<Vec<Announced>, Error> {
         let promised = "SELECT a.* FROM covenant.announced a LEFT JOIN covenant.committed c USING (xid) \
                         LEFT JOIN pg_prepared_xacts p ON p.gid = $1 || encode(a.xid, 'hex') AND p.database = current_database() \
@@ -283,27 +284,26 @@ impl<W: Work> Branches<W> {
         rows.iter().map(announced).collect()
     }
 
-    /// Whether the branch was prepared and its promise may still be kept: nobody has rolled it back.
+    /// Whether the branch is prepared or committed, so that its YES still stands.
     pub(crate) async fn is_promised(&self, connection: &Connection, xid: Xid) -> Result<bool, Error> {
-        // In this order: what is committed in between is seen by the second question.
+        // In this order, so that the second query sees a commit that happens between the two.
         Ok(self.is_prepared(connection, xid).await? || is_committed(connection, xid).await?)
     }
 
-    /// Whether it is prepared now.
     async fn is_prepared(&self, connection: &Connection, xid: Xid) -> Result<bool, Error> {
         let found = "SELECT FROM pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
         let rows = query(connection, found, &[&gid::name(&self.prefix, xid)]).await?;
         Ok(!rows.is_empty())
     }
 
-    /// Ends the process if this is a point of the plan.
+    /// Crashes if this point is in the plan.
     pub(crate) fn pass(&self, point: CrashPoint, transaction_id: &TransactionId) {
         if self.crash.hit(point, Some(transaction_id.as_str())) {
             crash(point);
         }
     }
 
-    /// The same where only the attempt is at hand.
+    /// Like `pass`, but looks the transaction id up by the xid.
     pub(crate) async fn pass_one_of(
         &self,
         point: CrashPoint,
@@ -320,13 +320,13 @@ impl<W: Work> Branches<W> {
     }
 }
 
-/// Writes the announcement of a branch; whether there was none.
+/// Writes the announcement of a branch. Returns false if it already existed.
 async fn insert_announced(connection: &Connection, branch: &Branch) -> Result<bool, Error> {
     let insert = "INSERT INTO covenant.announced (xid, transaction_id, operation, position, trace, span, trace_state) \
                   VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT DO NOTHING";
     let (xid, position) = (branch.xid.to_bytes(), signed(branch.position));
     let (transaction_id, operation) = (branch.transaction_id.as_str(), &branch.operation[..]);
-    // One that nobody records is of no use after a restart.
+    // An unsampled trace is of no use after a restart.
     let context = branch.trace.0.as_ref().filter(|context| context.sampled);
     let trace = context.map(|context| Uuid::from_u128(context.trace_id));
     let span = context.map(|context| context.span_id.cast_signed());
@@ -343,12 +343,12 @@ async fn insert_announced(connection: &Connection, branch: &Branch) -> Result<bo
     Ok(execute(connection, insert, &values).await? > 0)
 }
 
-/// The answer of an operation, or what its error means.
+/// Turns an error into a NO if the database refused the operation.
 fn answer(result: Result<Answer, Error>) -> Result<Answer, Error> {
     result.or_else(|error| error.refusal().map(Answer::No).ok_or(error))
 }
 
-/// The vote that ends the branch, if there is one yet.
+/// Returns the vote for NO and READ_ONLY, and `None` if preparing goes on.
 fn vote(answer: Answer) -> Option<Vote> {
     match answer {
         Answer::Done => None,
@@ -357,7 +357,7 @@ fn vote(answer: Answer) -> Option<Vote> {
     }
 }
 
-/// The NO to a transaction that has its effect here (P2), if it has.
+/// Returns the NO for a transaction that already took effect here (P2).
 async fn duplicate(
     connection: &Connection,
     transaction_id: &TransactionId,
@@ -374,13 +374,13 @@ async fn duplicate(
     Ok(Some(NoReason::new(NoReason::DUPLICATE_TRANSACTION, &why)))
 }
 
-/// Whether the branch committed, as far as its tombstone is kept.
+/// Whether the branch committed. False again once its tombstone has been deleted.
 pub(crate) async fn is_committed(connection: &Connection, xid: Xid) -> Result<bool, Error> {
     let row = "SELECT FROM covenant.committed WHERE xid = $1";
     Ok(!query(connection, row, &[&&xid.to_bytes()[..]]).await?.is_empty())
 }
 
-/// Keeps the highest position seen of a coordinator's log.
+/// Raises the stored highest position of a coordinator's log.
 pub(crate) async fn see(connection: &Connection, lineage: Lineage, position: i64) -> Result<(), Error> {
     let keep = "INSERT INTO covenant.position VALUES ($1, $2) ON CONFLICT (lineage) DO UPDATE SET lsn = excluded.lsn \
                 WHERE covenant.position.lsn < excluded.lsn";

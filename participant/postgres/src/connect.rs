@@ -15,13 +15,13 @@ use crate::{Connection, Error};
 /// This also ends a deadlock across two databases, well before the default deadline of 5 s.
 pub const LOCK_TIMEOUT_MS: u64 = 1_000;
 
-/// How long one statement may take, in milliseconds: the longest deadline of a transaction.
+/// How long one statement may take, in milliseconds. It equals the maximum deadline of a transaction.
 pub const STATEMENT_TIMEOUT_MS: u64 = 60_000;
 
 /// How long a start waits for a server that is down, silent or read-only, in milliseconds.
 pub const START_WAIT_MS: u64 = 25_000;
 
-/// How long connecting to one host may take, login included, and waiting for a free connection, in milliseconds.
+/// The timeout, in milliseconds, for connecting and logging in to one host, and for waiting for a free connection.
 pub const CONNECT_TIMEOUT_MS: u64 = 5_000;
 
 /// After how many milliseconds without a sign of life either end gives up a TCP connection.
@@ -33,8 +33,8 @@ const PROBE_AFTER_S: u64 = SILENCE_MS / 2_000;
 /// The pause between two attempts to reach the server.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Set after connecting, because PgBouncer refuses start-up `options`. Without the `tcp_` ones the server would keep
-/// the session of a lost host, and its lock, for two hours.
+/// Set after connecting, because PgBouncer refuses start-up `options`. Without the `tcp_` settings the server would
+/// keep a lost host's session, and its lock, for two hours.
 const SESSION_SETTINGS: [(&str, u64); 8] = [
     ("lock_timeout", LOCK_TIMEOUT_MS),
     ("statement_timeout", STATEMENT_TIMEOUT_MS),
@@ -50,15 +50,16 @@ const SESSION_SETTINGS: [(&str, u64); 8] = [
 pub struct Connector(Hosts);
 
 impl Connector {
-    /// Reads an address, and connects nowhere yet.
+    /// Parses an address, without connecting.
     ///
     /// # Errors
-    /// If it does not parse. The message never holds the password.
+    /// If it does not parse. The message never contains the password.
     pub fn new(url: &str) -> Result<Self, Error> {
         Hosts::parse(url).map(Self)
     }
 
-    /// The settings of the first host. The driver's own parser refuses an address with TLS files.
+    /// The settings of the first host. Use this instead of the driver's parser, which refuses an address with TLS
+    /// files.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.0.all[0]
@@ -74,7 +75,8 @@ impl Connector {
         Ok(connection)
     }
 
-    /// Completes when the host in use no longer answers a login. Race it with statements: a frozen server ends none.
+    /// Completes when the host in use no longer answers a login. Race it against statements, which would hang for ever
+    /// on a frozen server.
     pub async fn fall_silent(&self) -> Error {
         self.0.fall_silent().await
     }
@@ -103,7 +105,7 @@ impl Hosts {
             count => (0..count).map(|index| one_host(&given, index)).collect(),
         };
         for host in &mut hosts {
-            // Less than all: a name may have a second IP address.
+            // Half the timeout, because a name may have a second IP address.
             host.connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS / 2))
                 .application_name("covenant")
                 .tcp_user_timeout(Duration::from_millis(SILENCE_MS))
@@ -117,7 +119,7 @@ impl Hosts {
         })
     }
 
-    /// Connects to a host that accepts writes. Of several errors it returns one that waiting does not cure.
+    /// Connects to a host that accepts writes. If all fail, it prefers to return a permanent error.
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         let mut failure = Error::Silent;
         let first = match self.all[0].get_load_balance_hosts() {
@@ -168,14 +170,15 @@ impl Hosts {
     }
 }
 
-/// Whether host and database name look like such, and not like the rest of a password.
+/// Whether the host and database names look real, and not like the rest of a password.
 fn is_plausible(config: &Config) -> bool {
     let is_rest = |host: &Host| matches!(host, Host::Tcp(name) if name.contains('@'));
     let behind_at = config.get_dbname().and_then(|name| name.split_once('@'));
     !config.get_hosts().iter().any(is_rest) && !behind_at.is_some_and(|(_, rest)| rest.contains(['/', ':']))
 }
 
-/// The driver would wait for ever at a host that accepts the socket and says nothing, so each is tried by itself.
+/// Extracts one host. Each is tried separately, because the driver would wait for ever on a host that accepts and stays
+/// silent.
 fn one_host(all: &Config, index: usize) -> Config {
     let mut one = Config::new();
     all.get_hosts().get(index).map(|host| match host {
@@ -220,7 +223,7 @@ pub(crate) async fn check_writable(connection: &Connection) -> Result<(), Error>
     }
 }
 
-/// The first value of a query, as text. It prepares no statement, so it passes any pooler.
+/// The first value of a query, as text. It prepares no statement, so it works through any pooler.
 pub(crate) async fn value(connection: &Connection, query: &str) -> Result<String, Error> {
     let messages = connection.simple_query(query).await?;
     let first = messages.iter().find_map(|message| match message {

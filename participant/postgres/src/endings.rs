@@ -1,7 +1,7 @@
 //! Tracks the commits and aborts under way, so that a later prepare can wait for them (RC8).
 //!
-//! The database serialises by locks, not by the order in which it is asked. What a branch brings or frees is there when
-//! its call has ended; a `prepare` that came later must not be refused because it was faster.
+//! The database orders work by locks, not by calls. What a branch credits or frees is available only when its commit or
+//! abort has finished, and a later `prepare` must not be refused just because it overtook that call.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 /// How long a refusal waits for calls that came before it, in milliseconds.
 pub const EARLIER_CALLS_MS: u64 = 2_000;
 
-/// Where a call stands in the order.
+/// A call's position in the order of calls.
 type Ticket = u64;
 
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Endings {
         Self(watch::Sender::new(State::default()))
     }
 
-    /// A commit or an abort was called; called again it keeps its place.
+    /// Registers a commit or an abort. A repeated call keeps its ticket.
     pub(crate) fn begin(&self, xid: Xid) {
         self.0.send_if_modified(|state| {
             let ticket = state.next;
@@ -45,26 +45,25 @@ impl Endings {
         });
     }
 
-    /// It is done.
     pub(crate) fn end(&self, xid: Xid) {
         self.0.send_modify(|state| {
             state.under_way.remove(&xid);
         });
     }
 
-    /// The place of a call that is made now.
+    /// The ticket that a call made now would get.
     pub(crate) fn place(&self) -> Ticket {
         self.0.borrow().next
     }
 
-    /// Waits for what was called before that place; whether there was anything.
+    /// Waits for running commits and aborts with earlier tickets. Returns whether there were any.
     pub(crate) async fn wait_before(&self, place: Ticket) -> bool {
         let mut state = self.0.subscribe();
         if !state.borrow().is_any_before(place) {
             return false;
         }
         let ended = state.wait_for(|state| !state.is_any_before(place));
-        // One that does not end in time holds up nobody's refusal for ever.
+        // A call that hangs must not delay a refusal for ever.
         let _ = tokio::time::timeout(Duration::from_millis(EARLIER_CALLS_MS), ended).await;
         true
     }

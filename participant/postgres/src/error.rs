@@ -1,4 +1,4 @@
-//! What can go wrong, and what an error of the database means for a vote.
+//! Defines this crate's errors, and decides which database errors become a NO vote.
 
 use std::error::Error as _;
 
@@ -8,10 +8,10 @@ use tokio_postgres::error::{Severity, SqlState};
 
 use crate::CONNECT_TIMEOUT_MS;
 
-/// The code of a NO that another transaction of the database caused: the same operation may succeed in a new transaction.
+/// The code of a NO caused by another transaction in the database. The same operation may succeed in a new transaction.
 pub const CONFLICT: &str = "CONFLICT";
 
-/// The code of a NO to an operation that the database refused for itself, such as one that breaks a constraint.
+/// The code of a NO to an operation that the database refused, e.g. for breaking a constraint.
 pub const OPERATION_FAILED: &str = "OPERATION_FAILED";
 
 /// Why PostgreSQL cannot be a participant, or did not answer.
@@ -34,10 +34,10 @@ pub enum Error {
     /// The server asks for a password, and none was given.
     #[error("PostgreSQL asks for a password, and none was given; {way}")]
     MissingPassword {
-        /// Where to put it.
+        /// Where to put the password.
         way: String,
     },
-    /// The server, or a pooler before it, does not answer.
+    /// The server, or a pooler in front of it, does not answer.
     #[error(
         "PostgreSQL did not answer within {CONNECT_TIMEOUT_MS} ms: the server or its pooler hangs or is overloaded"
     )]
@@ -47,41 +47,41 @@ pub enum Error {
         "PostgreSQL is read-only (a standby, or default_transaction_read_only is on); promote it, or name the primary too: postgresql://USER@HOST1,HOST2/DATABASE"
     )]
     ReadOnly,
-    /// The address now leads to a database that does not know the start of this process.
+    /// The address now leads to a database that has no record of this process's incarnation.
     #[error(
         "the database has no record of start {own} of this participant: it is an older copy, or another database; connect to the server that has all its commits"
     )]
     OtherCopy {
-        /// The start of this process.
+        /// This process's incarnation counter.
         own: i64,
     },
     /// The database did not answer, or answered with an error.
     #[error("PostgreSQL: {}", said(.0))]
     Database(#[from] tokio_postgres::Error),
-    /// The user of the address may not connect, or not do what a start does.
+    /// The database user cannot log in, or lacks a privilege needed at start-up.
     #[error("PostgreSQL: {said}; {way}")]
     NotAllowed {
-        /// What the server says.
+        /// The server's message.
         said: String,
-        /// What would allow it.
+        /// How to fix it.
         way: String,
     },
     /// All connections stayed in use for [`CONNECT_TIMEOUT_MS`].
     #[error("all connections to PostgreSQL are busy")]
     Pool(#[from] deadpool_postgres::PoolError),
-    /// A setting of the server would lose what was promised, or refuse to promise.
+    /// A server setting is unsafe, or prevents prepared transactions.
     #[error("PostgreSQL has {setting} = {found}: {why}; set it to {needed}")]
     Setting {
         /// Its name.
         setting: &'static str,
         /// Its value.
         found: String,
-        /// What would happen.
+        /// Why the value is a problem.
         why: &'static str,
-        /// What to set, and what then.
+        /// The value to set, and how to apply it.
         needed: String,
     },
-    /// Another process is this participant.
+    /// Another process is running as this participant.
     #[error(
         "another process uses this database as a participant; stop it first (its sessions hold the advisory lock of {schema})"
     )]
@@ -94,12 +94,12 @@ pub enum Error {
         "start {newest} of this participant has taken the place of start {own}, which can do nothing more"
     )]
     Superseded {
-        /// The newest start.
+        /// The newest incarnation counter.
         newest: i64,
-        /// The start of this process.
+        /// This process's incarnation counter.
         own: i64,
     },
-    /// The database is that of a participant of another name.
+    /// The database belongs to a participant with another name.
     #[error(
         "this database is that of the participant {found}, not of {asked}; start it as {found}, or use another database"
     )]
@@ -116,7 +116,7 @@ pub enum Error {
         schema: &'static str,
         /// Its format.
         found: i32,
-        /// The newest that is known.
+        /// The newest format that this version knows.
         known: usize,
     },
     /// A branch in doubt was prepared by another user, and only that one or a superuser may end it.
@@ -129,7 +129,7 @@ pub enum Error {
         /// Who prepared it.
         owner: String,
     },
-    /// A prepared transaction has this participant's name and is none of its branches.
+    /// A prepared transaction is named like a branch of this participant, but has no announcement.
     #[error(
         "the prepared transaction {gid} has the name of a branch, but none was announced; look at it, and end it by hand: ROLLBACK PREPARED '{gid}'"
     )]
@@ -145,15 +145,15 @@ pub enum Error {
     WrongState {
         /// The attempt.
         xid: Xid,
-        /// Where the branch stands.
+        /// The branch's state.
         state: &'static str,
         /// What was asked.
         call: &'static str,
     },
-    /// A stored value is none that this crate writes.
+    /// A stored value is invalid.
     #[error("{what} is stored as {found}, which cannot be; restore the database from a backup")]
     Stored {
-        /// What it is.
+        /// The kind of value.
         what: &'static str,
         /// What was found.
         found: String,
@@ -161,12 +161,12 @@ pub enum Error {
     /// The operating system gave no random bytes.
     #[error("no random bytes for the identity of the participant ({0}); start it again")]
     Random(getrandom::Error),
-    /// What the program's own operations say.
+    /// An error from the program's own operations.
     #[error(transparent)]
     Work(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// The server's own words, which `Display` of the driver leaves to the source.
+/// Formats the server's message, which the driver's `Display` leaves out.
 pub(crate) fn said(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(error) => format!("{} ({})", error.message(), error.code().code()),
@@ -177,7 +177,8 @@ pub(crate) fn said(error: &tokio_postgres::Error) -> String {
     }
 }
 
-/// Whether the error may pass: the connection failed (08), the server starts or stops (57P) or is read-only (25006).
+/// Whether the error is temporary: the connection failed (08), or the server is starting or stopping (57P) or read-only
+/// (25006).
 pub(crate) fn is_away(error: &tokio_postgres::Error) -> bool {
     let is_broken = |cause: &(dyn std::error::Error + 'static)| cause.is::<std::io::Error>();
     match error.code() {
@@ -202,7 +203,7 @@ impl Error {
         Self::Stored { what, found }
     }
 
-    /// Whether the database went away or is not there yet: the same may succeed when it is back.
+    /// Whether the database is unavailable for now, so that a retry may succeed.
     #[must_use]
     pub fn is_away(&self) -> bool {
         match self {
@@ -217,11 +218,11 @@ impl Error {
         matches!(self, Self::Database(error) if error.code() == Some(state))
     }
 
-    /// The NO that this error is, if the database refused a statement and nothing else; otherwise nothing is known.
+    /// Converts the error to a NO if the database only refused a statement. `None` means that the result is unknown.
     pub(crate) fn refusal(&self) -> Option<NoReason> {
         let Self::Database(error) = self else { return None };
         let error = error.as_db_error()?;
-        // FATAL and PANIC end the connection, and do not say what became of the statement.
+        // FATAL and PANIC end the connection and leave the statement's result unknown.
         if error.parsed_severity() != Some(Severity::Error) {
             return None;
         }

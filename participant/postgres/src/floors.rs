@@ -1,7 +1,7 @@
 //! Deletes the rows of finished branches below the coordinator's floor (PROTOCOL.md, section 6).
 //!
-//! A floor comes with about every frame. It is noted in memory, and every so many committed branches one transaction deletes
-//! what lies below it and writes it down.
+//! Almost every frame carries a floor, so floors are only noted in memory. After a number of commits, one transaction
+//! stores the floor and deletes the rows below it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,7 @@ use crate::Error;
 use crate::branches::see;
 use crate::sql::{execute, query, signed};
 
-/// Rows of committed branches after which those below the floor are deleted.
+/// The number of commits after which the rows below the floor are deleted.
 pub const FLOOR_ROWS: usize = 256;
 
 #[derive(Default)]
@@ -23,14 +23,14 @@ struct State {
     rows: usize,
 }
 
-/// What was told of floors.
+/// The highest floors received, and the number of commits since the last deletion.
 pub(crate) struct Floors {
     state: Mutex<State>,
     due_after: usize,
 }
 
 impl Floors {
-    /// With the number of rows that the start found.
+    /// `rows` is the number of committed rows found at start-up.
     pub(crate) fn new(rows: usize, due_after: usize) -> Self {
         let highest = BTreeMap::new();
         Self {
@@ -39,12 +39,12 @@ impl Floors {
         }
     }
 
-    /// A branch has committed.
+    /// Counts a commit.
     pub(crate) fn count(&self) {
         self.lock().rows += 1;
     }
 
-    /// Notes a floor; all there are if it is time to delete.
+    /// Notes a floor. Returns all floors if it is time to delete.
     pub(crate) fn raise(&self, lineage: Lineage, floor: Floor) -> Option<BTreeMap<Lineage, Floor>> {
         let mut state = self.lock();
         let known = state.highest.entry(lineage).or_default();
@@ -61,14 +61,14 @@ impl Floors {
     }
 }
 
-/// Deletes what lies below these floors and writes them down, as one.
+/// Stores these floors and deletes the rows below them, in one transaction.
 pub(crate) async fn delete_below(
     connection: &Connection,
     floors: BTreeMap<Lineage, Floor>,
 ) -> Result<(), Error> {
     const BELOW: &str =
         "substring(xid FOR 16) = $1 AND (substring(xid FROM 17 FOR 8), substring(xid FROM 33)) < ($2, $3)";
-    // No floor waits for an ABORT, and one of these may find, and find again, that somebody committed the branch.
+    // The floor does not wait for ABORTs. So keep the rows that an ABORT still needs to detect a commit by hand.
     let committed = format!(
         "DELETE FROM covenant.committed c WHERE {BELOW} \
          AND NOT EXISTS (SELECT FROM covenant.announced a WHERE a.xid = c.xid) \

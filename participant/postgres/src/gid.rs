@@ -1,18 +1,16 @@
-//! The names of prepared transactions: `covenant:LINEAGE:XID`, both in hexadecimal.
+//! Names prepared transactions `covenant:LINEAGE:XID`, both in hexadecimal.
 //!
-//! They are unique on a server by the participant's lineage, have 122 of the 199 bytes that PostgreSQL allows, and hold
-//! nothing that a caller chose, so they need no quoting.
+//! The participant's lineage makes a name unique on the server. It takes 122 of the 199 bytes allowed, and contains no
+//! caller's input, so it needs no escaping.
 
 use std::fmt::Write;
 
 use covenant_rules::{Lineage, Xid};
 
-/// What the names of a participant's branches begin with.
 pub(crate) fn prefix(lineage: Lineage) -> String {
     format!("covenant:{:032x}:", lineage.0)
 }
 
-/// The name of a branch.
 pub(crate) fn name(prefix: &str, xid: Xid) -> String {
     let mut name = prefix.to_owned();
     for byte in xid.to_bytes() {

@@ -1,8 +1,8 @@
 //! PostgreSQL as a participant, over its own prepared transactions.
 //!
-//! A program says what its operations do as SQL ([`Work`]); [`Postgres`] is the `Resource` that the SDK joins to a coordinator.
-//! An operation runs in one transaction, and `PREPARE TRANSACTION` is the forced PREPARED record: there is no log beside the
-//! database. What the database cannot tell of a prepared transaction, and of one that has ended, stands in the schema `covenant`.
+//! A program implements its operations in SQL ([`Work`]); [`Postgres`] is the `Resource` that the SDK joins to a
+//! coordinator. An operation runs in one transaction, and `PREPARE TRANSACTION` is the forced PREPARED record, so there
+//! is no separate log. Everything else that a participant must remember is in the schema `covenant`.
 //!
 //! ```no_run
 //! use covenant_participant::{Branch, Config, Participant};
@@ -30,33 +30,33 @@
 //!
 //! # The server
 //!
-//! `max_prepared_transactions` is 0 by default and must be set, to the most transactions that may be in doubt at a time: beyond
-//! it branches are refused. `fsync` and `synchronous_commit` must not be off. A start checks all three. One database is one
-//! participant. PostgreSQL 13 to 18 are supported, directly or through PgBouncer in session mode; `participant/README.md` covers
-//! passwords, fail-over and backups.
+//! `max_prepared_transactions` is 0 by default. Set it to the maximum number of transactions in doubt at a time; beyond
+//! it branches are refused. `fsync` and `synchronous_commit` must not be off. A start checks all three. One database is
+//! one participant. PostgreSQL 13 to 18 are supported, directly or through PgBouncer in session mode;
+//! `participant/README.md` covers passwords, fail-over and backups.
 //!
-//! A branch in doubt keeps its locks, holds VACUUM back, and outlives every restart: it waits for its coordinator. Never end
-//! one with `COMMIT PREPARED` or `ROLLBACK PREPARED` by hand: each is a guess, and a wrong one is damage. It is found when the
-//! decision comes and told to the coordinator as HEURISTIC COMMIT or ABORT; of a `ROLLBACK PREPARED` that a restart followed only
-//! a HAZARD is left. What an operator may do is `covenant branch resolve`, which asks the coordinator first.
+//! A branch in doubt keeps its locks, holds VACUUM back, and survives restarts until its coordinator decides. Never end
+//! one by hand with `COMMIT PREPARED` or `ROLLBACK PREPARED`; use `covenant branch resolve`, which asks the coordinator
+//! first. A wrong guess is damage. It is detected when the decision comes, and reported as HEURISTIC COMMIT or ABORT,
+//! or only as HAZARD if the participant restarted after a `ROLLBACK PREPARED`.
 //!
 //! # Conflicts and order (RC8)
 //!
-//! The database puts branches in order by the locks that they take, not by the order of the calls. For the caller it comes to
-//! the same:
+//! The database orders branches by the locks that they take, not by the order of the calls. Callers see this:
 //!
-//! * An operation that needs a row of a branch in doubt waits for it, at most [`LOCK_TIMEOUT_MS`], and is then refused with the
-//!   code [`CONFLICT`]; so is one that meets a deadlock or a serialization failure. Nothing is held, and the same operation may
-//!   be sent as a new transaction. The wait is short because two branches may wait for each other in two databases, which no
-//!   server can see.
-//! * A refusal, and an answer that nothing changes, count only when every commit and abort that was called before has ended:
-//!   otherwise the operation is tried again after them. So money that a caller knows to have arrived can be spent.
+//! * An operation that needs a row of a branch in doubt waits up to [`LOCK_TIMEOUT_MS`], and is then refused with the
+//!   code [`CONFLICT`]. So is one that meets a deadlock or a serialization failure. Nothing is held, and the same
+//!   operation may be sent as a new transaction. The wait is short because no server can detect a deadlock across two
+//!   databases.
+//! * A NO or READ_ONLY waits for earlier commits and aborts that are still running (up to `EARLIER_CALLS_MS`), and the
+//!   operation is then tried again. So money that a caller knows to have arrived can be spent.
 //! * A row that is read and not changed is not locked. Read it with `FOR SHARE` or `FOR UPDATE` if the branch depends on it.
 //!
 //! # Once
 //!
-//! `covenant.effect` has a row for every transaction that took effect here, written by the branch itself, for as long as
-//! you keep it. `covenant.committed` has one for every attempt, which goes when the coordinator cannot ask for it any more.
+//! Each branch writes a row to `covenant.effect` and one to `covenant.committed`. The first prevents a second effect of
+//! its transaction for as long as you keep it. The second is deleted once the coordinator can no longer ask about the
+//! attempt.
 
 mod audit;
 mod branches;

@@ -5,7 +5,7 @@
 use tokio_postgres::Config;
 use tokio_postgres::config::Host;
 
-/// Puts the password into `config`, and returns what to advise if the server refuses the login.
+/// Puts the password into `config`, and returns advice to show if the server refuses the login.
 pub(crate) fn fill_in(config: &mut Config) -> String {
     const OR_FILE: &str = "or keep it in a file that PGPASSFILE names, which can change without a restart";
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());

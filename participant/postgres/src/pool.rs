@@ -18,24 +18,24 @@ use crate::schema::COVENANT;
 use crate::sql::signed;
 use crate::{CONNECT_TIMEOUT_MS, Connection, Error, SILENCE_MS};
 
-/// How long a start waits for the sessions of the previous process, in milliseconds: those of a lost host end sooner.
+/// How long a start waits for the previous process's sessions, in milliseconds. Those of a lost host time out sooner.
 pub const START_LOCK_MS: u64 = SILENCE_MS + 5_000;
 
 /// The pause between two attempts to take the lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// One in so many connections is never lent to a call that prepares, so that commits and aborts find one.
+/// One in this many connections is reserved for calls other than prepare, so that commits and aborts find one.
 const ENDING_PART: usize = 4;
 
-/// The fewest connections: one to prepare, one to end.
+/// The minimum pool size: one connection to prepare, one to commit or abort.
 pub(crate) const FEWEST: usize = 2;
 
-/// The advisory lock of a database's participant: "covn", and 1.
+/// The key of the advisory lock: "covn" as an integer, and 1.
 const LOCK: &str = "1668249198, 1";
 
 /// Makes this connection the only session of the participant.
 pub(crate) async fn lock_exclusively(hosts: &Hosts, connection: &Connection) -> Result<(), Error> {
-    // A pooler in transaction mode gives one client two sessions, or two clients one. The lock would exclude nobody.
+    // Refuse a pooler in transaction mode: it shares sessions between clients, so the lock would exclude nobody.
     let session = "SELECT pg_backend_pid()";
     let other = hosts.connect().await?;
     let own = value(connection, session).await?;
@@ -49,7 +49,7 @@ pub(crate) async fn lock_exclusively(hosts: &Hosts, connection: &Connection) -> 
         ));
     }
     configure(connection).await?;
-    // Waiting in the lock's queue would block the new sessions of a process that is running.
+    // Poll, because waiting in the lock's queue would block new sessions of a process that is still running.
     let until = Instant::now() + Duration::from_millis(START_LOCK_MS);
     while value(connection, &format!("SELECT pg_try_advisory_lock({LOCK})")).await? != "t" {
         if Instant::now() >= until {
@@ -76,7 +76,6 @@ impl Idle {
     }
 }
 
-/// The connections of one start.
 pub(crate) struct Pool {
     hosts: Hosts,
     start: Incarnation,
@@ -85,7 +84,7 @@ pub(crate) struct Pool {
     all: Arc<Semaphore>,
     /// A permit for each connection that may prepare.
     pub(crate) preparing: Semaphore,
-    /// Never lent: it holds the lock while the pool is empty.
+    /// Never lent, so that the lock is held even while the pool is empty.
     keeper: tokio::sync::Mutex<Connection>,
 }
 
@@ -101,7 +100,8 @@ impl Pool {
         }
     }
 
-    /// Keeps the lock through restarts and fail-overs. Completes when the database is no longer this process's.
+    /// Keeps the lock across server restarts and fail-overs. Completes when the database no longer belongs to this
+    /// process.
     pub(crate) async fn keep_lock(&self) -> Error {
         let mut keeper = self.keeper.lock().await;
         let mut logged = String::new();
@@ -135,7 +135,7 @@ impl Pool {
         let reused = std::iter::from_fn(|| self.idle.lock().pop()).find(|one| !one.is_closed());
         let connection = match reused {
             Some(connection) => connection,
-            // Boxed, or every call would carry the state of a login.
+            // Boxed, or every call's future would be as large as a login's.
             None => Box::pin(self.open()).await?,
         };
         Ok(Lent {
@@ -162,8 +162,8 @@ impl Pool {
     }
 }
 
-/// A connection that is used again only if it is given back: after an error, or in a call that was given up, nobody knows
-/// whether a transaction is open on it.
+/// A borrowed connection. It is closed on drop unless it is given back, because after an error or a cancelled call a
+/// transaction may still be open on it.
 pub struct Lent {
     connection: Connection,
     idle: Idle,

@@ -1,7 +1,7 @@
-//! Keeps prepared branches in memory, to write their row again if somebody deletes it.
+//! Keeps prepared branches in memory, to rewrite their row in `covenant.announced` if somebody deletes it.
 //!
-//! Without its row nobody would know what a branch held: money would stay held for ever, or an end by hand be asked for again
-//! and again. What cannot be mended so is a row that is gone when a participant starts: see [`Error::Stray`](crate::Error).
+//! Without that row a branch's holds would never be released, and an end by hand could not be recorded. A row that is
+//! already missing at start-up cannot be repaired: see [`Error::Stray`](crate::Error).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,22 +9,22 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use covenant_participant::Branch;
 use covenant_rules::Xid;
 
-/// The branches that wait for their end; as many as the participant keeps in doubt. Operations are shared with its machine.
+/// The branches in doubt, bounded by the participant's limit. Their operations are shared with the state machine.
 #[derive(Default)]
 pub(crate) struct Promises(Mutex<BTreeMap<Xid, Branch>>);
 
 impl Promises {
-    /// It is prepared, and its announcement is there.
+    /// Remembers a branch that is prepared and announced.
     pub(crate) fn keep(&self, branch: Branch) {
         self.lock().insert(branch.xid, branch);
     }
 
-    /// The branch whose announcement should be there.
+    /// Returns the branch if its announcement should exist.
     pub(crate) fn of(&self, xid: Xid) -> Option<Branch> {
         self.lock().get(&xid).cloned()
     }
 
-    /// From here on its announcement may be gone for good reason, also if the call that takes it away is not answered.
+    /// Forgets a branch whose announcement is being deleted, since that may succeed even if the call fails.
     pub(crate) fn may_be_settled(&self, xid: Xid) {
         self.lock().remove(&xid);
     }

@@ -20,7 +20,7 @@ use crate::pool::{self, Lent, Pool};
 use crate::sql::{decision, lineage, millis, position, query, transaction_id, unsigned, xid as stored_xid};
 use crate::{Error, Work, audit, start};
 
-/// The connections of a participant, unless it is told otherwise; each does one step of one branch at a time.
+/// The default size of the pool. A connection runs one step of one branch at a time.
 pub const CONNECTIONS: usize = 16;
 
 /// How long [`Postgres::answers`] waits, in milliseconds.
@@ -29,11 +29,11 @@ pub const ANSWER_MS: u64 = 2_000;
 /// How to open a participant.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The most connections, beside the one that is held from the start on; [`CONNECTIONS`] by default, at least 2.
+    /// The size of the pool; [`CONNECTIONS`] by default, at least 2. One more connection is held for the lock.
     pub connections: usize,
-    /// Rows of committed branches after which those below the floor are deleted; [`FLOOR_ROWS`] by default.
+    /// The number of commits after which the rows below the floor are deleted; [`FLOOR_ROWS`] by default.
     pub floor_rows: usize,
-    /// Where to crash on purpose: nowhere, but in tests.
+    /// Crash points for tests; none by default.
     pub crash: CrashPlan,
 }
 
@@ -65,14 +65,14 @@ impl<W> Clone for Postgres<W> {
 }
 
 impl<W: Work> Postgres<W> {
-    /// Opens the database behind this address, e.g. `postgresql://user@host/database`, as the participant of this name.
+    /// Opens the database at `url`, e.g. `postgresql://user@host/database`, as the participant `name`.
     ///
-    /// Makes its tables in the schema `covenant`, and ends what an earlier process left unfinished.
+    /// Creates its tables in the schema `covenant`, and finishes what an earlier process left unfinished.
     ///
     /// # Errors
-    /// [`Error::Setting`] if the server would lose what is promised; [`Error::InUse`], [`Error::OtherName`],
-    /// [`Error::NewerSchema`], [`Error::Owner`], [`Error::Stray`]; [`Error::Address`] and [`Error::NotAllowed`] at once, while a
-    /// server that does not answer is waited for; what the database says.
+    /// [`Error::Setting`] for an unsuitable server; [`Error::InUse`], [`Error::OtherName`], [`Error::NewerSchema`],
+    /// [`Error::Owner`], [`Error::Stray`]; any database error. [`Error::Address`] and [`Error::NotAllowed`] come at
+    /// once, but a server that does not answer is waited for.
     pub async fn open(url: &str, name: &Name, work: W, mut options: Options) -> Result<Self, Error> {
         options.connections = options.connections.max(pool::FEWEST);
         let hosts = Hosts::parse(url)?;
@@ -93,13 +93,13 @@ impl<W: Work> Postgres<W> {
         })))
     }
 
-    /// Which database this is.
+    /// The participant's lineage, which is stored in the database.
     #[must_use]
     pub fn lineage(&self) -> Lineage {
         self.0.identity.lineage
     }
 
-    /// Which start of it this is.
+    /// The incarnation of this start.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.0.identity.incarnation
@@ -111,7 +111,7 @@ impl<W: Work> Postgres<W> {
         &self.0.branches.work
     }
 
-    /// A connection, for reading and for transactions that are no branches.
+    /// Borrows a connection, for reads and for transactions that are not branches.
     ///
     /// # Errors
     /// [`Error::Pool`], or why no new connection could be opened.
@@ -119,10 +119,10 @@ impl<W: Work> Postgres<W> {
         self.0.pool.lend().await
     }
 
-    /// Whether the database answers now, accepts writes, and lets this participant read its tables.
+    /// Checks that the database answers, accepts writes, and lets this participant read its tables.
     ///
     /// # Errors
-    /// Why not, within [`ANSWER_MS`].
+    /// The reason if it does not, within [`ANSWER_MS`].
     pub async fn answers(&self) -> Result<(), String> {
         let asked = async {
             let connection = self.lend().await?;
@@ -137,16 +137,16 @@ impl<W: Work> Postgres<W> {
         }
     }
 
-    /// What is prepared and not decided, as it was announced.
+    /// Lists the branches in doubt.
     ///
     /// # Errors
-    /// What the database says.
+    /// If the query fails.
     pub async fn announced(&self, connection: &Connection) -> Result<Vec<crate::Announced>, Error> {
         self.0.branches.in_doubt(connection).await
     }
 
     async fn prepare_once(&self, branch: &Branch) -> Result<Vote, Error> {
-        // It may wait for a lock that only a commit or an abort frees, so it must leave them a connection.
+        // A prepare may wait for a lock that only a commit or an abort frees, so it must leave them a connection.
         let _turn = self.0.pool.preparing.acquire().await;
         let connection = self.lend().await?;
         let vote = self.0.branches.prepare(&connection, branch).await?;
@@ -154,7 +154,7 @@ impl<W: Work> Postgres<W> {
         Ok(vote)
     }
 
-    /// How it ended.
+    /// Commits or aborts a branch, and returns how it really ended.
     async fn end(&self, xid: Xid, what: Decision) -> Result<Decision, Error> {
         self.0.endings.begin(xid);
         let connection = self.lend().await?;
@@ -178,7 +178,7 @@ impl<W: Work> Postgres<W> {
         connection.batch_execute(COMMIT).await?;
         let known = "SELECT committed FROM covenant.heuristic WHERE xid = $1";
         let bytes = xid.to_bytes();
-        // An earlier call may have found that somebody was faster.
+        // An earlier call may have found that somebody else had ended the branch.
         let decided = match query(&connection, known, &[&&bytes[..]]).await?.first() {
             None => return Err(Error::UnknownBranch(xid)),
             Some(row) => decision(row.get(0)),
@@ -191,7 +191,7 @@ impl<W: Work> Postgres<W> {
         self.end(xid, decided).await
     }
 
-    /// With the operator whose order it is, if no coordinator said so: that goes to the audit.
+    /// Forgets a heuristic. `by` is set if an operator ordered that, and the order then goes to the audit.
     async fn forget_once(&self, xid: Xid, by: Option<&Operator>) -> Result<(), Error> {
         let connection = self.lend().await?;
         let forget = "UPDATE covenant.heuristic SET forgotten = true WHERE xid = $1 AND NOT forgotten \
@@ -282,7 +282,7 @@ impl<W: Work> Postgres<W> {
     }
 }
 
-/// The answer of a call that was to bring a branch to this end.
+/// Reports `EndedByHand` if the branch did not end as asked.
 fn ended(what: Decision, found: Decision) -> Result<(), SdkError> {
     if found == what {
         Ok(())
@@ -303,7 +303,7 @@ impl<W: Work> Resource for Postgres<W> {
     async fn prepare(&self, branch: Branch) -> Result<Vote, SdkError> {
         let place = self.0.endings.place();
         let vote = self.prepare_once(&branch).await?;
-        // RC8: what was called before may have brought what this one lacked, or changed what it read.
+        // RC8: an earlier commit or abort may supply what this branch lacked, or change what it read.
         if vote != Vote::Yes && self.0.endings.wait_before(place).await {
             return Ok(self.prepare_once(&branch).await?);
         }

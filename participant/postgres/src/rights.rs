@@ -11,7 +11,7 @@ use crate::schema::COVENANT;
 /// Classifies a failed login. `advice` says where to correct the password.
 pub(crate) fn refused(config: &Config, error: tokio_postgres::Error, advice: String) -> Error {
     let (code, said) = (error.code().map_or("", SqlState::code), said(&error));
-    // PgBouncer has one code for all its errors, and the driver has none.
+    // Match on the text, because PgBouncer uses one code for all its errors and the driver's have none.
     let says = |words: &[&str]| ["08P01", ""].contains(&code) && words.iter().any(|one| said.contains(one));
     let way = if code.is_empty() && says(&["password missing"]) {
         return Error::MissingPassword { way: advice };
@@ -32,7 +32,7 @@ pub(crate) fn refused(config: &Config, error: tokio_postgres::Error, advice: Str
     Error::NotAllowed { said, way }
 }
 
-/// The same error, with the GRANT that is missing if it is about a right. The start ends with it.
+/// Adds the missing GRANT to a privilege error. It rolls back the open transaction, so the start must then fail.
 pub(crate) async fn explained(connection: &Connection, error: Error) -> Error {
     if !error.is(&SqlState::INSUFFICIENT_PRIVILEGE) {
         return error;

@@ -4,20 +4,20 @@ use deadpool_postgres::ClientWrapper as Connection;
 
 use crate::Error;
 
-/// A schema of the database, whose format is the number of steps that were taken on it.
+/// A database schema and its migrations. Its *format* is the number of steps applied so far.
 #[derive(Clone, Copy, Debug)]
 pub struct Schema {
     /// Its name: lower-case letters and `_`.
     pub name: &'static str,
-    /// What was done to it since it was made, in order; a step that was published is never changed.
+    /// The SQL of each migration, in order. Never change a step that was released.
     pub steps: &'static [&'static str],
 }
 
 impl Schema {
-    /// Takes the steps that are missing, all or none.
+    /// Applies the missing steps, in one transaction.
     ///
     /// # Errors
-    /// [`Error::NewerSchema`], and nothing changed; what the database says.
+    /// [`Error::NewerSchema`] or a database error; nothing has changed then.
     pub async fn migrate(&self, connection: &Connection) -> Result<(), Error> {
         let Self { name, steps } = *self;
         let start = format!(
@@ -48,7 +48,7 @@ impl Schema {
     }
 }
 
-/// What a participant keeps beside its program's own tables. An xid has 40 bytes, big-endian: lineage, counter, bits, number.
+/// The participant's own tables. An xid is stored as 40 bytes, big-endian: lineage, counter, bits, seq.
 pub(crate) const COVENANT: Schema = Schema {
     name: "covenant",
     steps: &["

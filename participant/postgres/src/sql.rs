@@ -12,10 +12,10 @@ use uuid::Uuid;
 
 use crate::{Announced, Error};
 
-/// Runs a statement that the connection keeps prepared, and gives its rows.
+/// Runs a statement, cached on the connection, and returns its rows.
 ///
 /// # Errors
-/// What the database says.
+/// If the statement fails.
 pub async fn query(
     connection: &Connection,
     statement: &str,
@@ -25,10 +25,10 @@ pub async fn query(
     Ok(connection.query(&statement, parameters).await?)
 }
 
-/// The same for a statement without rows: how many it changed.
+/// Runs a statement, cached on the connection, and returns the number of rows changed.
 ///
 /// # Errors
-/// What the database says.
+/// If the statement fails.
 pub async fn execute(
     connection: &Connection,
     statement: &str,
@@ -38,10 +38,10 @@ pub async fn execute(
     Ok(connection.execute(&statement, parameters).await?)
 }
 
-/// An attempt as [`Xid::to_bytes`] wrote it.
+/// Reads an xid that [`Xid::to_bytes`] wrote.
 ///
 /// # Errors
-/// [`Error::Stored`] if it has not 40 bytes.
+/// [`Error::Stored`] if it is not 40 bytes long.
 pub fn xid(stored: &[u8]) -> Result<Xid, Error> {
     match <&[u8; 40]>::try_from(stored) {
         Ok(bytes) => Ok(Xid::from_bytes(bytes)),
@@ -49,22 +49,22 @@ pub fn xid(stored: &[u8]) -> Result<Xid, Error> {
     }
 }
 
-/// A caller's id as it was stored.
+/// Reads a stored transaction id.
 ///
 /// # Errors
-/// [`Error::Stored`] if it is none.
+/// [`Error::Stored`] if it is invalid.
 pub fn transaction_id(stored: &str) -> Result<TransactionId, Error> {
     TransactionId::new(stored).map_err(|why| Error::stored("a transaction id", format!("{stored:?}: {why}")))
 }
 
-/// A time as milliseconds; 0 before 1970.
+/// Converts a time to Unix milliseconds; 0 before 1970.
 #[must_use]
 pub fn millis(stored: SystemTime) -> UnixMillis {
     let since = stored.duration_since(UNIX_EPOCH).unwrap_or_default();
     UnixMillis::try_from(since.as_millis()).unwrap_or(UnixMillis::MAX)
 }
 
-/// A number that counts something: PostgreSQL has none without a sign, and no log has 2^63 records.
+/// Converts a counter for PostgreSQL, which has no unsigned types. No counter reaches 2^63.
 pub(crate) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

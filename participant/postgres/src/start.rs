@@ -16,7 +16,7 @@ pub(crate) struct Started<W> {
     pub(crate) lineage: Lineage,
     pub(crate) incarnation: Incarnation,
     pub(crate) branches: Branches<W>,
-    /// How many rows of committed branches there are.
+    /// The number of rows in `covenant.committed`.
     pub(crate) rows: usize,
 }
 
@@ -56,7 +56,7 @@ async fn migrate(connection: &Connection, work: &impl Work) -> Result<(), Error>
     work.migrate(connection).await
 }
 
-/// Refuses a server on which a promise is not durable, or none can be given.
+/// Refuses a server that is too old, does not force its commits, or allows too few prepared transactions.
 async fn check_settings(connection: &Connection, connections: usize) -> Result<(), Error> {
     let version = value(connection, "SHOW server_version_num").await?;
     if version.parse().unwrap_or(0) < 130_000 {
@@ -87,7 +87,7 @@ async fn check_settings(connection: &Connection, connections: usize) -> Result<(
     Ok(())
 }
 
-/// Who this database is: the first start says it.
+/// Returns the lineage and checks the name. The first start stores both.
 async fn identify(connection: &Connection, asked: &Name) -> Result<Lineage, Error> {
     let rows = connection
         .query("SELECT lineage, name FROM covenant.participant", &[])
@@ -106,7 +106,7 @@ async fn identify(connection: &Connection, asked: &Name) -> Result<Lineage, Erro
     Ok(Lineage(row.get::<_, Uuid>(0).as_u128()))
 }
 
-/// This start, forced (RC13).
+/// Forces a new incarnation (RC13).
 async fn begin(connection: &Connection) -> Result<Incarnation, Error> {
     let bits = getrandom::u64().map_err(Error::Random)?;
     let insert = "INSERT INTO covenant.incarnation (counter, bits) \
@@ -118,7 +118,7 @@ async fn begin(connection: &Connection) -> Result<Incarnation, Error> {
     })
 }
 
-/// Refuses prepared transactions of this participant that it could not end.
+/// Fails if a prepared transaction of this participant has no announcement or belongs to another user.
 async fn check_prepared(connection: &Connection, prefix: &str) -> Result<(), Error> {
     let strangers = "SELECT p.gid, p.owner::text, a.xid FROM pg_prepared_xacts p \
                      LEFT JOIN covenant.announced a ON p.gid = $1 || encode(a.xid, 'hex') \
@@ -137,8 +137,8 @@ async fn check_prepared(connection: &Connection, prefix: &str) -> Result<(), Err
     }
 }
 
-/// Ends what an operator decided and was not carried out, and settles what was never prepared or rolled back. What is committed and
-/// not settled waits for its decision: this participant may have committed it, or somebody else.
+/// Completes interrupted decisions by hand, and settles branches that were never prepared or were rolled back. A branch
+/// that is committed but not settled waits for its decision, because somebody else may have committed it.
 async fn finish<W: Work>(connection: &Connection, branches: &Branches<W>) -> Result<(), Error> {
     let by_hand = "SELECT a.xid, h.committed FROM covenant.announced a JOIN covenant.heuristic h USING (xid)";
     for row in query(connection, by_hand, &[]).await? {

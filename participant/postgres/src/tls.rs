@@ -27,7 +27,7 @@ const MODES: [&str; 6] = [
 pub(crate) struct Tls(BTreeMap<&'static str, String>);
 
 impl Tls {
-    /// Also returns the address without these keys, which the driver would refuse.
+    /// Parses the TLS settings. Also returns the address without them, because the driver would refuse them.
     pub(crate) fn take_from(address: &str) -> Result<(Self, String), Error> {
         let variable =
             |key: &'static str| Some((key, std::env::var(format!("PG{key}").to_uppercase()).ok()?));
@@ -129,7 +129,7 @@ impl Tls {
             (result, _) => return result,
         };
         match self.attempt(config.ssl_mode(second), &advice).await {
-            // The server allows only the first way, so that error says more.
+            // The server allows only the first mode, so the first error is more useful.
             Err(Error::NotAllowed { said, .. }) if said.contains("pg_hba.conf") => Err(error),
             Ok(connection) if matches!(error, Error::Tls(_)) => {
                 tracing::warn!("{error}; connected in clear text, which sslmode=prefer allows");
@@ -162,7 +162,7 @@ where
     Ok(Connection::new(client, task))
 }
 
-/// Tells a refused handshake from a server that is away.
+/// Explains a failed TLS handshake; `None` for any other error.
 fn explain(error: &tokio_postgres::Error) -> Option<Error> {
     let cause = error.source()?;
     let inner = cause.downcast_ref().and_then(std::io::Error::get_ref);

@@ -1,4 +1,4 @@
-//! The trait by which a program gives its operations as SQL.
+//! Defines the trait with which a program implements its operations in SQL.
 
 use std::future::Future;
 
@@ -8,7 +8,7 @@ pub use deadpool_postgres::ClientWrapper as Connection;
 
 use crate::Error;
 
-/// What came of an operation.
+/// The result of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// It is done in the open transaction, and can be committed.
@@ -19,36 +19,39 @@ pub enum Answer {
     ReadOnly,
 }
 
-/// A branch as it was announced: what the database can be asked of it while its own transaction cannot be seen.
+/// A branch as stored in `covenant.announced`, which can be read while its prepared transaction cannot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Announced {
-    /// The branch, as it was asked for.
+    /// The branch, as PREPARE brought it.
     pub branch: Branch,
-    /// Since when, on the wall clock of the server.
+    /// When it was announced, by the server's wall clock.
     pub since: UnixMillis,
 }
 
 /// The operations of a participant.
 ///
-/// Only [`perform`](Work::perform) is required. Every method is given a connection with an open transaction, and never
-/// ends that: no `BEGIN`, `COMMIT`, `ROLLBACK`, and nothing that PostgreSQL cannot prepare (temporary tables, `LISTEN`, `UNLISTEN`,
-/// `NOTIFY` and `pg_notify` even in a trigger, cursors `WITH HOLD`): that is a NO. Notify in [`release`](Work::release) instead.
-/// Errors are returned as they come with `?`: a conflict with another transaction then becomes a NO that
-/// says so, and a lost connection the same call again. After an error of the database the transaction can do nothing more.
+/// Only [`perform`](Work::perform) is required. `hold`, `perform` and `release` get a connection with an open
+/// transaction, and must not run `BEGIN`, `COMMIT` or `ROLLBACK`. The vote is NO if `perform` uses something that
+/// PostgreSQL cannot prepare: temporary tables, `LISTEN`, `UNLISTEN`, `NOTIFY` or `pg_notify` (even in a trigger),
+/// cursors `WITH HOLD`. Notify in [`release`](Work::release) instead.
 ///
-/// A prepared branch keeps the rows that it wrote locked until it is decided. Where others must go on meanwhile, write new
-/// rows in `perform` instead of changing shared ones, take what must not be promised twice in [`hold`](Work::hold), and
-/// bring it to its end in [`release`](Work::release).
+/// Return database errors with `?`; the transaction is unusable after one. A conflict with another transaction becomes
+/// a NO that says so, and a lost connection makes the driver repeat the call.
+///
+/// A prepared branch locks the rows that it wrote until it is decided. To avoid blocking others, insert new rows in
+/// `perform` instead of updating shared ones, reserve what is scarce in [`hold`](Work::hold), and apply or free it in
+/// [`release`](Work::release).
 pub trait Work: Send + Sync + 'static {
-    /// Makes or changes the tables of the work. Called once at every start, before anything else, outside a transaction.
+    /// Creates or migrates the program's tables. Called once at every start, before anything else, outside a
+    /// transaction.
     ///
     /// # Errors
-    /// The participant does not start.
+    /// Any error keeps the participant from starting.
     fn migrate(&self, _connection: &Connection) -> impl Future<Output = Result<(), Error>> + Send {
         async { Ok(()) }
     }
 
-    /// Takes what the branch needs, in a short transaction that is committed before the branch's own: others see it.
+    /// Reserves what the branch needs, in a short transaction that commits before the branch's own, so others see it.
     ///
     /// # Errors
     /// As [`Work::perform`].
@@ -60,11 +63,11 @@ pub trait Work: Send + Sync + 'static {
         async { Ok(Answer::Done) }
     }
 
-    /// Does the operation in the transaction that will be prepared: all of it becomes visible when the branch commits, or
-    /// nothing ever.
+    /// Does the operation in the transaction that will be prepared. Its changes become visible only if the branch
+    /// commits.
     ///
     /// # Errors
-    /// What the database says; it becomes a NO, or the same call again.
+    /// A database error becomes a NO, or the call is repeated.
     fn perform(
         &self,
         connection: &Connection,
@@ -77,10 +80,11 @@ pub trait Work: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Ends what [`Work::hold`] took, after the branch has: once, in a short transaction of its own.
+    /// Applies or frees what [`Work::hold`] reserved. It runs after the branch has ended, in its own short transaction,
+    /// and takes effect once.
     ///
     /// # Errors
-    /// It is called again.
+    /// After an error it is called again.
     fn release(
         &self,
         _connection: &Connection,
