@@ -1,4 +1,4 @@
-//! The ledger's operations as work of a PostgreSQL participant.
+//! Implements the ledger's operations as the `Work` of a PostgreSQL participant.
 
 use covenant_ledger::{Movements, Refusal, decode};
 use covenant_participant::{Branch, Event};
@@ -7,16 +7,16 @@ use covenant_postgres::{Announced, Answer, Connection, Error, Work, sql};
 use crate::rows::{Lock, load, post, store, touched};
 use crate::schema::LEDGER;
 
-/// Holds, writes and posts what `covenant.ledger.v1.Operation` asks for.
+/// Executes a `covenant.ledger.v1.Operation`: holds its amounts, writes its entry and posts it.
 #[derive(Clone, Copy, Debug)]
 pub struct Bookkeeping;
 
-/// What an operation comes to, whatever the balances are.
+/// Decodes an operation and computes its net effect.
 pub(crate) fn movements(operation: &[u8]) -> Result<Movements, Refusal> {
     Movements::of(&decode(operation)?)
 }
 
-/// The same for one that was taken before.
+/// Like `movements`, for a branch that was already accepted: a failure is an error, not a NO.
 pub(crate) fn taken(branch: &Branch) -> Result<Movements, Error> {
     movements(&branch.operation).map_err(|why| Error::Work(why.into()))
 }

@@ -1,7 +1,6 @@
-//! Answers the ledger's service from the database.
+//! Implements the ledger service's `Backend` on the database.
 //!
-//! What a read has seen is durable before it is told: it ends with a commit that the server forces, and with it everything
-//! that was committed before.
+//! Reads return only durable data: each ends with a forced commit, which also forces all earlier commits.
 
 use covenant_ledger::{
     Account, AccountName, AuditLink, Backend, Effect, EffectPage, Entry, EntryPage, Error, Figures, Hold,
@@ -15,17 +14,15 @@ use tokio_postgres::types::ToSql;
 use crate::books::{Bookkeeping, taken};
 use crate::rows::{self, Lock, load, post, store};
 
-/// Ends a transaction that read something to tell, or changed something. It writes a word to the server's log, so that it is
-/// forced also if it only read.
+/// Commits with a force. The empty message makes even a read-only transaction write to the WAL.
 const COMMIT: &str = "SELECT pg_logical_emit_message(true, 'covenant', ''); COMMIT";
 
-/// Openings come one after the other: an account that is not there has no row to lock.
+/// Serializes openings, because an account that does not exist yet has no row to lock.
 const ONE_OPENING: &str = "SELECT pg_advisory_xact_lock(hashtext('covenant_ledger.account'))";
 
-/// The bytes of a stored attempt.
 const XID_BYTES: usize = 40;
 
-/// Effects with the currency of each account.
+/// Selects entries with the currency of each account.
 const EFFECT: &str = "SELECT *, ARRAY(SELECT a.currency FROM unnest(accounts) WITH ORDINALITY AS n (name, place) \
                       JOIN covenant_ledger.account a USING (name) ORDER BY place) AS currencies FROM covenant_ledger.entry";
 
@@ -34,7 +31,7 @@ const EFFECT: &str = "SELECT *, ARRAY(SELECT a.currency FROM unnest(accounts) WI
 pub struct PostgresLedger(Postgres<Bookkeeping>);
 
 impl PostgresLedger {
-    /// Opens the ledger of the database behind this address, which it makes if there is none.
+    /// Opens the ledger in the database at `url`, creating its tables if needed.
     ///
     /// # Errors
     /// As [`Postgres::open`].
@@ -64,7 +61,6 @@ async fn run(connection: &Lent, statement: &str) -> Result<(), Error> {
     run.map_err(|error| failed(error.into()))
 }
 
-/// Rows of a statement with one or more parameters.
 async fn query(
     connection: &Lent,
     statement: &str,
@@ -163,7 +159,7 @@ impl Backend for PostgresLedger {
                     FROM covenant_ledger.posting p LEFT JOIN covenant_ledger.entry e USING (xid) \
                     WHERE account = $1 AND number <= $2 ORDER BY number DESC LIMIT $3";
         let first = from.map_or(i64::MAX, |from| i64::try_from(from).unwrap_or(i64::MAX));
-        // One more than asked for is the one that follows.
+        // Fetch one extra to learn where the next page begins.
         let rows = query(&connection, page, &[&account.as_str(), &first, &bound(limit + 1)]).await?;
         commit(connection).await?;
         let number = |row: &Row| row.get::<_, i64>("number").cast_unsigned();
@@ -206,7 +202,7 @@ impl Backend for PostgresLedger {
             return Err(Error::NoSuchPage);
         }
         let connection = self.begin().await?;
-        // Behind every attempt.
+        // The default sorts above every xid.
         let below = from.unwrap_or_else(|| vec![u8::MAX; XID_BYTES + 1]);
         let page = format!("{EFFECT} WHERE xid < $1 ORDER BY xid DESC LIMIT $2");
         let rows = query(&connection, &page, &[&below, &bound(limit)]).await?;
@@ -226,7 +222,7 @@ impl Backend for PostgresLedger {
     async fn effects_of(&self, attempts: Vec<(Xid, TransactionId)>) -> Result<EffectPage, Error> {
         let connection = self.begin().await?;
         let ids: Vec<&str> = attempts.iter().map(|(_, id)| id.as_str()).collect();
-        // Whichever attempt of a transaction it was that took effect (P2).
+        // Find the attempt that took effect, whichever it was (P2).
         let done = "xid IN (SELECT xid FROM covenant.effect WHERE transaction_id = ANY($1))";
         let rows = query(&connection, &format!("{EFFECT} WHERE {done}"), &[&ids]).await?;
         commit(connection).await?;
@@ -245,7 +241,8 @@ impl Backend for PostgresLedger {
         self.0.audit(from, limit).await.map_err(failed)
     }
 
-    /// Those of the whole server, which has one log. PostgreSQL 13 counts neither forces nor records: they are 0.
+    /// The figures cover the whole server, which has one WAL. PostgreSQL 13 counts neither forces nor records: they are
+    /// 0.
     async fn figures(&self) -> Result<Figures, Error> {
         let connection = self.begin().await?;
         let major = "SELECT current_setting('server_version_num')::int / 10000";
@@ -297,7 +294,7 @@ fn effect(row: &Row) -> Result<Effect, PgError> {
     })
 }
 
-/// One posting of an account as its entry, with the account's own line.
+/// Converts a posting to an entry that has only this account's line.
 fn entry(account: &AccountName, row: &Row) -> Result<Entry, PgError> {
     let cause = match row.get::<_, Option<&[u8]>>("xid") {
         Some(stored) => Some((sql::xid(stored)?, sql::transaction_id(row.get("transaction_id"))?)),

@@ -6,16 +6,15 @@ use covenant_rules::Xid;
 use futures_util::future::try_join_all;
 use tokio_postgres::Row;
 
-/// What a lookup does to the rows that it finds.
+/// Whether `load` locks the rows that it finds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lock {
-    /// Nothing: they are only looked at.
     None,
-    /// Nobody else changes them until the transaction ends.
+    /// `FOR UPDATE`, until the transaction ends.
     Rows,
 }
 
-/// An account and its name.
+/// Converts a row of `covenant_ledger.account`.
 pub(crate) fn account(row: &Row) -> Result<(AccountName, Account), Error> {
     let stored = |why: covenant_ledger::NameError| Error::Work(why.into());
     let account = Account {
@@ -30,8 +29,7 @@ pub(crate) fn account(row: &Row) -> Result<(AccountName, Account), Error> {
     Ok((AccountName::any(row.get("name")).map_err(stored)?, account))
 }
 
-/// The accounts of these names, as far as they exist. Everybody locks them in the order of their names, so nobody waits in a
-/// ring.
+/// Loads those of the accounts that exist. Rows are locked in order of name, which prevents deadlocks.
 pub(crate) async fn load(
     connection: &Connection,
     names: impl Iterator<Item = &AccountName>,
@@ -56,7 +54,7 @@ pub(crate) fn touched(movements: &Movements) -> impl Iterator<Item = &AccountNam
     moved.chain(movements.assertions.iter().map(|assertion| &assertion.account))
 }
 
-/// Writes all accounts of the books to their rows, in one go.
+/// Writes all accounts of the books to their rows, in pipelined statements.
 pub(crate) async fn store(connection: &Connection, books: &Books) -> Result<(), Error> {
     let write = "INSERT INTO covenant_ledger.account VALUES ($1, $2, $3, $4, $5, $6, $7, $8) ON CONFLICT (name) DO UPDATE SET \
                  posted = $3, pending_debit = $4, pending_credit = $5, floors = $6, closed = $7, last_posting = $8";
@@ -81,7 +79,7 @@ pub(crate) async fn store(connection: &Connection, books: &Books) -> Result<(), 
     try_join_all(rows).await.map(drop)
 }
 
-/// Writes what posting did, and notes it as the newest of each account.
+/// Inserts the postings, and marks each as its account's newest in `books`.
 pub(crate) async fn post(
     connection: &Connection,
     books: &mut Books,
@@ -108,7 +106,7 @@ pub(crate) async fn post(
     try_join_all(rows).await.map(drop)
 }
 
-/// The number of the next posting of an account, from 0, which becomes its newest.
+/// Allocates the account's next posting number, counting from 0.
 fn number(books: &mut Books, posted: &Posted) -> i64 {
     let newest = books
         .get(posted.account.as_str())

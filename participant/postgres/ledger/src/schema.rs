@@ -1,4 +1,4 @@
-//! The tables of a ledger. Names sort by their bytes, as they do in the rules.
+//! Defines the ledger's tables. Account names sort by their bytes, as in `covenant_ledger`.
 
 use covenant_postgres::Schema;
 
