@@ -10,21 +10,21 @@ use crate::Error;
 /// Where Debian's packages put a version's programs.
 const DEBIAN: &str = "/usr/lib/postgresql";
 
-/// The oldest version that is taken.
+/// The oldest supported major version.
 const OLDEST: u32 = 13;
 
 /// An installed PostgreSQL.
 #[derive(Clone, Debug)]
 pub struct Installed {
     programs: PathBuf,
-    /// What its server says of its version.
+    /// The output of `postgres --version`.
     pub version: String,
-    /// Whom to run as: user and group; the present ones if absent.
+    /// The uid and gid to run as; `None` for the current ones.
     pub(crate) run_as: Option<(u32, u32)>,
 }
 
 impl Installed {
-    /// The programs in the directory that `PG_BINDIR` names, or else Debian's newest. Root runs them as the user postgres.
+    /// Finds the programs in `PG_BINDIR`, or else Debian's newest. Under root they will run as the user postgres.
     ///
     /// # Errors
     /// [`Error::NotInstalled`].
@@ -51,12 +51,11 @@ impl Installed {
         })
     }
 
-    /// The path of one of its programs.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
         self.programs.join(name)
     }
 
-    /// A command that runs as whom it may.
+    /// Builds a command that runs as `run_as`.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         if let Some((user, group)) = self.run_as {
@@ -79,7 +78,7 @@ fn programs(version: u32) -> PathBuf {
     Path::new(DEBIAN).join(version.to_string()).join("bin")
 }
 
-/// User and group of a name.
+/// Looks up a user's uid and gid.
 fn user(name: &str) -> Option<(u32, u32)> {
     let users = std::fs::read_to_string("/etc/passwd").ok()?;
     let fields: Vec<&str> = users

@@ -1,7 +1,7 @@
-//! A PostgreSQL server of one's own, for the demo, the bench and tests.
+//! Runs a temporary PostgreSQL server for the demo, the bench and tests.
 //!
-//! It is made from Debian's packages, as the user postgres where root asks for it, and ends with the process that
-//! started it, however that ends: a shell between the two sees that its input is over.
+//! It uses the installed programs, as the user postgres if the caller is root. The server stops when the calling
+//! process ends, even by a kill: a shell between the two sees its stdin close.
 
 mod installed;
 mod server;
@@ -9,7 +9,7 @@ mod server;
 pub use installed::Installed;
 pub use server::{START_TIMEOUT, Server};
 
-/// Why there is no server.
+/// Why the server could not be found, started or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// PostgreSQL is not on this machine, or is too old.
@@ -17,10 +17,10 @@ pub enum Error {
         "{0}; PostgreSQL 13 or later is needed: apt-get install postgresql, or set PG_BINDIR to its programs"
     )]
     NotInstalled(String),
-    /// The operating system refused something.
+    /// An operating-system call failed.
     #[error("PostgreSQL's server: {0}")]
     Io(#[from] std::io::Error),
-    /// It did not start, or not end.
+    /// The server did not start, or did not stop.
     #[error("PostgreSQL's server: {0}")]
     Server(String),
 }

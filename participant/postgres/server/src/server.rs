@@ -1,4 +1,4 @@
-//! The server: made, started, stopped, killed, started again. Every call blocks until it is done.
+//! Creates, starts, stops and kills the server. Every call blocks until it is done.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -15,10 +15,10 @@ use crate::{Error, Installed};
 /// The longest wait for the server to take connections, and for it to stop.
 pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often is tried whether it takes connections.
+/// The pause between checks whether the server accepts connections.
 const START_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often is looked whether it is gone.
+/// The pause between checks whether the server has stopped.
 const STOP_PAUSE: Duration = Duration::from_millis(2);
 
 /// The server's log, beside its socket.
@@ -29,7 +29,7 @@ const SCRIPT: &str = r#""$@" & server=$!; cat >/dev/null; kill -INT "$server"; w
 
 /// A server that runs for as long as this value and this process live.
 ///
-/// It listens on a socket in a directory of its own and on no port, trusts who connects, and its superuser is postgres.
+/// It listens only on a Unix socket in its own directory, and asks for no password. Its superuser is postgres.
 pub struct Server {
     installed: Installed,
     data: PathBuf,
@@ -39,15 +39,15 @@ pub struct Server {
 }
 
 impl Server {
-    /// Makes a database in a directory that is not there yet, and starts its server with these settings, as `NAME=VALUE`.
-    /// The directory must be on a disk, and its parents must let the user postgres through.
+    /// Runs initdb in `data`, which must not exist yet, and starts the server with these `NAME=VALUE` settings. The
+    /// directory must be on a disk, and its parents must be searchable by the user postgres.
     ///
     /// # Errors
-    /// What initdb or the server say.
+    /// If initdb fails or the server does not start.
     pub fn make(installed: &Installed, data: &Path, settings: &[&str]) -> Result<Self, Error> {
         std::fs::create_dir(data)?;
         std::fs::set_permissions(data, PermissionsExt::from_mode(0o700))?;
-        // A socket's path has 107 bytes at most, and that of the data may be longer.
+        // A socket's path may have at most 107 bytes, so it cannot go under `data`.
         let sockets = tempfile::Builder::new().prefix("covenant-pg-").tempdir()?;
         if let Some((user, group)) = installed.run_as {
             chown(data, Some(user), Some(group))?;
@@ -80,7 +80,7 @@ impl Server {
         Ok(server)
     }
 
-    /// The address of one of its databases, as a user of it.
+    /// The URL for connecting to `database` as `user`.
     #[must_use]
     pub fn url_as(&self, user: &str, database: &str) -> String {
         let sockets = self.sockets.path().display();
@@ -94,25 +94,25 @@ impl Server {
         set.unwrap_or("5432")
     }
 
-    /// The directory of its data.
+    /// The data directory.
     #[must_use]
     pub fn data(&self) -> &Path {
         &self.data
     }
 
-    /// The address of one of its databases, as its superuser.
+    /// The URL for connecting to `database` as the superuser.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         self.url_as("postgres", database)
     }
 
-    /// The directory of its socket, as clients take it for a host.
+    /// The directory of its socket, which clients give as the host.
     #[must_use]
     pub fn host(&self) -> &Path {
         self.sockets.path()
     }
 
-    /// Sends SIGKILL to all its processes, the first one first, and waits until they are gone.
+    /// Sends SIGKILL to all its processes, the postmaster first, and waits until they are gone.
     ///
     /// # Errors
     /// If it does not run.
@@ -121,7 +121,7 @@ impl Server {
         let mut processes = children(first)?;
         processes.insert(0, first);
         for process in &processes {
-            // One that ended by itself meanwhile is as dead.
+            // The process may have ended already.
             let _ = kill_process(*process, Signal::KILL);
         }
         let until = Instant::now() + START_TIMEOUT;
@@ -135,11 +135,11 @@ impl Server {
         Ok(())
     }
 
-    /// Stops it, its clients with it, and waits until it is gone.
+    /// Stops the server, disconnecting its clients, and waits up to `START_TIMEOUT` until it is gone.
     pub fn stop(&mut self) {
         drop(self.child.stdin.take());
         let until = Instant::now() + START_TIMEOUT;
-        // If it does not stop in time, the shell goes on waiting for it, and the next start says so.
+        // If it does not stop in time, the shell keeps waiting for it, and the next start reports that.
         while Instant::now() < until && matches!(self.child.try_wait(), Ok(None)) {
             sleep(STOP_PAUSE);
         }
@@ -148,7 +148,7 @@ impl Server {
     /// Starts it again on its data.
     ///
     /// # Errors
-    /// What the server says.
+    /// If the server does not start.
     pub fn start(&mut self) -> Result<(), Error> {
         self.child = spawn(&self.installed, &self.data, self.sockets.path(), &self.settings)?;
         self.ready()
@@ -157,24 +157,24 @@ impl Server {
     /// Starts it again on its data, from now on with these settings.
     ///
     /// # Errors
-    /// What the server says.
+    /// If the server does not start.
     pub fn start_with(&mut self, settings: &[&str]) -> Result<(), Error> {
         self.settings = settings.iter().map(ToString::to_string).collect();
         self.start()
     }
 
-    /// Lets it run on when this value and this process are gone; the id of its first process, which ends it on SIGINT, and the
-    /// directory of its socket, which stays.
+    /// Lets the server outlive this value and this process. Returns the postmaster's pid (SIGINT stops it) and the
+    /// socket's directory, which is kept.
     ///
     /// # Errors
     /// If it does not run.
     pub fn leave(mut self) -> Result<(u32, PathBuf), Error> {
         let first = first_process(&self.data)?;
-        // The shell would stop it.
+        // Kill the shell, which would otherwise stop the server.
         self.child.kill()?;
         self.child.wait()?;
         let sockets = self.sockets.path().to_owned();
-        // Neither stopped nor removed.
+        // Dropping `self` would remove the socket's directory.
         std::mem::forget(self);
         Ok((first.as_raw_nonzero().get().unsigned_abs(), sockets))
     }
@@ -226,7 +226,7 @@ fn spawn(installed: &Installed, data: &Path, sockets: &Path, settings: &[String]
         .args(["-c", "listen_addresses=", "-c", "port=5432"])
         .args(settings.iter().flat_map(|setting| ["-c", setting]))
         .current_dir(data)
-        // A terminal's Ctrl-C is for this process, which then ends the server.
+        // Its own process group, so that Ctrl-C reaches only this process, which then stops the server.
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -234,7 +234,7 @@ fn spawn(installed: &Installed, data: &Path, sockets: &Path, settings: &[String]
     Ok(command.spawn()?)
 }
 
-/// The first process of a server.
+/// Reads the postmaster's pid.
 fn first_process(data: &Path) -> Result<Pid, Error> {
     let file = std::fs::read_to_string(data.join("postmaster.pid"))?;
     let number = file.lines().next().and_then(|line| line.parse().ok());
@@ -243,7 +243,6 @@ fn first_process(data: &Path) -> Result<Pid, Error> {
         .ok_or_else(|| Error::Server(format!("postmaster.pid says {file:?}")))
 }
 
-/// The processes that one has started and that are there.
 fn children(of: Pid) -> Result<Vec<Pid>, Error> {
     let of = of.as_raw_nonzero();
     let numbers = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children"))?;
@@ -253,7 +252,7 @@ fn children(of: Pid) -> Result<Vec<Pid>, Error> {
     Ok(pids.collect())
 }
 
-/// Whether a process is there and no zombie: its state follows its name in parentheses.
+/// Whether a process exists and is not a zombie. In `stat`, the state follows the name in parentheses.
 fn is_alive(process: Pid) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero()));
     status.is_ok_and(|status| !status.rsplit(')').next().unwrap_or_default().starts_with(" Z"))
