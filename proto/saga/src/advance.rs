@@ -18,7 +18,7 @@ fn or_default(given: Millis, default: Millis) -> Millis {
 }
 
 impl Saga {
-    /// Follows every change. A run that is under way is left alone: its answer is sure to come.
+    /// Runs after every change. A run with a call in flight is left alone, because its answer always arrives.
     pub(crate) fn advance(&mut self) {
         if self.is_halted() {
             return self.state = SagaState::Stuck;
@@ -88,7 +88,7 @@ impl Saga {
         }
     }
 
-    /// Begins a run unless it has begun. Returns whether it is over.
+    /// Starts the run if it has not started. Returns whether it is done or skipped.
     fn ensure(&mut self, step: u32, undo: bool) -> bool {
         if let Some(at) = self.find(step, undo) {
             return matches!(self.run(at).state(), StepState::Done | StepState::Skipped);
@@ -118,7 +118,7 @@ impl Saga {
         self.change.sends.push(at);
     }
 
-    /// Lets a run wait for its next try. Sagas that failed together are spread by the retry budget, so there is no jitter.
+    /// Schedules the run's next try. It needs no jitter: the retry budget spreads sagas that failed together.
     pub(crate) fn pause(&mut self, at: usize) {
         let first = or_default(self.step(at).backoff_ms, DEFAULT_BACKOFF_MS);
         let doubled = first << self.run(at).tries.saturating_sub(1).min(16);
@@ -130,7 +130,7 @@ impl Saga {
         self.edit(at).at_unix_ms = self.now + ms;
     }
 
-    /// Gives a run its attempts and its deadline anew.
+    /// Resets the run's count of tries and restarts its deadline.
     pub(crate) fn renew(&mut self, at: usize) {
         let now = self.now;
         let run = self.edit(at);
@@ -152,7 +152,7 @@ impl Saga {
         let is_late = self.now >= self.deadline(at);
         let why = match run.state() {
             StepState::Waiting if run.tries >= attempts => format!("try {} was its last", run.tries),
-            // A restart or a long queue must not make work for people without one try.
+            // Try at least once before getting stuck, so a restart or a long queue alone never needs an operator.
             StepState::Waiting if is_late && (may_give_up || run.tries > 0) => {
                 "its deadline passed".to_owned()
             }
@@ -166,7 +166,7 @@ impl Saga {
         }
     }
 
-    /// Stops trying a forward run. If it may have taken effect, the service is asked; a transaction stays stuck then (G7).
+    /// Stops trying a forward run (G7). If uncertain, an action's service is asked, and a transaction stays stuck.
     fn give_up(&mut self, at: usize, why: &str) {
         if !self.run(at).uncertain {
             self.note(Some(at), Note::GivenUp, why);
@@ -210,7 +210,7 @@ impl Saga {
         }
     }
 
-    /// The new database would run a repeat anew, and call an action cancelled that has run (G13).
+    /// G13: the service's new database would run a repeat again, or report an action that ran as cancelled.
     pub(crate) fn lose_barrier(&mut self, service: &str) {
         for at in self.runs() {
             let is_open = self.run(at).uncertain && !self.run(at).by_hand;
@@ -223,7 +223,7 @@ impl Saga {
         }
     }
 
-    /// G11. A late pivot stays the problem that is shown, or an order to retry would end the saga without its repair.
+    /// Halts the saga (G11). An earlier halt is kept, or an order to retry would end a late pivot's saga unrepaired.
     pub(crate) fn lose_history(&mut self) {
         for at in self.runs() {
             // The lost part of the log may have had another try.

@@ -63,7 +63,7 @@ impl From<ActionAnswer> for Answer {
 }
 
 impl Saga {
-    /// The run that waits for an answer to this call. A completion may have overtaken that.
+    /// The run that waits for this call's answer. `None` if a completion arrived first.
     pub(crate) fn awaiting(&self, key: &Key) -> Option<usize> {
         let at = self.find(key.step, key.undo)?;
         (self.run(at).state() == StepState::Running && self.run(at).attempt == key.attempt).then_some(at)
@@ -98,7 +98,7 @@ impl Saga {
             }
             Answer::NotDone(why, blamed) => self.not_done(at, &why, blamed),
             Answer::Interrupted => {
-                // A try that began after the deadline counts, or a drain would keep the saga from ever getting stuck.
+                // A try that began after the deadline counts, or the saga could never get stuck during a drain.
                 let is_free = self.run(at).at_unix_ms < self.deadline(at);
                 let run = self.edit(at);
                 (run.tries, run.uncertain) = (run.tries.saturating_sub(is_free.into()), is_action);
@@ -110,7 +110,7 @@ impl Saga {
                     self.note(Some(at), Note::Unknown, &why);
                     self.pause(at);
                 } else {
-                    // The coordinator would only say the same again.
+                    // A retry is useless: the coordinator would give the same answer.
                     self.stick(at, SagaProblem::OutcomeUnknown, &why);
                 }
             }
@@ -174,7 +174,7 @@ impl Saga {
         self.pause(at);
     }
 
-    /// G9.
+    /// Applies a service's completion of an action, whenever it arrives (G9).
     pub(crate) fn complete(&mut self, key: &Key, answer: Answer) -> Result<(), Refusal> {
         let other = |why: &str| Err(Refusal::OtherState(format!("{key} {why}")));
         let was_sent = |at: &usize| self.action(*at).is_some() && key.attempt <= self.run(*at).attempt;

@@ -1,7 +1,7 @@
-//! Paces the retries for each participant or service, so that an outage is not answered with a storm (G6).
+//! Limits the rate of retries for each participant or service, so that an outage causes no retry storm (G6).
 //!
-//! A retry whose pause is over joins a queue. Each queue lets one out per interval, and one more for every retry that got a
-//! real answer. So it is slow while the participant fails, and empties quickly afterwards.
+//! Each has a queue, which releases one due retry per interval, and one more for every retry that got a definite
+//! answer. So it is slow during an outage, and empties quickly afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,19 +9,19 @@ use covenant_rules::{Millis, UnixMillis};
 
 use crate::SagaId;
 
-/// When a run's pause ends, its saga, and the run.
+/// The end of a run's back-off, the saga's id, and the run's index.
 pub(crate) type Retry = (UnixMillis, SagaId, usize);
 
 #[derive(Clone, Debug, Default)]
 struct Queue {
     retries: BTreeSet<Retry>,
-    /// Before this only earned retries leave.
+    /// Before this time, a retry is released only if `earned` is above 0.
     closed_until: UnixMillis,
     earned: usize,
 }
 
 impl Queue {
-    /// An empty queue is due, too: it is forgotten then.
+    /// When the queue next needs attention: to release a retry or, if it is empty, to be removed.
     fn due(&self) -> UnixMillis {
         match self.retries.first() {
             Some((at, ..)) if self.earned > 0 => *at,
@@ -59,7 +59,7 @@ impl Budgets {
         self.edit(name, |queue| queue.earned += 1);
     }
 
-    /// Otherwise a queue would stay closed until the clock has caught up.
+    /// Moves the queues' times back with the clock, so that they do not stay closed until it catches up.
     pub(crate) fn clock_set_back(&mut self, by: Millis) {
         for name in self.queues.keys().cloned().collect::<Vec<_>>() {
             self.edit(&name, |queue| {

@@ -15,7 +15,7 @@ impl Saga {
             .map(|at| &*self.run(at).result)
     }
 
-    /// A step that was settled by hand without the result which this run's operation needs.
+    /// The name of a step whose result this run needs, but which was settled by hand without a result.
     pub(crate) fn missing_result(&self, at: usize) -> Option<&str> {
         let mut names = self.work(at).branches.iter().map(|branch| &*branch.append_result);
         let lacks = |at: usize| self.run(at).by_hand && !self.run(at).undo && self.run(at).result.is_empty();
@@ -28,7 +28,7 @@ impl Saga {
         Some(&self.action(self.find(key.step, key.undo)?)?.service)
     }
 
-    /// Whose retry budget the run takes.
+    /// The participant or service whose retry budget the run uses.
     pub(crate) fn blamed(&self, at: usize) -> &str {
         match self.action(at) {
             Some(action) => &action.service,
@@ -58,7 +58,8 @@ impl Saga {
         };
         let mut branches: Vec<_> = self.work(at).branches.iter().map(branch).collect();
         branches.sort();
-        // A later transaction follows COMMIT on the participant's session. A service could read before COMMIT has arrived.
+        // With actions, wait for the acknowledgements: a service could otherwise read before COMMIT has arrived. A
+        // later transaction cannot, because it follows COMMIT on the participant's session.
         let mut all = self
             .steps()
             .iter()
@@ -83,7 +84,7 @@ impl Saga {
             .find(run.step, false)
             .filter(|done| run.undo && self.action(*done).is_some());
         let input = |name: &String| Some((name.clone(), Bytes::copy_from_slice(self.result(name)?)));
-        // What a person did is in no barrier.
+        // A step that was done by hand has no row in the service's barrier.
         let in_barrier = |done: &usize| !self.run(*done).by_hand && self.blamed(*done) == action.service;
         Action {
             key: self.key(at).to_string(),

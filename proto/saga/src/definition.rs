@@ -7,18 +7,18 @@ use covenant_proto::v1::{SagaDefinition, SagaStep, StepKind, StepWork};
 use covenant_rules::{Limits, Name};
 use prost::Message;
 
-/// The most steps of a saga.
+/// The maximum number of steps in a saga.
 pub const MAX_STEPS: usize = 32;
-/// The longest result of an action.
+/// The maximum size of an action's result.
 pub const MAX_RESULT_BYTES: usize = 1024;
-/// The longest text that a history keeps.
+/// The maximum length of a text in a saga's history.
 pub const MAX_TEXT_BYTES: usize = 256;
-/// A definition and its results. With history and progress they fit into one record of the journal.
+/// The maximum size of a definition plus its results. With history and progress they fit into one journal record.
 const MAX_DEFINITION_BYTES: usize = 32 * 1024;
 const MAX_NAME_BYTES: usize = 64;
 const YEAR_MS: u64 = 365 * 86_400_000;
 
-/// Checks a definition; the error names the step and the way out.
+/// Checks a definition. The error names the step and says how to fix it.
 pub fn check(definition: &SagaDefinition) -> Result<(), String> {
     let steps = &definition.steps;
     text("the name", &definition.name, MAX_NAME_BYTES)?;
@@ -50,7 +50,7 @@ pub fn check(definition: &SagaDefinition) -> Result<(), String> {
     Ok(())
 }
 
-/// The numbers of the steps that run at once, group by group.
+/// Groups the step numbers into stages. The steps of one stage run concurrently.
 pub(crate) fn stages(steps: &[SagaStep]) -> Vec<Range<u32>> {
     let mut next = 1;
     let numbers = |stage: &[SagaStep]| {

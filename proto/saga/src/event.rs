@@ -11,11 +11,11 @@ use crate::{Key, SagaId};
 /// The machine's bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The most sagas that have not ended.
+    /// The maximum number of sagas that have not ended.
     pub max_open: usize,
-    /// No saga starts while the records of the open ones are larger.
+    /// No saga starts once the records of the open sagas have this total size.
     pub max_open_bytes: usize,
-    /// The most retries a second for a participant or service that keeps failing; 1 to 1,000.
+    /// The maximum retries per second for a participant or service that keeps failing; 1 to 1,000.
     pub retries_per_second: u64,
 }
 
@@ -29,27 +29,27 @@ impl Default for Limits {
     }
 }
 
-/// Everything that can happen.
+/// An input of the machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Somebody asks for something.
+    /// A request from a caller, a service or an operator.
     Request {
-        /// Comes back in the reply.
+        /// The request's number, which the reply repeats.
         request: u64,
         /// The saga.
         id: SagaId,
-        /// What the archive has under this id.
+        /// The archived record of this saga, if it has ended.
         ended: Option<SagaRecord>,
         /// What is asked.
         ask: Ask,
     },
-    /// Each call gets exactly one, unless the process ends first.
+    /// The answer to a call. Each call gets exactly one, unless the process ends first.
     Answer(Key, Answer),
-    /// So many of this start's records are durable.
+    /// This many of the records appended since the process started are durable.
     Durable(u64),
     /// The log may lack records: every open saga stops (G11).
     HistoryLost,
-    /// This service has joined with another barrier than before (G13).
+    /// This service has joined with a different barrier than last time (G13).
     BarrierChanged(String),
     /// Time passed.
     Tick,
@@ -75,25 +75,25 @@ pub struct Order {
     pub what: SagaOrder,
     /// The name of the stuck step, or empty.
     pub step: String,
-    /// Who and why, for the history.
+    /// Who gave the order and why, for the history.
     pub note: String,
-    /// With DONE.
+    /// The step's result, if the order is DONE.
     pub result: Vec<u8>,
 }
 
-/// Everything the machine asks of the world, to be done in order.
+/// An output of the machine. The driver must carry effects out in order.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Append to the log that also has the decisions of the steps' transactions (G3).
     Append {
         /// What to store.
         record: SagaRecord,
-        /// Whether somebody waits for it.
+        /// Whether to force the record at once, because a reply or a call waits for it.
         force: bool,
     },
     /// Try a step.
     Call(Call),
-    /// This whole record is durable. If the saga has ended, it is the archive's from here on.
+    /// This complete record is now durable. If the saga has ended, the driver must move it to the archive.
     Changed(SagaRecord),
     /// Answer a request with the saga's whole record.
     Reply(u64, Result<SagaRecord, Refusal>),
@@ -106,7 +106,7 @@ pub struct Call {
     pub key: Key,
     /// How long to wait for votes or the answer; 0: the default.
     pub timeout_ms: Millis,
-    /// Where it belongs in a trace.
+    /// The saga's trace context.
     pub trace: Option<TraceContext>,
     /// What to do.
     pub work: Work,
@@ -117,35 +117,35 @@ pub struct Call {
 pub enum Work {
     /// Runs a transaction.
     Transaction {
-        /// Sorted by participant.
+        /// Each participant and its operation, sorted by participant.
         branches: Vec<(Name, Arc<[u8]>)>,
         /// Published if it commits.
         events: Vec<v1::Event>,
-        /// No outcome of this id is older.
+        /// The transaction's `created` time. No outcome of this id is older.
         created: UnixMillis,
         /// When to answer.
         wait: Wait,
-        /// After a start: if the id has no outcome, run nothing and answer [`Answer::Interrupted`] (G4).
+        /// Set during recovery: if the id has no outcome, run nothing and answer [`Answer::Interrupted`] (G4).
         only_ask: bool,
     },
-    /// Delivers an action to this service; its number and trace are the driver's to set.
+    /// Delivers an action to this service. The driver sets the action's number and trace context.
     Action(String, Box<Action>),
 }
 
-/// What came of a call, by its class (G5). The texts are for people.
+/// The result of a call, by class (G5). The texts are messages for people.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Answer {
     /// It took effect, with this result.
     Done(Vec<u8>),
-    /// A completion follows.
+    /// The service accepted the action and will report a completion later.
     Accepted,
-    /// The business says no, for good.
+    /// The participant or service refused it; a retry would not help.
     Refused(String),
     /// The barrier says that it has no effect and never will.
     Cancelled,
-    /// The transaction aborted for a passing reason, because of this participant. A new id may work.
+    /// The transaction aborted for a temporary reason, caused by this participant if one is named. A new id may work.
     Aborted(String, Option<Name>),
-    /// This try surely did nothing, because of this participant. The same id may work.
+    /// This try certainly did nothing, because of this participant if one is named. The same id may work.
     NotDone(String, Option<Name>),
     /// A restart, a drain or a full disk stopped the try. A transaction then surely did nothing; an action may have run.
     Interrupted,
@@ -162,26 +162,26 @@ pub enum Refusal {
     NotFound,
     /// The id is known with another definition.
     OtherDefinition,
-    /// This bound, with this value, is reached.
+    /// A limit is reached: the name of its setting, and its value.
     Full(&'static str, usize),
-    /// The saga can only go forward, or may.
+    /// The saga is past its pivot, or may be, so it cannot turn back.
     PastPivot(String),
-    /// It does not fit the saga as it stands.
+    /// The saga's current state does not allow the request.
     OtherState(String),
 }
 
-/// What happened since the start.
+/// Counters since the process started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     /// Sagas that began.
     pub started: u64,
-    /// Sagas that ended forward, not by hand.
+    /// Sagas that ended COMPLETED, with no step settled by hand.
     pub completed: u64,
-    /// Sagas that ended backward, not by hand.
+    /// Sagas that ended COMPENSATED, with no step settled by hand.
     pub compensated: u64,
     /// Sagas that ended either way with a step settled by hand.
     pub by_hand: u64,
-    /// Tries that the retry budget let out.
+    /// Retries that the retry budget released.
     pub retries: u64,
     /// Undos that got stuck.
     pub failed_compensations: u64,

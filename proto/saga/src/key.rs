@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use covenant_rules::MAX_ID_BYTES;
 
-/// The longest id of a saga: the longest derived id must still be a transaction's id.
+/// The maximum length of a saga's id. It leaves room for the suffix of a step within a transaction's id.
 pub const MAX_SAGA_ID_BYTES: usize = MAX_ID_BYTES - "/32/undo/4294967295".len();
 
 /// The caller's name for a saga.
@@ -28,18 +28,18 @@ pub fn saga_id(text: &str) -> Result<SagaId, String> {
 /// The id of a step's transaction or action: `order-7/2/do`, then `order-7/2/do/1` and so on.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Key {
-    /// Whose step.
+    /// The saga's id.
     pub saga: SagaId,
-    /// From 1.
+    /// The step's number, from 1.
     pub step: u32,
-    /// Whether it is the way back.
+    /// Whether this is the step's undo.
     pub undo: bool,
-    /// From 0.
+    /// The attempt's number, from 0.
     pub attempt: u32,
 }
 
 impl Key {
-    /// The key that is written so, if there is one. It is read from the end, since a saga's id may have slashes.
+    /// Parses a key, or returns `None`. It reads from the end, because a saga's id may contain slashes.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (before, last) = text.rsplit_once('/')?;

@@ -15,7 +15,8 @@
 //! | `budget` | paces retries for each participant |
 //! | `replay` | folds the log's records after a start |
 //!
-//! Its state is made of the stored protobuf messages. So there is no conversion to get wrong, and a waiting saga is just its bytes.
+//! The state consists of the stored protobuf messages. So nothing is converted, and a waiting saga costs only its
+//! bytes.
 
 mod advance;
 mod answers;

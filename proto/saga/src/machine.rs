@@ -11,25 +11,25 @@ use crate::{
     Answer, Counts, Effect, Event, Key, Limits, Replay, Saga, SagaId, SagaRecord, SagaState, has_ended,
 };
 
-/// The most deadlines and retries of one step of the machine; the others are due at the next.
+/// The maximum number of deadlines and retries handled in one `Tick`. The rest stay due for the next.
 const MAX_FIRED: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entry {
-    /// The last record that was appended, whole.
+    /// The last appended record, including the saga's start.
     pub(crate) latest: SagaRecord,
-    /// Its number among the records of this start.
+    /// The sequence number of `latest` among the records appended since the process started.
     pub(crate) number: u64,
-    /// The last durable one, unless that is in the archive. It shares its bytes with `latest`.
+    /// The last durable record, unless it is in the archive. It shares its bytes with `latest`.
     durable: Option<SagaRecord>,
     /// Kept only while a call is under way.
     decoded: Option<Box<Saga>>,
-    /// What it has in the machine's `deadlines` and `budgets`.
+    /// This saga's entries in the machine's `deadlines` and `budgets`.
     deadline: Option<UnixMillis>,
     retries: Vec<(String, Retry)>,
 }
 
-/// All sagas that have not ended. Its time is the wall clock, because deadlines outlive the process.
+/// The state machine of all open sagas. It uses wall-clock time, because deadlines outlive the process.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     pub(crate) limits: Limits,
@@ -38,17 +38,17 @@ pub struct Machine {
     pub(crate) bytes: usize,
     deadlines: BTreeSet<(UnixMillis, SagaId)>,
     budgets: Budgets,
-    /// Calls under way that a budget let out.
+    /// Retries in flight that a budget released.
     retrying: BTreeSet<Key>,
     durable: u64,
-    /// The records after that, each with the effects that wait for it.
+    /// The records that are not yet durable, each with the effects that wait for it.
     appended: VecDeque<(SagaRecord, Vec<Effect>)>,
     effects: Vec<Effect>,
     pub(crate) counts: Counts,
 }
 
 impl Machine {
-    /// Goes on from a log. Every call that was under way is asked about again (G4).
+    /// Rebuilds the machine from a replayed log. It asks again about every call that was in flight (G4).
     #[must_use]
     pub fn recover(limits: Limits, now: UnixMillis, replay: Replay) -> (Self, Vec<Effect>) {
         let mut machine = Self {
@@ -118,7 +118,7 @@ impl Machine {
         self.open.get(id).map(|entry| &entry.latest)
     }
 
-    /// The durable records of the open sagas, sorted by id and from this one on. All of them are a checkpoint.
+    /// The durable records of the open sagas, sorted by id and starting at `id`. The full list is a checkpoint.
     pub fn durable_from(&self, id: &str) -> impl Iterator<Item = &SagaRecord> + use<'_> {
         let entries = self.open.range::<str, _>((Bound::Included(id), Bound::Unbounded));
         entries.filter_map(|(_, entry)| entry.durable.as_ref())
@@ -130,7 +130,7 @@ impl Machine {
         self.open.len()
     }
 
-    /// What happened since the start.
+    /// The counters since the process started.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
@@ -146,7 +146,7 @@ impl Machine {
         }
     }
 
-    /// Whether the saga got stuck while this call waited for the disk, so that it must not leave.
+    /// Whether the saga got stuck while this call waited for its record. The call must then not be sent.
     fn is_stopped(&self, key: &Key) -> bool {
         let stuck = self
             .latest(&key.saga)
@@ -204,7 +204,7 @@ impl Machine {
         }))
     }
 
-    /// Lets a saga go once its end is durable.
+    /// Removes a saga once its final record is durable.
     pub(crate) fn remove_if_ended(&mut self, id: &str) {
         if let Some(entry) = self.open.get(id)
             && has_ended(entry.latest.state())
@@ -215,7 +215,7 @@ impl Machine {
         }
     }
 
-    /// The one way in which a saga changes: edit it, let it advance, append its record, and send what it asks for.
+    /// Edits a saga, advances it, appends its record and emits its calls. Every change of a saga goes through here.
     pub(crate) fn change<T>(
         &mut self,
         id: &SagaId,

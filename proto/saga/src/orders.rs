@@ -54,7 +54,7 @@ impl Saga {
         self.runs().filter(|at| self.run(*at).state() == StepState::Stuck)
     }
 
-    /// Carries out an order and says what it did, or changes nothing.
+    /// Carries out an order and describes what it did. On an error, nothing has changed.
     pub(crate) fn order(&mut self, order: &Order) -> Result<String, Refusal> {
         if self.state != SagaState::Stuck {
             return other(format!(
@@ -152,7 +152,7 @@ impl Saga {
         Ok(did.into())
     }
 
-    /// Ends a saga that a person has finished or undone. Sending anything could repeat what the lost log did.
+    /// Ends a saga that a person has finished or undone. Sending anything could repeat what the lost records did.
     fn close(&mut self, is_undone: bool) -> Result<&'static str, Refusal> {
         if self.runs().any(|at| self.run(at).state() == StepState::Running) {
             return other("a step is still under way; wait for its answer");
@@ -224,7 +224,7 @@ impl Saga {
         }
     }
 
-    /// What an order would do. It is found by giving the order to a copy, so it cannot differ from the real thing.
+    /// Describes what an order would do, by applying it to a copy of the saga.
     pub fn consequence(&self, order: &Order) -> Result<String, Refusal> {
         let mut copy = self.clone();
         let mut text = copy.order(order)?;

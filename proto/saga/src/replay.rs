@@ -7,9 +7,9 @@ use crate::{SagaId, SagaRecord, SagaState, has_ended};
 /// The open sagas of a log that is being read.
 #[derive(Clone, Debug, Default)]
 pub struct Replay {
-    /// Each with the count of `unreadable` at its last record; `None` if a damaged record of its own followed.
+    /// Each saga's last record, with the value of `unreadable` then; `None` if a later record of it is damaged.
     open: BTreeMap<SagaId, (SagaRecord, Option<u64>)>,
-    /// Damaged records that do not show whose they are.
+    /// The number of damaged records whose saga is unknown.
     unreadable: u64,
 }
 
@@ -29,7 +29,7 @@ impl Replay {
         None
     }
 
-    /// The next record is damaged, and is about this saga or about any. A later record of a saga makes up for it.
+    /// Notes a damaged record of the saga `id`, or of an unknown one. A saga's later intact record replaces it.
     pub fn damaged(&mut self, id: Option<&str>, now: u64) {
         let Some(id) = id else { return self.unreadable += 1 };
         let unknown = SagaRecord {

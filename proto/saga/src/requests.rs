@@ -1,4 +1,4 @@
-//! Serves the requests of callers, services and operators. No reply leaves before all that it shows is durable.
+//! Serves the requests of callers, services and operators. A reply waits until the state that it shows is durable.
 
 use covenant_proto::log::v1::SagaStart;
 use prost::Message;
@@ -7,7 +7,7 @@ use crate::{Ask, Effect, Machine, Refusal, Saga, SagaId, SagaRecord};
 
 impl Machine {
     pub(crate) fn request(&mut self, request: u64, id: &SagaId, ended: Option<SagaRecord>, ask: Ask) {
-        // A completion may open it again.
+        // Load an ended saga, because a late completion may reopen it.
         if let Some(record) = ended.filter(|_| !self.open.contains_key(id)) {
             self.insert(id, record, None);
         }

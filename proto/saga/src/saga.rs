@@ -29,7 +29,7 @@ pub struct Saga {
     pub(crate) progress: SagaProgress,
     pub(crate) state: SagaState,
     pub(crate) now: UnixMillis,
-    /// What the present change has done, until the machine takes it.
+    /// What the current change requires of the machine, which takes it at the end of the change.
     pub(crate) change: Change,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Change {
 }
 
 impl Saga {
-    /// Decodes a whole record. One that does not decode has no steps, and is halted (G11).
+    /// Decodes a complete record. If decoding fails, the saga has no steps, and recovery halts it (G11).
     #[must_use]
     pub fn of(record: &SagaRecord) -> Self {
         let progress = SagaProgress::decode(&*record.progress).ok();
@@ -72,7 +72,7 @@ impl Saga {
         }
     }
 
-    /// What never changes of it.
+    /// The part of the saga that never changes, including its definition.
     #[must_use]
     pub fn start(&self) -> &SagaStart {
         &self.start
@@ -157,7 +157,7 @@ impl Saga {
         }
     }
 
-    /// Whether the saga turns back if this run fails. Otherwise it is stuck then.
+    /// Whether a failure of this run turns the saga back. If not, a failure makes the saga stuck.
     pub(crate) fn may_fail(&self, at: usize) -> bool {
         !self.run(at).undo && self.step(at).kind() != StepKind::MustSucceed
     }
@@ -199,7 +199,7 @@ impl Saga {
     }
 }
 
-/// Services' texts end up in terminals and logs, so they lose their control characters.
+/// Shortens a service's text and replaces its control characters, because it ends up in terminals and logs.
 pub(crate) fn one_line(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " ")
 }

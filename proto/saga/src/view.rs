@@ -1,4 +1,4 @@
-//! Shows a saga to callers and operators.
+//! Converts a saga to the form that the API shows to callers and operators.
 
 use covenant_proto::v1::{self, SagaNote, SagaNoteKind as Note, SagaProblem, SagaState, StepState};
 
@@ -53,13 +53,13 @@ impl Saga {
         }
     }
 
-    /// Changes with every record. The time tells a restored log's versions from the lost ones.
+    /// A tag that changes with every record. It includes the time, because a restored log reuses version numbers.
     #[must_use]
     pub fn etag(&self) -> String {
         format!("{:x}-{}", self.progress.updated_unix_ms, self.progress.version)
     }
 
-    /// Why it is stuck, and a sentence with the step, its last error and who must act.
+    /// Why the saga is stuck, and a sentence with the step, its last error and who must act.
     #[must_use]
     pub fn problem(&self) -> (SagaProblem, String) {
         let notes = |step, undo| {
