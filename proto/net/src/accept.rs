@@ -1,4 +1,4 @@
-//! Accepts connections within the limits. Each has a task that makes its handshake and then supervises it.
+//! Accepts connections within the port's limits. One task per connection does the handshake and then supervises it.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,11 +23,11 @@ use crate::{Connection, Denied, Gate, Visitor};
 /// The first byte of every TLS handshake. HTTP begins with a letter.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// How far handshakes may catch up after a pause; timers are too coarse to space them one by one.
+/// Handshakes may start this much ahead of their turn, because timers are too coarse to space them one by one.
 const HANDSHAKE_BURST: Duration = Duration::from_millis(20);
 
 impl Gate {
-    /// The connections of a gRPC port, for `serve_with_incoming`. It never ends or fails; dropping it closes the port.
+    /// A gRPC port's connections, for `serve_with_incoming`. It never ends or fails; dropping it closes the port.
     pub fn incoming(
         &self,
         listener: TcpListener,
@@ -35,7 +35,7 @@ impl Gate {
         self.accept(listener, b"h2", MAX_CONNECTIONS).map(Ok)
     }
 
-    /// The same for HTTP/1.1. It takes few connections, so that it cannot use up the process's file descriptors.
+    /// An HTTP/1.1 port's connections. Their limit is low, so that they cannot use up the file descriptors.
     pub fn incoming_http(&self, listener: TcpListener) -> impl Stream<Item = Connection> + Unpin + use<> {
         self.accept(listener, b"http/1.1", 2 * MAX_STRANGERS)
     }
@@ -49,7 +49,7 @@ impl Gate {
         if let Ok(listen) = listener.local_addr() {
             self.note_listener(listen);
         }
-        // Bounded by the places.
+        // The semaphore `places` bounds this channel.
         let (ready, mut connections) = mpsc::unbounded_channel();
         let port = Arc::new(Port {
             gate: self.clone(),
@@ -64,7 +64,7 @@ impl Gate {
                 return Poll::Ready(connection);
             }
             let accepted = std::task::ready!(sockets.poll_next_unpin(cx));
-            // One at a time, so that the handshakes and the rest of the process get their turns.
+            // Accept one socket per poll, so that handshakes and other tasks can run in between.
             cx.waker().wake_by_ref();
             let Some((Ok(remote), tcp)) = accepted.map(|tcp| (tcp.peer_addr(), tcp)) else {
                 return Poll::Pending;
@@ -80,7 +80,7 @@ impl Gate {
                 return Poll::Pending;
             };
             let (control, port) = (Arc::<Control>::default(), Arc::clone(&port));
-            // Without TLS, a crowd of callers that connect at once is no threat, and must not be turned away.
+            // A gRPC port without TLS admits everybody, so it must not turn away a burst of new callers as strangers.
             if port.gate.has_tls() || most < MAX_CONNECTIONS {
                 strangers.add(remote, &control);
             }
@@ -94,7 +94,7 @@ impl Gate {
     }
 }
 
-/// The connections of a port that are not yet known, the oldest first.
+/// A port's connections that are not yet authenticated, oldest first.
 #[derive(Default)]
 struct Strangers(Vec<(SocketAddr, Arc<Control>)>);
 
@@ -106,7 +106,7 @@ impl Strangers {
         if self.0.len() <= MAX_STRANGERS {
             return;
         }
-        // For each source: how many it has, and where its oldest is.
+        // For each source address: its number of connections, and the index of the oldest.
         let mut sources = HashMap::new();
         for (at, (remote, _)) in self.0.iter().enumerate() {
             sources
@@ -128,7 +128,7 @@ impl Strangers {
     }
 }
 
-/// One machine usually has a whole /64 of IPv6.
+/// The address that a connection counts against. IPv6 counts per /64, because one machine usually has a whole one.
 fn source(remote: SocketAddr) -> IpAddr {
     match remote.ip().to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -144,7 +144,7 @@ struct Port {
 }
 
 impl Port {
-    /// Returns when the connection has ended, or must end.
+    /// Does the handshake and supervises the connection. Returns when it has ended or must end.
     async fn attend(&self, tcp: TcpStream, remote: SocketAddr, control: &Arc<Control>) {
         let deadline = Instant::now() + STRANGER_TIMEOUT;
         let opened = tokio::select! {
@@ -181,7 +181,7 @@ impl Port {
                 () = overdue => Ok(()),
             }
         };
-        // Probes may use clear text for ever, so counting HTTP would hide when the last client has moved to TLS.
+        // Count only gRPC. HTTP probes may keep using clear text, which would hide that all clients use TLS.
         let ended = if self.protocol == b"h2" {
             self.gate.counting(&visitor, lasts).await
         } else {
@@ -213,7 +213,8 @@ impl Port {
             return Ok((Box::new(Socket::new(tcp, control)), None));
         }
         let Some(own) = self.gate.credentials().trust().own.clone() else {
-            // Anything but TLS tells the client. Unread bytes would turn the close into a reset, which may overtake it.
+            // Any reply that is not TLS shows the client its mistake. Read first: closing with unread bytes sends a
+            // reset, which may overtake the reply.
             let _ = tcp.try_read(&mut [0; 8_192]);
             tcp.writable().await?;
             tcp.try_write(b"HTTP/1.1 400 This port has no TLS\r\n\r\n")?;

@@ -30,7 +30,7 @@ struct Token {
 }
 
 impl Access {
-    /// Adds every good line, so that a typing error holds up no other revocation. The error is about the first bad line.
+    /// Adds every valid line, so that a typo does not block other revocations. The error names the first invalid line.
     pub(crate) fn read(&mut self, text: &str) -> Result<(), String> {
         // The line is not quoted: somebody may have pasted the token itself.
         let add = |(at, line)| {
@@ -69,7 +69,7 @@ impl Access {
         Ok(())
     }
 
-    /// Whose token has this hash, and when it expires. A token with several roles has a line for each.
+    /// The holder and the expiry of the token with this hash. A token with several roles has one line for each.
     pub(crate) fn bearer(&self, hash: &str) -> Result<(Peer, i64), Denied> {
         let is_it = |token: &&Token| token.hash.as_bytes().ct_eq(hash.as_bytes()).into();
         let lines: Vec<_> = self.tokens.iter().filter(is_it).collect();
@@ -100,7 +100,7 @@ fn is_hex(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// `echo >>` to a file without a final line end puts a revocation into the last comment.
+/// Detects a revocation that `echo >>` appended to a comment, because the file had no final newline.
 fn check_not_joined(line: &str) -> Result<(), String> {
     let is_joined = |pair: &[&str]| {
         let before = pair[0].strip_suffix("revoked").unwrap_or_default();

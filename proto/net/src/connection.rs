@@ -1,4 +1,4 @@
-//! The layers of a connection, from the top: the meter of crash points, TLS if any, and a socket that can be held back or cut.
+//! Layers a connection: the byte meter for crash points, TLS if any, and a socket that another task can limit or cut.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -21,13 +21,13 @@ use crate::{Credentials, Denied, Visitor};
 /// The preface of HTTP/2 (RFC 9113, section 3.4). After it, the server's keep-alive finds a silent peer.
 const PREFACE_BYTES: usize = 24;
 
-/// How many of a dialled connection's first bytes are searched for a refusal. A standby says little else.
+/// How many of a dialled connection's first bytes are searched for a refusal. A standby sends little but refusals.
 const SCANNED_BYTES: usize = 16 * 1024;
 
-/// The wall clock can jump, so no wait for an expiry is longer.
+/// The maximum wait between two checks for expiry, because the wall clock can jump.
 const RECHECK_SECONDS: i64 = 60;
 
-/// Replaces rustls's text for a TLS connection that just ends. It is no refusal: what was sent may have run.
+/// Replaces rustls's text for a TLS connection that ends abruptly. This is not a refusal: a sent request may have run.
 const SERVER_CLOSED: &str = "the server closed the connection: it may have stopped, or this client's certificate or token \
                              has expired or was revoked";
 
@@ -41,7 +41,7 @@ pub(crate) struct Control {
     writer: AtomicWaker,
     /// Wakes the task that supervises the connection.
     pub(crate) changed: Notify,
-    /// For the task that follows the owner: the connection has ended, may be a standby's, or has brought bytes.
+    /// Signals for the task that follows the owner: the connection has ended, may be a standby's, or received bytes.
     pub(crate) closed: Notify,
     pub(crate) doubted: Notify,
     pub(crate) was_heard: AtomicBool,
@@ -71,7 +71,7 @@ impl Control {
         self.closed.notify_one();
     }
 
-    /// The error is plain text, never a refusal: what was sent before the cut may have run.
+    /// Fails after a cut. The error is never a `Denied`, because a request sent before the cut may have run.
     pub(crate) fn check(&self) -> io::Result<()> {
         self.ended.get().map_or(Ok(()), |why| {
             Err(io::Error::new(io::ErrorKind::ConnectionAborted, &**why))
@@ -137,7 +137,7 @@ impl AsyncRead for Socket {
         if self.control.is_admitted() {
             return Pin::new(&mut self.tcp).poll_read(cx, buffer);
         }
-        // Waits and does not fail: a large first request arrives before its token has been looked at.
+        // At the limit, wait instead of failing: a large first request can arrive before its token has been checked.
         let left = MAX_STRANGER_BYTES - self.bytes_read;
         if left == 0 {
             return Poll::Pending;
@@ -192,7 +192,7 @@ impl Connection<()> {
 }
 
 impl Connection {
-    /// Who is at the other end.
+    /// The peer at the other end.
     #[must_use]
     pub fn visitor(&self) -> Arc<Visitor> {
         Arc::clone(&self.about)

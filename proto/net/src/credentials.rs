@@ -1,4 +1,4 @@
-//! Keeps a process's credentials up to date with their files.
+//! Holds a process's certificates and tokens, and reloads them when their files change.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -27,7 +27,7 @@ pub(crate) struct Trust {
     pub(crate) own: Option<Arc<Own>>,
     pub(crate) access: Access,
     token: Option<AsciiMetadataValue>,
-    /// Why a file is not in force.
+    /// Why a file could not be used.
     pub(crate) problem: Option<FilesError>,
 }
 
@@ -37,14 +37,14 @@ impl Trust {
         trust.problem.take().map_or(Ok(trust), Err)
     }
 
-    /// Each part that cannot be used stays as it was, so a half-copied key holds up no revocation.
+    /// Reads the files again. Each unusable part keeps its old value, so a half-copied key does not delay a revocation.
     fn reread(&self, files: &Files) -> Self {
         let stamps = files.stamps();
         let (authorities, own, token) = (files.authorities(), files.own(self.own.is_some()), files.token());
         let mut access = Access::default();
         let is_needed = self.access.has_file && !self.access.revoked.is_empty();
         let read = files.read_access(is_needed, &mut access);
-        // An emptied or cut-off file looks like a good one, so no file lifts a revocation.
+        // Revocations last until a restart, because an emptied or truncated file looks valid.
         access.revoked.extend(self.access.revoked.iter().cloned());
         let problems = [
             authorities.as_ref().err(),
@@ -71,18 +71,18 @@ impl Trust {
         new
     }
 
-    /// The code with which a peer that has the same files would refuse this certificate of a client.
+    /// The code with which a peer that has the same files would refuse `own` as a client's certificate.
     fn refusal_as_client(&self, own: &Own) -> Option<&'static str> {
         self.verify(&own.chain, None).err().map(|denied| denied.code)
     }
 
-    /// The same for a server's, which needs neither a role nor a client's usage.
+    /// The same for a server's certificate, which needs neither a role nor the usage clientAuth.
     pub(crate) fn refusal_as_server(&self, own: &Own) -> Option<&'static str> {
         let is_for_clients = |code: &&str| ["NO_ROLE", "CERTIFICATE_INVALID"].contains(code);
         self.refusal_as_client(own).filter(|code| !is_for_clients(code))
     }
 
-    /// Why peers that still accept `old` would refuse the own certificate.
+    /// Why peers that still accept `old` would refuse the new certificate, if they would.
     fn why_worse_than(&self, old: &Own) -> Option<String> {
         let new = self.own.as_ref()?;
         let refusal = match self.refusal_as_client(old) {
@@ -129,17 +129,17 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Names the files of [`Credentials::of_process`]. Only the first call counts, and only before their first use.
+    /// Sets the files for [`Credentials::of_process`]. It has no effect once they have been set or used.
     pub fn set_process_files(files: Files) {
         PROCESS_FILES.get_or_init(|| files);
     }
 
-    /// Those files: by default [`Files::from_env`].
+    /// The process's files; by default [`Files::from_env`].
     pub fn process_files() -> &'static Files {
         PROCESS_FILES.get_or_init(Files::from_env)
     }
 
-    /// What clients use unless they are given others: the process's files, and the token in `COVENANT_TOKEN`.
+    /// The default credentials of clients: the process's files, and the token in `COVENANT_TOKEN`.
     ///
     /// # Errors
     /// As [`Credentials::load`].
@@ -159,10 +159,10 @@ impl Credentials {
         Ok(kept.insert(credentials).clone())
     }
 
-    /// The same files, with this token for calls. A server goes by the token, not by the certificate.
+    /// The same files, with this token for calls. Servers then use the token instead of the certificate.
     ///
     /// # Errors
-    /// If it cannot be a token.
+    /// If the text is not a well-formed token.
     pub fn with_token(&self, token: &str) -> Result<Self, FilesError> {
         Ok(Self {
             shared: Arc::clone(&self.shared),
@@ -170,7 +170,7 @@ impl Credentials {
         })
     }
 
-    /// Whose token this is, by the access file as it is now.
+    /// The holder of this token, according to the current access file.
     ///
     /// # Errors
     /// If it is unknown, revoked or expired.
@@ -184,7 +184,7 @@ impl Credentials {
         self.trust().own.as_ref()?.certificates.first().cloned()
     }
 
-    /// The code with which every peer refuses that certificate, if it is out of date or revoked.
+    /// The code with which every peer refuses the process's certificate, if that is out of date or revoked.
     #[must_use]
     pub fn lapse(&self) -> Option<&'static str> {
         let trust = self.trust();
@@ -228,7 +228,8 @@ impl Credentials {
     }
 }
 
-/// Polls, because notifications miss swapped symbolic links and network file systems. On a thread, because those can hang.
+/// Reloads changed files. It polls, because file notifications miss swapped symbolic links and network file systems. It
+/// has its own thread, because a network file system can hang.
 fn follow(shared: &Weak<Shared>) {
     let mut seen = <[Stamp; 5]>::default();
     for period in 1_u64.. {
@@ -246,7 +247,7 @@ fn follow(shared: &Weak<Shared>) {
         }
         let problem = new.problem.clone();
         shared.trust.send_modify(|current| {
-            // Otherwise other files were named meanwhile.
+            // Skip the update if `replace` installed other files meanwhile.
             if Arc::ptr_eq(current, &old) {
                 *current = Arc::new(new);
             }

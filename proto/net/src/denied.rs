@@ -1,4 +1,4 @@
-//! Why a peer was refused. Refusals are counted and logged for the whole process.
+//! Defines the error for a refused peer, and counts and logs refusals for the whole process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
@@ -11,11 +11,11 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::lock;
 
-/// Anybody can cause refusals, so each code gets at most this many lines in a period.
+/// The maximum number of log lines per code and period, because anybody can cause refusals.
 pub(crate) const MAX_LINES: u32 = 20;
 const LINES_PERIOD: Duration = Duration::from_secs(60);
 
-/// A cause quotes what the peer wrote into its certificate.
+/// Bounds a cause, because it may quote text from the peer's certificate.
 const MAX_CAUSE_CHARS: usize = 400;
 
 struct Tally {
@@ -33,7 +33,7 @@ static TALLIES: Mutex<BTreeMap<&str, Tally>> = Mutex::new(BTreeMap::new());
 pub struct Denied {
     /// A stable code, which has an entry in the runbook.
     pub code: &'static str,
-    /// The cause and the way out.
+    /// The cause, and how to fix it.
     pub message: String,
 }
 
@@ -47,18 +47,17 @@ impl Denied {
         }
     }
 
-    /// The refusal among the causes of an error.
+    /// Finds a refusal in an error's chain of causes.
     pub fn among<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Self> {
         std::iter::successors(Some(error), |&cause| cause.source()).find_map(|cause| cause.downcast_ref())
     }
 
-    /// Whether the peer is known, and only lacks the right.
+    /// Whether the peer is authenticated but lacks the permission.
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
         matches!(self.code, "WRONG_ROLE" | "WRONG_NAME")
     }
 
-    /// Counts and logs it.
     pub(crate) fn noted(self, peer: Option<SocketAddr>) -> Self {
         let now = Instant::now();
         let mut tallies = lock(&TALLIES);

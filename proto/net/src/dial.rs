@@ -20,9 +20,9 @@ use crate::limits::EXPIRY_WARNING_SECONDS;
 use crate::verify::{ServerCheck, Wanted};
 use crate::{Connection, Credentials, Denied, FilesError, Role, lock};
 
-/// Dials for `Endpoint::connect_with_connector`, whose `connect_timeout` bounds the handshake too. The default dials clear text.
+/// A connector for `Endpoint::connect_with_connector`, whose `connect_timeout` also bounds the handshake.
 ///
-/// A server that is refused is a [`Denied`] among the error's causes.
+/// The default uses clear text. If it refuses a server, the error has a [`Denied`] among its causes.
 #[derive(Clone, Default, Debug)]
 pub struct Dialer {
     credentials: Option<Credentials>,
@@ -157,7 +157,7 @@ async fn secure(
     let recheck = move |trust: &Trust| {
         let until = trust.verify(&chain, Some(&check.wanted))?.not_after;
         let own = |trust: &Trust| Some(trust.own.as_ref()?.certificates[0].clone());
-        // A working connection outlives a renewal, until the server would warn of the certificate that it saw.
+        // After a renewal, keep the connection until the server would warn that the old certificate expires soon.
         match own(&check.trust)
             .zip(own(trust))
             .filter(|(shown, new)| shown != new)

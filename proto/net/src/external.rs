@@ -73,7 +73,7 @@ impl Settings {
             let key: PrivateKeyDer = read(path, "unencrypted private key")?.remove(0);
             let key = PROVIDER.key_provider.load_private_key(key).map_err(bad)?;
             let own = CertifiedKey::new(read(certificate, "certificate")?, key);
-            // All else is for the server to judge, which may accept X.509 version 1.
+            // Check only that the key matches. The server judges the rest, and may accept X.509 version 1.
             if let Err(error @ Error::InconsistentKeys(_)) = own.keys_match() {
                 return Err(bad(error));
             }
@@ -113,8 +113,8 @@ fn read<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, String> {
     items.ok_or_else(|| format!("{path:?} holds no {what} in PEM format"))
 }
 
-/// Unlike the verifier of rustls, it accepts what PostgreSQL's manual has people make: a self-signed authority as the
-/// server's certificate, with the host only in its common name.
+/// Verifies a server's certificate. Unlike the verifier of rustls, it accepts the kind that PostgreSQL's manual
+/// describes: a self-signed authority, with the host only in its common name.
 #[derive(Debug)]
 struct Verifier {
     trusted: Option<Vec<CertificateDer<'static>>>,
@@ -178,7 +178,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // By the key alone, because rustls cannot read X.509 version 1.
+        // Verify with the raw key, because rustls cannot parse X.509 version 1.
         let key = parse(der)?.tbs_certificate.subject_pki.raw.into();
         crypto::verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
     }

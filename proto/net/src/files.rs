@@ -34,7 +34,7 @@ pub struct Files {
     pub token: Option<PathBuf>,
 }
 
-/// Credentials that cannot be used: which file, why, and the way out.
+/// An error that says which credentials file is unusable, why, and how to fix it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct FilesError(pub(crate) String);
@@ -43,7 +43,7 @@ fn bad(path: &Path, why: impl Display) -> FilesError {
     FilesError(format!("{}: {why}", path.display()))
 }
 
-/// What changes when a file is written, replaced or made readable.
+/// A file's inode, length and ctime. They change when it is written, replaced or made readable.
 pub(crate) type Stamp = Option<(u64, u64, i64, i64)>;
 
 impl Files {
@@ -55,7 +55,7 @@ impl Files {
         }
     }
 
-    /// The files that `COVENANT_TLS_DIR` and its sister variables name.
+    /// The files named by `COVENANT_TLS_DIR`, `_TLS_CA`, `_TLS_CERT`, `_TLS_KEY`, `_ACCESS_FILE` and `_TOKEN_FILE`.
     #[must_use]
     pub fn from_env() -> Self {
         let path = |name: &str| {
@@ -76,7 +76,7 @@ impl Files {
         given.clone().or_else(|| Some(self.dir.as_ref()?.join(name)))
     }
 
-    /// A file of the directory may be missing, unless it `was_there`.
+    /// The path of an optional file. `None` if the file is missing, was not named explicitly, and `was_there` is false.
     fn optional(&self, given: &Option<PathBuf>, name: &str, was_there: bool) -> Option<PathBuf> {
         let counts = |path: &PathBuf| given.is_some() || was_there || path.try_exists().unwrap_or(true);
         self.required(given, name).filter(counts)
@@ -188,7 +188,7 @@ pub(crate) fn bearer(token: &str) -> Result<AsciiMetadataValue, FilesError> {
     Ok(value)
 }
 
-/// At least one certificate.
+/// Reads the certificates of a PEM file, which must have at least one.
 fn certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Vec<Certificate>), FilesError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(path)?.as_bytes()).collect();
     let found = found.ok().filter(|found| !found.is_empty());
@@ -206,7 +206,7 @@ fn certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Vec<Certif
     ))
 }
 
-/// The text without byte order marks and indentation, and with plain line ends.
+/// Reads a text file, removing byte order marks and indentation, and normalising line ends.
 pub(crate) fn read(path: &Path) -> Result<String, FilesError> {
     let mut bytes = Vec::new();
     let read =
@@ -232,7 +232,7 @@ pub(crate) fn read(path: &Path) -> Result<String, FilesError> {
     let text = String::from_utf8_lossy(&bytes)
         .replace('\u{feff}', "")
         .replace("\r\n", "\n");
-    // Files that were joined without a line end between them.
+    // Separate PEM files that were concatenated without a newline.
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     Ok(text
         .split(['\r', '\n'])

@@ -1,7 +1,7 @@
-//! Keeps a dialer's connection at the owner of a cluster.
+//! Keeps a dialer connected to the coordinator that owns the cluster's log.
 //!
-//! One address is dialled directly until it says NOT_OWNER. In a cluster a dial searches first, and takes a standby if there is
-//! no owner. A connection that refuses or falls silent is cut only when another member says that it is the owner.
+//! A single address is dialled directly until it answers NOT_OWNER. In a cluster, a dial searches for the owner, or
+//! else uses a standby. A refusing or silent connection is cut only when another member says it is the owner.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -23,10 +23,10 @@ use crate::{Denied, Dialer, lock};
 /// How long a dial waits for an owner. Clients allow a second for the whole dial.
 const DIAL_SEARCH: Duration = Duration::from_millis(600);
 
-/// After this a search begins again, with new connections and new answers from DNS.
+/// A search restarts after this time, with new connections and new DNS answers.
 const WATCH_SEARCH: Duration = Duration::from_secs(1);
 
-/// A coordinator pings an idle connection every 2 s by default, so a longer silence is a reason to ask.
+/// Silent periods before the dialer looks for the owner. By default a coordinator pings an idle connection every 2 s.
 const SILENT_PERIODS: u32 = 9;
 const PERIOD: Duration = Duration::from_millis(250);
 
@@ -67,7 +67,7 @@ pub(crate) struct Follower {
 }
 
 impl Dialer {
-    /// Dials the owner among these [`addresses`], or the one that they name.
+    /// Dials the owner: one of these [`addresses`], or the address that a standby among them names.
     #[must_use]
     pub fn following(mut self, given: Vec<Uri>) -> Self {
         self.follower = Some(Arc::new(Follower {
@@ -97,7 +97,8 @@ impl Dialer {
         usual.min(POLL + Duration::from_millis((usual.as_millis() % POLL.as_millis()) as u64))
     }
 
-    /// Some failures will not reach [`Dialer::failed`], so a connection's first refusal makes the dialer ask whether it is a standby's.
+    /// Declares that some failed calls will not reach [`Dialer::failed`]. After a connection's first refusal, the
+    /// dialer then checks by itself whether the server is a standby.
     pub fn expect_raw_calls(&self) {
         if let Some(follower) = &self.follower {
             follower.has_raw_calls.store(true, Relaxed);
@@ -117,7 +118,7 @@ impl Follower {
         let mut addresses = Vec::new();
         if !self.is_cluster.load(Relaxed) {
             addresses = resolve(&uri).await?;
-            // One address of each family is one machine, such as localhost.
+            // One IPv4 and one IPv6 address count as one machine, as for localhost.
             let differ = |a: &SocketAddr| addresses.iter().any(|b| a != b && a.is_ipv4() == b.is_ipv4());
             self.is_cluster.fetch_or(addresses.iter().any(differ), Relaxed);
         }
@@ -194,8 +195,8 @@ async fn silence(control: &Control) {
     }
 }
 
-/// Whether these bytes seem to hold a refusal: a HEADERS frame that ends its stream and begins with `:status 200` (RFC 9113,
-/// section 6.2; RFC 7541, appendix A). A `Channel` shows its answers in no other way. A wrong guess costs one question.
+/// Whether the bytes seem to hold a refusal, which a `Channel` does not expose: a HEADERS frame that ends its stream
+/// and begins with `:status 200` (RFC 9113, section 6.2; RFC 7541, appendix A). A false match costs one health check.
 pub(crate) fn has_refusal(bytes: &[u8]) -> bool {
     bytes
         .windows(7)

@@ -1,4 +1,5 @@
-//! Guards a server's ports: says whether clear text is allowed, checks the role of each gRPC call, and reports.
+//! Guards a server's ports: decides whether clear text is allowed, checks each gRPC call's role, and counts
+//! connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Ready, ready};
@@ -14,7 +15,7 @@ use crate::credentials::Trust;
 use crate::denied::MAX_LINES;
 use crate::{Certificate, Credentials, Denied, Files, FilesError, Visitor, lock, roles};
 
-/// What all ports of a server share. The default has no TLS and believes everybody.
+/// The access control that all ports of a server share. The default has no TLS and trusts every peer.
 ///
 /// A gRPC server needs both halves: `Server::builder().layer(gate.clone())` and `.serve_with_incoming(gate.incoming(listener))`.
 #[derive(Clone, Default)]
@@ -25,22 +26,22 @@ struct Shared {
     credentials: Credentials,
     insecure: AtomicBool,
     is_off_loopback: AtomicBool,
-    /// A minute, and the clear-text peers that were logged in it.
+    /// The current minute, and the clear-text peers that were logged in it.
     logged: Mutex<(i64, BTreeSet<IpAddr>)>,
-    /// Clear text, then TLS.
+    /// The number of accepted connections: in clear text, and with TLS.
     accepted: [AtomicU64; 2],
     /// The valid certificate of each open connection, by whether it has TLS and by its number.
     open: Mutex<BTreeMap<(bool, u64), Option<Certificate>>>,
 }
 
-/// Whose a certificate is.
+/// The holder of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Holder {
-    /// This process's.
+    /// This process.
     Own,
-    /// A trusted authority's.
+    /// A trusted authority.
     Authority,
-    /// A connected client's.
+    /// A connected client.
     Peer,
 }
 
@@ -58,20 +59,20 @@ pub struct Overview {
     pub tls: bool,
     /// Whether `--insecure` is set, or a port off loopback has no TLS.
     pub insecure: bool,
-    /// Why a changed file is not in force.
+    /// Why a changed file could not be used.
     pub problem: Option<FilesError>,
-    /// Each certificate once, the first to expire first.
+    /// The certificates in use, without duplicates, sorted by expiry.
     pub certificates: Vec<(Holder, Certificate)>,
     /// Open gRPC connections: in clear text, and with TLS. Clear text counts only where it is allowed.
     pub open: [u64; 2],
-    /// The same since the start.
+    /// Connections accepted since the start, counted like `open`.
     pub accepted: [u64; 2],
     /// The process's refusals, by code.
     pub denied: Vec<(&'static str, u64)>,
 }
 
 impl Gate {
-    /// With a certificate, only known peers are served, unless `insecure` lets clear text in beside them.
+    /// Makes a gate. With a certificate it serves only authenticated peers, unless `insecure` also allows clear text.
     ///
     /// # Errors
     /// If the credentials have an authority and no certificate: TLS was meant, and cannot be served.
@@ -104,7 +105,7 @@ impl Gate {
         Ok(gate)
     }
 
-    /// Goes on with other files or another `insecure`, and cuts the connections that are no longer allowed.
+    /// Switches to these files and this `insecure`, and cuts the connections that are no longer allowed.
     ///
     /// # Errors
     /// As [`Credentials::load`] and [`Gate::new`]; nothing has changed then.
@@ -137,7 +138,7 @@ impl Gate {
             || (self.0.is_off_loopback.load(Ordering::Acquire) && !self.has_tls())
     }
 
-    /// Warns a program that did not call [`Gate::check_address`].
+    /// Records whether a port is off loopback. It also warns, in case the program did not call [`Gate::check_address`].
     pub(crate) fn note_listener(&self, listen: SocketAddr) {
         let is_off = !listen.ip().to_canonical().is_loopback();
         self.0.is_off_loopback.fetch_or(is_off, Ordering::AcqRel);
@@ -146,7 +147,7 @@ impl Gate {
         }
     }
 
-    /// Logs who has yet to move to TLS: each address once a minute.
+    /// Logs a peer that still uses clear text, once per address and minute.
     pub(crate) fn note_clear_text(&self, peer: SocketAddr) {
         let (mut logged, minute) = (lock(&self.0.logged), crate::now() / 60);
         if logged.0 != minute {
@@ -220,7 +221,7 @@ impl Gate {
         result
     }
 
-    /// Its state now.
+    /// The gate's current state.
     #[must_use]
     pub fn overview(&self) -> Overview {
         let (trust, open) = (self.credentials().trust(), lock(&self.0.open));
@@ -305,11 +306,11 @@ fn admit<Q>(request: &mut http::Request<Q>) -> Result<(), Status> {
     let visitor = request.extensions().get::<Arc<Visitor>>();
     let visitor = visitor
         .ok_or_else(|| Status::internal("the server must take its connections from Gate::incoming"))?;
-    // HTTP/2 may have read many more calls before the cut.
+    // HTTP/2 may have buffered many calls before the connection was cut. Refuse them.
     visitor.control.check()?;
     let (path, headers) = (request.uri().path(), request.headers());
     if path.starts_with(roles::HEALTH) {
-        // It still counts against a stranger's calls.
+        // A health check needs no identity, but still counts towards `MAX_STRANGER_CALLS`.
         drop(visitor.identify(headers));
         return Ok(());
     }

@@ -10,7 +10,7 @@ use x509_parser::extensions::GeneralName;
 use crate::Denied;
 use crate::limits::EXPIRY_WARNING_SECONDS;
 
-/// A URI, not a field of the subject: a company's authority never issues it by accident.
+/// An identity is a URI, not a field of the subject, so that a company's authority never issues one by accident.
 const SCHEME: &str = "covenant://";
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -31,7 +31,7 @@ pub enum Role {
     Consumer,
     /// Reads everything but backups, and changes nothing.
     Viewer,
-    /// Gives orders, and may do everything except take a participant's place.
+    /// Gives orders, and may make every call except those of participants and coordinators.
     Operator,
     /// Reads metrics and the status.
     Monitor,
@@ -103,7 +103,7 @@ impl Identity {
         })
     }
 
-    /// As it stands in a certificate: `covenant://ROLE/NAME`.
+    /// The URI that a certificate carries: `covenant://ROLE/NAME`.
     #[must_use]
     pub fn to_uri(&self) -> String {
         format!(
@@ -125,11 +125,11 @@ impl fmt::Display for Identity {
     }
 }
 
-/// What a certificate says of itself. Parsing verifies nothing.
+/// The fields of a certificate. Parsing does not verify it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Certificate {
-    /// In lower-case hex, without leading zeros.
+    /// The serial number in lower-case hex, without leading zeros.
     pub serial: String,
     /// Its subject, such as `CN=ledger-a`.
     pub subject: String,
@@ -139,15 +139,15 @@ pub struct Certificate {
     pub identities: Vec<Identity>,
     /// The DNS names and addresses that it may serve.
     pub hosts: Vec<String>,
-    /// In seconds since the Unix epoch.
+    /// The start of its validity, in seconds since the Unix epoch.
     pub not_before: i64,
-    /// In seconds since the Unix epoch.
+    /// The end of its validity, in seconds since the Unix epoch.
     pub not_after: i64,
 }
 
 impl Certificate {
     /// # Errors
-    /// Why the bytes are no X.509 certificate in DER.
+    /// Why the bytes are not an X.509 certificate in DER.
     pub fn parse(der: &[u8]) -> Result<Self, String> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| error.to_string())?;
         let names = parsed
@@ -197,7 +197,7 @@ impl Certificate {
         )
     }
 
-    /// Whether it has roles, and this is none of them. A server's certificate needs no role: its host name says who it is.
+    /// Whether it has roles, but not this one. A server's certificate needs no role: its host name identifies it.
     #[must_use]
     pub fn is_other_than(&self, role: Role) -> bool {
         !self.identities.is_empty() && self.identities.iter().all(|one| one.role != role)
@@ -239,7 +239,7 @@ impl Peer {
         self.0.as_ref().map_or(&[], |known| &known.identities)
     }
 
-    /// Its name as an operator, and how it proved it: `certificate SERIAL` or `token HASH`.
+    /// The peer's name, preferably as an operator, and its proof: `certificate SERIAL` or `token HASH`.
     #[must_use]
     pub fn operator(&self) -> Option<(&str, &str)> {
         let known = self.0.as_ref()?;
@@ -248,7 +248,7 @@ impl Peer {
     }
 
     /// # Errors
-    /// WRONG_ROLE unless it has one of the roles that `what` needs.
+    /// WRONG_ROLE if the peer is authenticated and has none of `roles`. `what` names the call in the message.
     pub fn require(&self, roles: &[Role], what: &str) -> Result<(), Denied> {
         if self.0.is_none() || self.identities().iter().any(|one| roles.contains(&one.role)) {
             return Ok(());
@@ -272,7 +272,7 @@ impl Peer {
     }
 
     /// # Errors
-    /// WRONG_NAME, which is also logged, unless it has this role under this name.
+    /// WRONG_NAME, which is also logged, if the peer is authenticated and does not have this role under this name.
     pub fn require_name(&self, role: Role, name: &str) -> Result<(), Denied> {
         if self.0.is_none()
             || self

@@ -1,7 +1,8 @@
-//! Accepts, dials and identifies: TLS, roles and tokens for every port and call. `deploy/SECURITY.md` is the user's guide.
+//! Accepts, dials and authenticates connections, with TLS, roles and tokens. `deploy/SECURITY.md` is the user's guide.
 //!
-//! [`Credentials`] follow a process's files. A server puts a [`Gate`] in front of its ports, and a client uses a [`Dialer`].
-//! A certificate is checked once per connection, and again when the files change or it expires; then the connection is cut.
+//! [`Credentials`] reload a process's files. A server puts a [`Gate`] before its ports, and a client uses a [`Dialer`].
+//! A certificate is checked on connecting, and again when the files change or it expires; a failure cuts the
+//! connection.
 //!
 //! A server finishes the handshake whatever the client's certificate is, and refuses the calls. A TLS alert could not say
 //! why, and in TLS 1.3 it comes after the client has sent its request, which would then be UNKNOWN. Tokens need connections

@@ -83,7 +83,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ),
 ];
 
-/// Who may call this path; `None`: it does not exist. A program's own services are open to callers and operators.
+/// The roles that may call this path; `None` for an unknown Covenant RPC. Other services admit callers and operators.
 #[must_use]
 pub fn allowed(path: &str) -> Option<&'static [Role]> {
     match TABLE.iter().find(|(rpc, _)| *rpc == path) {

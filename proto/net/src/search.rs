@@ -23,7 +23,7 @@ use crate::{Denied, Dialer};
 /// The time between two questions to a member.
 pub(crate) const POLL: Duration = Duration::from_millis(50);
 
-/// The most hints that one search follows.
+/// The maximum number of hints that one search follows. A hint is the owner's address as a standby names it.
 const MAX_HINTS: usize = 16;
 
 /// One address of a URL, with a connection that is only used for questions.
@@ -36,7 +36,7 @@ pub(crate) struct Member {
 
 pub(crate) enum Answer {
     Owner,
-    /// With the owner that it names.
+    /// The member is a standby, and may name the owner.
     Standby(Option<Uri>),
 }
 
@@ -85,7 +85,6 @@ impl Member {
     }
 }
 
-/// What a search found.
 pub(crate) enum Found {
     Owner(Member),
     /// A standby, or else a server that knows nothing of clusters.
@@ -98,7 +97,7 @@ enum Step {
     Answered(Member, Result<Answer, Status>),
 }
 
-/// Asks until one is the owner, `limit` has passed, or all have answered and none is a standby.
+/// Asks the members until one is the owner, `limit` has passed, or all have answered and none is a standby.
 pub(crate) async fn search(
     dialer: &Dialer,
     given: &[Uri],
@@ -142,7 +141,7 @@ pub(crate) async fn search(
             }
             Step::Answered(member, Err(status)) => match status.code() {
                 Code::NotFound if given.contains(&member.uri) => plain = plain.or(Some(member)),
-                // A ledger may have a name with several addresses, but a list must not pick one ledger of several.
+                // A server without this health service, such as a ledger, is accepted only if it is the sole URL given.
                 Code::Unimplemented if given == [member.uri.clone()] => plain = plain.or(Some(member)),
                 _ => {
                     failures.add(&member.uri, &status);

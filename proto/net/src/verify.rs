@@ -18,7 +18,7 @@ use rustls::{
 use crate::credentials::Trust;
 use crate::{Certificate, Denied, Role, time_text};
 
-/// Named in every call, so that nothing depends on the process's default.
+/// The crypto provider. Every configuration names it, so that nothing depends on the process's default.
 #[allow(
     deprecated,
     reason = "ring lacks post-quantum key exchange; the alternative is a heavy C build"
@@ -44,7 +44,8 @@ impl Authorities {
             .filter(|one| one.not_after < crate::now())
     }
 
-    /// Whether `passes` fails without the revoked intermediates of ca.crt and those below them. A peer need not send these.
+    /// Whether `passes` fails once the revoked intermediates in ca.crt, and those below them, are removed. The peer's
+    /// chain does not show this, because it may omit them.
     fn needs_revoked(&self, revoked: &BTreeSet<String>, passes: impl Fn(&Self) -> bool) -> bool {
         let (mut kept, mut gone) = (
             Vec::from_iter(self.certificates.iter().zip(&self.roots)),
@@ -76,7 +77,6 @@ impl Authorities {
     }
 }
 
-/// A process's certificate and key.
 pub(crate) struct Own {
     /// The chain; never empty.
     pub(crate) certificates: Vec<Certificate>,
@@ -106,7 +106,7 @@ impl Own {
     }
 }
 
-/// The server that a client means.
+/// The host and role that a client expects of its server.
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted {
     pub(crate) host: ServerName<'static>,
@@ -171,7 +171,7 @@ impl Trust {
             let way = format!("this is the wrong address: give that of the {role}");
             return Err(Denied::new("WRONG_ROLE", format!("{it} is not a {role}'s"), &way));
         }
-        // One that has expired was not needed for the path.
+        // Ignore expired certificates in the chain: the verification passed without them.
         let expiries = parsed
             .iter()
             .map(|one| one.not_after)
@@ -181,7 +181,7 @@ impl Trust {
     }
 }
 
-/// rustls passes these causes on only by their names.
+/// The error in plain words. It matches on text, because rustls exposes these causes only by name.
 pub(crate) fn in_words(error: &Error) -> String {
     match error.to_string() {
         text if text.contains("CaUsedAsEndEntity") => {
@@ -226,7 +226,7 @@ fn explain(error: &Error, it: &str, shown: &Certificate) -> Denied {
             ),
             "correct the clock of the machine that checks it or of the one that issued it, or wait",
         ),
-        // A foreign authority with the name of ours fails at the signature.
+        // A foreign authority with the same name as ours gives `BadSignature`.
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             Denied::new(
                 "UNKNOWN_AUTHORITY",

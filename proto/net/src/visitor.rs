@@ -18,16 +18,16 @@ use crate::{Certificate, Denied, Gate, Peer, Role, lock, token_hash};
 pub struct Visitor {
     gate: Gate,
     pub(crate) control: Arc<Control>,
-    /// Counts what has been sent to it.
+    /// Counts the bytes sent to the peer.
     pub meter: Arc<Meter>,
     remote: SocketAddr,
-    /// What it showed in the handshake; `None` in clear text.
+    /// The certificates that the peer sent in the handshake; `None` in clear text.
     pub(crate) chain: Option<Chain>,
-    /// Only a valid one.
+    /// The peer's certificate, if it is valid.
     pub(crate) certificate: Option<Certificate>,
-    /// Who it is in a call without a token.
+    /// The peer's identity for calls without a token.
     peer: Result<Peer, Denied>,
-    /// The valid tokens that it has used, by hash.
+    /// The valid tokens that the peer has used, by hash.
     tokens: Mutex<BTreeMap<String, Peer>>,
     stranger_calls: AtomicUsize,
 }
@@ -71,10 +71,10 @@ impl Visitor {
         self.chain.is_some()
     }
 
-    /// Who makes the call with these headers. A refusal is not logged.
+    /// Identifies the caller from these headers, or else from the connection. A refusal is not logged.
     ///
     /// # Errors
-    /// Why it is nobody.
+    /// Why the caller could not be identified.
     pub fn identify(&self, headers: &HeaderMap) -> Result<Peer, Denied> {
         let bearer = |value: &http::HeaderValue| {
             let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
@@ -82,7 +82,7 @@ impl Visitor {
                 .eq_ignore_ascii_case("bearer")
                 .then(|| token_hash(token.trim()))
         };
-        // A token in clear text proves nothing: anybody on the way has it.
+        // Ignore a token sent in clear text: anybody on the network path could have copied it.
         let peer = match headers
             .get(http::header::AUTHORIZATION)
             .filter(|_| self.chain.is_some())
@@ -98,7 +98,7 @@ impl Visitor {
         peer
     }
 
-    /// Who makes the call, if it has one of the roles that `what` needs.
+    /// Identifies the caller, and checks that it has one of `roles`. `what` names the call in the message.
     ///
     /// # Errors
     /// The refusal, which is counted and logged.
@@ -126,13 +126,13 @@ impl Visitor {
         Ok(peer)
     }
 
-    /// Checks that all it has proved still holds, and returns until when.
+    /// Checks that the peer's certificate and tokens are still valid. Returns their earliest expiry.
     pub(crate) fn recheck(&self, trust: &Trust) -> Result<i64, Denied> {
         let mut until = i64::MAX;
         match (&self.peer, &self.chain) {
             (Ok(_), Some(chain)) => until = trust.verify(chain, None)?.not_after,
             (Ok(_), None) => self.gate.check_clear_text()?,
-            // The files have changed in its favour, so it should connect again.
+            // The new files accept this peer. Cut the connection, so that it reconnects.
             (Err(denied), Some(chain)) if trust.verify(chain, None).is_ok() => self.control.cut(denied),
             (Err(denied), None) if self.gate.is_open() => self.control.cut(denied),
             (Err(_), _) => {}
