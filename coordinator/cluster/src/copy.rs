@@ -1,7 +1,7 @@
-//! Moves a log from a plain directory to etcd and back. At no moment can coordinators start on both, and a repeat finishes a move.
+//! Moves a log from a plain directory to etcd, or back. Coordinators can never start on both; a rerun finishes a move.
 //!
-//! In: make a closed log on etcd, turn the directory into its replica, upload, open the log.
-//! Out: catch up a replica, close the log in the name of that one directory, turn it into a plain one.
+//! In: create a closed log on etcd, turn the directory into its replica, upload, open the log.
+//! Out: bring a replica up to date, close the log with that directory's claim, make the directory a plain one.
 
 use std::fs::File;
 use std::path::Path;
@@ -17,10 +17,10 @@ use crate::{Error, REPLICA_ROLE, Replica, Settings};
 
 const PLAIN_ROLE: &str = "coordinator";
 
-/// Why a log is closed while it moves in. etcd compares this text, so it must not change.
+/// The value of `state:closed` during a move to etcd. Transactions compare this text, so it must not change.
 pub(crate) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
 
-/// The file that tells the directory for which a log was closed from the other replicas.
+/// Holds a directory's claim: a random id that `state:closed` repeats, so only this replica can become the plain log.
 const CLAIM_FILE: &str = "copy-id";
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
@@ -66,7 +66,7 @@ impl Copier {
         if is_plain && state.head.is_none() {
             // The claim of an earlier move must not reach other replicas that are copied from this directory.
             let _ = std::fs::remove_file(directory.join(CLAIM_FILE));
-            // Stored first, so that a repeat recognises the log. A plain coordinator ignores it.
+            // Store the log's id first, so that a repeated command recognises the log. A plain coordinator ignores it.
             let beginning = Mark::beginning(crate::random()?);
             place(&replica, beginning)?;
             state = self.wait(self.log.begin_copy(beginning))?;
@@ -81,14 +81,14 @@ impl Copier {
             _ => return Err(self.not_continued()),
         };
         set_role(directory, REPLICA_ROLE)?;
-        // Once a batch is made the values must stay as they are, so that a repeat makes the same batches.
+        // Audit only before the first batch: later the values must not change, so a rerun makes the same batches.
         if state.end() == 0 && mark.offset == 0 {
             audit_once(&*replica.image, &format!("(copy {:016x})", mark.log), audit)?;
         }
         let beginning = Mark::beginning(mark.log);
         let end = each_batch(&replica, beginning, |_, _| Ok(()))?;
         if mark != beginning && mark != end {
-            // It has served since, so this is an old copy of etcd.
+            // The replica has been served since the move, so etcd was restored from an old copy.
             return Err(self.not_continued());
         }
         let fits = state.end() > 0 || end.offset <= self.settings.keep_bytes;
@@ -121,8 +121,8 @@ impl Copier {
     /// Brings a stopped replica, or a new directory, to the log's present end.
     ///
     /// # Errors
-    /// [`Error::NoPeer`] if etcd no longer has what it lacks; [`Error::OtherLog`] if etcd does not continue it. If that
-    /// proves that etcd has lost data, the log is closed.
+    /// [`Error::NoPeer`] if etcd has deleted batches that the replica lacks; [`Error::OtherLog`] if etcd's log does not
+    /// continue the replica. If that proves that etcd has lost data, the log is closed.
     pub fn catch_up(&self, directory: &Path, mut progress: impl FnMut(u64)) -> Result<(), Error> {
         let state = self.wait(self.log.read(None))?;
         let head = state.head.filter(|_| state.closed.as_deref() != Some(UNFINISHED));
@@ -144,11 +144,11 @@ impl Copier {
             if mark.log == head.log && mark.offset < state.start {
                 return Err(Error::NoPeer(format!("it begins at offset {}", state.start)));
             }
-            // Its coordinator may have gone past `head` before it stopped.
+            // The replica's coordinator may have gone past `head` before it stopped.
             if state.head == Some(mark) {
                 break;
             }
-            // H8 is for good, so one stale read must not cause it.
+            // Closing the log (H8) is permanent, so rule out a stale read first.
             if state.end() < mark.offset && state.end() < self.wait(self.log.read_by_writing())?.end() {
                 continue;
             }
@@ -198,7 +198,7 @@ impl Copier {
         if !is_closed_for(&state, directory) || state.head != Some(end) {
             return Err(state.closed.map_or(Error::InUse, Error::Closed));
         }
-        // A plain directory finds a lost tail by this note, which a replica does not keep.
+        // A plain directory needs this note of its end to detect a lost tail. A replica does not keep one.
         let journal = Journal::open_image(Arc::clone(&replica.image), Options::new(PLAIN_ROLE))?.journal;
         replica.image.note_end(journal.durable_lsn())?;
         journal.close()?;
@@ -206,7 +206,7 @@ impl Copier {
         Ok(set_role(directory, PLAIN_ROLE)?)
     }
 
-    /// As for a standby (H3): an owner that has not let go may serve until it has been silent for its lease.
+    /// Waits as a standby does (H3): an owner that has not released the log may serve until its lease ends.
     fn wait_for_lease(&self, seen: &State) -> Result<(), Error> {
         let holder = seen.owner.as_ref().filter(|owner| owner.released_to.is_none());
         let until = Instant::now() + Duration::from_millis(holder.map_or(0, |owner| owner.lease_ms));
@@ -227,13 +227,13 @@ impl Copier {
         Error::OtherLog(format!("{} {why}", self.settings.url))
     }
 
-    /// H8: otherwise a second try with an empty directory would move the shortened log out.
+    /// Closes a log that has lost data (H8), or a rerun with an empty directory would move the shortened log out.
     fn close_lost(&self, head: Mark, replica: &Replica) -> Error {
         let Some(Position { mark, whole_at }) = replica.position().filter(|at| at.mark.log == head.log)
         else {
             return self.not_continued();
         };
-        // A replica that never was whole has only found a gap. The coordinators have applied that batch, and need not stop.
+        // An incomplete replica has only found a deleted batch. The coordinators have applied it, and need not stop.
         if mark.offset < whole_at && whole_at <= head.offset {
             return Error::NoPeer(format!("its batch at offset {} was deleted", mark.offset));
         }
@@ -255,7 +255,7 @@ fn place(replica: &Replica, mark: Mark) -> Result<(), Error> {
     replica.force()
 }
 
-/// Makes batches of all values, each with the marks around it, and returns the last mark.
+/// Packs all values into batches, passes each to `take` with the marks before and after it, and returns the last mark.
 fn each_batch(
     replica: &Replica,
     mut mark: Mark,
@@ -289,7 +289,7 @@ fn is_closed_for(state: &State, directory: &Path) -> bool {
     both.is_some_and(|(why, claim)| why.contains(&claim))
 }
 
-/// The directory's claim, made durable. It is never replaced, because a killed command's request may still reach etcd.
+/// The directory's durable claim. It is never replaced, because a killed command's request may still reach etcd.
 fn claim(directory: &Path) -> Result<String, Error> {
     let (path, new) = (
         directory.join(CLAIM_FILE),

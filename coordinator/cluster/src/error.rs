@@ -1,8 +1,8 @@
-//! Why a member cannot go on, for now or for good.
+//! Defines the cluster's errors, and which of them are worth a retry.
 
 use covenant_journal::ImageError;
 
-/// Why a member cannot go on. Each message has the way out.
+/// Why a member cannot continue. Each message says how to fix it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -17,7 +17,7 @@ pub enum Error {
         "etcd has reached its quota; run `etcdctl compact REVISION`, `etcdctl defrag` and `etcdctl alarm disarm`, or raise --quota-backend-bytes"
     )]
     Quota,
-    /// No member gave its replica. Worth trying again.
+    /// No other member provided a copy of its replica. Worth trying again.
     #[error(
         "etcd no longer has the beginning of the log, and no member gave its replica ({0}); start a coordinator that has one"
     )]
@@ -27,7 +27,7 @@ pub enum Error {
         "{0} has no log; waiting for one. For a new cluster start one coordinator with --init; otherwise correct --log"
     )]
     NoLog(String),
-    /// etcd has another log than the replica, or one that this version cannot read.
+    /// etcd's log is not the replica's, or this version cannot read it.
     #[error("{0}")]
     OtherLog(String),
     /// Nobody may serve this log again: it lost its end, or was moved.

@@ -1,4 +1,4 @@
-//! Calls etcd: chooses a member, signs in, and asks another member when one is slow. So every request must be safe to repeat.
+//! Calls etcd: picks a member, signs in, and also asks another if one is slow. So requests must be safe to repeat.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex};
@@ -21,7 +21,7 @@ use crate::{Error, Settings, lock};
 /// After this long without an answer, the next member is asked too. A request that etcd lost in an election hangs for seconds.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
-/// Each so many bytes of a request get that time once more, or its copies would choke a slow line.
+/// The wait grows by `HEDGE_AFTER` for each this many bytes of a request, so that repeats do not saturate a slow link.
 const HEDGE_BYTES: usize = 32 << 10;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,10 +30,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// etcd closes a connection that pings more often than every five seconds.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// What etcd says of a request above its limits.
+/// Parts of etcd's error messages for a request above its limits.
 const TOO_LARGE: [&str; 3] = ["request is too large", "larger than max", "too many operations"];
 
-/// A thread of its own: the journal's thread blocks on it, and a busy server must not delay the owner's signs of life.
+/// A separate thread for etcd: the journal's thread blocks on it, and a busy server must not delay heartbeats.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_multi_thread()
         .worker_threads(1)
@@ -55,7 +55,7 @@ struct Server {
     uri: http::Uri,
     channel: Channel,
     token: Mutex<Option<AsciiMetadataValue>>,
-    /// etcd hashes a password slowly on purpose, so calls do not all sign in at once.
+    /// Lets one call at a time sign in, because etcd's password hash is slow on purpose.
     signing_in: tokio::sync::Mutex<()>,
 }
 
@@ -106,7 +106,7 @@ impl Etcd {
         })
     }
 
-    /// Its reads are linearizable. It may be run more than once, also after this has returned.
+    /// Runs a transaction, with linearizable reads. etcd may run it more than once, even after this has returned.
     pub(crate) async fn transact(&self, transaction: &Transaction) -> Result<Transacted, Error> {
         self.call("/etcdserverpb.KV/Txn", transaction).await
     }
@@ -152,7 +152,7 @@ impl Etcd {
                     failures.insert(at, describe(&status));
                     resting.insert(at);
                 }
-                // Those that refused during an election may have a leader by now, while the old leader stays silent.
+                // Members that refused during an election may have a leader by now, while the old leader stays silent.
                 Ok(None) | Err(_) => resting.clear(),
             }
             if resting.len() == count || tokio::time::Instant::now() >= until {
@@ -219,7 +219,7 @@ impl Server {
         token: Option<AsciiMetadataValue>,
     ) -> Result<A, Status> {
         let mut request = Request::new(message);
-        // A member without a leader then refuses at once.
+        // With this header, a member without a leader refuses at once.
         request
             .metadata_mut()
             .insert("hasleader", AsciiMetadataValue::from_static("true"));

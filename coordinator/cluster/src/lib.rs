@@ -1,10 +1,10 @@
-//! Keeps the coordinator's log on etcd, and decides which coordinator owns it. PROTOCOL.md, section 14, has the argument.
+//! Keeps the coordinator's log on etcd, and decides which coordinator owns it. See PROTOCOL.md, section 14.
 //!
 //! etcd is the commit point and holds the recent batches. History would not fit there, so each [`Member`] applies the
 //! committed batches to a [`Replica`] on its own disk. The owner has a [`Tenure`], which is the journal's `Image`.
 //!
-//! It uses neither leases nor watches of etcd. A lease grows whenever etcd elects a leader, and a watch breaks at a
-//! compaction; plain transactions have neither trap.
+//! It uses plain transactions, not etcd's leases or watches: a lease is extended whenever etcd elects a leader, and a
+//! watch breaks at a compaction.
 
 mod copy;
 mod error;

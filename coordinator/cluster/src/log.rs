@@ -1,4 +1,4 @@
-//! The keys of a log on etcd, and every transaction on them. The rules H1 to H8 are those of PROTOCOL.md, section 14.
+//! Defines a log's keys on etcd, and every transaction on them. The rules H1 to H8 are in PROTOCOL.md, section 14.
 //!
 //! | key below the prefix | value |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | `member:ADDRESS` | a [`Presence`] |
 //! | `batch:OFFSET` | an `ImageChanges` |
 //!
-//! Each transaction ends by reading the state. Only that says what happened: a compare also fails for the repeat of a success.
+//! Each transaction ends by reading the state. Only that shows what happened: a repeated success fails its compare.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -23,16 +23,16 @@ use crate::{Error, Settings};
 
 const FORMAT: u32 = 1;
 
-/// What a batch costs etcd beside its bytes. Offsets count it, so that they also bound the number of keys.
+/// etcd's cost per batch, besides its bytes. Offsets include it, so that they also bound the number of keys.
 const BATCH_OVERHEAD_BYTES: u64 = 512;
 
 /// How much of the log one read asks for.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
 
-/// More than any batch has.
+/// The size of the request that probes etcd's limits. It is larger than any batch that an owner writes.
 const PROBE_BYTES: usize = 768 << 10;
 
-/// A place in a log. Equal marks have equal histories.
+/// A position in a log. Equal marks imply equal histories.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Mark {
     /// The log's random identity.
@@ -50,7 +50,7 @@ impl Mark {
         }
     }
 
-    /// A batch holds the digest before it, which chains them.
+    /// The mark after this batch. Each batch contains the previous digest, so the digests form a chain.
     pub(crate) fn after(self, batch: &[u8]) -> Self {
         let digest = Sha256::digest(batch)[..8]
             .iter()
@@ -69,13 +69,13 @@ pub(crate) struct Owner {
     pub(crate) term: u64,
     /// New for each attempt to take the log.
     pub(crate) token: u64,
-    /// The owner's own setting, which standbys go by.
+    /// The owner's lease. Standbys use it instead of their own setting.
     pub(crate) lease_ms: u64,
-    /// Set once it has let go: the address that should follow, or an empty text for anybody.
+    /// Set once the owner has released the log: the successor's address, or empty for any member.
     pub(crate) released_to: Option<String>,
 }
 
-/// What a member says of itself.
+/// The status that a member announces.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Presence {
     pub(crate) name: String,
@@ -84,11 +84,11 @@ pub(crate) struct Presence {
     /// Random for each process.
     #[serde(default)]
     pub(crate) process: u64,
-    /// The log of its replica, and how much of it is on its disk.
+    /// The end of what its replica has on disk, including the log's id.
     pub(crate) durable: Option<Mark>,
     pub(crate) behind_bytes: u64,
     pub(crate) can_take_over: bool,
-    /// When its certificate expires, in words, if that is soon.
+    /// A sentence about its certificate's expiry, if that is soon.
     #[serde(default)]
     pub(crate) expiry: Option<String>,
 }
@@ -109,7 +109,7 @@ pub(crate) struct State {
     pub(crate) owner: Option<Owner>,
     pub(crate) owner_revision: i64,
     pub(crate) closed: Option<String>,
-    /// Each with the revision of its key. Only [`Log::read`] and [`Log::renew`] fill it.
+    /// The members, each with the revision of its key. Only [`Log::read`] and [`Log::renew`] fill this.
     pub(crate) members: Vec<(Presence, i64)>,
     /// Only [`Log::read`] fills it.
     pub(crate) batches: Vec<Bytes>,
@@ -126,7 +126,7 @@ impl State {
 }
 
 pub(crate) fn json(value: &impl Serialize) -> Bytes {
-    // Compares go by these bytes, so the order of the fields is part of the format.
+    // etcd compares these bytes, so the order of the fields is part of the format.
     serde_json::to_vec(value)
         .expect("plain fields always serialize")
         .into()
@@ -171,7 +171,7 @@ impl Log {
         Compare::has_revision(self.key(name), 0)
     }
 
-    /// No prefix has a colon, so this never reaches into another log.
+    /// Reads all keys of one kind. Prefixes cannot contain a colon, so the range never includes another log's keys.
     fn all(&self, kind: &str) -> Operation {
         Operation::range(self.key(&format!("{kind}:")), self.key(&format!("{kind};")))
     }
@@ -192,13 +192,13 @@ impl Log {
         .await
     }
 
-    /// The state, by a write that changes nothing. Some versions of etcd give stale reads after a pause of their process.
+    /// Reads the state with a no-op write. Some versions of etcd give stale reads after their process was paused.
     pub(crate) async fn read_by_writing(&self) -> Result<State, Error> {
         let nothing = Operation::delete(self.key("unused:"), Bytes::new());
         self.run(Vec::new(), vec![nothing]).await
     }
 
-    /// Fails if etcd would refuse our largest transaction. Changes nothing; it is a write because only those are measured.
+    /// Fails if etcd would refuse our largest transaction. It is a no-op write, because etcd limits only writes.
     pub(crate) async fn check_limits(&self) -> Result<State, Error> {
         let padding = Compare::has_value(self.key("unused:"), vec![0; PROBE_BYTES / 3].into());
         let nothing = Operation::delete(self.key("unused:"), Bytes::new());
@@ -218,7 +218,7 @@ impl Log {
         .await
     }
 
-    /// H3: takes the log, if its owner has given no sign since `seen` and the replica's `end` is the log's.
+    /// H3: takes the log, if the owner's key is unchanged since `seen` and the log ends at the replica's `end`.
     pub(crate) async fn take(&self, seen: &State, end: Mark, owner: &Owner) -> Result<State, Error> {
         self.if_unchanged(seen, end, self.put("state:owner", owner)).await
     }
@@ -238,7 +238,7 @@ impl Log {
             .await
     }
 
-    /// Writes the owner's key again: unchanged as a sign of life, or changed to let go.
+    /// Rewrites the owner's key: unchanged as a heartbeat, or changed to release the log.
     pub(crate) async fn renew(&self, owner: &Owner, next: &Owner) -> Result<State, Error> {
         self.as_owner(
             owner,
@@ -262,7 +262,7 @@ impl Log {
             .await
     }
 
-    /// H8: stops every member for good. The first reason stays.
+    /// H8: closes the log, which stops every member permanently. An earlier reason is kept.
     pub(crate) async fn close(&self, why: &str) -> Result<State, Error> {
         self.run(
             vec![self.is_absent("state:closed")],

@@ -1,4 +1,4 @@
-//! One coordinator of a cluster, for the life of its process: what it says of itself, and what it knows of the others.
+//! Represents this coordinator in its cluster: announces its status, and reports what it knows of the other members.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::{Error, Replica, Settings, Tenure, lock};
 /// How long a member that stops waits for etcd.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who a member is.
+/// A member's name, address and credentials.
 #[derive(Clone, Debug)]
 pub struct About {
     /// Its configured name.
@@ -28,7 +28,7 @@ pub struct About {
     pub credentials: Credentials,
 }
 
-/// What a member does at the same time. Each can fail while the others work: a full etcd still reads.
+/// A member's concurrent tasks. Each can fail while the others work; for example, a full etcd still serves reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
     Log,
@@ -52,9 +52,9 @@ pub struct Member {
     pub(crate) attempt: Mutex<(Option<u64>, Weak<Tenure>)>,
     problems: Mutex<BTreeMap<Task, (&'static str, String)>>,
     pub(crate) has_left: AtomicBool,
-    /// It began without a replica and has not yet reached the log's end, so it knows nothing that etcd may have lost.
+    /// It began without a replica and has not reached the log's end, so it cannot prove that etcd has lost data.
     pub(crate) is_new: AtomicBool,
-    /// Whether etcd is known to take the largest transaction.
+    /// Whether etcd is known to accept the largest transaction.
     pub(crate) limits_fit: AtomicBool,
 }
 
@@ -96,7 +96,7 @@ impl Member {
         Ok(member)
     }
 
-    /// Its tenure, while that lasts by its own clock.
+    /// The member's tenure, unless that has ended by this process's clock.
     pub fn tenure(&self) -> Option<Arc<Tenure>> {
         let tenure = lock(&self.attempt).1.upgrade();
         tenure.filter(|tenure| tenure.lasts())
@@ -110,7 +110,7 @@ impl Member {
         owner.filter(|address| *address != self.address && !address.is_empty())
     }
 
-    /// The cluster, as it last saw it.
+    /// The cluster, as this member last saw it.
     pub fn cluster(&self) -> ClusterView {
         let view = lock(&self.view);
         ClusterView {
@@ -135,7 +135,7 @@ impl Member {
         members
     }
 
-    /// What the other live members say of certificates that expire soon.
+    /// The other live members' warnings about certificates that expire soon.
     pub fn expiring_certificates(&self) -> Vec<String> {
         let view = lock(&self.view);
         let others = view.live_beside(&self.address);
@@ -148,13 +148,13 @@ impl Member {
         (presence.can_take_over, presence.behind_bytes)
     }
 
-    /// The code and the text of what keeps it from working now.
+    /// The code and message of the member's current problem, if any.
     pub fn problem(&self) -> Option<(&'static str, String)> {
         let noted = lock(&self.problems).values().next().cloned();
         noted.or_else(|| self.own_problem().map(|(code, why)| (code, why.to_owned())))
     }
 
-    /// Why it must give the log away at once. With a full disk, the coordinator first ends what is under way.
+    /// Why the member must hand the log over at once. With a full disk, it first finishes its open work instead.
     pub(crate) fn unfitness(&self) -> Option<(&'static str, &'static str)> {
         if let Some(code) = self.credentials.lapse() {
             return Some((code, "clients refuse its certificate; give it a new one"));
@@ -178,7 +178,7 @@ impl Member {
         self.unfitness().or_else(full)
     }
 
-    /// After a release: whether another member takes the log in time.
+    /// Waits after a release, for at most two seconds, and returns whether another member has taken the log.
     pub async fn is_taken_over(&self) -> bool {
         let is_other = |owner: Owner| owner.address != self.address;
         let taken = async {
@@ -211,10 +211,10 @@ impl Member {
         }
     }
 
-    /// Ends [`Member::stand_by`], and takes it off the list of members.
+    /// Ends [`Member::stand_by`], and removes this member from the list on etcd.
     pub async fn leave(&self) {
         self.has_left.store(true, Ordering::Release);
-        // If this fails, the others see it as away.
+        // If this fails, the other members show this one as away.
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, self.log.forget(&self.address)).await;
     }
 }
@@ -248,7 +248,7 @@ async fn announce(member: Weak<Member>) {
         .upgrade()
         .filter(|member| !member.has_left.load(Ordering::Acquire))
     {
-        // Nothing is written to an etcd before it is known to hold this log.
+        // Write nothing until etcd is known to hold this log.
         if lock(&member.view).state.head.is_some() {
             let presence = Presence {
                 durable: member.replica.durable().filter(|_| !member.replica.is_gone()),

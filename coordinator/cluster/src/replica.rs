@@ -1,7 +1,7 @@
-//! A member's copy of the journal on its own disk. It gets only what etcd has committed (H2).
+//! Keeps a member's copy of the journal on its own disk, and applies only what etcd has committed (H2).
 //!
-//! Changes only put and delete, so applying the log again from an earlier mark ends in the same values. That is why a crash
-//! in the middle of a batch does no harm, and why a replica can be copied while it changes.
+//! Changes only put and delete, so applying the log again from an earlier mark gives the same values. That is why a
+//! crash in the middle of a batch does no harm, and why a replica can be copied while it changes.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -22,24 +22,24 @@ use crate::{Error, lock};
 /// The role of a replica's directory. No coordinator starts on it without etcd, because it may lack the last decisions.
 pub const REPLICA_ROLE: &str = "coordinator on etcd";
 
-/// Whether a directory says that it is a replica, or a retired one.
+/// Whether a directory's role marks it as a replica, active or retired.
 #[must_use]
 pub fn is_replica(directory: &Path) -> bool {
     matches!(covenant_journal::owner(directory), Ok(Some(role)) if role == REPLICA_ROLE)
 }
 
-/// The values of one piece of a copy: at most a megabyte.
+/// The number of values in one piece of a copy, which is then at most a megabyte.
 const PIECE_VALUES: usize = 256;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// The log is applied from here.
+    /// The next batch to apply begins here.
     pub(crate) mark: Mark,
-    /// Until the mark has reached this offset, the values are of different moments.
+    /// A copied replica is consistent only once `mark` reaches this offset, because its source kept changing.
     pub(crate) whole_at: u64,
 }
 
-/// Above every key that a backup reads.
+/// The key of the stored position. It sorts above every key that a backup reads.
 fn position_key() -> Key {
     Key::new(&[0xff; 9]).expect("it is short")
 }
@@ -58,7 +58,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens a directory, which it makes if there is none. Blocks.
+    /// Opens a replica's directory, creating it if needed. Blocks.
     ///
     /// # Errors
     /// As `Journal::open`.
@@ -119,7 +119,7 @@ impl Replica {
         self.room.as_ref().is_some_and(Room::is_full)
     }
 
-    /// Whether its directory was deleted or replaced. Writes to the open file still succeed then, and no start would find them.
+    /// Whether the directory was deleted or replaced. Writes to the open file still succeed, but a restart loses them.
     pub(crate) fn is_gone(&self) -> bool {
         self.file
             .as_ref()
@@ -226,7 +226,7 @@ impl Replica {
         })
     }
 
-    /// Sends a copy of itself until `send` returns false. Blocks.
+    /// Passes a copy of the replica to `send`, in pieces. It stops if `send` returns false. Blocks.
     ///
     /// # Errors
     /// If it cannot be read, is itself being replaced, or the receiver has left.
@@ -243,7 +243,7 @@ impl Replica {
                 .ok_or_else(|| Error::NoPeer("the receiver has left".to_owned()))
         };
         let (cleared, began) = now().ok_or_else(replaced)?;
-        // The receiver checks the log's identity before it gives up its own replica.
+        // The log's id comes first, so that the receiver can check it before clearing its own replica.
         let first = ImageChanges {
             previous_digest: began.mark.log,
             ..Default::default()

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 const OFF: &str = "off";
 
-/// Where the log is on etcd, and how it is kept. A text is `off` when it is not set.
+/// Where the log is on etcd, and how it is kept. A string setting is `off` when it is not set.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -19,9 +19,9 @@ pub struct Settings {
     pub advertise: String,
     /// A standby takes over when the owner has been silent for this long.
     pub lease_ms: u64,
-    /// How much of the log etcd keeps at least. At eight times as much, new work is refused.
+    /// The minimum amount of log that etcd keeps. At eight times as much, new work is refused.
     pub keep_bytes: u64,
-    /// How many coordinators must have a batch on their disks before etcd lets it go.
+    /// How many coordinators must have a batch on their disks before it is deleted from etcd.
     pub copies: usize,
     /// Whether the owner compacts etcd's history. That affects every user of the etcd cluster.
     pub compact: bool,
@@ -55,7 +55,8 @@ pub(crate) fn given(text: &str) -> Option<&str> {
 }
 
 impl Settings {
-    /// Whether the log is on etcd. An empty URL counts, and is refused: an unset variable must not start a second coordinator.
+    /// Whether the log is on etcd. An empty URL counts, and is refused: an unset variable must not start a second
+    /// coordinator.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.url != OFF

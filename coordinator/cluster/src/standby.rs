@@ -1,4 +1,4 @@
-//! Follows the log, copies a replica when etcd has let go of too much, and takes the log when its owner is gone.
+//! Follows the log, copies another replica if etcd has deleted needed batches, and takes over when the owner is gone.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,39 +15,39 @@ use crate::replica::{Position, decode};
 use crate::view::Seen;
 use crate::{Error, Member, Tenure, etcd, lock};
 
-/// How often a standby that has everything looks for more.
+/// How often an up-to-date standby polls for new batches.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long the others leave the log to the member that it was handed to.
+/// How long other members wait for the successor that a release names.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A copy logs its progress after this many pieces.
 const PROGRESS_PIECES: u64 = 64;
 
-/// What a standby keeps in memory beside its replica, so that a take-over need not read history.
+/// Callbacks with which a standby maintains in-memory state, so that a take-over need not read history.
 pub trait Follower {
-    /// The replica is whole and at the log's end. Called after every look.
+    /// The replica is consistent and at the log's end. Called after every such poll.
     fn caught_up(&mut self, _image: &Arc<dyn Image>) {}
 
-    /// A new checkpoint counts. What it makes stale is still there.
+    /// A new checkpoint has taken effect. The data that it supersedes is not yet deleted.
     fn checkpointed(&mut self, _image: &Arc<dyn Image>) {}
 
     /// The replica is about to be replaced.
     fn reset(&mut self) {}
 
-    /// It could take over, and the log is not free. Called after every look.
+    /// The standby could take over, but the log has an owner. Called after every such poll.
     fn waiting(&mut self) {}
 }
 
 impl Follower for () {}
 
 impl Member {
-    /// Blocks until it owns the log; `None` after [`Member::leave`].
+    /// Follows the log, and blocks until this member owns it. Returns `None` after [`Member::leave`].
     ///
     /// # Errors
-    /// Only those that waiting cannot mend.
+    /// Only permanent errors; temporary ones are retried.
     pub fn stand_by(self: &Arc<Self>, follower: &mut dyn Follower) -> Result<Option<Arc<Tenure>>, Error> {
         assert!(self.tenure().is_none(), "the owner does not stand by");
         while !self.has_left.load(Ordering::Acquire) {
@@ -80,7 +80,7 @@ impl Member {
             self.wait(self.log.check_limits())?;
             self.limits_fit.store(true, Ordering::Relaxed);
         }
-        // H8 is for good, so one stale read must not cause it.
+        // Closing the log (H8) is permanent, so rule out a stale read first.
         let known = self.replica.position().map(|at| at.whole_at.max(at.mark.offset));
         let is_short = |state: &State| state.head.map(|head| head.offset) < known;
         if is_short(&state) && !is_short(&self.wait(self.log.read_by_writing())?) {
@@ -171,7 +171,7 @@ impl Member {
         Err(self.close_lost(state, mark))
     }
 
-    /// H8: the replica has what etcd committed and no longer has. Members that are further behind cannot know that.
+    /// H8: closes the log, because etcd has lost batches that this replica has. Members further behind cannot know.
     fn close_lost(&self, state: &State, mark: Mark) -> Error {
         let why = format!(
             "etcd's log, which ends at offset {}, does not continue the replica of {}, which ends at {}: an old copy of etcd was put \
@@ -188,7 +188,7 @@ impl Member {
     fn is_free(&self, state: &State) -> bool {
         let Some(owner) = &state.owner else { return true };
         let silence = lock(&self.view).owner_silence();
-        // It may still deliver decisions, so it takes the log if nobody else does.
+        // An unfit member can still deliver decisions, so it takes the log if no other member does within two leases.
         if self.replica.is_full() || self.credentials.lapse().is_some() {
             return silence > 2 * Duration::from_millis(owner.lease_ms);
         }
@@ -196,7 +196,7 @@ impl Member {
             Some(successor) => {
                 successor.is_empty() || *successor == self.address || silence > SUCCESSOR_TIMEOUT
             }
-            // It knows that it has stopped serving under its own token.
+            // No need to wait for the lease if the token is this member's own: it knows that it has stopped serving.
             None => {
                 Some(owner.token) == lock(&self.attempt).0 || silence > Duration::from_millis(owner.lease_ms)
             }
@@ -248,14 +248,14 @@ impl Member {
     fn copy_replica(&self, offset: u64, log: u64) -> Result<(), Error> {
         let view = lock(&self.view);
         let is_owner = |address: &String| view.owner().is_some_and(|owner| owner.address == *address);
-        // An owner whose directory is gone has nothing on disk, and can still read all of it.
+        // An owner whose directory was deleted reports nothing durable, but can still read its open file.
         let has_it = |seen: &&Seen| match seen.presence.durable {
             Some(_) => view.durable(seen) >= offset,
             None => is_owner(&seen.presence.address),
         };
         let others = view.live_beside(&self.address);
         let mut peers = Vec::from_iter(others.filter(has_it).map(|seen| seen.presence.address.clone()));
-        // A standby has more time than the owner.
+        // Ask standbys first, because they are less busy than the owner.
         peers.sort_by_key(is_owner);
         drop(view);
         let mut last = "none has been heard from yet".to_owned();
@@ -286,7 +286,7 @@ impl Member {
             let Some(piece) = self.wait(pieces.message()).map_err(failed)? else {
                 break;
             };
-            // An old replica is better than none, so it goes only once a newer one arrives.
+            // An old replica is better than none, so clear it only once the copy begins to arrive.
             if count == 0 {
                 if decode(&piece.changes)?.previous_digest != log {
                     return Err(Error::NoPeer(

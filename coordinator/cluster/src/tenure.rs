@@ -1,4 +1,4 @@
-//! One time of owning the log: writes the journal's batches to etcd, and knows when it is over.
+//! Writes the journal's batches to etcd while this member owns the log, and detects when that ownership ends.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -15,14 +15,14 @@ use crate::member::{LEAVE_TIMEOUT, Task};
 use crate::replica::{stored, without_position};
 use crate::{Error, Member, lock, upkeep};
 
-/// More than this is written without waiting for a force. etcd takes 1.5 MiB in a request, and a round of the journal has far less.
+/// Above this size, changes are committed without waiting for `sync`. etcd accepts 1.5 MiB; a round adds far less.
 const MAX_PENDING_BYTES: usize = 512 * 1024;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// One time of owning the log. Once it is over, it never lasts again.
+/// One period of owning the log. Once it has ended, it never resumes.
 ///
-/// As an image, it shows a change only after `sync`: the replica must not get what etcd may never commit.
+/// As an `Image`, it shows a change only after `sync`: the replica must not get what etcd may never commit.
 pub struct Tenure {
     pub(crate) member: Arc<Member>,
     pub(crate) owner: Owner,
@@ -33,7 +33,7 @@ pub struct Tenure {
     format: AtomicU32,
     pending: Mutex<Pending>,
     reads_begun: AtomicU64,
-    /// The number of the last read that showed this tenure. Held during a read.
+    /// The number of the last read that confirmed this tenure. Locked during a read.
     read_confirmed: tokio::sync::Mutex<u64>,
 }
 
@@ -66,12 +66,12 @@ impl Tenure {
         tenure
     }
 
-    /// H5: no standby can have seen a sign of life before it was `sent`. A tenth is left for clocks that run differently.
+    /// H5: counts from `sent`, the earliest a standby can have seen the heartbeat. A tenth is left for clock drift.
     pub(crate) fn extend(&self, sent: Instant) {
         *lock(&self.until) = sent + self.member.settings.lease() * 9 / 10;
     }
 
-    /// Whether it lasts, by this process's clock.
+    /// Whether the tenure is still valid, by this process's clock.
     pub fn lasts(&self) -> bool {
         if Instant::now() >= *lock(&self.until) {
             self.end("etcd did not confirm it within the lease");
@@ -79,9 +79,9 @@ impl Tenure {
         !*self.is_over.borrow()
     }
 
-    /// H6: whether it still lasted at some moment after this call began. Asks etcd, so it holds whatever the clocks do.
+    /// H6: whether the tenure was valid at some moment after this call began. It asks etcd, and relies on no clock.
     ///
-    /// Calls that come during one read share the next, so that no number of them can crowd out the signs of life.
+    /// Calls that arrive during one read share the next, so that they cannot crowd out the heartbeats.
     pub async fn confirm(&self) -> bool {
         let begun_before = self.reads_begun.load(Ordering::SeqCst);
         let mut confirmed = self.read_confirmed.lock().await;
@@ -95,7 +95,7 @@ impl Tenure {
         self.lasts()
     }
 
-    /// Resolves when it is over.
+    /// Waits until the tenure has ended.
     pub async fn over(&self) {
         let mut changes = self.is_over.subscribe();
         while self.lasts() {
@@ -104,7 +104,7 @@ impl Tenure {
         }
     }
 
-    /// Whose it is.
+    /// The member that holds this tenure.
     pub fn member(&self) -> &Arc<Member> {
         &self.member
     }
@@ -114,9 +114,9 @@ impl Tenure {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Lets go, so that nobody waits for the lease. `successor` is an address, or empty for anybody.
+    /// Releases the log, so that no standby waits for the lease. `successor` is an address, or empty for any member.
     pub async fn release(&self, successor: &str) {
-        // Before anybody else can begin.
+        // Stop serving first, before another member can begin.
         if !self.is_over.send_replace(true) {
             let released = Owner {
                 released_to: Some(successor.to_owned()),
@@ -144,7 +144,7 @@ impl Tenure {
         }
     }
 
-    /// H4: repeats a transaction until etcd answers. `None` if the tenure is over, and then a write may still happen.
+    /// H4: repeats a transaction until etcd answers. `None` if the tenure has ended; a write may then still happen.
     pub(crate) async fn insist<F: Future<Output = Result<State, Error>>>(
         &self,
         transaction: impl Fn() -> F,
@@ -155,7 +155,7 @@ impl Tenure {
                 let answer = transaction().await;
                 self.member.note(Task::Log, answer.as_ref().err());
                 if let Err(Error::Settings(_)) = answer {
-                    // Its signs of life may still pass, and it would keep the log without being able to write.
+                    // Small heartbeats may still succeed, so the owner would otherwise keep a log that it cannot write.
                     self.member.limits_fit.store(false, Ordering::Relaxed);
                     self.end("etcd refuses its writes");
                 }
@@ -197,7 +197,7 @@ impl Tenure {
                 .await
         };
         let appended = self.member.log.etcd.runtime.spawn(append);
-        // The batch before reaches the disk while etcd works on this one.
+        // Force the previous batch to disk while etcd commits this one.
         replica.force().map_err(on_disk)?;
         let state = self.member.wait(appended).ok().flatten();
         if state.and_then(|state| state.head) != Some(marks[1]) {
@@ -260,7 +260,7 @@ impl Image for Tenure {
         self.format.load(Ordering::Acquire)
     }
 
-    /// It travels with the next batch, so no replica has the values without it.
+    /// The format is sent with the next batch, so no replica gets new values without it.
     fn raise_format(&self, format: u32) -> Result<(), ImageError> {
         self.format.fetch_max(format, Ordering::AcqRel);
         Ok(())

@@ -1,4 +1,4 @@
-//! The owner's periodic work: its sign of life, and keeping etcd small.
+//! Runs the owner's periodic work: heartbeats, deleting old batches, and compacting etcd.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use crate::view::{ANNOUNCE_PERIOD, View};
 use crate::{Settings, Tenure, lock};
 
-/// The most that one transaction deletes: etcd does nothing else meanwhile.
+/// The maximum amount of log that one transaction deletes, because etcd does nothing else meanwhile.
 const MAX_TRIM_BYTES: u64 = 4 << 20;
 
 const TIDY_PERIOD: Duration = Duration::from_millis(100);
 
-/// etcd's history is kept for this long, unless `keep_bytes` were written before.
+/// The time between compactions of etcd's history, unless `keep_bytes` are written sooner.
 const COMPACT_PERIOD: Duration = Duration::from_secs(300);
 
 /// A member that has been silent for this long is taken off the list. It comes back by starting.
@@ -34,7 +34,7 @@ async fn renew(tenure: Weak<Tenure>) -> Option<()> {
             tracing::error!(code, "a standby gets this coordinator's log, because {why}");
             tenure.release(&standby.address).await;
         }
-        // The lease counts from the try that was answered, so an outage does not also use up the next one.
+        // Count the lease from the try that was answered, so that an outage does not also shorten the next lease.
         let tried = std::sync::Mutex::new(sent);
         let renew = || {
             *lock(&tried) = Instant::now();
@@ -107,7 +107,7 @@ fn needless_below(view: &View, settings: &Settings) -> u64 {
         .copied()
         .unwrap_or(0);
     let back = |times: u64| view.state.end().saturating_sub(times * settings.keep_bytes);
-    // A slow member, or one that copies a replica, is waited for up to half of the limit.
+    // Keep batches for a slow or copying member, but only up to half of the maximum size.
     let slowest = durable.first().copied().unwrap_or(0).max(back(4));
     back(1).min(has_copies).min(slowest)
 }

@@ -1,4 +1,4 @@
-//! What a member has seen of the others. It times their silence by its own clock, so clocks need not agree.
+//! Tracks the owner and the members as last read. It times their silence locally, so clocks need not agree.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use covenant_proto::v1::{ClusterMember, MemberRole};
 
 use crate::log::{Owner, Presence, State};
 
-/// How often a member says that it lives.
+/// How often a member announces that it is alive.
 pub(crate) const ANNOUNCE_PERIOD: Duration = Duration::from_millis(500);
 
 /// A member that has been silent for longer is away.
@@ -17,7 +17,7 @@ pub(crate) struct Seen {
     pub(crate) presence: Presence,
     revision: i64,
     pub(crate) since: Instant,
-    /// A key that was there at the first look may be a dead member's.
+    /// False for a key that has not changed since the first read: its member may be dead.
     has_changed: bool,
 }
 
@@ -29,7 +29,7 @@ impl Seen {
 
 #[derive(Default)]
 pub(crate) struct View {
-    /// Without its members and batches.
+    /// The last state read, without its members and batches.
     pub(crate) state: State,
     owner_since: Option<Instant>,
     pub(crate) members: BTreeMap<String, Seen>,
@@ -69,7 +69,7 @@ impl View {
         self.owner_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// The owner, unless it has let go or its lease has ended.
+    /// The owner, unless it has released the log or its lease has ended.
     pub(crate) fn owner(&self) -> Option<&Owner> {
         let holds = |owner: &&Owner| {
             owner.released_to.is_none() && self.owner_silence() < Duration::from_millis(owner.lease_ms)

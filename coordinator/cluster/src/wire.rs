@@ -1,6 +1,7 @@
 //! The fields of etcd's API that we use (package `etcdserverpb`, versions 3.4 and later).
 //!
-//! The crate etcd-client needs protoc to build, and chooses members and TLS in its own way; three calls do not pay for that.
+//! The crate etcd-client needs protoc and chooses members and TLS in its own way, which is not worth it for three
+//! calls.
 
 use bytes::Bytes;
 
