@@ -1,4 +1,4 @@
-//! Shows the command's columns as cells: ids become links, states get their colour and sentence, and amounts their decimals.
+//! Turns the CLI's columns into cells: ids become links, states get a colour and a meaning, and amounts get decimals.
 
 use covenant_kit::table::{Column, cell};
 use covenant_notify::amount_text;
@@ -11,7 +11,7 @@ use crate::html::{Block, Line, Piece, Row, capital, href};
 /// The fields that hold a time.
 const TIMES: &str = "time since deadline created decided started updated expires next_expiry next_attempt joined_since oldest_in_doubt oldest_unacknowledged";
 
-/// `of` says what the item is, such as `branch`, because a word's meaning depends on it.
+/// One table row for an item. `of` is the item's kind, such as `branch`, because a state's meaning depends on it.
 pub(crate) fn row(of: &str, columns: &[Column], item: impl Serialize) -> Row {
     labelled(of, columns.iter().filter(|column| !column.is_wide), &json!(item))
 }
@@ -23,7 +23,7 @@ pub(crate) fn row_with(of: &str, columns: &[Column], item: impl Serialize, butto
     row
 }
 
-/// All that is known of one item.
+/// All columns of one item, as a list of labelled values.
 pub(crate) fn facts(of: &str, columns: &[Column], item: impl Serialize) -> Block {
     let columns = columns
         .iter()

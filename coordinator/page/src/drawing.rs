@@ -6,7 +6,7 @@ use covenant_kit::parse::age_text;
 
 use crate::html::{Bar, Block, Lane, Tile};
 
-/// The least width of a bar, in percent, so that a millisecond beside an hour can be seen.
+/// The minimum width of a bar, in percent, so that a millisecond is visible beside an hour.
 const MIN_WIDTH: f32 = 0.5;
 
 pub(crate) fn charts(recent: &[v1::Activity]) -> Block {
@@ -16,7 +16,7 @@ pub(crate) fn charts(recent: &[v1::Activity]) -> Block {
         let bar = |(x, value): (u32, &u64)| format!("M{x}.5 40v-{}", (value * 40).div_ceil(peak.max(1)));
         Tile {
             label,
-            // The newest period is not over yet.
+            // Show the last complete period: the newest is not over yet.
             value: text(*values.get(1).or(values.first()).unwrap_or(&0)),
             note: format!("peak {}", text(peak)),
             chart: (0..90).rev().zip(&values).map(bar).collect(),
@@ -31,7 +31,7 @@ pub(crate) fn charts(recent: &[v1::Activity]) -> Block {
     ])
 }
 
-/// Its start, its end unless it still lasts, its tone, and what happens in it.
+/// An interval of a timeline: its start, its end if it is over, its tone and its label.
 struct Span(UnixMillis, Option<UnixMillis>, &'static str, String);
 
 fn timeline(mut lanes: Vec<(String, Vec<Span>)>) -> Block {
@@ -73,7 +73,7 @@ fn moment(seen: &v1::DescribeTransactionResponse, kind: MomentKind, name: &str) 
     from_timestamp(&found?.time?)
 }
 
-/// The participants that never did this, or else the last that did.
+/// The participants that never reached this moment, or else the last that did.
 fn slowest(seen: &v1::DescribeTransactionResponse, one: &v1::Transaction, kind: MomentKind) -> String {
     let needed = one
         .branches
@@ -96,7 +96,7 @@ fn slowest(seen: &v1::DescribeTransactionResponse, one: &v1::Transaction, kind: 
     .join(", ")
 }
 
-/// The tone and the words for a branch's time after the decision to commit, and whether that still lasts.
+/// The tone and label for a branch's interval after the decision to commit, and whether that interval is still open.
 fn after_commit(state: v1::BranchState) -> (&'static str, &'static str, bool) {
     use v1::BranchState::{Committed, Committing, Prepared};
     match state {
@@ -177,7 +177,7 @@ pub(crate) fn transaction(seen: &v1::DescribeTransactionResponse, one: &v1::Tran
     timeline(lanes)
 }
 
-/// The history has only the ends of tries, so a step is drawn from the note before its first.
+/// A saga's timeline. The history records only when tries end, so a step starts at the note before its own first note.
 pub(crate) fn saga(saga: &v1::Saga) -> Block {
     let span = |number, undo: bool, run: &v1::StepRun| {
         let is_own = |note: &&v1::SagaNote| note.step == number && note.undo == undo;

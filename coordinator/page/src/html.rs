@@ -1,4 +1,4 @@
-//! The parts that pages are made of. They hold only text; all markup is in the templates, which escape it.
+//! Defines the building blocks of pages. They hold only text; all markup is in the templates, which escape it.
 
 use askama::Template;
 use askama::filters::HtmlSafe;
@@ -44,7 +44,6 @@ pub(crate) fn cause(failure: &Failure) -> String {
     covenant_kit::secrets::mask(&failure.message).replace(advice, "")
 }
 
-/// Begins a text with a capital letter.
 pub(crate) fn capital(text: &str) -> String {
     let mut rest = text.chars();
     rest.next()
@@ -123,11 +122,11 @@ pub(crate) type Row = Vec<(String, Line)>;
 
 pub(crate) enum Block {
     Text(Line),
-    /// What stands in the place of an empty list.
+    /// The text shown instead of an empty list.
     Empty(&'static str),
     Commands(String),
     Links(Line),
-    /// Something for a person: its tone, title, explanation and links.
+    /// A problem that needs a person: its tone, title, explanation and links.
     Need(&'static str, String, Line, Line),
     /// At least one row.
     Table(Vec<Row>),
@@ -277,7 +276,7 @@ impl Section {
         self
     }
 
-    /// Columns without any value are left out. Without rows it says `empty`, unless that is empty too.
+    /// Adds a table, without its empty columns. With no rows it shows the text `empty`, if there is one.
     pub(crate) fn table(self, rows: impl IntoIterator<Item = Row>, empty: &'static str) -> Self {
         let mut rows = Vec::from_iter(rows);
         for at in (0..rows.first().map_or(0, Vec::len)).rev() {
@@ -293,7 +292,7 @@ impl Section {
     }
 }
 
-/// The content of a page, which is what refreshes itself.
+/// The content of a page: the part that live updates replace.
 #[derive(Template, Default)]
 #[template(path = "content.html", whitespace = "minimize")]
 pub(crate) struct Page {
@@ -316,7 +315,7 @@ impl Page {
         }
     }
 
-    /// The id that follows the title.
+    /// Sets the id that follows the title.
     pub(crate) fn about(mut self, subject: &str) -> Self {
         subject.clone_into(&mut self.subject);
         self
@@ -354,7 +353,7 @@ pub(crate) struct Document<'a> {
 }
 
 impl Document<'_> {
-    /// The page of one item belongs to its list.
+    /// Whether this menu entry is the current one. An item's page, such as `/saga`, counts as its list, `/sagas`.
     fn is_at(&self, path: &str) -> bool {
         self.visit
             .is_some_and(|visit| visit.path.trim_end_matches('s') == path.trim_end_matches('s'))

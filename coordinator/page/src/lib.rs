@@ -1,7 +1,7 @@
-//! The operators' web page; `README.md` is its manual.
+//! Serves the operators' web page. `README.md` is its manual.
 //!
-//! `server` answers HTTP and `session` knows who is signed in. Each of `pages` asks the API with that person's rights and returns
-//! the parts of `html`, which the templates escape. `orders` shows a dry run, and then gives exactly that order.
+//! `server` answers HTTP, and `session` tracks who is signed in. Each of `pages` calls the API with that person's
+//! rights and returns blocks from `html`. `orders` shows a dry run, and then sends exactly that order.
 
 // The futures of a page nest deeply.
 #![recursion_limit = "256"]

@@ -1,4 +1,4 @@
-//! Serves the runbook from the binary. It reads only the Markdown that the runbook uses.
+//! Renders the runbook, which is embedded in the binary. It parses only the Markdown that the runbook uses.
 
 use crate::html::{Block, Line, Page, Piece, Row, Section, anchor, capital};
 
@@ -10,7 +10,7 @@ fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
         .filter_map(|part| part.trim_start_matches(['#', ' ']).split_once('\n'))
 }
 
-/// The section whose heading names this code or, failing that, whose table does.
+/// The URL of the section that has this code in its heading, or else in its table.
 pub(crate) fn address(code: &str) -> String {
     let names = |list: &str| list.split(", ").any(|name| name.trim_matches(['`', ' ']) == code);
     let has_row = |text: &str| text.lines().filter_map(|line| line.split('|').nth(1)).any(names);
@@ -84,7 +84,7 @@ fn marked(text: &str) -> Option<(Piece, &str)> {
     }
     let (words, rest) = text.strip_prefix('[')?.split_once("](")?;
     let (to, rest) = rest.split_once(')')?;
-    // Other files are not in the binary.
+    // Links to other files become text, because those files are not embedded.
     let piece = match to.starts_with('#') {
         true => Piece::link(words, to),
         false if to.ends_with(words) => Piece::Code(words.to_owned()),

@@ -1,4 +1,4 @@
-//! Answers HTTP: security headers, the checks of host, origin and session, and server-sent events.
+//! Serves HTTP: sets security headers, checks host, origin and session, and streams server-sent events.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use crate::orders::Plans;
 use crate::session::{Fields, Session, Sessions, Visit};
 use crate::{Result, Site, pages};
 
-/// The bound of a request's head, and of its form.
+/// The maximum size of a request's head, and of its form.
 const MAX_REQUEST_BYTES: usize = 32 * 1024;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_STREAMS: usize = 64;
@@ -136,7 +136,8 @@ fn header<'a>(head: &'a Parts, name: &str) -> &'a str {
         .map_or("", |value| value.to_str().unwrap_or("?"))
 }
 
-/// A request with neither header is not a browser's form. This also protects signing in, which has no CSRF token yet.
+/// Whether a request comes from another site. One with neither header is not from a browser. This check also protects
+/// sign-in, which has no CSRF token yet.
 fn is_from_elsewhere(head: &Parts) -> bool {
     match (header(head, "sec-fetch-site"), header(head, "origin")) {
         ("same-origin" | "none", _) | ("", "") => false,
@@ -200,7 +201,7 @@ impl Server {
             )
         };
         if !is_known {
-            // The gate would cut the connection soon, perhaps in the middle of the next request.
+            // Close now: the gate would soon cut this unauthenticated connection, perhaps during its next request.
             response = with(response, "connection", "close");
         }
         Ok(HEADERS
@@ -289,7 +290,7 @@ impl Server {
             .map_or(sign_in, |page| document(&page, Some(&visit)))
     }
 
-    /// Turns a failure into a page, or ends the session if its token is no longer taken.
+    /// Turns a failure into an error page. If the token was refused, ends the session and returns `None`.
     fn unless_revoked(&self, page: Result<Page>, visit: &Visit, cookie: &str) -> Option<Page> {
         if page
             .as_ref()
@@ -326,7 +327,7 @@ impl Server {
         document(&page.with(Section::new("").with(form)), None)
     }
 
-    /// Sends a page's content again and again. Nothing is asked of the servers once the browser has left.
+    /// Streams a page's content as server-sent events. The servers are no longer polled once the browser disconnects.
     fn events(self: &Rc<Self>, cookie: &str, path: &str, query: Fields) -> Response {
         if Rc::strong_count(&self.streams) > MAX_STREAMS {
             return plain(503, "64 pages refresh themselves already.");
@@ -335,7 +336,7 @@ impl Server {
             return plain(404, "This page does not refresh itself.");
         }
         let own = self.sessions.find(cookie).map(|one| Rc::clone(&one.streams));
-        // The session itself holds one more.
+        // The session itself holds one more reference.
         if own.as_ref().map_or(0, Rc::strong_count) > MAX_STREAMS_OF_SESSION + 1 {
             return plain(429, "8 pages of this session refresh themselves already.");
         }

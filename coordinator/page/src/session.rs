@@ -1,4 +1,4 @@
-//! Signs people in, keeps their sessions, and describes one request of theirs.
+//! Signs people in, keeps their sessions, and defines `Visit`, one request of a signed-in person.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -23,7 +23,7 @@ const MAX_AGE: Duration = Duration::from_secs(12 * 3_600);
 
 /// Short, so that signing in without a coordinator ends before the gate cuts an unknown peer.
 const STATUS_PATIENCE: Duration = Duration::from_millis(1_500);
-/// For a coordinator that took the call, and may only be busy.
+/// The timeout of a second try, for a coordinator that accepted the call and may only be busy.
 const SLOW_STATUS_PATIENCE: Duration = Duration::from_secs(7);
 
 pub(crate) fn secret() -> String {
@@ -36,7 +36,7 @@ pub(crate) fn invalid(why: impl Into<String>) -> Failure {
     Failure::usage("INVALID_ARGUMENT", why)
 }
 
-/// Reading a form turns invalid UTF-8 into U+FFFD. The ranges are the controls of line and text direction.
+/// U+FFFD replaces invalid UTF-8 in a form. The ranges are line separators and text direction controls.
 fn is_unreadable(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{fffd}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -132,7 +132,7 @@ impl Session {
     async fn identities(&self, token: &str, site: &Site) -> Result<Vec<String>> {
         match self.status_within(STATUS_PATIENCE).await {
             Ok(status) => Ok(status.security.unwrap_or_default().identities),
-            // Decisions by hand are needed when the coordinator is down. The participants check the token again.
+            // Check the token locally: decisions by hand must work without a coordinator. Participants check it again.
             Err(failure) if matches!(failure.exit, Exit::NeverSent | Exit::Unknown) => {
                 let peer = site.credentials.holder_of(token);
                 let peer =
@@ -155,7 +155,7 @@ impl Session {
         Ok(operators.status(Duration::from_secs(60), patience).await?)
     }
 
-    /// The database knows no tokens, so the coordinator is asked each time whether this one still has its role.
+    /// The database cannot check tokens, so each call asks the coordinator whether this token still has its role.
     pub(crate) async fn notifications(&self) -> Result<Option<&Store>> {
         if self.has_token && self.notifications.is_some() {
             let role = if self.may_order { "operator" } else { "viewer" };
@@ -178,7 +178,7 @@ impl Session {
     }
 }
 
-/// The sessions by the hash of their cookie, so that the time of a look-up tells nothing.
+/// The sessions, keyed by the hash of their cookie, so that look-up timing reveals nothing about a cookie.
 #[derive(Default)]
 pub(crate) struct Sessions(RefCell<HashMap<String, Rc<Session>>>);
 
@@ -189,7 +189,7 @@ impl Sessions {
         all.get(&token_hash(cookie)).cloned()
     }
 
-    /// Returns its cookie.
+    /// Adds a session and returns its cookie. At a limit, the least recently used session is dropped.
     pub(crate) fn add(&self, session: Session) -> String {
         let (mut all, cookie) = (self.0.borrow_mut(), secret());
         let has_many = all.values().filter(|one| one.name == session.name).count() >= MAX_SESSIONS_OF_ONE;

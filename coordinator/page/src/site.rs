@@ -1,4 +1,4 @@
-//! What the page is told at its start, and the rules for TLS and host names that follow from it.
+//! Holds the page's configuration, and derives its rules for TLS and host names from it.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,11 +15,11 @@ pub struct Site {
     pub server: String,
     /// The only participants that the page ever calls.
     pub participants: Vec<NamedUrl>,
-    /// The names under which it answers without TLS, beside `localhost`.
+    /// The host names that the page answers to without TLS, besides `localhost`.
     pub hosts: Vec<String>,
     /// The database of notifications.
     pub notifications: Option<std::sync::Arc<covenant_notify::Store>>,
-    /// Its certificate, and the authority of the servers.
+    /// The page's certificate, and the servers' authority.
     pub credentials: Credentials,
     /// Whether anybody may sign in off loopback, if the coordinator has no TLS.
     pub insecure: bool,
@@ -32,7 +32,7 @@ impl Site {
         self.server.starts_with("https://")
     }
 
-    /// Whether it would go on taking any name for a coordinator that no longer does, or take tokens without TLS.
+    /// Whether the coordinator has turned TLS on or off since the page started, which changes how people sign in.
     pub(crate) fn is_outdated(&self) -> bool {
         self.beside
             .as_ref()
@@ -45,7 +45,7 @@ impl Site {
     pub(crate) fn gate(&self, listen: SocketAddr) -> Result<Gate> {
         let others = self.participants.iter().map(|one| &*one.url);
         for url in self.server.split(',').map(str::trim).chain(others) {
-            // Otherwise a server would check no role, or go by the page's own certificate.
+            // With mixed schemes, a server would check no role, or would use the page's own certificate.
             if url.starts_with("https://") != self.takes_tokens() {
                 let why = format!(
                     "{url} and {} differ in TLS; give https:// for all of the page's servers, or for none",
@@ -74,7 +74,7 @@ impl Site {
         Err(Failure::usage("TLS_REQUIRED", why))
     }
 
-    /// Another site can point its own name at this address (DNS rebinding), but its name then stands in the Host header.
+    /// Checks the Host header against DNS rebinding, in which another site points its own name at this address.
     pub(crate) fn answers_to(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<http::uri::Authority>() else {
             return false;

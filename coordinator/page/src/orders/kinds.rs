@@ -3,7 +3,7 @@
 use crate::html::{Line, Piece, href};
 use crate::session::Visit;
 
-/// Each line is a [`Kind`].
+/// One [`Kind`] per line: its name, label and caution.
 const KINDS: &str = "\
 abort | Abort | The transaction will never commit, and its id is used up.
 retry | Retry now | The decision is sent again at once. This is always safe.
@@ -56,7 +56,7 @@ impl Kind {
             .any(|end| self.name.ends_with(end))
     }
 
-    /// Whether its subject must be typed.
+    /// Whether the person must type the order's subject to confirm it.
     pub(super) fn is_grave(self) -> bool {
         ["commit", "abort", "as-peers", "retire", "correct"]
             .iter()

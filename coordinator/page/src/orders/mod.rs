@@ -1,6 +1,6 @@
-//! Gives an order in three pages: the dry run, its confirmation, and the result.
+//! Carries out an operator's order in three requests: the dry run, its confirmation, and the result.
 //!
-//! The dry run's steps are kept here as a plan. A form only names the plan, so nothing is sent that was not shown, and nothing twice.
+//! The dry run's steps are kept as a plan, which the form only names. So only what was shown is sent, and only once.
 
 mod kinds;
 mod select;
@@ -24,13 +24,13 @@ pub(crate) use kinds::buttons;
 pub(crate) use select::{checked_link, compare_books, filter};
 use step::{Call, Step};
 
-/// The oldest plans are forgotten beyond these bounds. Dry runs and results count apart, and a running order is always kept.
+/// The oldest plans are dropped beyond these bounds, for dry runs and results separately. A running order is kept.
 const MAX_PLANS: usize = 256;
 const MAX_KEPT_STEPS: usize = 4 * select::MAX_STEPS;
 const MAX_STEPS_SHOWN: usize = 200;
 const MAX_TEXT_BYTES: usize = 1_024;
 
-/// How many requests are under way at once. Each branch waits up to 5 s for its coordinator, so more of those go together.
+/// Requests in flight at once. The limit for branches is higher, because each waits up to 5 s for its coordinator.
 const ORDERS_AT_ONCE: usize = 16;
 const BRANCHES_AT_ONCE: usize = 256;
 
@@ -100,13 +100,13 @@ impl Plans {
             .ok_or(Failure::new(Exit::NotFound, "NOT_FOUND", why))
     }
 
-    /// Starts the order, or returns its form again with what is missing.
+    /// Starts the order. If the form is incomplete, returns it again with an error.
     pub(crate) fn confirm(&self, visit: &Visit, form: &Fields) -> Result<Option<Page>> {
         let plan = self.find(visit, form.get("plan"))?;
         if let Err(failure) = plan.check(form) {
             return Ok(Some(plan.dry_run(form).failed(&failure)));
         }
-        // A task of its own, so that a browser that leaves does not stop it halfway.
+        // Run it in its own task, so that a browser that disconnects does not stop it halfway.
         let give = || {
             give(plan.visit.clone(), plan.steps.clone(), form.clone())
                 .boxed_local()
@@ -227,7 +227,7 @@ fn not_sent(cause: &Failure) -> Failure {
     Failure::new(Exit::NeverSent, "NOT_SENT", &cause.message)
 }
 
-/// Sends in rounds, and no more once a server has stopped answering.
+/// Sends the steps in rounds. Once a server stops answering, later rounds are not sent.
 async fn send(visit: &Visit, steps: &mut [Step], form: Option<&Fields>) {
     let at_once = if is_at_participant(visit) {
         BRANCHES_AT_ONCE
@@ -253,7 +253,7 @@ async fn send(visit: &Visit, steps: &mut [Step], form: Option<&Fields>) {
         };
         for (step, answer) in round.iter_mut().zip(answers) {
             step.answer = answer.map_err(|failure| match failure.exit {
-                // A dry run without an answer has surely done nothing.
+                // An unanswered dry run has certainly changed nothing.
                 Exit::Unknown if form.is_none() => not_sent(silence.insert(failure)),
                 Exit::Unknown | Exit::NeverSent => silence.insert(failure).clone(),
                 _ => failure,
@@ -301,7 +301,7 @@ fn listed(title: &str, steps: &[Step], done: Option<Piece>) -> Section {
 }
 
 impl Plan {
-    /// What the order is about, and what must be typed for a grave one.
+    /// The id or name that the order is about. For a grave order, the person must type it.
     fn subject(&self) -> &str {
         let is_for_all = is_at_participant(&self.visit) && self.visit.query.given("xid").is_none();
         match &*self.steps {

@@ -1,4 +1,4 @@
-//! Turns the address of an order into its steps, each with the etag of the present state.
+//! Turns an order's URL query into its steps, each with the etag of the current state.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ use crate::{Result, cells, pages};
 
 pub(super) const MAX_STEPS: usize = 10_000;
 
-/// The fields that narrow an order. A blank one must not widen it to all.
+/// The fields that narrow an order. A blank one is refused, because it would otherwise select everything.
 const SELECTORS: &str = "id xid participant consumer channel step prefix q reason age since";
 
-/// A field that no button can fill in. If it is missing or wrong, the failure names it as `ask`.
+/// Reads a field that the person must type. If it is missing or wrong, the failure's metadata names it under `ask`.
 fn asked<T>(query: &Fields, name: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<T> {
     let value = query
         .parse(name, read)
@@ -38,7 +38,6 @@ fn asked<T>(query: &Fields, name: &str, read: impl Fn(&str) -> Result<T, String>
     })
 }
 
-/// The search that a query describes.
 pub(crate) fn filter(query: &Fields, state: StateFilter) -> Result<ListTransactionsRequest> {
     Ok(ListTransactionsRequest {
         state: state.into(),
@@ -52,7 +51,7 @@ pub(crate) fn filter(query: &Fields, state: StateFilter) -> Result<ListTransacti
     })
 }
 
-/// The link to a participant, unless another one answers there.
+/// The link to a participant, after checking that the server there has this name.
 pub(crate) async fn checked_link<'a>(session: &'a Session, name: &str) -> Result<&'a Link> {
     let link = session.participant(name)?;
     let checked = participant_client::check_name(link, name, link.endpoint()).await;
@@ -65,7 +64,7 @@ pub(crate) async fn checked_link<'a>(session: &'a Session, name: &str) -> Result
     })
 }
 
-/// Whether a participant has effects to compare. The page is also given other services, to decide their branches.
+/// Whether a participant has effects to compare. The page may also know other services, to decide their branches.
 async fn is_ledger(link: &Link) -> Result<bool> {
     match ledger_client::effects_page(link, Vec::new(), 1, String::new()).await {
         Err(Error::WrongServer { .. }) => Ok(false),
@@ -75,7 +74,7 @@ async fn is_ledger(link: &Link) -> Result<bool> {
 
 /// Returns the report, and the names of the ledgers in it.
 pub(crate) async fn compare_books(visit: &Visit) -> Result<(Report, Vec<String>)> {
-    // A comparison reads every effect of every ledger.
+    // One comparison at a time, because it reads every effect of every ledger.
     static RUNNING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let why = "The books are being compared already. Try again when that has ended.";
     let busy = |_| Failure::new(Exit::WrongState, "BOUND_REACHED", why);
@@ -251,9 +250,9 @@ async fn forget(visit: &Visit) -> Result<Vec<Step>> {
     Ok(steps.collect())
 }
 
-/// Plans the rows. Returns a note on each peer that was not asked.
+/// Sets each row's action or refusal from what the other ledgers know. Returns a note for each peer that was not asked.
 ///
-/// `unchecked` passes over peers that do not answer or have no trace of a branch. It never contradicts a known outcome.
+/// `unchecked` skips peers that do not answer or have no trace of a branch. It never overrides a known outcome.
 async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<Action>) -> Vec<String> {
     let (query, is_forget) = (&visit.query, wanted == Some(Action::Forget));
     let is_unchecked = wanted.is_some() && query.get("unchecked") == "yes";
@@ -280,7 +279,7 @@ async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<
         if let Err(failure) = &planned {
             row.result = Some(Err(failure.clone()));
         } else if has_no_trace && wanted.is_some() && row.action.is_none() {
-            // Its other branch may be at a silent peer, or at a service that is no ledger.
+            // Another branch may be at a peer that does not answer, or at a service that is not a ledger.
             let why = "No peer has a trace of it. Commit it only if its caller was told COMMITTED.";
             let refusal = Failure::new(Exit::WrongState, "PEERS", why);
             (row.action, row.result) = (wanted, (!is_unchecked).then_some(Err(refusal)));
@@ -378,7 +377,7 @@ async fn notification(visit: &Visit, to: State) -> Result<Vec<Step>> {
     Ok(steps.collect())
 }
 
-/// Pins the place, so that no event that comes after the dry run is skipped.
+/// Fixes a consumer's new position now, so that no event that arrives after the dry run is skipped.
 async fn reset(visit: &Visit) -> Result<Vec<Step>> {
     let (session, mut to) = (&visit.session, asked(&visit.query, "to", orders::place)?);
     let audited = pages::count_entries(session, None).await?.to_string();
@@ -408,7 +407,7 @@ async fn feed(visit: &Visit) -> Result<Vec<Step>> {
     Ok(vec![Step::new(consumer, Call::Feed(order), String::new())])
 }
 
-/// Only the transfer that `covenant reconcile` proposes now; the person fills in what it leaves in capitals.
+/// Plans the transfer that `covenant reconcile` proposes now. The person fills in its upper-case placeholders.
 async fn correct(visit: &Visit) -> Result<Vec<Step>> {
     let (report, id) = (compare_books(visit).await?.0, visit.query.get("id"));
     let mut proposed = report

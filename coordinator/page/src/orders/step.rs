@@ -19,11 +19,11 @@ pub(super) enum Call {
     /// With the name of the step.
     Saga(v1::SagaOrder, String),
     CancelSaga,
-    /// From the owner of this term.
+    /// With the current owner's term.
     HandOver(u64),
     Branch(Link, v1::LocalBranch, Action),
     Transfer(Transaction),
-    /// As it was seen, and its next state.
+    /// The notification as it was read, and its next state.
     Notification(Notification, State),
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Step {
     pub(super) etag: String,
     /// What else the person should know, such as what the peers say.
     pub(super) note: String,
-    /// The consequences, by the latest answer. A step that is refused once is not sent again.
+    /// The consequences that the latest answer reported. A refused step is not sent again.
     pub(super) answer: Result<Vec<String>>,
 }
 
@@ -47,7 +47,7 @@ pub(super) fn changed() -> Failure {
     )
 }
 
-/// What a cancellation is decided by. The saga's own etag changes with every try, faster than a person fills in a form.
+/// The etag for a cancellation. The saga's own etag changes with every try, faster than a person fills in a form.
 pub(super) fn progress(saga: &v1::Saga) -> String {
     let runs = saga.steps.iter().flat_map(|step| &step.forward);
     let done = runs.filter(|run| run.state() == v1::StepState::Done).count();
@@ -65,7 +65,7 @@ impl Step {
         }
     }
 
-    /// Without the person's `form` it is a dry run.
+    /// Sends the step, and returns its consequences. Without `form` it is a dry run.
     pub(super) async fn send(&self, session: &Session, form: Option<&Fields>) -> Result<Vec<String>> {
         let (client, dry_run, shown) = (&session.client, form.is_none(), self.answer.clone()?);
         let field = |name| {
@@ -176,7 +176,8 @@ impl Step {
         }
     }
 
-    /// A consumer has no etag, so a second dry run must still say what was `shown`. A reset asks the audit: a position moves all the time.
+    /// Sends an order about a consumer. Consumers have no etag, so a second dry run must still match `shown`. A reset
+    /// checks the audit instead, because the position moves all the time.
     async fn feed(
         &self,
         session: &Session,

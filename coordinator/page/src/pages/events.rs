@@ -18,15 +18,15 @@ use crate::orders::buttons;
 use crate::session::Visit;
 use crate::{Result, runbook};
 
-/// How many events are looked through for an id, from the time of its transaction on.
+/// How many events are searched for an id, starting at its transaction's decision.
 const MAX_SEARCHED: usize = 2_048;
 
 const MAX_LETTERS_AGE: Duration = Duration::from_secs(30);
 
-/// When dead letters were read, how many each consumer had, and those that the page shows.
+/// A cache of dead letters: when they were read, each consumer's count, and the rows shown.
 pub(crate) struct Letters(Instant, Vec<u64>, Vec<Value>);
 
-/// The dead letters whose place among all `is_shown`; only those of the event `id`, if given.
+/// The dead letters whose overall index passes `is_shown`; only those of the event `id`, if given.
 ///
 /// The API gives all of a consumer's letters at once, so a refresh reads them only if a count changed or they are old.
 async fn letters(

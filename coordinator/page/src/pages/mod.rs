@@ -1,4 +1,4 @@
-//! The pages that only read.
+//! Routes requests to the read-only pages, and holds their shared helpers.
 
 mod events;
 mod notifications;
@@ -82,7 +82,7 @@ fn not_found(why: &str) -> Failure {
     Failure::new(Exit::NotFound, "NOT_FOUND", why)
 }
 
-/// The page for a request that has no answer.
+/// The error page for a failed request.
 pub(crate) fn problem(visit: &Visit, failure: &Failure) -> Page {
     let is_silent = matches!(failure.exit, Exit::NeverSent | Exit::Unknown);
     let title = match failure.exit {
@@ -125,7 +125,7 @@ fn search_form(visit: &Visit, fields: impl Into<Vec<Field>>) -> Section {
     Section::new("").with(Form::new("get", &visit.path, "Search", fields).filled(&visit.query))
 }
 
-/// An empty page with a next one does not mean that nothing fits.
+/// The text for an empty result. If there is a next page, a match may still come.
 fn nothing(next: &str, sentence: &'static str) -> &'static str {
     if next.is_empty() {
         sentence

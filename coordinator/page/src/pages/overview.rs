@@ -1,4 +1,4 @@
-//! The first page: health in one sentence, what needs a person, and what is held.
+//! Shows the start page: health in one sentence, what needs a person, and what is held.
 
 use covenant_client::v1::{self, GetStatusResponse, ServerState};
 use covenant_kit::exit::{Exit, Failure};
@@ -13,7 +13,7 @@ use crate::orders::buttons;
 use crate::session::Visit;
 use crate::{Result, cells, drawing, runbook};
 
-/// How many transactions in doubt it shows.
+/// How many transactions in doubt the overview shows.
 const FIRST_FEW: u32 = 5;
 
 /// The page for each command that `covenant status` proposes.
@@ -68,7 +68,6 @@ fn need(visit: &Visit, need: &v1::Need) -> Block {
     )
 }
 
-/// The needs that belong on a page.
 pub(super) fn needs(
     visit: &Visit,
     status: &GetStatusResponse,

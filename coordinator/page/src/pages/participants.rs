@@ -103,7 +103,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
 
 fn orders(visit: &Visit, branch: &LocalBranch) -> &'static str {
     match branch.state() {
-        // The overview only shows: waiting is mostly the right thing.
+        // The overview offers no buttons, because waiting is usually right.
         _ if visit.path != "/branches" => "",
         BranchState::Prepared => "branch-commit branch-abort",
         _ => "branch-forget",

@@ -107,7 +107,7 @@ pub(super) async fn certificates(visit: &Visit) -> Result<Page> {
         .with(Section::new("Connections").with(facts("", status::SECURITY, &shown))))
 }
 
-/// The audit of the participant `at`, or of the coordinator.
+/// One page of the audit of the participant `at`, or of the coordinator.
 pub(crate) async fn entries(
     session: &Session,
     at: Option<&str>,
@@ -122,7 +122,7 @@ pub(crate) async fn entries(
     })
 }
 
-/// The API reads only forward, so the end is found by doubling and halving.
+/// The number of audit entries. The API reads only forward, so this uses an exponential search.
 pub(crate) async fn count_entries(session: &Session, at: Option<&str>) -> Result<u64> {
     let (mut least, mut most) = (0, u64::MAX);
     while least < most {

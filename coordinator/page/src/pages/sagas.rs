@@ -18,7 +18,7 @@ use crate::orders::buttons;
 use crate::session::Visit;
 use crate::{Result, drawing, runbook};
 
-/// Begins the token of a page that comes after all stuck sagas.
+/// The prefix of a page token once all stuck sagas have been listed.
 const AFTER_STUCK: &str = "rest ";
 
 const STATES: &[&str] = &[

@@ -43,7 +43,7 @@ async fn find(visit: &Visit, state: StateFilter, page_size: u32) -> Result<Trans
         ..filter(&visit.query, state)?
     };
     let page = search::transactions(client, request, SEARCH_BUDGET).await?;
-    // A mistyped name must not look as if all were well.
+    // Check that the participant exists, so that a mistyped name does not look like an empty result.
     if let Some(name) = visit
         .query
         .given("participant")
