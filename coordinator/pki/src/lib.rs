@@ -28,7 +28,7 @@ const DAY: u64 = 24 * 60 * 60;
 /// How long certificates and tokens are valid by default.
 pub const LIFETIME: Duration = Duration::from_secs(90 * DAY);
 
-/// Why an operation failed. Each message names the way out.
+/// Why an operation failed. Each message says how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An argument is wrong.
@@ -37,7 +37,7 @@ pub enum Error {
     /// There is no such authority or identity.
     #[error("{0}")]
     NotFound(String),
-    /// Something else has to happen first.
+    /// The authority's state does not allow the operation; the message says what to do first.
     #[error("{0}")]
     WrongState(String),
     /// A file cannot be read or written.
@@ -58,12 +58,12 @@ pub struct Request {
     pub role: Role,
     /// 1 to 128 printable ASCII characters, without space and slash.
     pub name: String,
-    /// DNS names and IP addresses that it serves. Coordinators, participants and consumers also get loopback.
-    /// If empty, those of its last certificate are kept.
+    /// The DNS names and IP addresses that the holder serves. Coordinators, participants and consumers also get
+    /// loopback. If empty, the hosts of the identity's last certificate are kept.
     pub hosts: Vec<String>,
     /// More roles under the same name.
     pub also: Vec<Role>,
-    /// At least a second. It is cut to the authority's own.
+    /// How long it is valid: at least a second, and never beyond the authority's own expiry.
     pub lifetime: Duration,
     /// A bearer token instead of a certificate. It has no hosts.
     pub token: bool,
@@ -114,7 +114,7 @@ pub struct Issued {
 }
 
 impl Issued {
-    /// Whether its time is over.
+    /// Whether it has expired.
     pub fn is_expired(&self) -> bool {
         self.not_after < now()
     }
@@ -217,7 +217,7 @@ impl Authority {
 
     /// Issues new keys and tokens to one identity, or to all that are not revoked. The old ones stay valid until they expire.
     ///
-    /// A token that has expired is renewed only by its name: it may have been lent for an hour.
+    /// An expired token is renewed only if `only` names it, because it may have been meant to be short-lived.
     pub fn renew(&self, only: Option<(Role, &str)>) -> Result<Vec<Issued>, Error> {
         self.change(|record| {
             let mut due = match only {
@@ -234,7 +234,7 @@ impl Authority {
         })
     }
 
-    /// Revokes everything ever issued that carries this identity, also as a further role.
+    /// Revokes every certificate and token that has this role and name, even as an additional role.
     pub fn revoke(&self, role: Role, name: &str) -> Result<Vec<Issued>, Error> {
         let revoke = |one: &mut Issued| {
             one.revoked = true;

@@ -15,7 +15,7 @@ use crate::{DAY, Error, Issued, invalid, now};
 
 const AUTHORITY_SECONDS: u64 = 3_653 * DAY;
 
-/// A machine whose clock is this far behind accepts a new certificate at once.
+/// Certificates are backdated by this much, so that a machine with a slow clock accepts them at once.
 const BACKDATING_SECONDS: i64 = 5 * 60;
 
 /// An authority, with its certificate and key as PEM.
@@ -26,7 +26,7 @@ pub(crate) struct Signer {
     key: String,
 }
 
-/// What only the holder of an identity keeps.
+/// A token, or a key with its certificate, to be written to an identity's directory.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Secret {
     Token(String),
@@ -99,7 +99,7 @@ fn prepare(facts: &mut Issued) -> Result<(CertificateParams, KeyPair), Error> {
     params.serial_number = Some(serial.to_be_bytes().to_vec().into());
     params.not_before = time(now() - BACKDATING_SECONDS)?;
     params.not_after = time(facts.not_after)?;
-    // X.509 allows 64 characters. The space keeps old verifiers from taking it for a host name.
+    // X.509 allows 64 characters in a common name. The space keeps old verifiers from taking it for a host name.
     let mut name = format!("{} {}", facts.role, facts.name);
     name.truncate(64);
     params.distinguished_name.push(DnType::CommonName, name);

@@ -32,7 +32,7 @@ pub(crate) struct Record {
     pub(crate) old: Option<Signer>,
     /// Oldest first. Nothing is removed, so a wrong clock cannot lose a revocation.
     pub(crate) issued: Vec<Issued>,
-    /// Secrets by serial number, until they are in their directories.
+    /// Secrets by serial number, kept until they have been written to their directories.
     undelivered: BTreeMap<String, Secret>,
 }
 
@@ -51,7 +51,7 @@ impl Record {
         Ok(new)
     }
 
-    /// All that carries this identity; an error if there is nothing.
+    /// Every certificate and token of this identity; an error if there is none.
     pub(crate) fn of(&mut self, role: Role, name: &str) -> Result<impl Iterator<Item = &mut Issued>, Error> {
         if !self.issued.iter().any(|one| one.is_for(role, name)) {
             let why = format!("nothing was issued to {role} {name}: see `covenant pki list`");
@@ -69,7 +69,7 @@ impl Record {
     fn access(&self, before: &str) -> Result<String, Error> {
         let mut text =
             format!("{MARK} add your own lines only to the original, beside the directory `authority`\n");
-        // A day longer, for servers whose clocks are behind.
+        // Keep entries for a day after their expiry, for servers whose clocks are behind.
         for one in self
             .issued
             .iter()
@@ -95,7 +95,7 @@ impl Record {
         Ok(text)
     }
 
-    /// Returns the errors of identities' directories, because one of them must not hold up a revocation.
+    /// Writes all files. Errors in identities' directories are only collected, so that none blocks a revocation.
     fn publish(&mut self, root: &Path) -> Result<Vec<Error>, Error> {
         let path = root.join("access");
         let access = match fs::read_to_string(&path) {
@@ -105,7 +105,7 @@ impl Record {
         let trusted: String = self.signers().map(|one| one.certificate.as_str()).collect();
         let shared = [("ca.crt", &*trusted, PUBLIC), ("access", &*access, PUBLIC)];
         write(root, &shared)?;
-        // Servers learn of a token before its holder does. A directory that was moved away is left out.
+        // Update `access` everywhere before delivering a token. Skip directories that were moved away.
         let directories: BTreeSet<_> = self.issued.iter().map(|one| &one.dir).collect();
         let present = directories.into_iter().filter(|dir| dir.is_dir());
         let mut failed = Vec::from_iter(present.filter_map(|dir| write(dir, &shared).err()));
@@ -162,7 +162,7 @@ pub(crate) fn create(root: &Path) -> Result<(), Error> {
     if exists(root)? {
         return Ok(());
     }
-    // This user may not be allowed to read the parent.
+    // Ignore an error: this user may not be allowed to read the parent.
     let _ = sync(&root.join(".."));
     let record = Record {
         signer: Signer::new()?,
@@ -233,7 +233,7 @@ fn write(dir: &Path, files: &[(&str, &str, u32)]) -> Result<(), Error> {
                 .create_new(true)
                 .mode(mode)
                 .open(&new)?;
-            // When root renews a directory that was given to a service, the service must still read it. Others may not chown.
+            // If root renews a service's directory, the service must still read it. For other users chown may fail.
             let owner = fs::metadata(dir)?;
             let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
             file.write_all(text.as_bytes())?;
