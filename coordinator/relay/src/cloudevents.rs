@@ -35,7 +35,7 @@ fn attributes(event: &CommittedEvent, source: &str) -> BTreeMap<String, String> 
         (PARTICIPANT, &event.participant),
     ];
     let mut all = content.attributes.clone();
-    // A caller must not be able to speak for a participant.
+    // Remove a caller's own value, so that a caller cannot pose as a participant.
     all.remove(PARTICIPANT);
     let own = own.into_iter().filter(|(_, value)| !value.is_empty());
     all.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -58,7 +58,7 @@ pub(crate) fn headers(
 
 /// The event in the JSON format of CloudEvents: one line, without its line end.
 ///
-/// Data that is JSON, and has such a content type, is in `data`. Any other is in `data_base64`.
+/// Valid JSON with a JSON content type goes into `data`. Anything else goes into `data_base64`.
 #[must_use]
 pub(crate) fn structured(event: &CommittedEvent, source: &str) -> String {
     let Event {

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use covenant_client::{UnixMillis, unix_now};
 use covenant_monitor::Report;
 
-/// The figures of one relay, shared with whoever serves its metrics.
+/// One relay's counters, shared with the metrics server.
 #[derive(Default, Debug)]
 pub struct Counters(Mutex<Figures>);
 
@@ -16,7 +16,7 @@ pub(crate) struct Figures {
     pub(crate) dead_letters: usize,
     /// The time of the oldest event that was read and is not done.
     pub(crate) oldest_unsent: Option<UnixMillis>,
-    /// Why the source does not move on.
+    /// Why the source's position does not advance.
     pub(crate) stalled: Option<String>,
     /// Why the last attempt failed, if it is to be repeated.
     pub(crate) failing: Option<String>,

@@ -1,4 +1,4 @@
-//! Gives events to a sink, subjects side by side and each in order, and decides when to give one up.
+//! Delivers events to a sink, subjects concurrently and each in order, and decides when one becomes a dead letter.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,13 +15,12 @@ use crate::{Error, OnDead, Options, Sink, Undelivered};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// The longest pause that a receiver can ask for.
+/// The maximum pause that a receiver can request.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
-/// After this many dead letters without a delivery between them, the sink is the likelier cause: many receivers answer a
-/// wrong signature as they answer a bad event.
+/// After this many dead letters in a row, the sink is suspected rather than the events: many receivers answer a wrong
+/// signature as they answer a bad event.
 const MAX_DEAD_IN_A_ROW: u32 = 16;
 
-/// What has become of an event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum State {
     Unsent,
@@ -32,7 +31,7 @@ pub(crate) enum State {
     Dead(String),
     /// Behind a dead letter of its subject, and not stored yet.
     Waiting,
-    /// Among the coordinator's dead letters.
+    /// Stored as a dead letter at the coordinator.
     Stored,
 }
 
@@ -47,7 +46,7 @@ impl Item {
     }
 }
 
-/// What the sink did lately, to tell a bad event from a bad sink.
+/// The sink's recent results, to tell a bad event from a bad sink.
 #[derive(Default)]
 struct History {
     last_delivery: Option<Instant>,
@@ -73,7 +72,7 @@ impl<'a, S: Sink> Delivery<'a, S> {
 
     /// Delivers or gives up each item that is due. `held` are the subjects with an earlier dead letter.
     ///
-    /// After `halt` no attempt begins. Those under way are completed, because a sink may have a result to record.
+    /// After `halt`, no attempt begins. Running ones are completed, because a sink may have a result to record.
     pub(crate) async fn send(
         &self,
         items: &mut [Item],
@@ -168,7 +167,8 @@ impl<'a, S: Sink> Delivery<'a, S> {
         Ok(())
     }
 
-    /// A sink that takes nothing at all costs one event per budget. None at all would let one bad event stop the relay.
+    /// Whether to make a failing event a dead letter. While the sink accepts nothing, one event per retry budget is
+    /// still given up, so that one bad event cannot stop the relay.
     fn gives_up(&self, failing_since: Instant, is_refused: bool) -> bool {
         let mut history = self.history();
         let is_spent = |since: Instant| since.elapsed() >= self.options.retry_budget;

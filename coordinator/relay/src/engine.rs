@@ -1,4 +1,4 @@
-//! The relay's loop: read a batch, deliver it, store its dead letters, and then tell the source.
+//! Runs the relay's loop: reads a batch, delivers it, stores its dead letters, and then acknowledges it to the source.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -14,7 +14,7 @@ use crate::delivery::{Backoff, Delivery, Item, State};
 use crate::letters::{Letters, MALFORMED, POLL};
 use crate::{Batch, Error, Options, Sink, Source};
 
-/// How long a batch may go on after a stop. One that is cut short is partly delivered again by the next start.
+/// How long a batch may continue after a stop. If it is cut short, the next start delivers part of it again.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 /// The pause after a batch of which nothing could be delivered or stored.
 const STALLED_PAUSE: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ const STALLED_PAUSE: Duration = Duration::from_secs(1);
 /// Delivers the source's events to the sink until `stop` completes: at least once, and in order within each subject.
 ///
 /// # Errors
-/// Any [`Error`] but [`Error::Again`], after which it pauses and goes on.
+/// Any [`Error`] except [`Error::Again`], which only causes a pause.
 pub async fn run(
     mut source: impl Source,
     sink: impl Sink,
@@ -69,7 +69,7 @@ struct Relay<'a, S> {
     stopped: &'a CancellationToken,
     delivery: Delivery<'a, S>,
     letters: Option<Letters<'a>>,
-    /// By subscription and event id, what became of the last batch if it was not finished: the source gives it again.
+    /// The states of an unfinished last batch, by subscription and event id. The source returns it again.
     remembered: HashMap<(u64, String), State>,
 }
 
@@ -117,7 +117,7 @@ impl<S: Sink> Relay<'_, S> {
         Ok(())
     }
 
-    /// Waits for a batch, or `None` after a stop, and serves the dead letters meanwhile.
+    /// Waits for a batch, and retries dead letters meanwhile. Returns `None` after a stop.
     async fn next_batch(&mut self, source: &mut impl Source) -> Result<Option<Batch>, Error> {
         let halt = self.stopped.child_token();
         let answered = halt.child_token();
@@ -147,7 +147,7 @@ impl<S: Sink> Relay<'_, S> {
             self.options.crash.reach(ConsumerPoint::EventRead, &event.id);
             let before = self.remembered.remove(&(batch.subscription, event.id.clone()));
             let state = match (before, batch.malformed.remove(&index)) {
-                // A letter that is still stored is marked again; any other was delivered or dropped since.
+                // `Letters::mark` restores `Stored` if the letter still exists. If not, it was delivered or dropped.
                 (Some(State::Delivered | State::Stored), _) => State::Delivered,
                 (_, Some(why)) => State::Dead(format!("{MALFORMED}{why}")),
                 (Some(State::Dead(_)), None) => State::Retry,

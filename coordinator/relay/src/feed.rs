@@ -10,11 +10,11 @@ use tokio::time::{sleep, timeout};
 use crate::cloudevents::FEED_SOURCE;
 use crate::{Batch, Error, Source};
 
-/// How long a call to the coordinator is repeated.
+/// How long a call to the coordinator is retried.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
-/// Frames that have arrived are joined until a batch has this many events, because each batch costs a forced write.
+/// Frames that have arrived are merged up to this many events, because each batch costs a forced write.
 const BATCH_EVENTS: usize = 1024;
-/// How often a slow batch asks whether its subscription still stands.
+/// How often a slow delivery checks that its subscription is still valid.
 const PROBE: Duration = Duration::from_secs(1);
 
 /// The feed as a source. It subscribes again by itself after a restart of the coordinator or a reset.
@@ -22,16 +22,16 @@ pub struct FeedSource {
     feed: Feed,
     request: SubscribeRequest,
     stream: Option<Subscription>,
-    /// Why the stream ended, kept until the events before the end are done.
+    /// Why the stream ended. It is reported once the events read before are done.
     end: Option<covenant_client::Error>,
-    /// What was read and is not done.
+    /// The events that were read and are not yet done.
     batch: Batch,
     /// The position at the end of `batch`.
     position: u64,
 }
 
 impl FeedSource {
-    /// Nothing is sent yet. A new consumer begins at the oldest event that is kept.
+    /// Makes the source without connecting. A new consumer begins at the oldest event that is kept.
     #[must_use]
     pub fn new(feed: Feed, consumer: &str, filter: EventFilter) -> Self {
         let request = SubscribeRequest {
@@ -58,7 +58,7 @@ impl FeedSource {
         self.feed.acknowledge(&request, PATIENCE).await
     }
 
-    /// Skips to the end of the stream. Only that tells a take-over from a restart, after which to subscribe again.
+    /// Reads the stream's final error. Only that tells a take-over by another relay from a coordinator's restart.
     async fn why_ended(&mut self) -> Option<covenant_client::Error> {
         let Some(mut stream) = self.stream.take() else {
             return self.end.take();
@@ -116,7 +116,7 @@ impl Source for FeedSource {
     async fn lost(&mut self) {
         loop {
             sleep(PROBE).await;
-            // A lower position changes nothing.
+            // Acknowledging position 0 changes nothing, so it serves as a probe.
             if let Err(covenant_client::Error::Refused(refusal)) = self.acknowledge(0).await
                 && !refusal.is_transient()
             {

@@ -16,9 +16,9 @@ use crate::{Error, Options, Sink};
 
 /// How often the coordinator is asked for operators' orders while there are letters.
 pub(crate) const POLL: Duration = Duration::from_millis(500);
-/// The reason of a letter that only stands in for an unreadable message begins with this. It is never delivered.
+/// The prefix of the reason of a letter that represents an unreadable message. Such a letter is never delivered.
 pub(crate) const MALFORMED: &str = "not a valid event: ";
-/// So many of the largest letters fit into one request.
+/// This many letters of the maximum size fit into one request.
 const LETTERS_PER_CALL: usize = 24;
 const STORE_BOUNDS: [&str; 3] = ["MAX_LETTERS", "MAX_LETTER_BYTES", "MAX_ALL_LETTER_BYTES"];
 
@@ -47,7 +47,7 @@ impl<'a> Letters<'a> {
         })
     }
 
-    /// Notes the subscription of a batch. Without one, or before it, another process may have stored letters.
+    /// Rereads the letters if the subscription is new or absent, because another process may have stored some.
     pub(crate) fn begin(&mut self, subscription: u64, standing_by: bool) {
         self.standing_by = standing_by;
         if subscription == 0 || subscription != self.subscription {
@@ -80,7 +80,7 @@ impl<'a> Letters<'a> {
             .await?;
         items.retain(|item| matches!(item.state, State::Dead(_)));
         if !items.is_empty() {
-            // One that was dropped during its attempt must not come back.
+            // A letter that an operator dropped during its attempt must not be stored again.
             self.list().await?;
             let kept: HashSet<_> = self
                 .known
@@ -97,7 +97,7 @@ impl<'a> Letters<'a> {
         Ok(())
     }
 
-    /// An outage of the sink can last long, and an operator may drop a letter meanwhile.
+    /// Cancels `halt` when the letters change, because an operator may drop one during a long outage of the sink.
     async fn halt_after_an_order(&self, halt: &CancellationToken) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(POLL).await;
@@ -144,7 +144,7 @@ impl<'a> Letters<'a> {
         Ok(())
     }
 
-    /// If an outbox and a reader of the feed were given one name, neither may send the other's letters to its own sink.
+    /// If an outbox relay and a feed relay share a consumer name, neither may deliver the other's letters.
     async fn own(&self) -> Result<Vec<DeadLetter>, Error> {
         let mut letters = self.feed.dead_letters(&self.options.consumer, PATIENCE).await?;
         letters.retain(|letter| {

@@ -17,21 +17,21 @@ pub enum OnDead {
     Continue,
 }
 
-/// How [`run`](crate::run) works.
+/// The settings of [`run`](crate::run).
 #[derive(Clone)]
 pub struct Options {
     /// The name under which dead letters are stored.
     pub consumer: String,
     /// The coordinator that stores them. Without one, a refused event stays in its source.
     pub dead_letters: Option<Feed>,
-    /// Whether a dead letter holds its subject.
+    /// Whether a dead letter holds back later events of its subject.
     pub on_dead: OnDead,
     /// How many subjects are delivered at a time; at least 1.
     pub concurrency: usize,
     /// How long an event may fail before it becomes a dead letter. An outage of the sink does not count.
     pub retry_budget: Duration,
-    /// Where the process is to crash.
+    /// The crash points at which the process ends, for tests.
     pub crash: ConsumerPlan,
-    /// Where the relay counts.
+    /// The counters that the relay updates.
     pub counters: Arc<Counters>,
 }

@@ -1,4 +1,4 @@
-//! What a relay delivers to.
+//! Defines the `Sink` trait, to which a relay delivers events, and its errors.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use covenant_proto::v1::CommittedEvent;
 /// Why a sink did not confirm an event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Undelivered {
-    /// It may have arrived or not, and another attempt may succeed. The event may be the cause, so this uses its budget.
+    /// The event may have arrived, and a retry may succeed. The event may be the cause, so this uses its retry budget.
     Again {
-        /// What was seen.
+        /// The error message.
         why: String,
-        /// The least pause that the receiver asked for.
+        /// The minimum pause that the receiver requested.
         after: Option<Duration>,
     },
-    /// The receiver takes no event now: it is down or overloaded, or the credentials are wrong. Tried again without end.
+    /// The receiver accepts no events: it is down or overloaded, or the credentials are wrong. Retried without limit.
     Outage {
-        /// What was seen.
+        /// The error message.
         why: String,
-        /// The least pause that the receiver asked for.
+        /// The minimum pause that the receiver requested.
         after: Option<Duration>,
     },
     /// No attempt can succeed until a person acts: the event becomes a dead letter with this reason.
@@ -37,7 +37,7 @@ pub trait Sink: Send + Sync {
     /// Sends many events without waiting for each, and returns how many from the start are confirmed. The rest then goes
     /// through [`Sink::deliver`].
     ///
-    /// Only for a sink at which no event can arrive without the earlier ones of its subject. Others return `None`.
+    /// Implement this only if no event can arrive without the earlier ones of its subject. Other sinks return `None`.
     fn deliver_many(&self, _events: &[&CommittedEvent]) -> impl Future<Output = Option<usize>> + Send {
         async { None }
     }

@@ -1,4 +1,4 @@
-//! What a relay reads from.
+//! Defines the `Source` trait, from which a relay reads events, and the relay's errors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use covenant_monitor::Report;
 use covenant_proto::v1::CommittedEvent;
 
-/// Adds metrics to a page. It is called for each request, and must not wait.
+/// Adds metrics to a report. It is called for each scrape, and must not block.
 pub type Metrics = Arc<dyn Fn(&mut Report) + Send + Sync>;
 
-/// Why a relay cannot go on, for now or for good.
+/// A temporary or permanent failure of a relay.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The relay logs it, pauses, and calls [`Source::next`] again.
@@ -18,9 +18,9 @@ pub enum Error {
     /// The relay ends: a person must act.
     #[error("{message}")]
     Fatal {
-        /// Its heading in the runbook.
+        /// The error code, which has an entry in the runbook.
         code: &'static str,
-        /// What happened, and the way out.
+        /// What happened, and how to fix it.
         message: String,
     },
     /// The relay ends with the coordinator's answer, such as a take-over or a gap.
@@ -45,12 +45,12 @@ impl From<covenant_client::Error> for Error {
 /// Events that were read together.
 #[derive(Clone, Default, Debug)]
 pub struct Batch {
-    /// Another relay reads this source, and serves its dead letters too.
+    /// Whether another relay reads this source, and so also handles its dead letters.
     pub standing_by: bool,
     /// In order within each subject. The source bounds their number.
     pub events: Vec<CommittedEvent>,
-    /// Indexes of `events` that only stand in for something that is no valid event, each with the reason. They become
-    /// dead letters without an attempt, so they must keep the bounds of an event.
+    /// The indexes of placeholders in `events`, each with the reason why the original is not a valid event.
+    /// Placeholders become dead letters without an attempt, so they must fit the bounds of an event.
     pub malformed: BTreeMap<usize, String>,
     /// The subscription of the feed; 0 from any other source.
     pub subscription: u64,
@@ -58,7 +58,7 @@ pub struct Batch {
 
 /// A durable queue of events. Each `next` that succeeds is followed by one `done`.
 pub trait Source: Send {
-    /// Whether this is the coordinator's feed, whose events alone have positions.
+    /// Whether this is the coordinator's feed. Only its events have positions.
     fn is_feed(&self) -> bool {
         false
     }
@@ -66,8 +66,8 @@ pub trait Source: Send {
     /// The `source` attribute of its CloudEvents: a URI reference that is the same after a restart.
     fn uri(&self) -> String;
 
-    /// Waits for the oldest events that are not done, and connects first if it has to. The future is dropped only when
-    /// the relay ends. A batch may be empty; the first after an error should come at once, because it ends the alarm.
+    /// Waits for the oldest events that are not done, connecting if needed. The future is dropped only when the relay
+    /// ends. A batch may be empty. After an error, return one at once, because that clears the alert.
     fn next(&mut self) -> impl Future<Output = Result<Batch, Error>> + Send;
 
     /// Stores durably which events of the last batch are delivered or dead letters; `finished` has one entry for each.
@@ -75,7 +75,7 @@ pub trait Source: Send {
     /// `next` must return the others again. A source that only has a position moves it no further than the first `false`.
     fn done(&mut self, finished: &[bool]) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Returns if the last batch now belongs to another reader. It runs during the delivery, and is dropped after it.
+    /// Completes when another reader has taken over the last batch. It is polled during the delivery, then dropped.
     fn lost(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }

@@ -11,20 +11,20 @@ use covenant_proto::v1::CommittedEvent;
 use crate::cloudevents::structured;
 use crate::{Sink, Undelivered};
 
-/// Confirms an event when a pipe has taken its line, or when a file has it on disk.
+/// A sink that writes to stdout. An event is confirmed when a pipe has taken its line, or a file has it on disk.
 pub struct StdoutSink {
     out: Arc<File>,
     is_file: bool,
     source: String,
-    /// A write that failed may have left half a line, so none follows it.
+    /// The first failed write. It may have left half a line, so nothing is written after it.
     failed: OnceLock<io::Error>,
 }
 
 impl StdoutSink {
-    /// `source` is the attribute of CloudEvents.
+    /// `source` is the events' `source` attribute.
     ///
     /// # Errors
-    /// Stdout is closed or /dev/null, which Rust's runtime puts in the place of a closed one.
+    /// If stdout is closed or /dev/null. Rust's runtime replaces a closed stdout with /dev/null.
     pub fn new(source: String) -> Result<Self, String> {
         let unusable = |error| format!("stdout cannot be used: {error}");
         let out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(unusable)?);
@@ -34,7 +34,7 @@ impl StdoutSink {
                 "stdout is closed or /dev/null, so the events would be lost; give a file or a pipe".into(),
             );
         }
-        // A kill or a full disk may have left half a line, which would swallow the next event. Stdout itself is write-only.
+        // End a half line left by a kill or a full disk, or it would corrupt the next event. Stdout is write-only.
         let mut last = [b'\n'];
         if kind.is_file() && kind.len() > 0 {
             let read =

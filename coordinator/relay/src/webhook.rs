@@ -18,9 +18,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How much of an answer's body goes into the reason for a failure.
 const QUOTED_BYTES: usize = 200;
-/// A shorter part of a URL is not taken for a token.
+/// Parts of a URL of at least this length are treated as secrets.
 const MIN_TOKEN_BYTES: usize = 12;
-/// What the HTTP binding of CloudEvents encodes in a header, beside all that is not ASCII.
+/// The characters that the HTTP binding of CloudEvents encodes in a header, besides all non-ASCII ones.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// A URL to post to. Messages never show it, because it may hold a token.
@@ -37,7 +37,7 @@ impl Webhook {
     /// A sentence that says which argument is wrong.
     pub fn new(url: &str, secrets: Option<&str>, authorities: Option<&str>) -> Result<Self, String> {
         let url = Url::parse(url).map_err(|error| format!("the URL is not valid: {error}"))?;
-        // It fails only if a provider is installed already.
+        // This fails only if a provider is already installed.
         #[allow(
             deprecated,
             reason = "ring has no post-quantum key exchange, but builds much faster than aws-lc"
@@ -92,7 +92,7 @@ impl Webhook {
             request = request.header("webhook-signature", sign(&self.keys, &id, now, body));
         }
         request = request.header("webhook-id", id).header("webhook-timestamp", now);
-        // The library leaves it out for an empty body, which some servers refuse.
+        // Set it explicitly: the library omits it for an empty body, which some servers refuse.
         request = request.header("content-length", body.len());
         for (name, value) in headers {
             request = request.header(name, value);
@@ -160,7 +160,7 @@ async fn judge(mut response: Response, url: &Url) -> Result<(), Undelivered> {
     let status = response.status();
     let after = response.headers().get(RETRY_AFTER);
     let after = after.and_then(|value| retry_after(value.to_str().ok()?, SystemTime::now()));
-    // Also after a success: an unread body would close the connection.
+    // Read the body even after a success, because an unread body would close the connection.
     let body = response.chunk().await.ok().flatten().unwrap_or_default();
     let why = match quote(&body, url).trim() {
         _ if status.is_redirection() => {
@@ -197,7 +197,7 @@ pub struct WebhookSink {
 }
 
 impl WebhookSink {
-    /// `source` is the attribute of CloudEvents.
+    /// `source` is the events' `source` attribute.
     #[must_use]
     pub fn new(webhook: Webhook, source: String) -> Self {
         Self { webhook, source }

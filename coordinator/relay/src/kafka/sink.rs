@@ -1,8 +1,8 @@
 //! Publishes events to Kafka, with the subject as the key.
 //!
-//! A batch goes out at once through a producer that stops at its first failure, so no event overtakes a failed one. What
-//! is left goes through a second producer, one message per request: a broker refuses a request as a whole, and only so
-//! does the refusal name the right event.
+//! A batch is sent at once through a producer that stops at its first failure, so no event overtakes a failed one. The
+//! rest goes through a second producer, one message per request: a broker refuses a request as a whole, so only then is
+//! the refused event known.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -22,7 +22,7 @@ type Properties = &'static [(&'static str, &'static str)];
 const ALWAYS: Properties = &[
     ("acks", "all"),
     ("enable.idempotence", "true"),
-    // The partition that Java's client chooses for the same key.
+    // Chooses the same partition for a key as Java's client.
     ("partitioner", "murmur2_random"),
 ];
 const BATCHES: Properties = &[
@@ -34,7 +34,7 @@ const BATCHES: Properties = &[
 const SINGLES: Properties = &[("batch.num.messages", "1"), ("message.timeout.ms", "10000")];
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Confirms an event when all in-sync replicas have it.
+/// A sink that publishes to a Kafka topic. An event is confirmed when all in-sync replicas have it.
 pub struct KafkaSink {
     topic: KafkaTopic,
     source: String,
@@ -42,7 +42,6 @@ pub struct KafkaSink {
     singles: Slot,
 }
 
-/// A producer that is made when it is needed.
 struct Slot(Properties, Mutex<Option<FutureProducer>>);
 
 impl Slot {
@@ -62,7 +61,7 @@ impl Slot {
 }
 
 impl KafkaSink {
-    /// `source` is the attribute of CloudEvents. The brokers need not be up.
+    /// `source` is the events' `source` attribute. The brokers need not be up.
     ///
     /// # Errors
     /// The client refuses a property.
@@ -84,7 +83,7 @@ impl KafkaSink {
             headers = headers.insert(Header { key, value });
         }
         let record = FutureRecord::to(&self.topic.name).headers(headers);
-        // Empty data is an empty value: a missing one would delete the subject from a compacted topic.
+        // Send empty data as an empty value: a missing value would delete the subject from a compacted topic.
         record
             .key(&content(event).subject)
             .payload(&content(event).data[..])

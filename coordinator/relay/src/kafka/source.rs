@@ -1,4 +1,4 @@
-//! Reads events from Kafka as a member of a consumer group. A message that is no event becomes a dead letter.
+//! Reads events from Kafka as a member of a consumer group. A message that is not a valid event becomes a dead letter.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +28,7 @@ pub struct KafkaSource {
     consumer: Arc<StreamConsumer>,
     topic: String,
     filter: EventFilter,
-    /// What was read and is not done, and for each partition the offset after it.
+    /// The events that were read and are not yet done, and each partition's next offset.
     batch: Batch,
     offsets: BTreeMap<i32, i64>,
     has_failed: bool,
@@ -44,7 +44,7 @@ impl KafkaSource {
             ("group.id", group),
             ("enable.auto.commit", "false"),
             ("auto.offset.reset", "earliest"),
-            // How long a crashed member keeps its partitions, and a new topic goes unseen.
+            // These bound how long a crashed member keeps its partitions, and how long a new topic goes unnoticed.
             ("session.timeout.ms", "10000"),
             ("topic.metadata.refresh.interval.ms", "10000"),
         ])?;
@@ -106,7 +106,7 @@ impl Source for KafkaSource {
 
     async fn next(&mut self) -> Result<Batch, Error> {
         if std::mem::take(&mut self.has_failed) {
-            // On a quiet topic no message would show that the failure is over.
+            // Probe the broker, because on a quiet topic no message would show that the failure is over.
             self.blocking(|consumer, topic| consumer.fetch_watermarks(topic, 0, PROBE_TIMEOUT).map(drop))
                 .await?;
         } else if self.offsets.is_empty() {
@@ -126,7 +126,7 @@ impl Source for KafkaSource {
             return Ok(());
         }
         self.batch = Batch::default();
-        // A commit that fails is not repeated, since the partitions may have moved. That costs only repeats.
+        // A failed commit is not retried, since the partitions may have moved. That only causes repeated events.
         let offsets = std::mem::take(&mut self.offsets);
         let commit = |consumer: &StreamConsumer, topic: &str| {
             let mut list = TopicPartitionList::new();
@@ -203,7 +203,7 @@ fn decode(message: &impl Message, filter: &EventFilter) -> Result<Option<Committ
     }))
 }
 
-/// What a dead letter keeps of a malformed message. Its id says where to find the whole.
+/// The event that represents a malformed message as a dead letter. Its id says where the full message is.
 fn stand_in(message: &impl Message) -> CommittedEvent {
     let id = format!(
         "{:.120}/{}/{}",

@@ -22,7 +22,7 @@ impl KafkaTopic {
     /// Reads `kafka://HOST:PORT,.../TOPIC`, and properties of librdkafka with one `NAME=VALUE` per line.
     ///
     /// # Errors
-    /// A sentence that says what is wrong, and repeats no password.
+    /// A message that says what is wrong. It never quotes a password.
     pub fn new(url: &str, properties: &str) -> Result<Self, String> {
         let consists_of = |text: &str, signs: &str| {
             !text.is_empty()
@@ -42,7 +42,7 @@ impl KafkaTopic {
             .set("client.id", "covenant");
         let lines = properties.lines().map(str::trim).zip(1..);
         for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-            // Messages quote the name, and with another separator a password that holds '=' would be part of it.
+            // Errors quote the name. In a line with another separator, the text before '=' could hold a password.
             let is_name = |key: &str| consists_of(key.trim(), "._") && !key.contains(char::is_uppercase);
             let Some((key, value)) = line.split_once('=').filter(|(key, _)| is_name(key)) else {
                 return Err(format!(
@@ -64,7 +64,7 @@ impl KafkaTopic {
         Ok(Self { name, config })
     }
 
-    /// A client with these properties, unless the operator has set them.
+    /// Makes a client with these properties. The operator's own values take precedence.
     pub(super) fn client<T: FromClientConfig>(&self, properties: &[(&str, &str)]) -> Result<T, String> {
         let mut config = self.config.clone();
         for (key, value) in properties {

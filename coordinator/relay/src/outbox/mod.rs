@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use crate::{Batch, Error, Metrics};
 
-/// The most events of one batch.
 const BATCH_EVENTS: usize = 256;
 /// The pause after a read that found nothing.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
@@ -30,7 +29,7 @@ const KEPT_BYTES: usize = MAX_EVENTS_BYTES - 512;
 const STANDING_BY: &str = "another relay reads this outbox; standing by until it ends";
 const NO_TABLE: &str = "the database has no table covenant_outbox; the service must call create_tables";
 
-/// The `source` of the CloudEvents. It names no host, so that it survives a fail-over.
+/// The events' `source` attribute. It names no host, so that it survives a fail-over.
 fn uri(database: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
     format!("/outbox/{}", utf8_percent_encode(database, ESCAPED))

@@ -32,7 +32,7 @@ impl Session {
         })
     }
 
-    /// Connects if it has to, and tells whether this relay has the lock. `key` is an SQL expression of type integer.
+    /// Connects if needed, and returns whether this relay has the lock. `key` is an SQL expression of type integer.
     pub(super) async fn lock(&mut self, key: &str) -> Result<bool, Error> {
         let is_new = self.connection.is_none();
         if is_new {

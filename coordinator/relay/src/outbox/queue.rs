@@ -17,9 +17,9 @@ use super::sqlite::Database;
 use super::{BATCH_EVENTS, Backlog, Entry, IDLE_PAUSE, MEASURE_EVERY, uri};
 use crate::{Batch, Error, Metrics, Source};
 
-/// The most undelivered rows that are passed over to reach the rows behind them.
+/// The maximum number of undelivered rows that are skipped to reach the rows behind them.
 const MAX_PASSED_ROWS: usize = 10_000;
-/// In the year 9999, the last that CloudEvents can express.
+/// A time in the year 9999, the last year that CloudEvents can express.
 const MAX_TIME_MS: i64 = 253_400_000_000_000;
 
 /// A locked row is returned too, so that later rows of its subject wait for it.
@@ -27,7 +27,7 @@ const READ_POSTGRES: &str = "
     SELECT seq, id, time_ms, substr(event, 1, $3::int8::int4),
         EXISTS (SELECT FROM covenant_outbox WHERE seq = head.seq FOR UPDATE SKIP LOCKED)
     FROM (SELECT * FROM covenant_outbox WHERE seq <> ALL($1) ORDER BY seq LIMIT $2) AS head ORDER BY seq";
-/// A column of SQLite can hold any type.
+/// The casts are needed because a column of SQLite can hold any type.
 const READ_SQLITE: &str = "
     SELECT seq, CAST(id AS BLOB), iif(typeof(time_ms) = 'integer', time_ms, -1),
         coalesce(substr(CAST(event AS BLOB), 1, ?3), x'')
@@ -40,7 +40,7 @@ pub struct QueueSource {
     uri: String,
     /// Number and subject of each row of the last batch.
     batch: Vec<(i64, String)>,
-    /// Undelivered rows, which are read again once the end of the table was reached.
+    /// Skipped, undelivered rows. They are read again once the end of the table is reached.
     passed: Vec<(i64, String)>,
     at_end: bool,
     backlog: Backlog,
@@ -81,7 +81,7 @@ impl QueueSource {
         }
     }
 
-    /// The oldest rows that were not passed over, each with whether it is unlocked. None while standing by.
+    /// The oldest rows that were not skipped, each with whether it is unlocked. `None` while standing by.
     async fn read(&mut self) -> Result<Option<Vec<(i64, Entry, bool)>>, Error> {
         let passed: Vec<i64> = self.passed.iter().map(|(seq, _)| *seq).collect();
         let (rows, bytes) = (BATCH_EVENTS as i64, MAX_EVENTS_BYTES as i64 + 1);

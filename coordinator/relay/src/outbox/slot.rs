@@ -1,7 +1,7 @@
 //! Reads the messages of `emit_to_slot` from a logical slot of PostgreSQL 14 or later, and advances it after delivery.
 //!
 //! The plug-in `pgoutput` needs a publication, so the relay creates an empty one. Its comment records that the slot has
-//! existed: a slot that disappears, as in a fail-over, is then reported and never replaced in silence.
+//! existed, so a slot that disappears, as in a fail-over, is reported instead of silently created again.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,14 +14,14 @@ use super::postgres::Session;
 use super::{BATCH_EVENTS, Backlog, Entry, IDLE_PAUSE, MEASURE_EVERY, unusable, uri};
 use crate::{Batch, Error, Metrics, Source};
 
-/// With `covenant_` before it, the name must fit an identifier.
+/// The name must fit into an identifier after the prefix `covenant_`.
 const MAX_SLOT_BYTES: usize = 54;
-/// Many, because behind a branch in doubt every read decodes all retained WAL again.
+/// Large, because while a branch is in doubt every read decodes all retained WAL again.
 const PEEK_ROWS: usize = 8_192;
 /// PostgreSQL counts time from the year 2000.
 const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
 
-/// Also lifts the time-outs: creating a slot waits for open transactions, and a read decodes all retained WAL.
+/// Also turns off the timeouts: creating a slot waits for open transactions, and a read decodes all retained WAL.
 const SURVEY: &str = "
     SELECT current_setting('server_version_num')::int4 / 10000 AS version, current_setting('wal_level') AS level,
         EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::text) AS has_slot,
@@ -45,7 +45,7 @@ pub struct SlotSource {
     is_set_up: bool,
     /// Read and not yet delivered. PostgreSQL returns whole transactions, which may be more than a batch.
     pending: Vec<Entry>,
-    /// Where the slot moves when nothing is pending.
+    /// The position to advance the slot to, once nothing is pending.
     read_to: Option<PgLsn>,
     pause: Duration,
     retained: Backlog,
@@ -55,7 +55,7 @@ impl SlotSource {
     /// Names the database and the slot. It connects at the first read.
     ///
     /// # Errors
-    /// If the address does not parse, or the name is not one of a slot.
+    /// If the address does not parse, or the slot's name is not valid.
     pub fn new(url: &str, slot: &str) -> Result<Self, Error> {
         let is_plain = slot
             .bytes()
@@ -103,7 +103,7 @@ impl SlotSource {
         }
         if !has("has_slot") {
             let waits = format!("creating the slot {slot} waits for all open and prepared transactions");
-            // A slot that is being created retains WAL already, and the metric would not show it.
+            // Behind a branch in doubt, the unfinished slot would retain WAL, and the metric would not show it.
             if let Some(gid) = found.get::<_, Option<&str>>("in_doubt") {
                 return Err(Error::Again(format!(
                     "{waits}, such as {gid:?}; see `covenant in-doubt`"
@@ -161,7 +161,7 @@ impl SlotSource {
         if rows.len() < PEEK_ROWS {
             // All was read, so the slot also moves over the WAL of other tables and databases.
             self.read_to = self.read_to.max(Some(end));
-            // Reads get slow behind a branch in doubt, and should not occupy a core of the server.
+            // Reads are slow behind a branch in doubt. Pause as long, so that they do not occupy a server's core.
             self.pause = IDLE_PAUSE.max(began.elapsed());
         }
         Ok(())

@@ -24,7 +24,7 @@ impl Database {
         let open = || -> Result<Self, Box<dyn std::error::Error>> {
             let real = path.canonicalize()?;
             let connection = Connection::open_with_flags(&real, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-            // Otherwise every event would be published again and again.
+            // Without deletes, every event would be published again and again.
             if connection.is_readonly("main")? {
                 return Err("it is read-only".into());
             }
@@ -42,7 +42,7 @@ impl Database {
 
     /// Tells whether this relay has the lock.
     pub(super) fn lock(&self) -> Result<bool, Error> {
-        // The connection would go on reading the old file, in which nothing arrives any more.
+        // After a replacement, the connection would keep reading the old file, which gets no new events.
         let path = &self.path;
         if !path.metadata().is_ok_and(|now| now.ino() == self.inode) {
             return Err(unusable(format!(
