@@ -7,20 +7,20 @@ use covenant_client::UnixMillis;
 use crate::message::one_line;
 use crate::store::{Notification, State};
 
-/// After so many failures a message waits for a person. The pauses between them add up to about eight hours.
+/// After this many failures a message waits for a person. The pauses between them add up to about eight hours.
 pub(crate) const MAX_FAILURES: u32 = 20;
 pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 const MAX_DETAIL_CHARS: usize = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
-    /// The server takes no message now: it is down, or the login is wrong.
+    /// The server accepts no messages now: it is down, or the login is wrong.
     Outage,
-    /// It does not take this message now.
+    /// The server does not accept this message now.
     Deferred,
-    /// It will never take this message.
+    /// The server will never accept this message.
     Refused,
-    /// It may have taken the message.
+    /// The server may have accepted the message.
     Unknown,
     NoRecipient,
 }
@@ -29,7 +29,7 @@ pub(crate) enum Cause {
 pub(crate) struct Unsent {
     pub(crate) cause: Cause,
     pub(crate) why: String,
-    /// The least pause that the server asked for.
+    /// The minimum pause that the server requested.
     pub(crate) after: Duration,
 }
 

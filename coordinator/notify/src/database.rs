@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
-/// The name in the inbox. It is not `--consumer`, so that a change of name or source repeats nothing.
+/// The consumer name in the inbox. It is fixed, so that changing `--consumer` or the source repeats no notification.
 pub(crate) const INBOX: &str = "covenant-notify";
 
 /// The longest wait for PostgreSQL's answer. A frozen server enforces no time-out of its own.
@@ -31,7 +31,7 @@ const TABLES: &str = "
 /// Why the database of notifications failed. No message holds a password.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another process has the right to send.
+    /// Another process holds the sender's lock.
     #[error("another `covenant notify` sends from this database; stop it first")]
     InUse,
     /// From the inbox.
@@ -46,7 +46,7 @@ pub enum Error {
     /// From the lock file beside an SQLite database.
     #[error("the database cannot be locked: {0}")]
     Lock(#[from] std::io::Error),
-    /// A row was changed by something else.
+    /// A row cannot be read, because another program changed it.
     #[error("a row of covenant_notifications is not valid: {0}")]
     Row(#[from] serde_json::Error),
     /// The address names neither kind of database.
@@ -71,7 +71,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// One connection. Dropping it rolls back, and gives up the right to send.
+/// One connection. Dropping it rolls back, and releases the sender's lock.
 pub(crate) enum Database {
     Sqlite {
         db: rusqlite::Connection,

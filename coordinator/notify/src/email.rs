@@ -1,7 +1,7 @@
 //! Sends an e-mail by SMTP.
 //!
-//! It gives the commands one by one, because the library's `send` does not tell whether an error came before the text
-//! (nothing was sent) or after it (unknown).
+//! It sends the SMTP commands one by one, because the library's `send` does not tell whether an error came before the
+//! text (nothing was sent) or after it (unknown).
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::message::Message;
 
 const FORMS: &str = "give smtp://HOST:PORT (STARTTLS), smtps://HOST:PORT (TLS) or smtp+plain://HOST:PORT, without user or password";
 
-/// An older connection is not used again: a firewall may have dropped it in silence.
+/// A connection that was idle for longer is not reused: a firewall may have silently dropped it.
 const MAX_IDLE: Duration = Duration::from_secs(30);
 
 /// A mail server, and the open connections to it.
@@ -101,7 +101,7 @@ impl Smtp {
         Ok(())
     }
 
-    /// Waits for an answer. `silence` is what it means if none comes.
+    /// Waits for the server's answer. `silence` is the cause to report if none comes.
     async fn step<T>(
         &self,
         silence: Cause,

@@ -1,4 +1,4 @@
-//! Reads a TransferCompleted event, and words the message about it.
+//! Parses a TransferCompleted event, and composes the message about it.
 
 use covenant_client::v1::CommittedEvent;
 use covenant_client::{UnixMillis, from_timestamp};
@@ -90,7 +90,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The same in every attempt. The time keeps the T1 of two installations apart.
+    /// The idempotency key of all attempts. It includes the time, because two installations may use the same id.
     pub(crate) fn key(&self) -> String {
         let hash = Sha256::digest(format!("{} {}", self.time_ms, self.event_id));
         hash[..16].iter().map(|byte| format!("{byte:02x}")).collect()
@@ -101,7 +101,7 @@ pub(crate) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Formats minor units as `1,000.00 THB`, with the decimals of ISO 4217. Those of other currencies are not guessed.
+/// Formats minor units as `1,000.00 THB`, with the decimals of ISO 4217. An unknown currency is shown in minor units.
 pub fn amount_text(minor: i64, currency: &str) -> String {
     let Some(decimals) = Currency::from_code(currency).and_then(|known| known.exponent()) else {
         return format!("{minor} minor units of {currency}");

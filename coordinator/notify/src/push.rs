@@ -19,9 +19,9 @@ pub(crate) async fn send(gateway: &Webhook, message: &Message<'_>) -> Result<(),
         Err(Undelivered::Refused(why) | Undelivered::Closed(why)) => (Cause::Refused, why, None),
     };
     let cause = match status {
-        // A proxy answers so after it has passed the request on, and a web application after it has acted.
+        // These can come after the request took effect: 502 and 504 from a proxy, 302 and 303 from a web application.
         Some(302 | 303 | 502 | 504) => Cause::Unknown,
-        // Push services say these of one device's token, which must not stop the others. 404 may also be a wrong URL.
+        // 404 and 410 concern one device's token, and must not stop other messages. 404 may also be a wrong URL.
         Some(404) => Cause::Deferred,
         Some(410) => Cause::Refused,
         _ => cause,

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 const COLUMNS: [&str; 4] = ["account", "name", "email", "push_token"];
 
-/// The most characters of a name. A header line of an e-mail has at most 998 bytes.
+/// The maximum length of a name, because an e-mail's header line has at most 998 bytes.
 const MAX_NAME_CHARS: usize = 200;
 
 /// One line of the file. An empty address or token means no message on that channel.
@@ -19,12 +19,12 @@ pub struct Recipient {
     pub(crate) push_token: String,
 }
 
-/// All of them, by `PARTICIPANT/ACCOUNT`.
+/// All recipients, by `PARTICIPANT/ACCOUNT`.
 #[derive(PartialEq, Debug)]
 pub struct Recipients(pub BTreeMap<String, Recipient>);
 
 impl Recipients {
-    /// Reads a file. The error names the file, the row and the way out.
+    /// Reads a file. The error names the file and the line, and says how to fix it.
     pub fn read(path: &Path) -> Result<Self, String> {
         let bytes = std::fs::read(path).map_err(|error| error.to_string());
         bytes
@@ -82,7 +82,7 @@ impl Recipients {
                 );
                 continue;
             };
-            // A row's position is before the blank lines that lead to it.
+            // The reader reports a row's position before any blank lines that precede it, so add those.
             let (line, byte) = row
                 .position()
                 .map_or((0, 0), |at| (at.line() as usize, at.byte() as usize));

@@ -1,6 +1,6 @@
 //! Sends the pending notifications of one channel, in rounds: claim some, send them together, note the results.
 //!
-//! A claim is durable before anything leaves. So a row that is SENDING between two rounds has an unknown result.
+//! A claim is durable before its message is sent. So a row that is SENDING between two rounds has an unknown result.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::{CHANNELS, Error, Notification, Recipients, Smtp, State, Store, push}
 const POLL: Duration = Duration::from_millis(250);
 /// The longest pause in an outage, unless the server asks for more.
 const MAX_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
-/// The most copies of an e-mail that unknown results can cause. Unlike a push gateway, many mailboxes show each.
+/// The maximum copies of an e-mail that unknown results can cause. Unlike push gateways, many mailboxes show each.
 const MAX_EMAIL_COPIES: u32 = 3;
 
 /// Where a channel's messages go.
@@ -30,7 +30,6 @@ pub enum Transport {
     Push(Box<Webhook>),
 }
 
-/// What the senders share.
 pub(crate) struct Shared {
     pub(crate) store: Store,
     pub(crate) recipients: watch::Sender<Recipients>,
@@ -39,7 +38,7 @@ pub(crate) struct Shared {
     pub(crate) stopping: watch::Sender<bool>,
 }
 
-/// One channel.
+/// The sender of one channel.
 pub struct Sender {
     transport: Transport,
     max_unanswered: u32,
@@ -86,7 +85,7 @@ impl Sender {
             let outage = unsent
                 .filter(|one| one.cause == Cause::Outage)
                 .max_by_key(|one| one.after);
-            // A server that took some only limits its connections.
+            // If the server accepted some messages, it is not down but only limits its connections.
             match outage.filter(|one| !one.after.is_zero() || results.iter().all(Result::is_err)) {
                 Some(Unsent { why, after, .. }) => {
                     pause = (2 * pause)
@@ -115,7 +114,7 @@ impl Sender {
         for (row, result) in rows.iter_mut().zip(&results) {
             conclude(row, result, self.max_unanswered, unix_now());
         }
-        // Giving up would turn known results into unknown ones. The service logs that the database is away.
+        // Retry without limit, or known results would become unknown. The service logs the database's outage.
         while !rows.is_empty() && shared.store.note(rows.clone()).await.is_err() {
             sleep(POLL).await;
         }

@@ -20,14 +20,14 @@ use crate::{CHANNELS, Error, Recipients, Sender, State, Store};
 
 /// How often the gauges are refreshed and the recipients file is looked at.
 const REFRESH: Duration = Duration::from_secs(1);
-/// Old rows are deleted at the start, and then after so many refreshes.
+/// Old rows are deleted at the start, and then after every this many refreshes.
 const PRUNE_EVERY: u64 = 60;
 
 /// The settings of a [`Service`].
 pub struct Options {
     /// An SQLite file, which is created, or a `postgresql://` URL.
     pub database: String,
-    /// It is read again when it changes.
+    /// The CSV file of recipients. It is read again when it changes.
     pub recipients_file: PathBuf,
     /// At most one per channel.
     pub senders: Vec<Sender>,
@@ -35,9 +35,9 @@ pub struct Options {
     pub concurrency: usize,
     /// How long finished notifications and the inbox's records are kept.
     pub retention: Duration,
-    /// With so many unfinished notifications, further events stay in their source.
+    /// With this many unfinished notifications, further events stay in their source.
     pub max_unfinished: u64,
-    /// Where the process is to crash.
+    /// The crash points at which the process ends, for tests.
     pub crash: ConsumerPlan,
 }
 
@@ -53,7 +53,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Opens the database and takes the right to send from it.
+    /// Opens the database and takes the sender's lock.
     pub async fn open(options: Options, recipients: Recipients) -> Result<Self, Error> {
         let store = Store::for_sender(&options.database);
         Ok(Self {
@@ -127,7 +127,7 @@ impl Service {
         }
     }
 
-    /// Stores events up to the first that is refused, and returns how many. It fails if that is none.
+    /// Stores events up to the first refused one, and returns how many. Fails if the very first is refused.
     async fn take(&self, events: Vec<Received>) -> Result<usize, Undelivered> {
         let outage = |why| Undelivered::Outage { why, after: None };
         let unfinished: u64 = self

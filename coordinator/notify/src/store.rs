@@ -16,7 +16,7 @@ pub const CHANNELS: [&str; 2] = ["email", "push"];
 /// The fields of [`Notification`], in their order.
 const COLUMNS: &str = "id, event_id, channel, time_ms, account, transfer, state, due_ms, attempts, failures, unanswered, detail, by_hand";
 
-/// Where a notification stands.
+/// The state of a notification.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum State {
@@ -62,14 +62,14 @@ pub struct Notification {
     pub account: String,
     #[serde(skip_serializing)]
     pub(crate) transfer: String,
-    /// Where it stands.
+    /// Its state.
     pub state: State,
     /// When a pending one is tried; otherwise when it last changed.
     #[serde(skip_serializing)]
     pub(crate) due_ms: UnixMillis,
-    /// How often sending began.
+    /// The number of attempts that were begun.
     pub attempts: u32,
-    /// Attempts that used its budget: an outage does not.
+    /// Failed attempts that count towards `MAX_FAILURES`; outages do not.
     #[serde(skip_serializing)]
     pub(crate) failures: u32,
     /// Attempts with an unknown result. Each may have delivered a copy.
@@ -91,7 +91,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// For operators: an existing SQLite file or a `postgresql://` URL, also while the service runs. It connects at first use.
+    /// A store for operators, usable while the service runs: an existing SQLite file or a `postgresql://` URL. It
+    /// connects at first use.
     pub fn new(address: &str) -> Self {
         Self {
             address: address.into(),
@@ -122,8 +123,8 @@ impl Store {
         task.await.expect("database work does not panic")
     }
 
-    /// Writes events to the inbox with their rows in these states, in one commit. For each it tells whether it was new.
-    /// It stops at the first event that the inbox refuses, and returns the reason too.
+    /// Writes events to the inbox, and their rows with each channel's state, in one commit. Returns whether each was
+    /// new. It stops at the first event that the inbox refuses, and also returns that reason.
     pub(crate) async fn take(
         &self,
         events: Vec<Received>,
@@ -168,7 +169,6 @@ impl Store {
         self.with(move |db| db.query(&sql, &values)).await
     }
 
-    /// The messages that are SENDING.
     pub(crate) async fn claimed(&self, channel: &str) -> Result<Vec<Notification>, Error> {
         let sql =
             format!("SELECT {COLUMNS} FROM covenant_notifications WHERE state = 'SENDING' AND channel = $1");
@@ -201,7 +201,7 @@ impl Store {
         self.with(|db| db.query(sql, &json!([]))).await
     }
 
-    /// Deletes what was finished before this time. The inbox goes first, and from then on refuses such old events.
+    /// Deletes what was finished before this time. The inbox is pruned first, so that it refuses such old events.
     pub(crate) async fn prune(&self, before: UnixMillis) -> Result<(), Error> {
         let sql = "DELETE FROM covenant_notifications WHERE due_ms < $1 AND time_ms < $1 AND channel IN ('email', 'push') \
                    AND state IN ('SENT', 'NO_RECIPIENT', 'OFF', 'SENT_BY_HAND', 'SETTLED_BY_HAND')";
