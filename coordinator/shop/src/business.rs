@@ -1,4 +1,4 @@
-//! What the shop does, whoever drives it. Every change is relative, so one that is lost or repeated shows in the books.
+//! Defines the shop's prices, counts and transfers. Changes are relative, so a lost or repeated one shows in the books.
 
 use covenant_client::Branch;
 use covenant_client::v1::Event;
@@ -30,7 +30,6 @@ pub(crate) fn add(tx: &Connection, change: i64) -> rusqlite::Result<bool> {
     Ok(tx.execute(sql, [change])? == 1)
 }
 
-/// A ledger and an account there.
 type Account = (&'static str, &'static str);
 
 const CUSTOMER: Account = ("ledger-a", "alice");

@@ -1,7 +1,7 @@
 //! Runs the order without an orchestrator: each service reacts to the events of the others.
 //!
-//! A reaction commits together with its inbox row, which stores the event to publish. That is published under an id derived from
-//! the order, so a repeated delivery publishes nothing new, and makes up for a crash between the two.
+//! A reaction commits together with its inbox row, which stores the event to publish next. That event's id is derived
+//! from the order, so a repeated delivery publishes it only if a crash prevented that the first time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, UNIX_EPOCH};
@@ -53,8 +53,8 @@ fn transfer(kind: &str) -> Option<Transfer> {
     }
 }
 
-/// Returns the event to publish, or an empty text. The inbox only stops repeats: an event that comes after the cancellation, and
-/// a cancellation of what never ran, are for each service to handle.
+/// Applies a reaction, and returns the event to publish or an empty string. The inbox only stops repeats, so each
+/// service must itself handle an event after a cancellation, and a cancellation of what never ran.
 fn react(tx: &Connection, order: &str, reaction: &Reaction) -> Result<&'static str, Error> {
     let (_, _, change, next) = *reaction;
     let mark = |what| tx.execute("INSERT OR IGNORE INTO marks VALUES (?1, ?2)", [order, what]);

@@ -102,7 +102,7 @@ pub(crate) fn reply_to(tx: &Connection, order: &str) -> rusqlite::Result<Option<
     tx.query_one(sql, [order], |row| row.get(0)).optional()
 }
 
-/// An operation is the change of the service's count, as text. There is no code for repeats or cancellations: the barrier has it.
+/// An action's operation is the change of the service's count, as text. The barrier handles repeats and cancellations.
 struct Service {
     needs_reply: bool,
 }
