@@ -1,4 +1,4 @@
-//! Applies the barrier's rules (action.proto) to either database.
+//! Runs each action at most once per key, and stores its answer, on either database. action.proto has the rules.
 
 use std::panic::AssertUnwindSafe;
 
@@ -11,14 +11,12 @@ use crate::{Action, Answer, Error, Failure, MAX_RESULT_BYTES};
 
 const MAX_REASON_BYTES: usize = 256;
 
-/// A parameter of a statement.
 pub(crate) enum Value<'a> {
     Text(&'a str),
     Blob(&'a [u8]),
     Number(i64),
 }
 
-/// A connection.
 pub(crate) trait Database {
     /// Begins a transaction that writes.
     const BEGIN: &'static str;
@@ -57,7 +55,7 @@ impl Row {
         }
     }
 
-    /// What a delivery of this key is told.
+    /// The answer to a repeated delivery of this key.
     fn current(self) -> ActionAnswer {
         if self.undone {
             return answer(Outcome::Cancelled, "it was undone");
@@ -66,7 +64,7 @@ impl Row {
     }
 }
 
-/// What became of a completion's report: the column `unreported`.
+/// Whether a completion has been reported to the coordinator: the column `unreported`.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Report {
     Taken = 0,
@@ -74,7 +72,7 @@ pub(crate) enum Report {
     Rejected = 2,
 }
 
-/// A statement of the file that the Python package uses too.
+/// The named statement of barrier.sql, which the Python package uses too.
 pub(crate) fn statement(name: &str) -> &'static str {
     let mut parts = include_str!("../sql/barrier.sql").split("-- name: ");
     let found = parts.find_map(|part| part.strip_prefix(name)?.strip_prefix(char::is_whitespace));
@@ -108,7 +106,7 @@ fn encode(given: Answer) -> Result<ActionAnswer, String> {
     }
 }
 
-/// Whether this answer is about one delivery only, and so is not stored.
+/// Whether the answer is a failure, which applies to one delivery only and is not stored.
 pub(crate) fn is_failure(given: &ActionAnswer) -> bool {
     matches!(
         given.outcome(),
@@ -241,7 +239,7 @@ pub(crate) async fn complete(tx: &impl Database, key: &str, given: Answer) -> Re
     let row = lock(tx, key, "").await?;
     match (row.answer.outcome(), given.outcome()) {
         _ if !row.accepted => return Err(Error::NotAccepted(key.into())),
-        // A success despite a withdrawal is a fact that the saga must undo.
+        // A success after a withdrawal must be recorded, so that the saga undoes it.
         (Outcome::Accepted, _) | (Outcome::Cancelled, Outcome::Done) => {}
         (Outcome::Cancelled | Outcome::Refused, Outcome::Refused) => return Ok(false),
         _ if row.answer == given => return Ok(false),

@@ -18,7 +18,7 @@ pub const MAX_RESULT_BYTES: usize = 1024;
 pub enum Answer {
     /// It took effect, with this result of at most [`MAX_RESULT_BYTES`].
     Done(Vec<u8>),
-    /// The business says no, for this reason. The handler's writes are rolled back.
+    /// The service refuses the action, for this reason. The handler's writes are rolled back.
     Refused(String),
     /// The service will call `complete` later.
     Accepted,
@@ -54,7 +54,7 @@ pub enum Error {
     /// The key was never answered with [`Answer::Accepted`].
     #[error("the action {0:?} was not accepted in this database; give the key of one that was")]
     NotAccepted(String),
-    /// The key has another completion.
+    /// The action was already completed with a different answer.
     #[error("the action {0:?} was already completed with another answer, which stands; roll back")]
     Completed(String),
     /// The coordinator refused or ended the session.

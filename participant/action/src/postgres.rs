@@ -16,7 +16,7 @@ pub trait Handler: Send + Sync + 'static {
     /// Carries out an action, or an undo, in `tx`. It may answer `Refused` after a statement has failed.
     fn act(&self, tx: &Client, action: &Action) -> impl Future<Output = Result<Answer, Failure>> + Send;
 
-    /// Takes back an accepted action. True promises that it has no effect; after false the writes are rolled back.
+    /// Withdraws an accepted action. Return true only if it will never have an effect. False rolls the writes back.
     fn withdraw(&self, _tx: &Client, _action: &Action) -> impl Future<Output = Result<bool, Failure>> + Send {
         async { Ok(false) }
     }
@@ -25,7 +25,7 @@ pub trait Handler: Send + Sync + 'static {
 /// Serves the actions of `name` for the coordinator at `http://HOST:PORT`, until the future is dropped.
 ///
 /// # Errors
-/// Only what waiting cannot cure, such as a bad name, address or password.
+/// Only permanent errors, such as a bad name, address or password.
 pub async fn serve(name: &str, coordinator: &str, url: &str, handler: impl Handler) -> Result<(), Error> {
     let service = Service {
         connector: Connector::new(url)?,
@@ -36,10 +36,10 @@ pub async fn serve(name: &str, coordinator: &str, url: &str, handler: impl Handl
     session::serve(name, coordinator, service).await
 }
 
-/// Ends an accepted action as `Done` or `Refused`, in the caller's transaction. Returns false if it had ended so before.
+/// Ends an accepted action as `Done` or `Refused`, in the caller's transaction. Returns false for a repeat.
 ///
 /// # Errors
-/// [`Error::NotAccepted`], [`Error::Completed`], [`Error::Invalid`], [`Error::NoTransaction`], or what the database says.
+/// [`Error::NotAccepted`], [`Error::Completed`], [`Error::Invalid`], [`Error::NoTransaction`], or a database error.
 pub async fn complete(tx: &Client, key: &str, answer: Answer) -> Result<bool, Error> {
     // The server refuses a savepoint outside a transaction.
     match tx
@@ -87,7 +87,7 @@ fn typed<'a>(value: &'a Value<'_>) -> (&'a (dyn ToSql + Sync), Type) {
 
 struct Service<H> {
     connector: Connector,
-    /// A connection comes back only after its transaction has ended. Dropping it earlier rolls that back.
+    /// The pool. A connection returns to it only after its transaction has ended; dropping one earlier rolls back.
     idle: Mutex<Vec<Connection>>,
     /// The name and the barrier that the coordinator was told.
     joined_as: Mutex<Option<(String, String)>>,
@@ -103,7 +103,7 @@ impl<H> Service<H> {
         }
         let db = self.connector.connect().await?;
         self.watched(db.batch(statement("postgres_settings"))).await??;
-        // The address may lead to another database by now, which does not know what this session has done.
+        // The address may now lead to a different database, which lacks this session's barrier rows.
         let joined_as = self.joined_as.lock().await.clone();
         if let Some((name, barrier)) = joined_as {
             let new_id = uuid::Uuid::new_v4().to_string();

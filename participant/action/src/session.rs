@@ -72,7 +72,7 @@ fn is_transient(error: &Error) -> bool {
     match error {
         Error::Coordinator(status) => !matches!(status.code(), Code::InvalidArgument | Code::Unimplemented),
         Error::Connect(error) => error.is_away(),
-        // These classes are missing rights, tables and schemas.
+        // These SQLSTATE classes mean missing rights, tables or schemas.
         Error::Postgres(error) => !matches!(
             error.code().and_then(|state| state.code().get(..2)),
             Some("42" | "3F")

@@ -17,7 +17,7 @@ pub trait Handler: Send + Sync + 'static {
     /// Carries out an action, or an undo, in `tx`.
     fn act(&self, tx: &Connection, action: &Action) -> Result<Answer, Failure>;
 
-    /// Takes back an accepted action. True promises that it has no effect; after false the writes are rolled back.
+    /// Withdraws an accepted action. Return true only if it will never have an effect. False rolls the writes back.
     fn withdraw(&self, _tx: &Connection, _action: &Action) -> Result<bool, Failure> {
         Ok(false)
     }
@@ -26,7 +26,7 @@ pub trait Handler: Send + Sync + 'static {
 /// Serves the actions of `name` for the coordinator at `http://HOST:PORT`, until the future is dropped.
 ///
 /// # Errors
-/// Only what waiting cannot cure, such as a bad name, address or file.
+/// Only permanent errors, such as a bad name, address or file.
 pub async fn serve(
     name: &str,
     coordinator: &str,
@@ -42,10 +42,10 @@ pub async fn serve(
     session::serve(name, coordinator, Service(Arc::new(Mutex::new((db, handler))))).await
 }
 
-/// Ends an accepted action as `Done` or `Refused`, in the caller's transaction. Returns false if it had ended so before.
+/// Ends an accepted action as `Done` or `Refused`, in the caller's transaction. Returns false for a repeat.
 ///
 /// # Errors
-/// [`Error::NotAccepted`], [`Error::Completed`], [`Error::Invalid`], [`Error::NoTransaction`], or what the database says.
+/// [`Error::NotAccepted`], [`Error::Completed`], [`Error::Invalid`], [`Error::NoTransaction`], or a database error.
 pub fn complete(tx: &Connection, key: &str, answer: Answer) -> Result<bool, Error> {
     if tx.is_autocommit() {
         return Err(Error::NoTransaction);
@@ -53,7 +53,7 @@ pub fn complete(tx: &Connection, key: &str, answer: Answer) -> Result<bool, Erro
     finish(barrier::complete(tx, key, answer))
 }
 
-/// The shared rules are async only for PostgreSQL's sake.
+/// Runs the barrier's code synchronously. It is async only because PostgreSQL shares it.
 fn finish<T>(rules: impl Future<Output = T>) -> T {
     rules.now_or_never().expect("SQLite blocks and never yields")
 }
