@@ -1,4 +1,4 @@
-//! Checks arguments and judges stored rows, alike for both databases.
+//! Validates arguments and interprets stored rows, for both databases.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -7,7 +7,7 @@ use prost::Message;
 
 use crate::{Error, Event, Taken};
 
-/// The longest business id, and the longest name of a consumer.
+/// The maximum length of a business id or a consumer's name.
 pub const MAX_NAME_BYTES: usize = 128;
 
 fn printable(what: &str, text: &str, most: usize) -> Result<(), Error> {
@@ -41,7 +41,7 @@ pub(crate) fn ids(business_id: &str, events: &[Event]) -> Result<Vec<String>, Er
     Ok((1..=events.len()).map(|n| format!("{business_id}/{n}")).collect())
 }
 
-/// An id may be queued already only with the same event: every inbox would drop another one as a repeat.
+/// Fails if the id is queued with a different event, because every inbox would drop the second one as a repeat.
 pub(crate) fn same(id: &str, event: &Event, queued: Option<Vec<u8>>) -> Result<(), Error> {
     match queued {
         Some(bytes) if Event::decode(&*bytes).as_ref() != Ok(event) => Err(Error::IdInUse(id.into())),
@@ -53,7 +53,7 @@ pub(crate) fn consumer(name: &str) -> Result<(), Error> {
     printable("the consumer", name, MAX_NAME_BYTES)
 }
 
-/// A horizon never moves back, so one in the future would refuse all new events.
+/// Refuses a horizon in the future: it never moves back, so it would reject all new events.
 pub(crate) fn horizon(before: SystemTime) -> Result<i64, Error> {
     match before.duration_since(SystemTime::now()) {
         Ok(ahead) if !ahead.is_zero() => Err(Error::Invalid(format!(
@@ -63,7 +63,7 @@ pub(crate) fn horizon(before: SystemTime) -> Result<i64, Error> {
     }
 }
 
-/// The answer to a repeat, or `None` if the effect must run, from the results of `claim` and `recall`.
+/// Interprets the results of `claim` and `recall`: the stored answer for a repeat, or `None` if the effect must run.
 pub(crate) fn judge(
     event_id: &str,
     time_ms: i64,

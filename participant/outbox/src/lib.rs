@@ -11,7 +11,7 @@ pub mod sqlite;
 pub use checks::{MAX_NAME_BYTES, check_event_id};
 pub use covenant_proto::v1::Event;
 
-/// What `once` answers.
+/// The result of `once`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Taken {
     /// What the effect returned, now or the first time.
@@ -33,18 +33,18 @@ pub enum Error {
     /// An event with this id and other content waits in the outbox.
     #[error("the outbox holds a different event {0}; give all events of one business id in one call")]
     IdInUse(String),
-    /// Nobody could read a message that is written for this slot.
+    /// The slot is missing or unusable, so a message for it could never be read.
     #[error("this database has no usable slot {0:?}; start `covenant relay --slot {0}` first")]
     NoSlot(String),
-    /// The event's record may have been pruned.
+    /// The event is older than the inbox's horizon, so its record may have been pruned.
     #[error(
         "the event {event_id} is older than the inbox remembers (its time is {time_ms} ms, the horizon {horizon_ms} ms); \
          check by hand whether it had its effect"
     )]
     TooOld {
-        /// The event.
+        /// The event's id.
         event_id: String,
-        /// Its time, since 1970.
+        /// The event's time, in milliseconds since the Unix epoch.
         time_ms: i64,
         /// Records of events before this time are gone.
         horizon_ms: i64,
@@ -67,7 +67,7 @@ const SAVEPOINT: &str = "SAVEPOINT covenant_once";
 const RELEASE: &str = "RELEASE covenant_once";
 const UNDO: &str = "ROLLBACK TO covenant_once; RELEASE covenant_once";
 
-/// A statement of the file that the Python package uses too.
+/// The named statement of outbox.sql, which the Python package uses too.
 fn statement(name: &str) -> &'static str {
     let named = include_str!("../sql/outbox.sql").split("-- name: ");
     let mut named = named.filter_map(|part| part.split_once(char::is_whitespace));

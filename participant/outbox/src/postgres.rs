@@ -15,7 +15,7 @@ use crate::{Error, Event, RELEASE, SAVEPOINT, Taken, UNDO, checks, statement};
 /// Creates the tables if they are missing. Call it at every start.
 ///
 /// # Errors
-/// What the database says.
+/// A database error.
 pub async fn create_tables(client: &Client) -> Result<(), Error> {
     Ok(client.batch_execute(statement("postgres_tables")).await?)
 }
@@ -25,7 +25,7 @@ pub async fn create_tables(client: &Client) -> Result<(), Error> {
 /// For order per subject, lock or change the subject's own row before this call.
 ///
 /// # Errors
-/// [`Error::Invalid`], [`Error::NoTransaction`], [`Error::IdInUse`], or what the database says.
+/// [`Error::Invalid`], [`Error::NoTransaction`], [`Error::IdInUse`], or a database error.
 pub async fn emit(tx: &Client, business_id: &str, events: &[Event]) -> Result<Vec<String>, Error> {
     let ids = checks::ids(business_id, events)?;
     in_transaction(tx, &format!("{SAVEPOINT}; {RELEASE}")).await?;
@@ -52,7 +52,7 @@ pub async fn emit(tx: &Client, business_id: &str, events: &[Event]) -> Result<Ve
 /// Like [`emit`], but writes to the WAL instead of a table, for `covenant relay --slot`. The order is that of the commits.
 ///
 /// # Errors
-/// [`Error::Invalid`], [`Error::NoTransaction`], [`Error::NoSlot`], or what the database says.
+/// [`Error::Invalid`], [`Error::NoTransaction`], [`Error::NoSlot`], or a database error.
 pub async fn emit_to_slot(
     tx: &Client,
     slot: &str,
@@ -78,12 +78,12 @@ pub async fn emit_to_slot(
 
 /// Awaits `effect` and records the event, unless `consumer` has recorded it before. `time` is the event's own.
 ///
-/// The effect works on `tx`. A second copy waits for the first one's transaction. Above READ COMMITTED it then gets a
-/// serialization failure, and the stored result when it is tried again. If you drop this future, roll back.
+/// The effect must use `tx`. A concurrent duplicate waits for the first one's transaction. Above READ COMMITTED it then
+/// gets a serialization failure, and the stored result when it is tried again. If you drop this future, roll back.
 ///
 /// # Errors
-/// The effect's own, [`Error::TooOld`], [`Error::NoTransaction`], or what the database says. Neither the record nor the
-/// effect's writes are left.
+/// The effect's error, [`Error::TooOld`], [`Error::NoTransaction`], or a database error. The record and the effect's
+/// writes are then rolled back.
 pub async fn once<E: From<Error>>(
     tx: &Client,
     consumer: &str,
@@ -131,7 +131,7 @@ async fn claim(tx: &Client, consumer: &str, event_id: &str, time_ms: i64) -> Res
 /// Call it outside a transaction, so that nobody waits for the deletion.
 ///
 /// # Errors
-/// [`Error::Invalid`] for a time in the future, or what the database says.
+/// [`Error::Invalid`] for a time in the future, or a database error.
 pub async fn prune(client: &Client, consumer: &str, before: SystemTime) -> Result<u64, Error> {
     let horizon = checks::consumer(consumer).and(checks::horizon(before))?;
     let values: &Values = &[(&consumer, Type::TEXT), (&horizon, Type::INT8)];
@@ -139,7 +139,7 @@ pub async fn prune(client: &Client, consumer: &str, before: SystemTime) -> Resul
     run(client, "forget", values).await
 }
 
-/// With their types a statement takes one round trip, and passes any pooler.
+/// Parameters with their types. A typed statement takes one round trip, and works through any connection pooler.
 type Values<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
 async fn run(client: &Client, name: &str, values: &Values<'_>) -> Result<u64, Error> {

@@ -13,7 +13,7 @@ use crate::{Error, Event, RELEASE, SAVEPOINT, Taken, UNDO, checks, statement};
 /// Creates the tables if they are missing. Call it at every start.
 ///
 /// # Errors
-/// What the database says.
+/// A database error.
 pub fn create_tables(db: &Connection) -> Result<(), Error> {
     Ok(db.execute_batch(statement("sqlite_tables"))?)
 }
@@ -21,7 +21,7 @@ pub fn create_tables(db: &Connection) -> Result<(), Error> {
 /// Queues all events of one business operation, and returns their ids: `BUSINESS_ID/1`, `BUSINESS_ID/2`, ...
 ///
 /// # Errors
-/// [`Error::Invalid`], [`Error::NoTransaction`], [`Error::IdInUse`], or what the database says.
+/// [`Error::Invalid`], [`Error::NoTransaction`], [`Error::IdInUse`], or a database error.
 pub fn emit(tx: &Connection, business_id: &str, events: &[Event]) -> Result<Vec<String>, Error> {
     let ids = checks::ids(business_id, events)?;
     in_transaction(tx)?;
@@ -37,11 +37,11 @@ pub fn emit(tx: &Connection, business_id: &str, events: &[Event]) -> Result<Vec<
 
 /// Calls `effect` and records the event, unless `consumer` has recorded it before. `time` is the event's own.
 ///
-/// The effect works on `tx`. A second copy waits for the first one's transaction, up to its busy time-out.
+/// The effect must use `tx`. A concurrent duplicate waits for the first one's transaction, up to its busy timeout.
 ///
 /// # Errors
-/// The effect's own, [`Error::TooOld`], [`Error::NoTransaction`], or what the database says. Neither the record nor the
-/// effect's writes are left.
+/// The effect's error, [`Error::TooOld`], [`Error::NoTransaction`], or a database error. The record and the effect's
+/// writes are then rolled back.
 pub fn once<E: From<Error>>(
     tx: &Connection,
     consumer: &str,
@@ -77,7 +77,7 @@ fn claim(tx: &Connection, consumer: &str, event_id: &str, time_ms: i64) -> Resul
 /// Forgets a consumer's events from before a time, and returns how many. [`once`] refuses such events from now on.
 ///
 /// # Errors
-/// [`Error::Invalid`] for a time in the future, or what the database says.
+/// [`Error::Invalid`] for a time in the future, or a database error.
 pub fn prune(db: &Connection, consumer: &str, before: SystemTime) -> Result<u64, Error> {
     let horizon = checks::consumer(consumer).and(checks::horizon(before))?;
     run(db, "raise_horizon", (consumer, horizon))?;
