@@ -1,4 +1,4 @@
-"""The outbox and the inbox: on SQLite, or on the database in OUTBOX_TEST_URL, as `--test events` runs them."""
+"""The outbox and the inbox: on SQLite, or on the database in OUTBOX_TEST_URL, as the Rust tests of events run them."""
 
 from __future__ import annotations
 

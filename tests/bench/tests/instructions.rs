@@ -34,8 +34,9 @@ fn run(transactions: u64, branches: u64, in_doubt: u64) -> Result<f64> {
 
 /// The instructions per transaction, excluding process start-up.
 fn per_transaction(transactions: u64, branches: u64, in_doubt: u64) -> Result<f64> {
-    let [few, many] = [transactions, 3 * transactions].map(|count| run(count, branches, in_doubt));
-    Ok((many? - few?) / (2 * transactions) as f64)
+    let many = std::thread::spawn(move || run(3 * transactions, branches, in_doubt));
+    let few = run(transactions, branches, in_doubt)?;
+    Ok((many.join().expect("it does not panic")? - few) / (2 * transactions) as f64)
 }
 
 #[test]

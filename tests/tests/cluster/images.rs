@@ -106,10 +106,10 @@ fn memory_conforms() -> Result<()> {
 #[tokio::test]
 async fn etcd_conforms() -> Result<()> {
     let (etcd, mut settings, mut directories) = (Etcd::start(1, "").await?, Settings::default(), Vec::new());
-    (settings.url, settings.lease_ms) = (etcd.url(), crate::take_over::LONG_LEASE_MS);
+    (settings.url, settings.lease_ms) = (etcd.url(), super::take_over::LONG_LEASE_MS);
     settings.create = true;
     let open = move || -> Result<Arc<dyn Image>> {
-        crate::take_over::end_lease(&etcd)?;
+        super::take_over::end_lease(&etcd)?;
         let (listen, directory) = (covenant_tests::server::free_port()?.0, scratch()?);
         let about = About {
             name: "c".into(),

@@ -9,7 +9,7 @@ use h2::{RecvStream, server::SendResponse};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::take_over::{SHORT_LEASE_MS, ask, end_lease, plan};
+use super::take_over::{SHORT_LEASE_MS, ask, end_lease, plan};
 
 /// The id of the transaction whose writes a [`Proxy`] looks for.
 const MARKED: &str = "marked-transfer";

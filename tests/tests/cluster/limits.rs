@@ -11,7 +11,7 @@ use covenant_tests::prelude::*;
 use covenant_tests::relay::{event, publish};
 use futures_util::future::try_join_all;
 
-use crate::take_over::{LONG_LEASE_MS, SHORT_LEASE_MS, plan};
+use super::take_over::{LONG_LEASE_MS, SHORT_LEASE_MS, plan};
 
 /// The smallest `etcd.keep_bytes`.
 const KEEP_BYTES: u64 = 64 << 10;

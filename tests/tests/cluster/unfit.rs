@@ -52,7 +52,7 @@ async fn an_owner_with_a_full_disk_hands_over_as_root() -> Result<()> {
 #[tokio::test]
 async fn an_owner_or_a_standby_whose_directory_is_deleted_leaves() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
-    let mut cluster = crate::take_over::plan(&etcd, 3)?.start().await?;
+    let mut cluster = super::take_over::plan(&etcd, 3)?.start().await?;
     cluster.commits(&Transfer::new("T", 1)).await?;
     ensure!(cluster.complete().await? == 0);
     for number in [2, 0] {

@@ -8,7 +8,7 @@ use covenant_tests::prelude::*;
 use covenant_tests::python::python;
 use tokio_postgres::Client;
 
-use crate::outbox::{count, sold};
+use super::outbox::{count, sold};
 
 fn at(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)

@@ -4,7 +4,7 @@ use covenant_client::v1::DeadLetterState;
 use covenant_journal::{Force, HeadRef, Journal, Options, Records};
 use covenant_tests::prelude::*;
 
-use crate::feed::{ORDER, Reader, event, ids, publish, put_aside};
+use super::feed::{ORDER, Reader, event, ids, publish, put_aside};
 
 fn format(cluster: &Cluster) -> Result<Value> {
     Ok(serde_json::from_slice(&std::fs::read(

@@ -2,7 +2,7 @@
 
 use covenant_tests::prelude::*;
 
-use crate::bank::{Bank, Receiver, completed, counts};
+use super::bank::{Bank, Receiver, completed, counts};
 
 const NOW: &str = "--grace 1ms";
 

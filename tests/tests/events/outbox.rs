@@ -10,7 +10,7 @@ use covenant_tests::python::python;
 use covenant_tests::relay::{SECRET, Webhook, has_letters};
 use tokio_postgres::Client;
 
-use crate::feed::ORDER;
+use super::feed::ORDER;
 
 const LOGICAL: &[&str] = &[
     "wal_level=logical",

@@ -3,7 +3,7 @@
 use covenant_tests::prelude::*;
 use covenant_tests::relay::{SECRET, Webhook, event, has_letters, publish, reports};
 
-use crate::feed::ORDER;
+use super::feed::ORDER;
 
 /// A cluster whose transaction T has one event for each letter of `subjects`, and a receiver.
 async fn start(subjects: &str, answers: &str) -> Result<(Cluster, Webhook)> {

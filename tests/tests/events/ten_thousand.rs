@@ -11,7 +11,7 @@ use covenant_fault::ConsumerPoint;
 use covenant_tests::prelude::*;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::bank::{Bank, Receiver, completed, counts};
+use super::bank::{Bank, Receiver, completed, counts};
 
 const TRANSFERS: i64 = 10_000;
 const ACCOUNTS: i64 = 50;

@@ -7,7 +7,7 @@ use covenant_tests::prelude::*;
 use covenant_tests::rogue::{self, Rogue};
 use covenant_tests::transfer::{branch, leg};
 
-use crate::feed::{event, ids, send};
+use super::feed::{event, ids, send};
 
 #[tokio::test]
 async fn e3_a_yes_that_is_first_sent_after_a_restart_has_its_events() -> Result<()> {

@@ -113,6 +113,23 @@ fn nothing_is_left_for_later_and_no_test_is_switched_off() -> Result<()> {
 }
 
 #[test]
+fn no_test_lies_in_a_library_whose_tests_are_not_built() -> Result<()> {
+    let code = sources(&[".rs"])?;
+    for manifest in sources(&["/Cargo.toml"])? {
+        let table: toml::Table = manifest.text.parse()?;
+        if table.get("lib").and_then(|lib| lib.get("test")?.as_bool()) == Some(false) {
+            let directory = manifest.name.replace("Cargo.toml", "src/");
+            let is_library = |name: &str| name.starts_with(&directory) && !name.ends_with("/main.rs");
+            for source in code.iter().filter(|source| is_library(&source.name)) {
+                let has_test = source.text.contains("#[test]") || source.text.contains("#[tokio::test");
+                ensure!(!has_test, "{} has a test that never runs", source.name);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn tests_and_comments_do_not_count_as_shipped() {
     let text = "use a;\n#[cfg(test)]\nmod tests {\n    x;\n}\nfn b() {}\n#[cfg(test)]\nmod t;\nc\n// d\n";
     let (name, text) = (String::new(), text.into());

@@ -2,7 +2,7 @@
 
 use covenant_tests::prelude::*;
 
-use crate::runbook::Runbook;
+use super::runbook::Runbook;
 
 /// The names after this word, one on a line.
 fn named<'a>(text: &'a str, word: &str) -> Vec<&'a str> {

@@ -3,7 +3,7 @@
 use covenant_tests::prelude::*;
 use covenant_tests::prometheus::Prometheus;
 
-use crate::watched_plan;
+use super::watched_plan;
 
 #[tokio::test]
 async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {

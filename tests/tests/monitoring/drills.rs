@@ -5,7 +5,7 @@ use std::fs;
 use covenant_tests::chaos::clock::{self, Clock};
 use covenant_tests::prelude::*;
 
-use crate::runbook::follow;
+use super::runbook::follow;
 
 const AFTER: &str = "After a lost log";
 

@@ -12,7 +12,7 @@ use covenant_tests::prelude::*;
 use covenant_tests::rogue::{Rogue, hello};
 use tokio::time::{Instant, interval, sleep, timeout_at};
 
-use crate::watched_plan;
+use super::watched_plan;
 
 /// The name of the participant that does not acknowledge.
 const SILENT: &str = "silent";

@@ -3,7 +3,7 @@
 use covenant_tests::metrics::{Page, Samples, page, raw};
 use covenant_tests::prelude::*;
 
-use crate::{watched_cluster, watched_plan};
+use super::{watched_cluster, watched_plan};
 
 async fn ready(address: &str) -> Result<Page> {
     page(address, "/readyz").await

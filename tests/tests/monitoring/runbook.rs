@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use covenant_tests::prelude::*;
 use covenant_tests::prometheus::Prometheus;
 
-use crate::{watched_cluster, watched_plan};
+use super::{watched_cluster, watched_plan};
 
 /// The sections of deploy/RUNBOOK.md by what their headings name.
 pub(crate) struct Runbook(BTreeMap<String, String>);

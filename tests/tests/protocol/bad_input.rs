@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Request, Status};
 
-use crate::goes_on;
+use super::goes_on;
 
 /// How long a connection of nonsense may stay open.
 const NONSENSE_TIMEOUT: Duration = Duration::from_secs(15);

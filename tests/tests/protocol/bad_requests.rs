@@ -8,7 +8,7 @@ use covenant_proto::v1::transaction_service_client::TransactionServiceClient;
 use covenant_tests::call_stream::request;
 use covenant_tests::prelude::*;
 
-use crate::goes_on;
+use super::goes_on;
 
 /// The coordinator refuses it with these words. It is sent without the client, which checks bounds itself.
 async fn refused(cluster: &Cluster, transaction: &Transaction, words: &[&str]) -> Result<Refusal> {

@@ -8,7 +8,7 @@ use std::path::Path;
 use covenant_tests::prelude::*;
 use covenant_tests::server::{READY_TIMEOUT, STOP_TIMEOUT, free_port};
 
-use crate::goes_on;
+use super::goes_on;
 
 const SERVE: &str = "serve --listen 127.0.0.1:0";
 const LEDGER: &str = "ledger --listen 127.0.0.1:0 --coordinator http://127.0.0.1:1 --name ledger-a";

@@ -5,7 +5,7 @@ use covenant_journal::{Force, HeadRef, Journal, Options, Records};
 use covenant_tests::prelude::*;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
 
-use crate::played::*;
+use super::played::*;
 
 #[tokio::test]
 async fn g4_a_saga_ends_the_same_after_a_crash_at_each_of_its_writes_and_sends() -> Result<()> {

@@ -5,7 +5,7 @@ use covenant_client::v1::*;
 use covenant_tests::collector::{Collector, caller};
 use covenant_tests::prelude::*;
 
-use crate::played::*;
+use super::played::*;
 
 #[tokio::test]
 async fn g1_an_aborted_step_gets_a_new_id_and_an_ended_saga_stays_as_it_is() -> Result<()> {

@@ -7,7 +7,7 @@ use std::path::Path;
 use covenant_tests::prelude::*;
 use covenant_tests::tls::link;
 
-use crate::common::*;
+use super::common::*;
 
 const FILES: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
 const UNUSABLE: &str = "covenant_tls_files_unusable";

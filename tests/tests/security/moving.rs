@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use rustix::process::Signal;
 use tokio::io::{AsyncWriteExt, BufWriter};
 
-use crate::common::*;
+use super::common::*;
 
 #[tokio::test]
 async fn off_loopback_a_server_starts_only_with_tls_or_insecure_as_root() -> Result<()> {

@@ -11,7 +11,7 @@ use covenant_tests::python::{self, python};
 use covenant_tests::server::free_port;
 use covenant_tests::tls::{Pki, link};
 
-use crate::common::Authority;
+use super::common::Authority;
 
 const OWN: &str = "participant ledger-b";
 

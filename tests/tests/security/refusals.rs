@@ -10,7 +10,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::common::*;
+use super::common::*;
 
 /// Credentials that trust `ours` and earn this code from a peer that is [`strict`].
 fn flawed(ours: &Authority, identity: &str, code: &str) -> Result<PathBuf> {

@@ -9,7 +9,7 @@ use covenant_tests::rogue::{final_status, hello};
 use covenant_tests::tls::{link, page};
 use prost::Message;
 
-use crate::common::*;
+use super::common::*;
 
 /// The path of every RPC that a server can have.
 fn every_rpc() -> Result<BTreeSet<String>> {

@@ -8,7 +8,7 @@ use covenant_tests::relay::{event, publish};
 use covenant_tests::rogue::final_status;
 use covenant_tests::tls::{link, page};
 
-use crate::common::*;
+use super::common::*;
 
 const SAGA: &str =
     "steps: [{name: pay, pivot: true, do: {transfer: {from: ledger-a/alice, to: ledger-b/bob, amount: 1}}}]";

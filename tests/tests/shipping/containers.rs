@@ -9,8 +9,8 @@ use covenant_tests::chaos::private::ran_in_child;
 use covenant_tests::network::Network;
 use covenant_tests::prelude::*;
 
-use crate::deploy::Machine;
-use crate::start;
+use super::deploy::Machine;
+use super::start;
 
 const NAMES: [&str; 3] = ["coordinator", LEDGER_A, LEDGER_B];
 

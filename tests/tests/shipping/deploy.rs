@@ -12,7 +12,7 @@ use covenant_tests::network::commands;
 use covenant_tests::prelude::*;
 use covenant_tests::server::free_port;
 
-use crate::start;
+use super::start;
 
 /// An empty machine: a root directory outside the checkout, and a free port for each port that deploy/ names.
 pub(crate) struct Machine {

@@ -4,7 +4,7 @@ use covenant_tests::metrics::page;
 use covenant_tests::prelude::*;
 use covenant_tests::server::free_port;
 
-use crate::start;
+use super::start;
 
 #[tokio::test]
 async fn a_start_that_nobody_meant_creates_nothing() -> Result<()> {

@@ -1,16 +1,16 @@
-//! Installs Covenant in each documented way on an empty [`Machine`], then runs the demo and serves there.
+//! Installs the packages on an empty [`Machine`], then runs the demo and serves there.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use covenant_tests::postgres::Postgres;
 use covenant_tests::prelude::*;
 
-use crate::deploy::Machine;
-use crate::start;
+use super::deploy::Machine;
+use super::start;
 
 /// Commits the working tree into a new bare repository of this name, and returns its URL. Path and dates are fixed, so
 /// cargo builds an unchanged tree only once.
-fn publish(name: &str) -> Result<String> {
+pub(crate) fn publish(name: &str) -> Result<String> {
     let bare = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let script = r#"
         unset GIT_DIR GIT_INDEX_FILE
@@ -28,7 +28,7 @@ fn publish(name: &str) -> Result<String> {
 }
 
 /// Runs the demo, then a coordinator and two ledgers, of which the second is this program.
-async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<()> {
+pub(crate) async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<()> {
     machine.run(&format!("covenant demo --ledgers {kinds}")).await?;
     let joins = "--listen 127.0.0.1:0 --coordinator http://127.0.0.1:7400";
     let mut running = Vec::new();
@@ -40,42 +40,6 @@ async fn demo_and_serve(machine: &Machine, kinds: &str, ledger: &str) -> Result<
         running.push(start(machine.sh(&format!("exec {server}"))).await?);
     }
     machine.transfers("http://127.0.0.1:7400").await
-}
-
-/// A build directory with the other people's crates that the tests were built with. It is a copy, because a library that is
-/// built again in place no longer fits those above it, and the tests that cargo compiles last would fail.
-async fn copy_of_dependencies() -> Result<PathBuf> {
-    let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("install");
-    let script = r#"
-        mkdir -p "$0/debug"
-        rsync -aR --ignore-existing --exclude '*covenant*' .fingerprint build deps/lib* deps/*.d "$0/debug""#;
-    let copying = program("sh -ec").arg(script).arg(&copy);
-    copying.dir(binary()?.with_file_name("")).exits(0).await?;
-    Ok(copy)
-}
-
-#[tokio::test]
-async fn cargo_installs_from_a_git_url() -> Result<()> {
-    let (machine, url) = (Machine::new()?, publish("cargo.git")?);
-    // With the tests' profile and features, cargo reuses most dependencies.
-    let reuse = "--debug --features tokio/test-util,serde/rc,serde/alloc --target-dir target";
-    Cmd::new(env!("CARGO"))
-        .words(format!(
-            "install --locked --git {url:?} covenant --root usr/local {reuse}"
-        ))
-        // Our own crates are built again, and need neither speed nor debug information here.
-        .args(
-            ["rules", "ledger"]
-                .map(|name| format!("--config=profile.dev.package.covenant-{name}.opt-level=0")),
-        )
-        .words("--config=profile.dev.package.covenant.strip=true")
-        .env("CARGO_BUILD_BUILD_DIR", copy_of_dependencies().await?)
-        .env("CARGO_INCREMENTAL", "0")
-        .dir(machine.path(""))
-        .timeout(Duration::from_secs(900))
-        .exits(0)
-        .await?;
-    demo_and_serve(&machine, "sled,sled", "covenant ledger").await
 }
 
 #[tokio::test]

@@ -104,13 +104,22 @@ pub(super) fn never_reached(point: CrashPoint, mix: Mix) -> Result<()> {
     script.finish(true).map(drop)
 }
 
-#[test]
-fn a_wrong_claim_about_reaching_a_point_fails() {
+/// Checks the matrix's own guards: a wrong claim that a script reaches a crash point, or never does, must fail.
+///
+/// # Errors
+/// If such a claim passes.
+pub fn refuses_wrong_claims() -> Result<()> {
     let point = CrashPoint::CAbortForced;
     for how in [How::Runs, How::Start(point)] {
-        let plan = (Node::Coordinator, how);
-        let error = play(point, Mix::Commit, plan, Dying::Process, false).unwrap_err();
-        assert_eq!(error.to_string(), "c never dies at c.abort.forced");
+        let played = play(
+            point,
+            Mix::Commit,
+            (Node::Coordinator, how),
+            Dying::Process,
+            false,
+        );
+        ensure!(played.is_err_and(|error| error.to_string() == "c never dies at c.abort.forced"));
     }
-    assert!(never_reached(point, Mix::Abort).is_err());
+    ensure!(never_reached(point, Mix::Abort).is_err());
+    Ok(())
 }

@@ -13,6 +13,7 @@ mod plan;
 mod render;
 mod script;
 
+pub use cell::refuses_wrong_claims;
 pub use golden::{GOLDEN, differences, write};
 pub(crate) use message::Message;
 pub use pages::{Page, pages};

@@ -28,3 +28,8 @@ fn the_command_prints_a_page_that_is_kept_only_as_a_digest() {
     assert!(printed.status.success());
     assert!(String::from_utf8_lossy(&printed.stdout).contains("its connection breaks"));
 }
+
+#[test]
+fn a_wrong_claim_about_reaching_a_point_fails() {
+    matrix::refuses_wrong_claims().unwrap();
+}

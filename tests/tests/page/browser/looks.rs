@@ -58,7 +58,7 @@ async fn troubled() -> Result<Cluster> {
     has_letters(&cluster, "mail", &format!("{MARKUP}/1=Dead"))
         .await
         .with_context(|| relay.tail())?;
-    crate::undeliverable(&cluster).await?;
+    crate::page::undeliverable(&cluster).await?;
     saga(
         &cluster,
         "order-1",

@@ -2,10 +2,10 @@
 
 mod containers;
 mod database_backups;
-mod deploy;
+pub(crate) mod deploy;
 mod first_start;
 mod go_back;
-mod install;
+pub(crate) mod install;
 mod released;
 mod released_program;
 

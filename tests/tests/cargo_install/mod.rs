@@ -1,0 +1,45 @@
+//! `cargo install --git` on an empty [`Machine`].
+//!
+//! It compiles the product again. Tests start in the order of their names, so this one starts first and uses the processor
+//! time that the others leave.
+
+use std::path::{Path, PathBuf};
+
+use covenant_tests::prelude::*;
+
+use crate::shipping::deploy::Machine;
+use crate::shipping::install::{demo_and_serve, publish};
+
+/// A build directory with the other people's crates that the tests were built with. It is a copy, because a library that is
+/// built again in place no longer fits those above it, and the tests that cargo compiles last would fail.
+async fn copy_of_dependencies() -> Result<PathBuf> {
+    let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("install");
+    let script = r#"
+        mkdir -p "$0/debug"
+        rsync -aR --ignore-existing --exclude '*covenant*' .fingerprint build deps/lib* deps/*.d "$0/debug""#;
+    let copying = program("sh -ec").arg(script).arg(&copy);
+    copying.dir(binary()?.with_file_name("")).exits(0).await?;
+    Ok(copy)
+}
+
+#[tokio::test]
+async fn cargo_installs_from_a_git_url() -> Result<()> {
+    let (machine, url) = (Machine::new()?, publish("cargo.git")?);
+    // With the tests' profile and features, cargo reuses most dependencies.
+    let reuse = "--debug --features tokio/test-util,serde/rc,serde/alloc --target-dir target";
+    program("nice -n 19")
+        .arg(env!("CARGO"))
+        .words(format!(
+            "install --locked --git {url:?} covenant --root usr/local {reuse}"
+        ))
+        // Our own crates are built again, and need neither speed nor symbols here.
+        .words("--config=profile.dev.package.covenant-rules.opt-level=0")
+        .words("--config=profile.dev.package.covenant.strip=true")
+        .env("CARGO_BUILD_BUILD_DIR", copy_of_dependencies().await?)
+        .env("CARGO_INCREMENTAL", "0")
+        .dir(machine.path(""))
+        .timeout(Duration::from_secs(1_800))
+        .exits(0)
+        .await?;
+    demo_and_serve(&machine, "sled,sled", "covenant ledger").await
+}
