@@ -221,7 +221,10 @@ impl Coordinator {
 
     fn record_at(&self, xid: Xid, known: Option<&Outcome>) -> RecordAt {
         let durable = self.fold.open.get(&xid).map(|open| &*open.outcome).or(known);
-        if self.fold.resolved.contains_key(&xid) {
+        // An order that is being forced counts, or two opposite decisions would both be told to participants.
+        let decides =
+            |(_, record): &(_, Record)| matches!(record, Record::Resolved { xid: of, .. } if *of == xid);
+        if self.fold.resolved.contains_key(&xid) || self.pending.iter().any(decides) {
             RecordAt::Decided
         } else if durable.is_none() && self.is_behind_quarantine(xid, None) {
             RecordAt::Quarantined

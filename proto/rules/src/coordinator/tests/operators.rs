@@ -174,6 +174,13 @@ fn an_attempt_behind_a_quarantined_record_is_decided_once() {
     };
     assert!(any(&bench.orders(decide(2)), "Denied(NOT_QUARANTINED)"));
     assert_eq!(bench.orders(decide(1)), ["append! RESOLVED 1/1 Commit"]);
+    let opposite = Order::Decide {
+        xid: xid(1, 1),
+        decision: Decision::Abort,
+        participants: Vec::new(),
+        known: None,
+    };
+    assert!(any(&bench.orders(opposite), "Denied(ALREADY_RESOLVED)"));
     bench.play(
         "a: INQUIRE 1/1 => a < UNKNOWN 1/1  # not before it is durable
          force; crash; force; join a; join b
