@@ -21,12 +21,6 @@ struct State {
     under_way: BTreeMap<Xid, Ticket>,
 }
 
-impl State {
-    fn is_any_before(&self, ticket: Ticket) -> bool {
-        self.under_way.values().any(|one| *one < ticket)
-    }
-}
-
 /// The commits and aborts under way.
 pub(crate) struct Endings(watch::Sender<State>);
 
@@ -51,26 +45,26 @@ impl Endings {
         });
     }
 
-    /// The ticket that a call made now would get.
-    pub(crate) fn place(&self) -> Ticket {
-        self.0.borrow().next
+    /// The ticket that a call made now would get; `None` if no call is under way that it could overtake.
+    pub(crate) fn place(&self) -> Option<Ticket> {
+        let state = self.0.borrow();
+        (!state.under_way.is_empty()).then_some(state.next)
     }
 
-    /// Waits for running commits and aborts with earlier tickets. Returns whether there were any.
-    pub(crate) async fn wait_before(&self, place: Ticket) -> bool {
+    /// Waits for the commits and aborts with earlier tickets.
+    pub(crate) async fn wait_before(&self, place: Ticket) {
         let mut state = self.0.subscribe();
-        if !state.borrow().is_any_before(place) {
-            return false;
-        }
-        let ended = state.wait_for(|state| !state.is_any_before(place));
+        let ended = state.wait_for(|state| state.under_way.values().all(|ticket| *ticket >= place));
         // A call that hangs must not delay a refusal for ever.
         let _ = tokio::time::timeout(Duration::from_millis(EARLIER_CALLS_MS), ended).await;
-        true
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
     use covenant_rules::{Incarnation, Lineage};
 
     use super::*;
@@ -87,13 +81,15 @@ mod tests {
     #[tokio::test]
     async fn a_call_waits_for_those_before_it_and_no_others() {
         let endings = Endings::new();
-        assert!(!endings.wait_before(endings.place()).await);
+        assert_eq!(endings.place(), None);
         endings.begin(xid(1));
-        let place = endings.place();
+        let place = endings.place().unwrap();
         endings.begin(xid(2));
         endings.begin(xid(1));
-        let (waited, ()) = tokio::join!(endings.wait_before(place), async { endings.end(xid(1)) });
-        assert!(waited);
-        assert!(!endings.wait_before(place).await);
+        let mut waiting = pin!(endings.wait_before(place));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(waiting.as_mut().poll(&mut context).is_pending());
+        endings.end(xid(1));
+        assert!(waiting.poll(&mut context).is_ready());
     }
 }

@@ -303,8 +303,10 @@ impl<W: Work> Resource for Postgres<W> {
     async fn prepare(&self, branch: Branch) -> Result<Vote, SdkError> {
         let place = self.0.endings.place();
         let vote = self.prepare_once(&branch).await?;
-        // RC8: an earlier commit or abort may supply what this branch lacked, or change what it read.
-        if vote != Vote::Yes && self.0.endings.wait_before(place).await {
+        // RC8: an earlier commit or abort may supply what this branch lacked, or change what it read. It may
+        // have finished since the work was done, so what counts is whether it was under way at the start.
+        if let Some(place) = place.filter(|_| vote != Vote::Yes) {
+            self.0.endings.wait_before(place).await;
             return Ok(self.prepare_once(&branch).await?);
         }
         Ok(vote)

@@ -7,6 +7,7 @@ use covenant_participant::suite::{self, Samples};
 use covenant_participant::{Error, RecoveredState, Resource};
 use covenant_postgres::{Options, Postgres};
 use covenant_rules::{Decision, Floor, Lineage, Operator, Vote};
+use futures_util::FutureExt;
 
 use super::shop::*;
 
@@ -72,6 +73,28 @@ async fn a_refusal_waits_for_what_was_called_before_it() -> Result<()> {
     assert_eq!(vote?, Vote::Yes);
     participant.commit(xid(2)).await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rc8_a_refusal_is_tried_again_if_an_earlier_commit_ended_during_its_work() -> Result<()> {
+    let shop = Shop::open().await?;
+    let (participant, gate) = (shop.start().await?, shop.client().await?);
+    assert_eq!(participant.prepare(branch(1, SALE)).await?, Vote::Yes);
+    gate.batch_execute("SELECT pg_advisory_lock(8)").await?;
+    // The commit is called first, and stands still until the statement has its snapshot and waits at the gate.
+    let mut commit = std::pin::pin!(participant.commit(xid(1)));
+    assert!(commit.as_mut().now_or_never().is_none());
+    let needs_a_sale = "INSERT INTO shop.sale SELECT (1 / count(item))::text \
+                        FROM pg_advisory_xact_lock_shared(8) LEFT JOIN shop.sale ON true";
+    let (vote, ended) = tokio::join!(participant.prepare(branch(2, needs_a_sale)), async {
+        shop.wait_for_count("pg_locks WHERE objid = 8 AND NOT granted", 1)
+            .await?;
+        commit.await?;
+        anyhow::Ok(gate.batch_execute("SELECT pg_advisory_unlock(8)").await?)
+    });
+    ended?;
+    assert_eq!(vote?, Vote::Yes);
+    Ok(participant.commit(xid(2)).await?)
 }
 
 /// What a call is told of a branch that somebody ended otherwise.
