@@ -12,6 +12,7 @@ use covenant_proto::frames::{FrameQueue, Source, fitting};
 use covenant_proto::v1::numbered_answer::Answer;
 use covenant_proto::v1::transaction_service_client::TransactionServiceClient;
 use covenant_proto::v1::{ExecuteManyRequest, ExecuteManyResponse, ExecuteRequest, NumberedCall};
+use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
@@ -24,12 +25,8 @@ use crate::{Link, View};
 const MAX_STREAM_CALLS: usize = 8_192;
 /// The coordinator's maximum number of calls per frame, and separately of abandoned call numbers.
 const MAX_FRAME_CALLS: usize = 1_024;
-/// The size limit of a frame as estimated by `most_bytes`, unless its only call is larger.
+/// The size limit of a frame, unless its only call is larger.
 const FRAME_BYTES: usize = 256 * 1024;
-/// The wire size of a call without its branches, events and trace context.
-const BARE_CALL_BYTES: usize = 256;
-/// The wire size of a branch without its operation.
-const BARE_BRANCH_BYTES: usize = 144;
 
 type CallResult = Result<Option<View>, Status>;
 
@@ -136,10 +133,7 @@ impl Source for State {
         let left: Vec<u64> = self.left.drain(..count).collect();
         let under_way = self.waiting.len() - self.queue.len() + self.left.len();
         let most = MAX_STREAM_CALLS.saturating_sub(under_way).min(MAX_FRAME_CALLS);
-        let sizes = self
-            .queue
-            .iter()
-            .map(|call| call.execute.as_ref().map_or(0, most_bytes));
+        let sizes = self.queue.iter().map(Message::encoded_len);
         let (count, _) = fitting(sizes.take(most), FRAME_BYTES);
         let calls: Vec<_> = self.queue.drain(..count).collect();
         if calls.is_empty() && left.is_empty() {
@@ -147,14 +141,6 @@ impl Source for State {
         }
         Poll::Ready(Some(ExecuteManyRequest { calls, left }))
     }
-}
-
-fn most_bytes(request: &ExecuteRequest) -> usize {
-    let branches = request.branches.iter();
-    BARE_CALL_BYTES
-        + branches
-            .map(|branch| BARE_BRANCH_BYTES + branch.operation.len())
-            .sum::<usize>()
 }
 
 #[derive(Clone, Default)]
@@ -255,5 +241,29 @@ impl Drop for Task {
     fn drop(&mut self) {
         self.stream
             .end(&Status::cancelled("the runtime of the stream of calls has ended"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_count_towards_the_size_of_a_frame() {
+        let event = covenant_proto::v1::Event {
+            data: vec![0; 16_000].into(),
+            ..Default::default()
+        };
+        let stream = CallStream::default();
+        for _ in 0..300 {
+            stream.put(ExecuteRequest {
+                events: vec![event.clone()],
+                ..Default::default()
+            });
+        }
+        let Poll::Ready(Some(frame)) = stream.queue.lock().next_frame() else {
+            panic!("no frame");
+        };
+        assert_eq!(frame.calls.len(), FRAME_BYTES / 16_000);
     }
 }

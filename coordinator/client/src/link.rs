@@ -177,14 +177,21 @@ impl Link {
     /// Makes a call that changes state and is safe to repeat. Retries until an answer, a refusal or `patience` ends.
     ///
     /// # Errors
-    /// As [`Link::ask`], but once a send may have been carried out, a refusal becomes [`Error::Unanswered`]: check the
+    /// As [`Link::ask`], but once a send may have been carried out, every failure is [`Error::Unanswered`]: check the
     /// state before you call again.
     pub async fn order<T, F: Future<Output = Result<T, Status>>>(
         &self,
         patience: Duration,
         call: impl Fn(Channel, Instant) -> F,
     ) -> Result<T, Error> {
-        self.answer(self.persist(patience, call).await?)
+        match self.persist(patience, call).await? {
+            // Even if the last send met another kind of server, an earlier one may have met the right one.
+            Ended::Open(Why::Unanswered { sends: 2.., last }) => Err(Error::Unanswered {
+                endpoint: self.endpoint.to_string(),
+                source: last,
+            }),
+            ended => self.answer(ended),
+        }
     }
 
     fn answer<T>(&self, ended: Ended<T>) -> Result<T, Error> {

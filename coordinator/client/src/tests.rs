@@ -277,6 +277,19 @@ async fn knows_another_kind_of_server(endpoint: &str) {
 }
 
 #[tokio::test]
+async fn an_order_that_may_have_run_is_not_called_unchanged_by_a_wrong_server() {
+    let link = crate::Link::new("http://127.0.0.1:1").unwrap();
+    for (codes, expected) in [
+        (vec![Code::Unimplemented], "Err(WrongServer"),
+        (vec![Code::Unimplemented, Code::Unknown], "Err(Unanswered"),
+    ] {
+        let codes = std::cell::RefCell::new(codes);
+        let call = async |_, _| Err::<(), _>(tonic::Status::new(codes.borrow_mut().pop().unwrap(), ""));
+        is(link.order(LONG, call).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn calls_that_nobody_waits_for_are_left_and_the_others_answered() {
     let script = Script::new([Hang, Hang]);
     let client = client(&script).await;
