@@ -136,17 +136,34 @@ impl Ended {
                 count if count > config.max_retained => config.retention_ms.min(MIN_RETENTION_MS),
                 _ => config.retention_ms,
             };
-            if let Some(oldest) = self.get(self.start)? {
-                if oldest.time_unix_ms + keep_ms > now {
-                    return Ok(false);
-                }
-                self.raise_mark(oldest.time_unix_ms + 1);
-                self.ids.remove(oldest.saga_id.as_bytes(), self.start);
+            let Some(oldest) = self.get(self.start)? else {
+                self.drop_damaged(now)?;
+                continue;
+            };
+            if oldest.time_unix_ms + keep_ms > now {
+                return Ok(false);
             }
+            self.raise_mark(oldest.time_unix_ms + 1);
+            self.ids.remove(oldest.saga_id.as_bytes(), self.start);
             self.start += 1;
             self.ids.raise_base(self.start);
         }
         Ok(true)
+    }
+
+    /// Drops the damaged items at the start. They ended no later than the next readable one.
+    fn drop_damaged(&mut self, now: UnixMillis) -> Result<(), Error> {
+        let mut until = now;
+        while !self.numbers().is_empty() {
+            if let Some(next) = self.get(self.start)? {
+                until = next.time_unix_ms;
+                break;
+            }
+            self.start += 1;
+        }
+        self.ids.raise_base(self.start);
+        self.lost_before(until);
+        Ok(())
     }
 
     /// Frees the waiting items that a checkpoint has written.
@@ -180,6 +197,26 @@ mod tests {
     use covenant_journal::{Checkpoint, Journal, MemoryImage, Options, Space};
 
     use super::*;
+
+    #[tokio::test]
+    async fn g12_a_saga_that_is_damaged_while_the_server_runs_counts_as_expired() {
+        let opened = Journal::open_image(Arc::new(MemoryImage::new()), Options::new("test"));
+        let journal = opened.unwrap().journal;
+        let (mut ended, config) = (Ended::open(journal.sagas()).unwrap(), config::Sagas::default());
+        for time_unix_ms in [10, 20, 30] {
+            ended.add(&SagaRecord {
+                saga_id: format!("S{time_unix_ms}"),
+                time_unix_ms,
+                ..SagaRecord::default()
+            });
+        }
+        // In the second round nothing readable follows the damage.
+        for (damaged, kept, since) in [(0..1, 1..3, 21), (1..3, 3..3, 41)] {
+            damaged.for_each(|index| ended.waiting[index] = Bytes::from_static(b"\xff"));
+            ended.expire(40, &config).unwrap();
+            assert_eq!((ended.numbers(), ended.retained_since()), (kept, since));
+        }
+    }
 
     #[tokio::test]
     async fn a_standby_finds_the_sagas_that_the_owner_finds() {
