@@ -140,7 +140,11 @@ async fn nothing_is_overwritten_and_a_failure_leaves_no_file() -> Result<()> {
     back_up(&cluster, 2, &mistaken)
         .await?
         .says(&["is a coordinator"])?;
+    let [restore, relocate] =
+        ["restore", "move"].map(|verb| format!("{verb} --from file --reason {:01025}", 0));
     for (line, why) in [
+        (&*restore, "1025 bytes"),
+        (&*relocate, "1025 bytes"),
         ("restore --from cut", "cut short"),
         ("restore --from missing", "cannot open"),
         ("move --from file", "is a backup"),

@@ -1,6 +1,9 @@
 //! Operators see what is in doubt and why, and give orders, with the command alone.
 
+use covenant_client::Branch;
+use covenant_proto::v1::VoteKind;
 use covenant_tests::prelude::*;
+use covenant_tests::rogue::{Rogue, hello, message, vote};
 
 #[tokio::test]
 async fn who_is_in_doubt_and_why_is_seen_by_commands_alone() -> Result<()> {
@@ -128,6 +131,32 @@ async fn orders_last_over_restarts_and_are_refused_where_they_have_no_place() ->
 }
 
 #[tokio::test]
+async fn orders_for_many_show_what_was_done_before_the_coordinator_died() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let mut deaf = Rogue::join(&cluster.coordinator.url(), hello("deaf", 1)).await?;
+    for number in 0..30 {
+        let mut transaction = Transfer::new(format!("T{number}"), 1).transaction();
+        transaction.branches.push(Branch::new("deaf", b"x".to_vec()));
+        let caller = cluster.send(transaction);
+        let xid = deaf.prepare().await?;
+        deaf.say(vec![message(xid, vote(VoteKind::Yes))]).await?;
+        caller.await??.is("COMMITTED")?;
+    }
+    let pause = cluster.covenant("tx pause --participant deaf --pace 1 --reason r --yes -o json");
+    let mut pause = pause.spawn()?;
+    eventually(async || {
+        let audit = cluster.exits(0, "audit list -o jsonl").await?;
+        ensure!(audit.stdout.lines().count() >= 2, "{audit}");
+        Ok(())
+    })
+    .await?;
+    cluster.coordinator.kill()?;
+    let shown = pause.finished(PATIENCE).await?.exits(7)?.json()?;
+    shown.has("transactions.0.result=DONE")?;
+    shown.row("transactions", "result=UNKNOWN").map(drop)
+}
+
+#[tokio::test]
 async fn a_participant_that_is_gone_for_good_is_retired_and_its_hazard_forgotten() -> Result<()> {
     let cluster = Cluster::with_ledger_b_in_doubt(1_000).await?;
     let retire = |words| cluster.covenant("participant retire --reason burnt").words(words);
@@ -155,6 +184,8 @@ async fn what_cannot_be_meant_is_refused_and_never_looks_like_success() -> Resul
         ("tx retry --participant nowhere --reason r --yes", 3),
         // The state of one transaction, and an order for many.
         ("tx pause --participant ledger-b --etag abc --reason r --yes", 2),
+        // A caller's abort cannot be conditional.
+        ("tx abort T --etag abc", 2),
         ("tx pause T --participant ledger-a --reason r --yes", 2),
     ] {
         cluster.exits(code, line).await?;

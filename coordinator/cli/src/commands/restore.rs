@@ -159,6 +159,7 @@ impl AuditArgs {
 }
 
 pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
+    args.by.check()?;
     let backup = check(&args.from)?;
     let mut summary = Summary::of(&args.from, &backup);
     let Some(directory) = args.data_dir.filter(|_| !args.dry_run) else {
@@ -194,6 +195,7 @@ fn check(path: &Path) -> Result<BackupFile, Failure> {
 }
 
 pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
+    args.by.check()?;
     let (directory, output) = (&args.data_dir, args.output);
     if let Some(path) = &args.to {
         let stopped = Stopped::hold(directory)?;

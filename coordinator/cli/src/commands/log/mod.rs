@@ -83,7 +83,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     }
 }
 
-/// Returns false if it found damage, unless stdout was closed early.
+/// Returns false if it found damage.
 fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
     let (output, damage) = (args.output, log.damage());
     if let Some(why) = &damage {
@@ -104,7 +104,7 @@ fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
         if output.is_one_object() {
             together.push(record);
         } else if output.item(&record, number == 0, |wide| record.table(wide))? == Reader::Gone {
-            return Ok(true);
+            break;
         }
     }
     if output.is_one_object() {

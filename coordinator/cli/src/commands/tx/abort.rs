@@ -59,11 +59,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         };
         return order.give_now(Order::Abort(args.id)).await;
     }
-    if args.confirm.dry_run {
-        return Err(Failure::usage(
-            "REASON",
-            "--dry-run is for an operator's order: give --reason, too",
-        ));
+    if args.confirm.dry_run || args.confirm.etag.is_some() {
+        let why = "--dry-run and --etag are for an operator's order: give --reason, too";
+        return Err(Failure::usage("REASON", why));
     }
     let client = args.endpoint.client()?;
     let aborted = client.abort(&args.id, args.created, args.timeout);

@@ -92,21 +92,28 @@ async fn give_each(
             pace.tick().await;
             let seen = operators.describe(id, READ_PATIENCE).await?;
             let request = args.common.request(order(id.clone()), seen.etag);
-            Ok::<_, Error>(operators.operate(&request, READ_PATIENCE).await)
+            operators.operate(&request, READ_PATIENCE).await
         };
-        match unless_stopped(stop.clone(), give).await.transpose()? {
-            Some(Ok(answer)) => rows.push(row(id, "DONE", &consequences(&answer).join("; "))),
+        let why = match unless_stopped(stop.clone(), give).await {
+            Some(Ok(answer)) => {
+                rows.push(row(id, "DONE", &consequences(&answer).join("; ")));
+                continue;
+            }
             Some(Err(Error::Refused(refusal))) => {
                 rows.push(row(id, &refusal.reason, ""));
                 exit = Exit::WrongState;
+                continue;
             }
-            Some(Err(error)) => return Err(error.into()),
-            None => {
-                say("interrupted: this one may have been done, and the others were not begun");
-                rows.push(row(id, "UNKNOWN", ""));
-                return Ok((rows, Exit::Unknown));
-            }
-        }
+            Some(Err(error)) if rows.is_empty() => return Err(error.into()),
+            // The orders before it were given, so their rows are still shown.
+            Some(Err(error)) => error.to_string(),
+            None => "interrupted".to_owned(),
+        };
+        say(&format!(
+            "{why}; {id} may have been done, and the rest were not begun"
+        ));
+        rows.push(row(id, "UNKNOWN", ""));
+        return Ok((rows, Exit::Unknown));
     }
     Ok((rows, exit))
 }
