@@ -29,7 +29,7 @@ pub struct Site {
 
 impl Site {
     pub(crate) fn takes_tokens(&self) -> bool {
-        self.server.starts_with("https://")
+        is_https(&self.server)
     }
 
     /// Whether the coordinator has turned TLS on or off since the page started, which changes how people sign in.
@@ -46,7 +46,7 @@ impl Site {
         let others = self.participants.iter().map(|one| &*one.url);
         for url in self.server.split(',').map(str::trim).chain(others) {
             // With mixed schemes, a server would check no role, or would use the page's own certificate.
-            if url.starts_with("https://") != self.takes_tokens() {
+            if is_https(url) != self.takes_tokens() {
                 let why = format!(
                     "{url} and {} differ in TLS; give https:// for all of the page's servers, or for none",
                     self.server
@@ -84,4 +84,8 @@ impl Site {
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || known.any(|one| one.eq_ignore_ascii_case(name))
     }
+}
+
+fn is_https(url: &str) -> bool {
+    url.trim_start().to_ascii_lowercase().starts_with("https://")
 }

@@ -69,7 +69,8 @@ async fn rights_are_those_of_the_token_also_without_a_coordinator() -> Result<()
     let mut cluster = plan.start().await?;
     let flags = format!(
         "--server {} {}",
-        cluster.coordinator.url(),
+        // A scheme may be typed in any case.
+        cluster.coordinator.url().to_uppercase(),
         cluster.ledger_flags().replace("--ledger", "--participant")
     );
     let page = || covenant("page --listen 127.0.0.1:0").words(&flags).tls(&own);
