@@ -298,6 +298,9 @@ impl Books {
 
     /// Turns what [`Books::hold`] held into balances; one line per account, sorted by account.
     pub fn post(&mut self, movements: &Movements) -> Vec<Posted> {
+        if movements.is_read_only() {
+            return Vec::new();
+        }
         let mut posted = Vec::with_capacity(movements.movements.len());
         self.post_each(movements, &[], |account, movement| {
             posted.push(Posted {

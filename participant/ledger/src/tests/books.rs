@@ -148,3 +148,11 @@ fn an_opening_cannot_outgrow_its_opening_account() {
     assert!(matches!(books.open(&more), Err(OpenRefusal::Overflow(..))));
     check(&books, &[]);
 }
+
+#[test]
+fn an_operation_that_only_asserts_holds_nothing_and_posts_nothing() {
+    let mut books = books("a=100:THB");
+    let asserted = hold(&mut books, "a>1:THB").unwrap();
+    assert!(books.post(&asserted).is_empty());
+    check(&books, &[]);
+}
