@@ -201,6 +201,9 @@ pub struct Scope {
     pub kinds: Vec<Kind>,
 }
 
+/// How often [`plan`] looks again for a place for the first fault of a kind.
+const MAX_RESTARTS: u32 = 1_000;
+
 /// Plans the faults of a run. They are not sorted by time: a fault waits until its target is free.
 pub fn plan(scope: &Scope) -> Vec<Fault> {
     let mut dice = Dice::new(scope.seed, 0);
@@ -209,7 +212,7 @@ pub fn plan(scope: &Scope) -> Vec<Fault> {
     let mut busy: std::collections::BTreeMap<String, u64> = std::collections::BTreeMap::new();
     let mut faults = Vec::new();
     let mut host_cuts = 0;
-    let mut at_ms = 0;
+    let (mut at_ms, mut restarts) = (0, 0);
     loop {
         at_ms += dice.within(MEAN_GAP_MS / 4, 2 * MEAN_GAP_MS - MEAN_GAP_MS / 4);
         if at_ms >= scope.duration_ms || kinds.is_empty() {
@@ -235,9 +238,10 @@ pub fn plan(scope: &Scope) -> Vec<Fault> {
         let free = busy.entry(place).or_default();
         let begins = at_ms.max(*free);
         if begins >= scope.duration_ms {
-            // Every chosen kind must occur at least once, so try again from the start of the run.
-            if faults.len() < kinds.len() {
-                at_ms = 0;
+            // Every chosen kind must occur at least once, so try again from the start of the run. In a very short
+            // run there may be no room; the report then says that the kind was not met.
+            if faults.len() < kinds.len() && restarts < MAX_RESTARTS {
+                (at_ms, restarts) = (0, restarts + 1);
             }
             continue;
         }
@@ -368,6 +372,15 @@ mod tests {
         let of = |seed| plan(&scope(seed, &Kind::ALL));
         assert_eq!(of(7), of(7));
         assert_ne!(of(7), of(8));
+    }
+
+    #[test]
+    fn a_run_too_short_for_every_kind_still_gets_a_plan() {
+        for seed in 0..60 {
+            let mut scope = scope(seed, &[Kind::KillCoordinator, Kind::Pause]);
+            scope.duration_ms = 2_000;
+            assert!(!plan(&scope).is_empty(), "seed {seed}");
+        }
     }
 
     #[test]
