@@ -143,7 +143,7 @@ impl Etcd {
                     if TOO_LARGE.iter().any(|text| status.message().contains(text)) =>
                 {
                     return Err(Error::Settings(format!(
-                        "etcd's limits are too low ({}); start every member with --max-request-bytes of at least 1048576 and \
+                        "etcd's limits are too low ({}); start every member with --max-request-bytes of at least 1572864 and \
                          --max-txn-ops of at least 3, as its defaults are",
                         status.message()
                     )));

@@ -28,7 +28,7 @@ pub fn is_replica(directory: &Path) -> bool {
     matches!(covenant_journal::owner(directory), Ok(Some(role)) if role == REPLICA_ROLE)
 }
 
-/// The number of values in one piece of a copy, which is then at most a megabyte.
+/// The number of values in one piece of a copy, which is then a little over 1 MiB; etcd's default limit is 1.5.
 const PIECE_VALUES: usize = 256;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

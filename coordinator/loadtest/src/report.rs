@@ -13,6 +13,8 @@ use crate::options::Options;
 use crate::servers::{Money, Servers, Snapshot};
 use crate::tally::{Outcomes, Percentiles, Tally};
 
+const MB_PER_KIB: f64 = 0.001_024;
+
 /// The build profile. Only a release build gives meaningful speeds.
 pub(crate) const PROFILE: &str = if cfg!(debug_assertions) {
     "debug"
@@ -114,8 +116,11 @@ fn costs(servers: &Servers, before: &Snapshot, after: &Snapshot, tally: &Tally) 
             .with("process_id", servers.children.get(at).map(|one| one.id()))
             .with("cpu_seconds", cpu_us(at).map(|us| us as f64 / 1e6))
             .with("cpu_us_per_transaction", each(cpu_us(at)))
-            .with("resident_mb", now.map(|now| now.resident_kib as f64 / 1_024.0))
-            .with("peak_resident_mb", now.map(|now| now.peak_kib as f64 / 1_024.0))
+            .with("resident_mb", now.map(|now| now.resident_kib as f64 * MB_PER_KIB))
+            .with(
+                "peak_resident_mb",
+                now.map(|now| now.peak_kib as f64 * MB_PER_KIB),
+            )
             .with("forced_writes", log(at).map(|log| log[0]))
             .with("records", log(at).map(|log| log[1]))
             .with("bytes_logged", log(at).map(|log| log[2]))

@@ -70,7 +70,7 @@ impl Gate {
                 return Poll::Pending;
             };
             let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-                let cause = format!("the bound MAX_CONNECTIONS ({most}) is reached");
+                let cause = format!("the bound of {most} connections to this port is reached");
                 Denied::new(
                     "BOUND_REACHED",
                     cause,
