@@ -2,8 +2,9 @@
 
     python3 participant/python/environment.py DIRECTORY
 
-The last line on stdout is the environment's python. Whoever comes second waits, and finds it done; it is made again when a
-source has changed. It needs the standard library only, and Python 3.10 or later.
+The last line on stdout is the path of the environment's python. A concurrent run waits for the first one and reuses its
+result. The environment is rebuilt when a source has changed. This script needs Python 3.10 or later, and only the standard
+library.
 """
 
 import fcntl
@@ -18,7 +19,7 @@ SOURCES += [PACKAGE.parent / "outbox/sql/outbox.sql", PACKAGE.parent / "action/s
 
 
 def digest() -> str:
-    """Changes with every file that the environment is made of."""
+    """A hash of the Python version and of every source file of the environment."""
     total = hashlib.sha256(sys.version.encode())
     for source in SOURCES:
         for path in sorted([source, *source.rglob("*.p*")]):
@@ -28,7 +29,7 @@ def digest() -> str:
 
 
 def run(what: str, *command: object) -> None:
-    """Runs one step; all that it says goes to stderr."""
+    """Runs one step, and sends its output to stderr."""
     print(what, file=sys.stderr, flush=True)
     done = subprocess.run([str(word) for word in command], stdout=sys.stderr, check=False)
     if done.returncode != 0:
@@ -36,7 +37,7 @@ def run(what: str, *command: object) -> None:
 
 
 def main() -> None:
-    """Makes the environment, unless it is there."""
+    """Builds the environment, unless it is up to date."""
     if sys.version_info < (3, 10):  # noqa: UP036 - this one may be older
         sys.exit(f"error: this is Python {sys.version.split()[0]}; 3.10 or later is needed")
     directory = Path(sys.argv[1])

@@ -1,7 +1,7 @@
 """Generates the gRPC stubs while the package is built, so that no generated file is committed.
 
-They become the package ``covenant``, as the .proto files name it. Those lie in the repository, or beside this file in a
-source distribution. So does the SQL that the outbox and the barrier share with Rust.
+They become the package ``covenant``, as the .proto files name it. The .proto files are in the repository, or beside this
+file in a source distribution. So is the SQL that the outbox and the barrier share with Rust.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ PROTO_FILES = [
 
 
 class GenerateStubs(BuildHookInterface):  # type: ignore[type-arg]
-    """Compiles the .proto files and adds what comes out to the wheel."""
+    """Compiles the .proto files and adds the stubs to the wheel."""
 
     PLUGIN_NAME = "custom"
 
@@ -54,6 +54,6 @@ class GenerateStubs(BuildHookInterface):  # type: ignore[type-arg]
         build_data.setdefault(kind, {})[str(self.stubs / "covenant")] = "covenant"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        """Runs when the wheel is there."""
+        """Deletes the temporary stubs after the wheel is built."""
         if self.target_name == "wheel":
             shutil.rmtree(self.stubs)

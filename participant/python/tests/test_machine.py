@@ -47,7 +47,7 @@ def prepare(seq: int, transaction_id: str = "T", operation: bytes = b"op") -> He
 
 
 class Bench:
-    """A machine, its clock, and a resource that does at once what it is asked for."""
+    """A machine, its clock, and a resource whose calls complete at once."""
 
     def __init__(self, *kept: Kept, floor: Floor | None = None) -> None:
         floors = {COORDINATOR: floor} if floor else {}
@@ -70,7 +70,7 @@ class Bench:
         return self.take()
 
     def run(self, *messages: Heard) -> list[Effect]:
-        """Hears one message after the other, and completes every call that comes of it; what is left is said."""
+        """Delivers the messages in order, completes every resulting call, and returns the other effects."""
         done: list[Effect] = []
         for message in messages:
             effects = self.hear(message)

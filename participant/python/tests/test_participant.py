@@ -67,7 +67,7 @@ class Coordinator(participant_pb2_grpc.ParticipantServiceServicer):
 
     def Join(self, requests: Iterator[pb.JoinRequest], context: grpc.ServicerContext) -> Iterator[pb.JoinResponse]:
         session = Session()
-        # Whoever waits for answers when the stream has ended would keep the process from its end.
+        # A thread that still waits for answers after the stream has ended would keep the process from exiting.
         context.add_callback(lambda: session.answers.put(None))
         self.sessions.put((next(requests).hello, session))
 
@@ -146,7 +146,7 @@ def test_an_operator_decides_without_a_coordinator_and_the_report_follows(coordi
         session.send("prepare", 1)
         assert session.next() == ("VOTE_KIND_YES", 1)
         session.answers.put(None)
-        # This one says no Welcome, and is left before the coordinator counts as silent.
+        # This session gets no Welcome, so the participant drops it before the operator's question times out.
         coordinator.sessions.get(timeout=WAIT_S)
         participant.resolve(branch(1).xid, Decision.COMMIT, BY)
         assert tally.sums() == (0, 1)

@@ -35,7 +35,7 @@ def branch(seq: int, transaction_id: str | None = None, operation: bytes = b"1")
 
 
 class Tally(SqliteResource):
-    """Adds numbers up; 0 only looks."""
+    """Adds numbers up; the operation 0 is read-only."""
 
     def create(self, db: sqlite3.Connection) -> None:
         db.execute("CREATE TABLE IF NOT EXISTS tally (held INTEGER NOT NULL, done INTEGER NOT NULL)")
@@ -172,7 +172,7 @@ def test_a_file_system_in_memory_and_a_file_of_something_else_are_refused(path: 
 
 
 def test_a_force_that_fails_ends_the_process(path: Path) -> None:
-    """A full disk, played by a bound on the length of files."""
+    """A full disk, simulated by a limit on the file size."""
     script = f"""
 import resource, signal, sys
 sys.path.insert(0, {str(Path(__file__).parent)!r})

@@ -41,7 +41,7 @@ class Done:
 
 @dataclass(frozen=True)
 class Refused:
-    """The business says no. The handler's writes are rolled back."""
+    """The action is refused for a business reason. The handler's writes are rolled back."""
 
     reason: str
 
@@ -97,7 +97,7 @@ def now_ms() -> int:
 
 
 def complete(tx: sqlite3.Connection, key: str, answer: Done | Refused) -> bool:
-    """Ends an accepted action in the caller's transaction; commit afterwards. Returns False if it had ended so before.
+    """Completes an accepted action in the caller's transaction; commit afterwards. Returns False for a repeat.
 
     Raises `CannotComplete`, `ValueError` for a bad answer, or `covenant_outbox.NoTransaction`.
     """
@@ -110,7 +110,7 @@ def complete(tx: sqlite3.Connection, key: str, answer: Done | Refused) -> bool:
         raise CannotComplete(f"the action {key!r} was not accepted in this database; give the key of one that was")
     if row.stored() == given or (given.outcome == REFUSED and row.outcome in (REFUSED, CANCELLED)):
         return False
-    # A success despite a withdrawal is a fact that the saga must undo.
+    # A success after a withdrawal is stored too, because the saga must undo it.
     if row.outcome not in (ACCEPTED, CANCELLED):
         raise CannotComplete(f"the action {key!r} was already completed with another answer, which stands; roll back")
     _store(tx, "complete", key, given)

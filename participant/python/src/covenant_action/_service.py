@@ -57,7 +57,7 @@ class Service:
         self._failures = 0
 
     def run(self) -> None:
-        """Serves until `stop` or Ctrl-C, and reconnects as needed. Raises only what waiting cannot cure."""
+        """Serves until `stop` or Ctrl-C, and reconnects as needed. Raises only errors that a retry cannot fix."""
         keep_alive_ms, logged = KEEP_ALIVE_MS, ""
         while not self._stopped.is_set():
             why = "the session ended"

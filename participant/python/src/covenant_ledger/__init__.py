@@ -1,4 +1,4 @@
-"""A double-entry ledger as a participant: the same operations and refusals as `covenant ledger`, on SQLite."""
+"""A double-entry ledger on SQLite as a participant: like `covenant ledger`, without reservations and versions."""
 
 from .ledger import Ledger, Problem
 

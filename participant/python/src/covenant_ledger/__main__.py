@@ -24,13 +24,13 @@ from .ledger import MAX_AMOUNT, Ledger, Problem
 from .service import LedgerService
 
 JOIN_WAIT_S = 3.0
-"""How long the ready line waits for the first joining; then it says `"joined": false`."""
+"""How long the ready line waits for the first session; after that it says `"joined": false`."""
 CRASH_POINTS = ("p.prepare.received", "p.prepared.forced", "p.decision.received", "p.committed.forced")
 """Where `--crash-at` can end the process."""
 
 
 def opening(text: str) -> tuple[str, str, int]:
-    """Reads NAME=AMOUNT:CURRENCY, from the right, since names may contain both signs."""
+    """Parses NAME=AMOUNT:CURRENCY from the right, because a name may contain `=` and `:`."""
     found = re.fullmatch(r"(.+)=(\d{1,19}):([A-Z]{3})", text, re.ASCII)
     if not found or int(found[2]) > MAX_AMOUNT:
         raise argparse.ArgumentTypeError(f"{text!r} is not NAME=AMOUNT:CURRENCY, e.g. alice=500000:THB")
@@ -46,7 +46,7 @@ def crash_point(text: str) -> tuple[str, str]:
 
 
 def arguments() -> argparse.Namespace:
-    """What the command line says."""
+    """Parses the command line."""
     parser = argparse.ArgumentParser(
         prog="covenant_ledger",
         description="Run a ledger in Python, the demo participant.",
@@ -87,7 +87,7 @@ def stop_signal(with_stdin: bool) -> threading.Event:
 
 
 def database(directory: Path) -> Path:
-    """The ledger's file in this directory; never an empty one beside the log of another ledger, whose name it would take."""
+    """The database file in this directory. Refuses a directory of `covenant ledger`, whose name it would take over."""
     path = directory / "ledger.db"
     if not path.exists() and (directory / "format").exists():
         raise StoreError(f"{directory} belongs to a ledger of `covenant ledger`; give --data-dir a directory of its own")

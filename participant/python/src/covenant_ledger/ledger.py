@@ -1,8 +1,8 @@
-"""The books: what an operation holds, what it does, and what it is refused for.
+"""The ledger's accounts: checks, holds and posts operations.
 
 The amounts of every branch and of every opening add up to 0 per currency, because the accounts @clearing and @opening of a
-currency take the other side. A prepared debit is not available any more, a prepared credit not yet; a prepared assertion
-keeps its amount available. So whatever subset of the prepared branches commits, no customer's account goes below 0.
+currency take the other side. A prepared debit reduces the available amount at once, a credit raises it only at commit, and a
+prepared assertion keeps its amount available. So whichever prepared branches commit, no customer's account goes below 0.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from covenant_participant import Branch, Event, No, SqliteResource, Vote, Xid
 from covenant_participant.sqlite import now_ms
 
 MAX_LEGS = 64
-"""The most legs, and the most assertions, of one operation."""
+"""The maximum number of legs, and of assertions, in one operation."""
 MAX_AMOUNT = 2**63 - 1
-"""The highest balance, in minor units; the lowest is as far below 0, for system accounts only."""
+"""The maximum balance, in minor units. System accounts may go as far below 0."""
 
 TABLES = """
 CREATE TABLE IF NOT EXISTS account (
@@ -48,7 +48,7 @@ CREATE VIEW IF NOT EXISTS balance AS SELECT *,
 
 
 class Problem(Exception):
-    """What a caller of the ledger's own service asked for cannot be done; `code` is that of gRPC."""
+    """A request to the ledger's own service is refused; `code` is the name of a gRPC status code."""
 
     def __init__(self, code: str, reason: str, message: str) -> None:
         super().__init__(message)
@@ -68,7 +68,7 @@ class Balance(NamedTuple):
 
     @property
     def available(self) -> int:
-        """What a new debit may take."""
+        """The maximum for a new debit."""
         return self.posted - self.pending_debit
 
 
@@ -80,7 +80,7 @@ class Ledger(SqliteResource):
         self.openings = openings or []
 
     def create(self, db: sqlite3.Connection) -> None:
-        """Makes the tables and opens the accounts that are not there."""
+        """Creates the tables, and opens the accounts in `openings` that do not exist yet."""
         for statement in TABLES.split(";"):
             db.execute(statement)
         for opening in self.openings:
@@ -130,12 +130,12 @@ class Ledger(SqliteResource):
         self.release(db, branch)
 
     def release(self, db: sqlite3.Connection, branch: Branch) -> None:
-        """Lets go of what is held."""
+        """Deletes the branch's holds."""
         db.execute("DELETE FROM held WHERE xid = ?", [branch.xid.to_bytes()])
 
 
 def open_account(db: sqlite3.Connection, name: str, currency: str, amount: int) -> bool:
-    """Opens an account against @opening; whether it was not there."""
+    """Opens an account with money from @opening. Returns False if it already existed."""
     if refusal := name_refusal(name) or currency_refusal(currency):
         reason = "INVALID_CURRENCY" if name_refusal(name) is None else "INVALID_ACCOUNT_NAME"
         raise Problem("INVALID_ARGUMENT", reason, refusal)
@@ -178,14 +178,14 @@ def get_balance(db: sqlite3.Connection, name: str) -> Balance | None:
 
 
 def name_refusal(name: str) -> str | None:
-    """Why this is no name of a customer's account."""
+    """Why this is not a valid name for a customer's account; None if it is valid."""
     if re.fullmatch(r"(?!@)[!-.0-~]{1,64}", name):
         return None
     return f"the account name {name[:64]!r} is not 1 to 64 printable ASCII characters without space, '/' and a leading '@'"
 
 
 def currency_refusal(currency: str) -> str | None:
-    """Why this is no currency."""
+    """Why this is not a valid currency; None if it is valid."""
     if re.fullmatch(r"[A-Z]{3}", currency):
         return None
     return f"the currency {currency[:64]!r} is not three upper-case letters, e.g. THB"
@@ -211,7 +211,7 @@ def _decode(payload: bytes) -> pb.Operation:
 
 
 def _movements(operation: pb.Operation) -> dict[str, tuple[str, int]]:
-    """What the operation comes to: currency and amount by account, clearing included."""
+    """The operation's currency and net amount for each account, including the clearing accounts."""
     movements: dict[str, tuple[str, int]] = {}
     clearing: dict[str, int] = defaultdict(int)
     for leg in operation.legs:
@@ -241,7 +241,7 @@ def _usable(db: sqlite3.Connection, name: str, currency: str) -> Balance:
 
 
 def _check(balance: Balance, amount: int) -> None:
-    """Whether an account can take a movement, with everything that is pending on the same side."""
+    """Raises `No` unless the account can take the movement, on top of all pending ones in the same direction."""
     must_stay = max(balance.must_stay or 0, 0)
     if amount < 0 and balance.name[0] != "@" and balance.available + amount < must_stay:
         has = f"the account {balance.name} has {balance.available} available, of which {must_stay} must stay"
@@ -259,7 +259,7 @@ def _post(
     xid: bytes | None = None,
     since: int = 0,
 ) -> None:
-    """Changes a balance, and says so in an entry."""
+    """Changes a balance, and records an entry for it."""
     at = now_ms()
     db.execute("UPDATE account SET posted = posted + ? WHERE name = ?", [amount, account])
     db.execute(

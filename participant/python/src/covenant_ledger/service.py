@@ -1,4 +1,4 @@
-"""The ledger's own gRPC service; it tells nothing that is not durable. Every refusal has an ErrorInfo."""
+"""The ledger's own gRPC service. Answers show only what is durable. Every refusal has an ErrorInfo."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from covenant_participant.admin import refuse
 from .ledger import Balance, Ledger, Problem, close_account, get_balance, open_account
 
 DEFAULT_PAGE_SIZE = 100
-"""The items of a page whose size is not given."""
+"""The page size if the request gives none."""
 MAX_PAGE_SIZE = 1_000
-"""The most items of a page."""
+"""The maximum page size."""
 
 MAX_ATTEMPTS = 256
-"""The most attempts that one call looks up."""
+"""The maximum number of attempts that one call looks up."""
 
 EFFECT = "SELECT transaction_id, posted_at - held_for, account, currency, amount FROM entry WHERE xid = ? ORDER BY account"
 DONE = "SELECT DISTINCT xid FROM entry WHERE transaction_id = ? AND xid IS NOT NULL"
@@ -36,7 +36,7 @@ Call = TypeVar("Call", bound=Callable[..., Any])
 
 
 def _refusing(call: Call) -> Call:
-    """Answers a `Problem` as a status."""
+    """Converts `Problem` and `Busy` to the status of the call."""
 
     @wraps(call)
     def wrapped(self: LedgerService, request: Any, context: grpc.ServicerContext) -> Any:
@@ -58,7 +58,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
 
     @_refusing
     def OpenAccount(self, request: pb.OpenAccountRequest, context: grpc.ServicerContext) -> pb.OpenAccountResponse:
-        """Opens an account, unless it is there."""
+        """Opens an account, unless it exists."""
         with self.ledger.batch() as db:
             opened = open_account(db, request.account, request.currency, request.opening_amount)
             account = _account(_existing(db, request.account))
@@ -80,7 +80,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
 
     @_refusing
     def ListAccounts(self, request: pb.ListAccountsRequest, context: grpc.ServicerContext) -> pb.ListAccountsResponse:
-        """Lists accounts by name; the token is the last name told."""
+        """Lists accounts by name. The page token is the last name returned."""
         size = _page_size(request.page_size)
         where = "name > ? AND (? OR name NOT LIKE '@%')"
         query = f"SELECT * FROM balance WHERE {where} ORDER BY name LIMIT ?"
@@ -92,7 +92,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
 
     @_refusing
     def ListEntries(self, request: pb.ListEntriesRequest, context: grpc.ServicerContext) -> pb.ListEntriesResponse:
-        """Lists the entries of an account, newest first; the token is the last number told."""
+        """Lists the entries of an account, newest first. The page token is the last entry number returned."""
         size = _page_size(request.page_size)
         (before,) = _token(request.page_token, r"(\d{1,18})") or (str(2**62),)
         query = "SELECT * FROM entry WHERE account = ? AND number < ? ORDER BY number DESC LIMIT ?"
@@ -104,7 +104,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
 
     @_refusing
     def ListHolds(self, request: pb.ListHoldsRequest, context: grpc.ServicerContext) -> pb.ListHoldsResponse:
-        """Lists what prepared branches hold, oldest first; the token is the place of the last one told."""
+        """Lists what prepared branches hold, oldest first. The page token is the key of the last hold returned."""
         size = _page_size(request.page_size)
         since, xid, line = _token(request.page_token, r"(\d{1,18})\.([0-9a-f]{80})\.(\d{1,9})") or ("-1", "", "0")
         query = "SELECT * FROM held WHERE (since, xid, line) > (?, ?, ?) ORDER BY since, xid, line LIMIT ?"
@@ -116,7 +116,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
 
     @_refusing
     def ListEffects(self, request: pb.ListEffectsRequest, context: grpc.ServicerContext) -> pb.ListEffectsResponse:
-        """Lists what transactions did, the latest attempts first; the token is the last attempt told."""
+        """Lists the effects of transactions, highest xid first. The page token is the last xid returned."""
         size = _page_size(request.page_size)
         (below,) = _token(request.page_token, r"([0-9a-f]{80})") or ("ff" * 41,)
         if len(request.attempts) > MAX_ATTEMPTS:
@@ -125,7 +125,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
         query = "SELECT DISTINCT xid FROM entry WHERE xid < ? ORDER BY xid DESC LIMIT ?"
         with self.ledger.reading() as db:
             if request.attempts:
-                # Whichever attempt of a transaction it was that took effect (P2).
+                # Look up by transaction id, because another attempt may have taken effect (P2).
                 page = [xid for one in request.attempts for (xid,) in db.execute(DONE, [one.transaction_id])]
             else:
                 page = [xid for (xid,) in db.execute(query, [bytes.fromhex(below), size])]
@@ -143,8 +143,8 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
         return pb.ListAuditResponse(entries=entries)
 
     def GetFigures(self, request: pb.GetFiguresRequest, context: grpc.ServicerContext) -> pb.GetFiguresResponse:
-        """Says what was written since the start."""
-        # In blocks of 512 bytes, whatever the disk's are.
+        """Returns the counters of writes since the start."""
+        # ru_oublock counts blocks of 512 bytes, whatever the disk's block size.
         written = getrusage(RUSAGE_SELF).ru_oublock * 512
         log = types.LogFigures(forces=self.ledger.forces, records=self.ledger.records, bytes=written)
         return pb.GetFiguresResponse(log=log)

@@ -25,15 +25,15 @@ MAX_EVENT_ID_BYTES = 160
 
 
 class NoSlot(Exception):
-    """Nobody could read a message that is written for this slot."""
+    """The database has no usable replication slot of this name, so the events could never be read."""
 
 
 class TooOld(Exception):
-    """The event's record may have been pruned."""
+    """The event is older than the horizon of `prune`, so the inbox cannot tell whether it is a repeat."""
 
 
 class Taken(NamedTuple):
-    """What the effect returned, and whether that was in an earlier call."""
+    """The effect's result, and whether it comes from an earlier call."""
 
     result: bytes
     repeat: bool

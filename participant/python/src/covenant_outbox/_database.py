@@ -1,4 +1,4 @@
-"""Runs the shared statements on sqlite3 or psycopg 3. Only a caller who brings its connection needs psycopg."""
+"""Runs the shared statements on sqlite3 or psycopg 3. psycopg is imported only for a connection that needs it."""
 
 from __future__ import annotations
 

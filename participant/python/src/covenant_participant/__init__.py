@@ -1,6 +1,6 @@
 """Takes part in Covenant's two-phase commits.
 
-Subclass `SqliteResource` (or `Resource`, for another store) and give it to `Participant`. The README has a whole one.
+Subclass `SqliteResource` (or `Resource`, for another store) and pass it to `Participant`. The README has an example.
 """
 
 from covenant.v1.types_pb2 import Event

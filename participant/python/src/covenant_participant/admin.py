@@ -1,4 +1,4 @@
-"""`covenant.v1.ParticipantAdminService`: what a participant has in doubt, and how a person decides it.
+"""`covenant.v1.ParticipantAdminService`: lists the branches in doubt, and lets an operator decide them.
 
 `covenant in-doubt` and `covenant branch` ask for it with `--participant-endpoint`. Add it to the server of a `gate.Gate`:
 `participant_admin_pb2_grpc.add_ParticipantAdminServiceServicer_to_server(AdminService(participant), gate.server)`. It needs
@@ -28,17 +28,17 @@ from .participant import Participant, Refused
 from .values import Decision, OpenBranch, Operator, Xid
 
 DEFAULT_PAGE_SIZE = 100
-"""The branches of a page whose size is not given."""
+"""The page size if the request gives none."""
 MAX_PAGE_SIZE = 1_000
-"""The most branches of a page."""
+"""The maximum page size."""
 MAX_ACTOR_BYTES = 256
-"""The longest name of who decides."""
+"""The maximum length of an order's actor."""
 MAX_REASON_BYTES = 1_024
 """The longest reason."""
 SERVER_OPTIONS = [("grpc.http2.min_ping_interval_without_data_ms", 1_000), ("grpc.keepalive_permit_without_calls", 1)]
 """For `grpc.server(options=...)`. The `covenant` command pings while it waits, more often than gRPC's default permits."""
 CALLER: ContextVar[tuple[str, str] | None] = ContextVar("caller", default=None)
-"""In a call that a `Gate` with TLS let in: the caller's name, and what proved it."""
+"""During a call that a `Gate` with TLS admitted: the caller's name, and the certificate or token that proved it."""
 
 _BRINGS = {
     Decision.COMMIT: "the branch has its effect, and releases what it held; if the decision was ABORT, that is damage",
@@ -61,7 +61,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
         self._participant = participant
 
     def ListBranches(self, request: pb.ListBranchesRequest, context: grpc.ServicerContext) -> pb.ListBranchesResponse:
-        """Lists the branches that wait for a decision or for FORGET, by attempt; the token is the next one."""
+        """Lists the branches that wait for a decision or for FORGET, by xid. The page token is the next xid."""
         size = min(request.page_size or DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE)
         if request.page_token and not re.fullmatch(r"[0-9a-f]{80}", request.page_token, re.ASCII):
             _invalid(context, "page_token", "it is not one that this server gave")
@@ -90,7 +90,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
         return pb.ResolveBranchResponse(what=_BRINGS[what])
 
     def ForgetBranch(self, request: pb.ForgetBranchRequest, context: grpc.ServicerContext) -> pb.ForgetBranchResponse:
-        """Forgets what was decided by hand, unless a coordinator will say so."""
+        """Forgets a branch that was decided by hand, unless its coordinator may still send FORGET."""
         xid, by = self._ordered(request, context)
         with _refusals(context):
             if request.validate_only:
@@ -103,7 +103,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
     def _ordered(
         self, request: pb.ResolveBranchRequest | pb.ForgetBranchRequest, context: grpc.ServicerContext
     ) -> tuple[Xid, Operator]:
-        """Which branch, and who says so and why, if the branch is still as they saw it."""
+        """Validates an order and its etag, and returns its branch and its operator."""
         for field, text, most in (
             ("actor", request.actor, MAX_ACTOR_BYTES),
             ("reason", request.reason, MAX_REASON_BYTES),
@@ -116,7 +116,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
             _invalid(context, "etag", "it is required: the etag of the branch as you saw it")
         xid = wire.from_xid(request.xid)
         present = next((branch.state for branch in self._branches(context) if branch.xid == xid), None)
-        # What is not known here is refused by the rules, in better words.
+        # An unknown branch is left to the machine, whose refusal is more precise.
         if request.etag and present and request.etag != present:
             why = "the branch is not as it was when you looked at it, and nothing was done; look again"
             refuse(context, "FAILED_PRECONDITION", "OTHER_STATE", why)
@@ -130,7 +130,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
 
 
 def _who(typed: str, context: grpc.ServicerContext) -> str:
-    """The caller's identity, with the actor that they typed beside it."""
+    """The caller's authenticated name with the actor that they typed; without authentication, just that actor."""
     if caller := CALLER.get():
         name, proof = caller
         return f"{name} ({proof}; typed: {typed}".encode()[: MAX_ACTOR_BYTES - 1].decode(errors="ignore") + ")"
@@ -141,7 +141,7 @@ def _who(typed: str, context: grpc.ServicerContext) -> str:
 
 @contextmanager
 def _refusals(context: grpc.ServicerContext) -> Iterator[None]:
-    """What the participant refuses, as the status of the call."""
+    """Converts the participant's exceptions to the status of the call."""
     try:
         yield
     except Refused as refused:
@@ -152,7 +152,7 @@ def _refusals(context: grpc.ServicerContext) -> Iterator[None]:
 
 
 def _unknown(context: grpc.ServicerContext, error: RuntimeError) -> NoReturn:
-    """It may have been decided: no ErrorInfo."""
+    """Ends the call without an ErrorInfo, because the order may have been carried out."""
     context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
 
 
@@ -166,7 +166,7 @@ def _local(branch: OpenBranch) -> pb.LocalBranch:
         transaction_id=branch.transaction_id,
         state=f"BRANCH_STATE_{branch.state}",
         attempts=branch.attempts,
-        # Nothing else of a branch can change under an operator.
+        # The state is the etag: nothing else that matters to an operator can change.
         etag=branch.state,
     )
     local.since.FromMilliseconds(time.time_ns() // 1_000_000 - branch.age_ms)

@@ -1,6 +1,7 @@
-"""Before a person decides a prepared branch, its coordinator is asked (P14): only UNKNOWN or silence leaves it to them.
+"""Asks the coordinator before an operator decides a prepared branch (P14).
 
-The question is an ordinary inquiry, and an answered decision is carried out as always; whoever asked is told so.
+The question is an ordinary inquiry. If the answer is a decision, the machine carries it out and the operator's order is
+refused. The order applies only after UNKNOWN, or if no answer comes in time.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from .machine import Heard, Machine
 from .values import Decision, Operator, Refusal, Xid
 
 MAX_QUESTIONS = 256
-"""The most branches that operators ask about at the same time."""
+"""The maximum number of branches with an open question."""
 ANSWER_SILENCE_MS = 5_000
-"""How long the coordinator may take to answer; then it is silent."""
+"""How long to wait for the coordinator's answer before the operator's order applies."""
 
 _TOLD = {
     "commit": Refusal(
@@ -31,24 +32,24 @@ _TOLD = {
 
 
 class Question(NamedTuple):
-    """An operator who waits for the coordinator's answer."""
+    """An operator's order that waits for the coordinator's answer."""
 
     what: Decision
     by: Operator | None
-    """None: the operator only wants to know whether it might be done."""
+    """None for a dry run."""
     answer: Callable[[Refusal | None], None]
-    """Hears once what came of it; None: it is done, or may be."""
+    """Called once, with the refusal, or with None if the order was accepted."""
 
 
 class Questions:
-    """All that operators ask at the moment; it belongs to the loop that owns the machine."""
+    """The open questions. Only the loop that owns the machine may use it."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._open: dict[Xid, tuple[int, Question]] = {}
 
     def ask(self, now: int, xid: Xid, question: Question) -> None:
-        """Asks the coordinator, unless the branch is none that a person may decide."""
+        """Asks the coordinator, unless the order is refused at once."""
         refusal = self._machine.refusal(xid, question.what)
         if refusal is None and xid in self._open:
             refusal = Refusal("NOT_PREPARED", "somebody else decides the branch at this moment")
@@ -60,17 +61,17 @@ class Questions:
         return self._machine.inquire(xid)
 
     def heard(self, message: Heard) -> None:
-        """A message of the coordinator, after the machine took it."""
+        """Settles the question that this message answers, if any. Call it after the machine has handled the message."""
         if message.kind in _TOLD or message.kind == "unknown":
             self._consulted(message.xid, _TOLD.get(message.kind))
 
     def tick(self, now: int) -> None:
-        """Silence is an answer, too."""
+        """Settles the questions that the coordinator has not answered in time."""
         for xid in [xid for xid, (until, _) in self._open.items() if until <= now]:
             self._consulted(xid, None)
 
     def next_deadline(self) -> int | None:
-        """When the next question becomes silence."""
+        """When the next question times out, in milliseconds."""
         return min((until for until, _ in self._open.values()), default=None)
 
     def _consulted(self, xid: Xid, told: Refusal | None) -> None:
@@ -78,6 +79,6 @@ class Questions:
             return
         _, (what, by, answer) = found
         if told is None and by is not None:
-            # Judged again: another attempt may have been prepared meanwhile.
+            # `resolve` checks the order again: another attempt may have been prepared meanwhile.
             told = self._machine.resolve(xid, what, by)
         answer(told)

@@ -1,4 +1,4 @@
-"""Reads a process's certificates, key, token and access file, again when they change, and judges peers by them."""
+"""Loads a process's certificates, key, token and access file, reloads them when they change, and identifies peers."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 POLL_S = 0.15
 """How often the files are read."""
 MAX_FILE_BYTES = 4 << 20
-"""The largest file."""
+"""The maximum size of each file."""
 FILES = {"tls_ca": "ca.crt", "tls_cert": "tls.crt", "tls_key": "tls.key", "access_file": "access", "token_file": "token"}
 """The settings that name one file, and that file's name in `tls_dir`."""
 
@@ -54,7 +54,7 @@ class Peer(NamedTuple):
 
 
 class Snapshot:
-    """What is in force at one moment."""
+    """The contents of the credential files at one moment."""
 
     def __init__(self, paths: dict[str, Path]) -> None:
         self.ca = self.chain = self.key = b""
@@ -67,7 +67,7 @@ class Snapshot:
         self._revoked: set[int] = set()
 
     def updated(self, texts: dict[str, bytes | str]) -> tuple[Snapshot, list[SecurityError]]:
-        """A copy with these files. Each unusable part stays as it was, so a half-copied key holds up no revocation."""
+        """A copy with these files. An unusable part keeps its old value, so a half-copied key delays no revocation."""
         new, problems = copy.copy(self), []
         new._texts, new.has_access_file = texts, "access_file" in texts
         for load in (new._load_authorities, new._load_own, new._load_access, new._load_token):
@@ -137,7 +137,7 @@ class Snapshot:
             self.token = ""
 
     def _load_access(self) -> None:
-        """Every good line counts, and no file lifts a revocation: an emptied or cut-off one looks like a good one."""
+        """Loads every valid line. Revocations are never lifted, because an emptied or truncated file looks valid."""
         self._tokens, revoked, bad = [], set(), []
         if not self._revoked and not self.has_access_file:
             return
@@ -190,7 +190,7 @@ class Credentials:
             threading.Thread(target=_follow, args=(weakref.ref(self), texts), daemon=True).start()
 
     def _read(self) -> dict[str, bytes | str]:
-        """For each setting the file in UTF-8 with plain lines, or a string that says why it cannot be read."""
+        """For each setting, the file as UTF-8 with normalized lines, or a string that says why it cannot be read."""
         texts: dict[str, bytes | str] = {"token_file": self._token.encode()} if self._token else {}
         for setting, path in self._paths.items():
             try:

@@ -1,4 +1,4 @@
-"""Opens every connection to a coordinator, in clear text or with TLS. No other module knows an address."""
+"""Opens every connection to a coordinator, in clear text or with TLS."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from .credentials import POLL_S, Credentials, SecurityError, Snapshot, is_issued
 from .wire import MAX_FRAME_BYTES
 
 KEEP_ALIVE_MS = 2_000
-"""How often a silent connection is asked for a sign of life."""
+"""The interval between keep-alive pings on an idle connection."""
 SLOW_KEEP_ALIVE_MS = 330_000
 """The interval after a server or proxy has complained of too many pings: gRPC's default permits one in five minutes."""
 KEEP_ALIVE_TIMEOUT_MS = 3_000
-"""How long that sign may take before the session is dead."""
+"""How long the answer to a ping may take before the session counts as dead."""
 HANDSHAKE_TIMEOUT_S = 3
 """How long the server may take to accept a connection, and to show its certificate."""
 EXPIRY_WARNING_S = 14 * 86_400
@@ -51,9 +51,9 @@ _CAUSES = {
 
 
 class Dialer:
-    """Dials the coordinator at https://HOST:PORT or http://HOST:PORT. The default credentials are the environment's.
+    """Dials the coordinator at https://HOST:PORT or http://HOST:PORT. Credentials come from the environment by default.
 
-    For a cluster, give its addresses with commas between them, or a name that has them all; it then dials the owner.
+    For a cluster, give its addresses separated by commas, or a name that resolves to all of them. It then dials the owner.
     """
 
     def __init__(self, coordinator: str, credentials: Credentials | None = None) -> None:

@@ -17,9 +17,9 @@ from .admin import CALLER, SERVER_OPTIONS, refuse
 from .credentials import Credentials, Peer, SecurityError, is_issued_by, log
 
 MAX_CALLS = 272
-"""The most calls at a time; more of them wait."""
+"""The maximum number of concurrent calls; further ones wait."""
 MAX_CONNECTION_AGE_MS = 60_000
-"""A TLS client must then connect again, so that its whole chain is checked again. Calls under way may finish."""
+"""After this time a TLS client must reconnect, so that its whole chain is checked again. Running calls may finish."""
 
 ROLES = {
     "/covenant.v1.ParticipantAdminService/ListBranches": "viewer operator",
@@ -82,7 +82,7 @@ class Gate(grpc.ServerInterceptor):
         return self.server.add_insecure_port(address)
 
     def intercept_service(self, continuation: Callable[..., Any], handler_call_details: grpc.HandlerCallDetails) -> Any:
-        """Checks the caller first. Every request is taken as a stream, so that no thread waits for a stranger's message."""
+        """Checks the caller first. Requests are read as streams, so no thread waits for an unchecked caller's message."""
         handler, method = continuation(handler_call_details), handler_call_details.method
         if handler is None or method.startswith("/grpc.health.v1.Health/"):
             return handler

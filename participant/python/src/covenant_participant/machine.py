@@ -1,10 +1,10 @@
-"""The rows P1 to P21 of PROTOCOL.md, section 4, with the participant's share of sections 5, 6 and 8.
+"""The participant's rules: P1 to P21 of PROTOCOL.md, section 4, and its part of sections 5, 6 and 8.
 
-A pure state machine: no clock, no socket, no disk. What happened comes in through its public methods, what is to be done
-waits in `effects`, in order. The completion of a call *is* the durable event, so YES cannot leave before PREPARED is
+A pure state machine: no clock, no socket, no disk. Inputs come through its public methods, and it appends what the driver
+must do to `effects`, in order. A resource call completes only when it is durable, so YES cannot be sent before PREPARED is
 durable, nor ACK before COMMITTED. At most one call per branch is under way.
 
-Messages without a session are dropped: joining again repeats whatever is due, on both sides.
+Without a session, messages are dropped: both sides repeat whatever is due when the participant joins again.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from .values import (
 )
 
 RETRY_BASE_MS = 200
-"""The first pause before an inquiry or a report goes again."""
+"""The first pause before an inquiry or a report is repeated."""
 RETRY_CAP_MS = 10_000
-"""The longest such pause."""
+"""The maximum pause before an inquiry or a report is repeated."""
 IN_DOUBT_ALARM_MS = 10_000
-"""How long a branch may be in doubt before people are told (P13)."""
+"""How long a branch may be in doubt before an alarm is raised (P13)."""
 MAX_BRANCHES = 100_000
-"""The most branches that are kept, tombstones included."""
+"""The maximum number of branches kept, tombstones included."""
 MAX_WAITING = 10_000
-"""The most PREPAREs that wait for another attempt of their transaction (P3)."""
+"""The maximum number of PREPAREs that wait for another attempt of their transaction (P3)."""
 MAX_LINEAGES = 64
-"""The most coordinator lineages of which floor and position are kept."""
+"""The maximum number of coordinator lineages whose floor and position are kept."""
 
 _SLOWEST = 32
-"""A number of deliveries after which every pause is the longest one."""
+"""A number of failures at which the back-off has reached its cap."""
 
 _HOLDS = {State.PREPARING, State.PREPARED, State.ABORTING, State.RESOLVING}
 _BY_HAND = {State.HEURISTIC, State.FORGETTING, State.FORGOTTEN}
@@ -80,7 +80,7 @@ class Call(NamedTuple):
 
 
 class RaiseFloor(NamedTuple):
-    """The resource may drop these branches."""
+    """The floor rose; the resource may delete the branches in `ended`."""
 
     lineage: UUID
     floor: Floor
@@ -88,7 +88,7 @@ class RaiseFloor(NamedTuple):
 
 
 class Alarm(NamedTuple):
-    """Something that people must look at; `code` is stable."""
+    """A problem that an operator must look at; `code` is stable."""
 
     code: str
     xid: Xid | None
@@ -112,29 +112,29 @@ class _Entry:
     ask_at: int = -1
     deliveries: int = 0
     is_recorded: bool = False
-    """The coordinator has recorded the report (P18), which is not urgent any more."""
+    """The coordinator has recorded the report, so it is repeated only at the slowest pace (P18)."""
 
     @property
     def open_name(self) -> str:
-        """What operators call its state, if it waits for a decision or for FORGET; else nothing."""
+        """The state's name for operators, if the branch waits for a decision or for FORGET; otherwise empty."""
         if self.state in (State.HEURISTIC, State.FORGETTING) and self.by_hand:
             return f"HEURISTIC_{self.by_hand.name}"
         return self.state.name if self.state in (State.PREPARED, State.RESOLVING) else ""
 
     @property
     def has_effect(self) -> bool:
-        """P2: COMMIT arrived means that the decision is durable, so committing counts."""
+        """Whether the branch has taken effect (P2). COMMITTING counts, because the decision is already durable."""
         by_hand = self.state in _BY_HAND and self.by_hand is Decision.COMMIT
         return by_hand or self.state in (State.COMMITTING, State.COMMITTED)
 
 
 class Seen(NamedTuple):
-    """What Hello says of one coordinator's log."""
+    """What Hello reports about one coordinator's log."""
 
     position: int = 0
-    """The highest position seen of it."""
+    """The highest position seen of that log."""
     promised: Floor = Floor()
-    """Above each branch of it that is kept, and not below its floor."""
+    """An attempt above every kept branch of that lineage, and not below its floor."""
 
 
 @dataclass(slots=True)
@@ -149,7 +149,7 @@ class Machine:
     """All branches of one participant."""
 
     def __init__(self, recovered: Recovered) -> None:
-        """Begins where the resource's log ends: its holds are back, its new incarnation is durable."""
+        """Starts from the resource's recovered state: the holds are restored, and the new incarnation is durable."""
         self.effects: list[Effect] = []
         self.session: UUID | None = None
         self._branches: dict[Xid, _Entry] = {}
@@ -167,7 +167,7 @@ class Machine:
 
     @property
     def seen(self) -> dict[UUID, Seen]:
-        """What it knows of each coordinator lineage, for Hello."""
+        """The position and the promised attempt of each coordinator lineage, for Hello."""
         seen = {lineage: Seen(known.position, known.floor) for lineage, known in self._known.items()}
         for xid in self._branches:
             position, promised = seen.get(xid.lineage, Seen())
@@ -187,7 +187,7 @@ class Machine:
         ]
 
     def state(self, xid: Xid) -> State | None:
-        """Where a branch stands; None if it is not known here."""
+        """The state of a branch; None if it is not known here."""
         entry = self._branches.get(xid)
         return entry.state if entry else None
 
@@ -206,10 +206,10 @@ class Machine:
             heapq.heappop(self._timers)
         return self._timers[0][0] if self._timers else None
 
-    # What happened: sessions and time.
+    # Inputs: sessions and time.
 
     def welcomed(self, now: int, lineage: UUID) -> None:
-        """A session is up: inquiries (P13) and reports (P18) go at once."""
+        """Starts a session, and sends the inquiries (P13) and reports (P18) at once."""
         self.session = lineage
         if lineage not in self._known and len(self._known) >= MAX_LINEAGES:
             self._alarm("TOO_MANY_LINEAGES", None, "floor and position of this coordinator are not kept")
@@ -221,7 +221,7 @@ class Machine:
             self._speak(now, entry)
 
     def session_ended(self) -> None:
-        """What waits is dropped (P3): the coordinator sends its PREPAREs again on joining."""
+        """Drops the waiting PREPAREs (P3); the coordinator sends them again in the next session."""
         self.session = None
         for entry in self._branches.values():
             entry.ask_at = -1
@@ -229,7 +229,7 @@ class Machine:
             self._remove(xid)
 
     def frame(self, now: int, messages: Iterable[Heard], floor: Floor | None, position: int) -> None:
-        """A frame of the session that is up; floor and position apply after the messages."""
+        """Handles a frame of the current session; floor and position apply after the messages."""
         if self.session is None:
             return
         rows: dict[str, Callable[[int, Heard], None]] = {
@@ -256,7 +256,7 @@ class Machine:
             self.effects.append(RaiseFloor(self.session, floor, tuple(ended)))
 
     def tick(self, now: int) -> None:
-        """P13: time releases nothing. It only asks again and tells people."""
+        """Repeats the inquiries and reports that are due, and raises alarms. A timeout never releases holds (P13)."""
         while (at := self.next_deadline()) is not None and at <= now:
             _, xid, what = heapq.heappop(self._timers)
             entry = self._branches[xid]
@@ -266,11 +266,11 @@ class Machine:
                 self._alarm("IN_DOUBT_TOO_LONG", xid, "the decision has not come; the branch keeps its holds")
 
     def inquire(self, xid: Xid) -> None:
-        """Asks the coordinator once more, because an operator wants to know."""
+        """Sends one more inquiry, for an operator who wants to decide the branch."""
         self._say("inquiry", xid)
 
     def refusal(self, xid: Xid, what: Decision) -> Refusal | None:
-        """Why no operator may decide this branch so (P14, P21); None if one may."""
+        """Why an operator may not give the branch this decision (P14, P21); None if that is allowed."""
         entry = self._branches.get(xid)
         if entry is None:
             return Refusal("BRANCH_UNKNOWN", "no such branch is known here")
@@ -285,7 +285,7 @@ class Machine:
         return None
 
     def resolve(self, xid: Xid, what: Decision, by: Operator) -> Refusal | None:
-        """An operator decides a prepared branch (P14), once its coordinator was asked; why not, if that is refused."""
+        """Decides a prepared branch by hand (P14), after its coordinator was asked. Returns the refusal, if any."""
         if refusal := self.refusal(xid, what):
             return refusal
         entry = self._branches[xid]
@@ -295,7 +295,7 @@ class Machine:
         return None
 
     def forget_refusal(self, xid: Xid) -> Refusal | None:
-        """Why an operator may not let a branch be forgotten here; only where no coordinator can say FORGET."""
+        """Why an operator may not forget this branch; None if its coordinator was replaced and so cannot send FORGET."""
         entry = self._branches.get(xid)
         if entry is None:
             return Refusal("BRANCH_UNKNOWN", "no such branch is known to this participant")
@@ -309,17 +309,17 @@ class Machine:
         return None
 
     def forget(self, xid: Xid, by: Operator) -> Refusal | None:
-        """An operator lets what was decided by hand be forgotten (P19); why not, if that is refused."""
+        """Forgets a branch that was decided by hand, on an operator's order (P19). Returns the refusal, if any."""
         if refusal := self.forget_refusal(xid):
             return refusal
         self._leave_doubt(self._branches[xid], State.FORGETTING)
         self.effects.append(Call("forget", xid, (xid, by)))
         return None
 
-    # What happened: calls of the resource completed, and so are durable.
+    # Inputs: resource calls that have completed, and so are durable.
 
     def completed(self, now: int, call: Call, vote: Vote | No | None = None) -> None:
-        """The resource answered; of `prepare` with this vote."""
+        """Handles a completed resource call; `vote` is the result of `prepare`."""
         entry = self._branches[call.xid]
         if call.method == "prepare":
             assert vote is not None and entry.state is State.PREPARING, entry
@@ -340,7 +340,7 @@ class Machine:
                 self._say("forget_ack", entry.xid)
 
     def _prepared(self, now: int, entry: _Entry, vote: Vote | No) -> None:
-        """P9; P4 and P5 leave no trace; an ABORT that came meanwhile acts now, and no vote leaves (P10)."""
+        """Sends the vote (P4, P5, P9). If ABORT came meanwhile, aborts the branch and sends no vote (P10)."""
         if vote is not Vote.YES:
             self._remove(entry.xid)
             if not entry.aborted:
@@ -353,7 +353,7 @@ class Machine:
             self._entered(now, entry, State.PREPARED)
             self._say("vote", entry.xid, vote)
 
-    # What the coordinator sent.
+    # Messages from the coordinator.
 
     def _on_prepare(self, now: int, message: Heard) -> None:
         entry = self._branches.get(message.xid)
@@ -419,7 +419,7 @@ class Machine:
             self._commit_forgotten(entry)
 
     def _commit_forgotten(self, entry: _Entry) -> None:
-        """P20: the coordinator's disk lost what it had recorded."""
+        """P20: COMMIT for a forgotten branch means that the coordinator lost its HEURISTIC and FORGET records."""
         if entry.by_hand is Decision.COMMIT:
             self._say("ack", entry.xid)
         else:
@@ -460,13 +460,13 @@ class Machine:
             self._alarm("UNEXPECTED_MESSAGE", entry.xid, "FORGET for a branch without a heuristic")
 
     def _on_report_recorded(self, now: int, message: Heard) -> None:
-        """P18: the report is durable over there; it is repeated at the slowest pace only, until FORGET."""
+        """P18: the coordinator has recorded the report, so repeat it only at the slowest pace, until FORGET."""
         entry = self._branches.get(message.xid)
         if entry and entry.state is State.HEURISTIC:
             entry.deliveries, entry.is_recorded = 0, True
             self._ask_later(now, entry)
 
-    # What the rows share.
+    # Helpers for the rules above.
 
     def _coordinator(self, lineage: UUID) -> _Coordinator:
         return self._known.setdefault(lineage, _Coordinator())
@@ -489,13 +489,13 @@ class Machine:
         return [self._branches[xid] for xid in sorted(self._attempts[entry.transaction_id]) if xid != entry.xid]
 
     def _wake(self, transaction_id: str) -> None:
-        """P3: attempts that waited for this transaction are looked at again, in the order of their xids."""
+        """P3: retries the waiting attempts of this transaction, in the order of their xids."""
         for xid in sorted(self._waiting & self._attempts.get(transaction_id, set())):
             entry = self._remove(xid)
             self._prepare_unknown(Heard("prepare", xid, transaction_id, entry.operation, entry.traceparent))
 
     def _entered(self, now: int, entry: _Entry, state: State | None = None) -> None:
-        """What a new state plans: the alarm of a doubt, the next question or report, the end of a tombstone."""
+        """Enters a state, and schedules the in-doubt alarm, the next inquiry or report, or the tombstone's removal."""
         entry.state, entry.since = state or entry.state, now
         if entry.state is State.PREPARED:
             heapq.heappush(self._timers, (now + IN_DOUBT_ALARM_MS, entry.xid, "alarm"))
@@ -513,7 +513,7 @@ class Machine:
         entry.state, entry.ask_at, entry.deliveries, entry.is_recorded = state, -1, 0, False
 
     def _speak(self, now: int, entry: _Entry) -> None:
-        """Sends the inquiry or the report of a branch, and plans the next one."""
+        """Sends the inquiry or the report of a branch, and schedules the next one."""
         if entry.state is State.HEURISTIC:
             self._say("report", entry.xid, entry.by_hand)
         else:
@@ -528,7 +528,7 @@ class Machine:
             heapq.heappush(self._timers, (entry.ask_at, entry.xid, "ask"))
 
     def _is_armed(self, timer: tuple[int, Xid, str]) -> bool:
-        """Whether a timer still means something; those of states that were left stay in the heap until then."""
+        """Whether a timer still applies. Stale timers stay in the heap until they reach its top."""
         at, xid, what = timer
         entry = self._branches.get(xid)
         if entry is None:
@@ -544,6 +544,6 @@ class Machine:
 
 
 def pause_ms(about: bytes, failures: int, base_ms: int, cap_ms: int) -> int:
-    """The pause after so many failures: doubled each time up to the cap, less up to a quarter of jitter."""
+    """The pause after `failures` failures: doubled each time up to the cap, minus a jitter of up to a quarter."""
     full = min(base_ms << min(failures, _SLOWEST), cap_ms)
     return full - zlib.crc32(about + failures.to_bytes(8, "big")) % (full // 4 + 1)

@@ -1,8 +1,8 @@
 """Joins a resource to a coordinator: the one loop that owns the machine.
 
-It takes what happened (frames, sessions that began or ended, questions of this process, the clock), steps the machine, and
-makes all calls of the resource that came of it in one batch. Only when that is durable, the machine hears of it, and what it
-then says leaves in one frame. While a batch is forced, the next one gathers.
+Each round takes the inputs (frames, the end of a session, requests from other threads, the time), steps the machine, and
+makes the resulting resource calls in one batch. The machine gets their results only when the batch is durable, and its
+messages are then sent together. While one batch is forced, the inputs for the next one queue up.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ from .session import Session
 from .values import Decision, No, OpenBranch, Operator, Refusal, State, Vote, Xid
 
 MAX_INPUTS = 256
-"""The most inputs (frames, questions) that are taken before calls are made."""
+"""The maximum number of inputs (frames, requests) that one round takes before it calls the resource."""
 DIAL_BASE_MS = 50
 """The first pause between two dials."""
 DIAL_CAP_MS = 1_000
-"""The longest pause between two dials; a session that lasted so long was a success."""
+"""The maximum pause between two dials. A session that lasted this long resets the back-off."""
 WELCOME_TIMEOUT_MS = 5_000
 """How long dialling and joining may take together."""
 BUSY_PAUSE_MS = 200
-"""The least time between two attempts to make a call at a store that is busy."""
+"""The minimum pause before a call is retried on a busy store."""
 READ_TIMEOUT_S = 5.0
-"""How long a question that changes nothing waits for the store; then it raises `RuntimeError`."""
+"""How long a read-only request waits for the loop before it raises `RuntimeError`."""
 LINGER_S = 0.5
-"""How long a participant that leaves waits for what it said to leave, too."""
+"""How long a stopping participant waits for its queued frames to be sent."""
 MAX_ALARM_LINES = 20
-"""The most lines that the log gets of one kind of alarm in a minute."""
+"""The maximum number of log lines per alarm code and minute."""
 
 _HOLDS_NOTHING = (None, State.HEURISTIC, State.FORGETTING, State.FORGOTTEN)
 
@@ -55,7 +55,7 @@ T = TypeVar("T")
 
 
 class Refused(Exception):
-    """What an operator asked for cannot be done; nothing was decided by hand."""
+    """An operator's order was refused; nothing was decided by hand."""
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.why)
@@ -64,7 +64,7 @@ class Refused(Exception):
 
 
 class Participant:
-    """A resource that takes part in transactions, from here until `stop`; also a context manager."""
+    """Joins a resource to a coordinator, from construction until `stop`. Also a context manager."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class Participant:
         *,
         credentials: Credentials | None = None,
     ) -> None:
-        """Starts the resource and begins to dial; it returns before the first joining.
+        """Starts the resource and begins to dial. Returns without waiting for a session.
 
         `name` is the same for the life of the resource's data, `coordinator` and `credentials` are as for `Dialer`.
         For tests, `passing` is called with the name of each crash point (PROTOCOL.md, section 9) and the transaction id.
@@ -89,7 +89,7 @@ class Participant:
         self._resource = resource
         self._passing = passing or (lambda _point, _transaction_id: None)
         self.recovered = resource.start(name)
-        """What the resource knew at its start."""
+        """The state that the resource recovered at its start."""
         self._machine = Machine(self.recovered)
         self._questions = Questions(self._machine)
         self._inputs: queue.Queue[tuple[Session | None, Any]] = queue.Queue(MAX_INPUTS)
@@ -117,22 +117,22 @@ class Participant:
         self.stop()
 
     def wait_joined(self, timeout_s: float | None = None) -> str | None:
-        """Waits for a session; why there was none in time, or None if one is up."""
+        """Waits for a session. Returns None once there is one, or after the timeout the reason why there is none."""
         return None if self._joined.wait(timeout_s) else self._away
 
     @property
     def is_running(self) -> bool:
-        """Whether it takes part; False after `stop`, and when it ended by itself."""
+        """Whether the loop is running; False after `stop`, or after an error ended it."""
         return self._thread.is_alive()
 
     def wait(self) -> None:
-        """Returns after `stop`; raises what ended the participant otherwise. The process should end then, too."""
+        """Blocks until `stop`. Raises `RuntimeError` if an error ended the participant; the process should then exit."""
         self._thread.join()
         if self._error is not None:
             raise RuntimeError("the participant ended by itself; start it again") from self._error
 
     def stop(self) -> None:
-        """Completes what is under way and leaves; what is prepared stays prepared. May be called more than once."""
+        """Finishes the current round and disconnects; prepared branches stay prepared. May be called more than once."""
         if self._thread.is_alive():
             self._inputs.put((None, self._stop))
             self._thread.join()
@@ -153,22 +153,22 @@ class Participant:
     def resolve(self, xid: Xid, what: Decision, by: Operator) -> None:
         """Decides a branch in doubt by hand; durable when it returns. Raises `Refused`.
 
-        The coordinator is asked first, and what it answers is done instead. Only if it answers UNKNOWN, or nothing for 5 s,
-        is it left to the operator.
+        The coordinator is asked first, and its decision is carried out instead. The operator's decision applies only if the
+        coordinator answers UNKNOWN, or does not answer within 5 s.
         """
         self._decide(xid, what, by)
 
     def may_resolve(self, xid: Xid, what: Decision) -> None:
-        """Whether `resolve` would be carried out now; raises `Refused` if not. The coordinator is asked all the same."""
+        """A dry run of `resolve`: raises `Refused` if it would be refused now. The coordinator is still asked."""
         self._decide(xid, what, None)
 
     def forget(self, xid: Xid, by: Operator) -> None:
-        """Forgets what was decided by hand, where no coordinator can say so; durable when it returns. Raises `Refused`."""
+        """Forgets a branch decided by hand whose coordinator was replaced; durable when it returns. Raises `Refused`."""
         if refusal := self._ask(lambda: self._machine.forget(xid, by)):
             raise Refused(refusal)
 
     def may_forget(self, xid: Xid) -> None:
-        """Whether `forget` would be carried out now; raises `Refused` if not."""
+        """A dry run of `forget`: raises `Refused` if it would be refused now."""
         if refusal := self._read(lambda: self._machine.forget_refusal(xid)):
             raise Refused(refusal)
 
@@ -180,13 +180,13 @@ class Participant:
             raise Refused(refusal)
 
     def _ask(self, question: Callable[[], T]) -> T:
-        """Lets the loop answer, after what came of the question is durable."""
+        """Runs `question` in the loop, and returns its result once the calls that it caused are durable."""
         answer: Future[T] = Future()
         self._inputs.put((None, (question, answer)))
         return self._answer(answer)
 
     def _read(self, question: Callable[[], T]) -> T:
-        """Like `_ask`, with a time limit. Only for questions that change nothing: a time-out is no outcome."""
+        """Like `_ask`, with a timeout. Only for reads: after a timeout the caller cannot know whether `question` ran."""
         answer: Future[T] = Future()
         until = time.monotonic() + READ_TIMEOUT_S
         if self.is_running:
@@ -229,7 +229,7 @@ class Participant:
                 self._answers.append((answer, question()))
             elif source is self._session:
                 self._from_session(what)
-            # Else it is of a session that was dropped, and so is it (section 8).
+            # Otherwise the input comes from a dropped session, and is ignored (section 8).
         now = self._now()
         if self._session is None and now >= self._dial_at and not self._stopping:
             self._dial(now)
@@ -240,14 +240,14 @@ class Participant:
         self._perform(now)
         self._answers = [(answer, value) for answer, value in self._answers if not answer.cancelled()]
         if not self._again:
-            # Whatever came of the questions is durable.
+            # No call waits for a retry, so all that the requests caused is durable.
             for answer, value in self._answers:
                 if answer.set_running_or_notify_cancel():
                     answer.set_result(value)
             self._answers.clear()
 
     def _take(self) -> list[tuple[Session | None, Any]]:
-        """Waits until something is there or due."""
+        """Waits until an input arrives or a timer is due, and returns the queued inputs."""
         due = [self._machine.next_deadline(), self._questions.next_deadline(), *(at for at, _, _ in self._again)]
         if self._session is None:
             due.append(self._dial_at)
@@ -264,7 +264,7 @@ class Participant:
         return inputs
 
     def _now(self) -> int:
-        """The machine's clock, in milliseconds: what it recovered was there at 0."""
+        """The machine's clock: milliseconds since the start. Recovered branches have the time 0."""
         return (time.monotonic_ns() - self._started_ns) // 1_000_000
 
     def _stop(self) -> None:
@@ -302,7 +302,7 @@ class Participant:
         return None
 
     def _lost(self, why: str) -> None:
-        """Drops the session and plans the next dial, with jitter."""
+        """Drops the session and schedules the next dial, with jitter."""
         assert self._session is not None
         self._session.close()
         now = self._now()
@@ -323,13 +323,13 @@ class Participant:
                 "so a dead connection is found later",
                 SLOW_KEEP_ALIVE_MS // 1000,
             )
-        # A coordinator that refuses for an hour is one line, not thousands.
+        # Log only a new reason, so that an hour of refusals is one line.
         if why != self._away:
             log.warning("away from the coordinator, dialling until it takes us: %s", why)
             self._away = why
 
     def _perform(self, now: int) -> None:
-        """Does what the machine asks for, until it asks for nothing more, and sends what it says."""
+        """Carries out the machine's effects and the retries that are due, until none is left, then sends the messages."""
         calls = [call for at, _, call in self._again if at <= now]
         failures = {call: count for at, count, call in self._again if at <= now}
         self._again = [waiting for waiting in self._again if waiting[0] > now]
@@ -354,7 +354,7 @@ class Participant:
                     self._alarm(now, Alarm(code="STORE_BUSY", xid=None, detail=f"{busy}; {len(calls)} calls wait for it"))
                     self._again += [(now + BUSY_PAUSE_MS, failures.get(call, 0), call) for call in calls]
                     break
-                # What was answered is durable now, and not before.
+                # The results are durable only now.
                 for call, answer in answers:
                     if not isinstance(answer, Exception) or isinstance(answer, No):
                         self._pass_forced(call, answer)
@@ -370,10 +370,10 @@ class Participant:
         return None
 
     def _vote_yes(self, yes: Say, events: dict[Xid, list[Event]]) -> list[Say]:
-        """Adds the branch's events to `events`. If they cannot go, it votes NO and stays prepared until ABORT comes."""
+        """Adds the branch's events to `events`. If they cannot be sent, votes NO; the branch stays prepared until ABORT."""
         operation = self._machine.prepared_operation(yes.xid)
         if operation is None:
-            # It was decided in the same round, and a YES must not leave without its events.
+            # The branch was decided in the same round, and a YES must not be sent without its events.
             return []
         try:
             added = list(self._resource.vote_events(yes.xid, operation))
@@ -392,7 +392,7 @@ class Participant:
         except No as no:
             return no
         except Exception as error:
-            # Not known: never a vote, never an outcome. One line per doubling.
+            # The result is unknown, so retry and send nothing. Log the 1st, 2nd, 4th, 8th, ... failure.
             if (failures + 1) & failures == 0:
                 log.exception("%s of %s is not known; calling again", call.method, call.xid)
             pause = pause_ms(call.xid.to_bytes(), failures, 200, 10_000)

@@ -1,4 +1,4 @@
-"""What takes part in transactions, and keeps the participant's log."""
+"""The interface of a store that takes part in transactions and keeps the participant's log."""
 
 from __future__ import annotations
 
@@ -13,34 +13,35 @@ from .values import Branch, Decision, Floor, Operator, Recovered, Vote, Xid
 
 
 class Busy(Exception):
-    """Raised on entering `batch`: somebody else has locked the store. Nothing was done, and the calls come again."""
+    """Raised on entering `batch` if another connection has locked the store. Nothing was done; the calls are retried."""
 
 
 class Resource(ABC):
     """Something that can prepare, commit and abort its share of a transaction.
 
-    `SqliteResource` does all of this for data in SQLite. Whoever writes another one promises:
+    `SqliteResource` implements this for data in SQLite. Any other implementation must guarantee:
 
-    * **What `batch` covered is durable when it ends**, effects and their records together. If that fails or is not
-      known, the process ends (`os.abort()`): the next start finds out.
-    * **Calls are repeatable.** The same call may come again, after an exception or a restart, and answers the same
-      without a second effect. An exception means "not known", never a vote; the call comes again with back-off.
-    * **Holds survive.** What a prepared branch holds is back before `start` returns.
+    * **The calls in a `batch` are durable when it ends**, effects and their records together. If the force fails or its
+      result is unknown, end the process (`os.abort()`): the next start finds out what is on the disk.
+    * **Calls are repeatable.** The same call may come again, after an exception or a restart, and gives the same result
+      without a second effect. An exception other than `No` is never a vote: the call is retried with back-off.
+    * **Holds survive.** The holds of prepared branches are restored before `start` returns.
     * **Once.** Where another attempt of the same `transaction_id` took effect, `prepare` raises
       `No(DUPLICATE_TRANSACTION)`, for as long as the effect's entry is kept.
 
-    All calls come from one thread, in the order in which the coordinator sent what caused them.
+    All calls come from one thread, in the order of the coordinator's messages that caused them. The exception is a call that
+    is retried, after an exception or `Busy`: calls for other branches may overtake it.
     """
 
     def batch(self) -> AbstractContextManager[object]:
-        """Makes the calls made within it durable when it ends; nobody is told of them before."""
+        """Makes the calls within it durable when it ends. Their results are sent only after that."""
         return nullcontext()
 
     @abstractmethod
     def start(self, name: str) -> Recovered:
         """Recovers, and makes a new incarnation durable. Called once, first, outside a batch.
 
-        `name` is the participant's; a resource that was first started with another one refuses.
+        `name` is the participant's name. A resource that was first started with another name must refuse to start.
         """
 
     @abstractmethod
@@ -69,8 +70,8 @@ class Resource(ABC):
 
     @abstractmethod
     def forget(self, xid: Xid, by: Operator | None = None) -> None:
-        """Records that a heuristic may be forgotten; whether it had its effect is kept."""
+        """Records FORGOTTEN for a branch that was decided by hand, and keeps whether it took effect."""
 
     @abstractmethod
     def floor(self, lineage: UUID, floor: Floor, ended: Iterable[Xid]) -> None:
-        """Hears that a floor rose, and which committed and forgotten branches may go with it. Outside a batch, often."""
+        """Notes that a floor rose; the tombstones in `ended` may now be deleted. Called often, outside a batch."""

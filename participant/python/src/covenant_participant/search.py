@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 import grpc
 
 POLL_S = 0.05
-"""The time between two questions to a member."""
+"""The pause between two polls of a member."""
 SEARCH_S = 2
 """How long a search waits for an owner."""
 MAX_HINTS = 16
@@ -21,7 +21,7 @@ MAX_HINTS = 16
 _IS_OWNER, _SERVING = b"\n\x05owner", b"\x08\x01"
 
 Member = tuple[str, str]
-"""HOST:PORT, and one IP address of that host; without one, any will do."""
+"""HOST:PORT, and one IP address of that host; an empty address means any."""
 
 
 def resolve(target: str) -> set[str]:
@@ -53,7 +53,7 @@ class Search:
         self._standby: Member | None = None
 
     def run(self, hint: str) -> Member:
-        """The owner, or else a standby, or else the first address, whose dial will say what is wrong."""
+        """Returns the owner, or else a standby, or else the first address, so that dialling it reports the error."""
         for target in (*self._given, hint):
             self._add(target)
         self._ended.wait(SEARCH_S)

@@ -1,7 +1,7 @@
 """One session with a coordinator: a connection, Hello and Welcome, then two streams of frames (section 8).
 
-It has a thread of its own that dials and reads. What it says, it puts into a queue together with itself, so that the frames
-of a session that was dropped can be told from those of the one that is up.
+A session has its own thread, which dials and reads. It tags everything that it puts into the input queue with the session,
+so that the loop can ignore the frames of a dropped one.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from covenant.v1 import participant_pb2_grpc
 from .dialer import KEEP_ALIVE_MS, Dialer
 
 MAX_WAITING_FRAMES = 1_024
-"""The frames that may wait for a coordinator that takes none; past it the session is cut, and joined again."""
+"""The maximum number of unsent frames. Beyond it the participant drops the session and joins again."""
 
 
 class Session:
-    """A session that is dialled, up, or over."""
+    """One session, from the dial until it ends."""
 
     def __init__(
         self,
@@ -31,7 +31,7 @@ class Session:
         inputs: queue.Queue[tuple[Session | None, Any]],
         keep_alive_ms: int = KEEP_ALIVE_MS,
     ) -> None:
-        """Begins to dial; `inputs` gets frames, and at the end why it ended."""
+        """Begins to dial. `inputs` gets each frame, and finally a string that says why the session ended."""
         self._inputs = inputs
         self._channel: grpc.Channel | None = None
         self._closed = False
@@ -41,14 +41,14 @@ class Session:
         self._thread.start()
 
     def send(self, frame: pb.JoinRequest) -> bool:
-        """Hands over a frame; False if the coordinator takes none."""
+        """Queues a frame; False if the queue is full because the coordinator is not reading."""
         if self._outgoing.qsize() >= MAX_WAITING_FRAMES:
             return False
         self._outgoing.put(frame)
         return True
 
     def close(self, linger_s: float = 0.0) -> None:
-        """Ends the session; what was handed over has so long to leave."""
+        """Ends the session, after waiting up to `linger_s` for the queued frames to be sent."""
         self._outgoing.put(None)
         if linger_s:
             self._thread.join(linger_s)

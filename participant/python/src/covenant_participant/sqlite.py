@@ -1,4 +1,4 @@
-"""A durable resource on SQLite: you write what a branch holds and does, this keeps every promise about it.
+"""A durable resource on SQLite. A subclass defines holds and effects; this module adds the records and recovery.
 
 One database holds your tables and the participant's records, so an effect and its COMMITTED are one transaction. All calls
 that wait together share one transaction and one force. With `journal_mode=WAL` and `synchronous=FULL` SQLite syncs its log
@@ -39,15 +39,15 @@ from .values import (
 )
 
 FLOOR_TOMBSTONES = 256
-"""How many ended branches make a floor worth a record."""
+"""How many tombstones must be below the floors before the floors are stored and the tombstones deleted."""
 BUSY_TIMEOUT_S = 5.0
 """How long one attempt waits for the lock of another connection."""
 START_ATTEMPTS = 12
-"""How many such attempts a start makes."""
+"""How many times a start waits for that lock."""
 
 log = logging.getLogger(__name__)
 
-# Numbers of 64 bits without a sign do not fit an INTEGER of SQLite: they are TEXT.
+# Unsigned 64-bit numbers do not fit SQLite's INTEGER, so they are stored as TEXT.
 _TABLES = """
 CREATE TABLE IF NOT EXISTS covenant_identity (
     only_row INTEGER PRIMARY KEY CHECK (only_row = 1), name TEXT NOT NULL, lineage BLOB NOT NULL,
@@ -65,7 +65,7 @@ CREATE TABLE IF NOT EXISTS covenant_audit (number INTEGER PRIMARY KEY, hash BLOB
 
 
 class StoreError(Exception):
-    """The database cannot be used; the message says why and the way out."""
+    """The database cannot be used; the message says why and what to do."""
 
 
 class _Locked(Busy, sqlite3.OperationalError):
@@ -73,11 +73,11 @@ class _Locked(Busy, sqlite3.OperationalError):
 
 
 class SqliteResource(Resource):
-    """Write `create`, `hold`, `apply` and `release`; all four get the connection, within a transaction that is not theirs.
+    """Implement `create`, `hold`, `apply` and `release`. Each gets the connection, inside an open transaction.
 
-    Change nothing but the database in them, and never commit: what they did is rolled back or forced with all that belongs
-    to it. `covenant_effect` keeps the id of every transaction that took effect, for "once"; rows older than any retry may be
-    deleted.
+    They must change nothing but the database, and never commit: their writes are committed or rolled back together with the
+    participant's records. `covenant_effect` keeps the id of every transaction that took effect, to prevent a second effect.
+    Its rows may be deleted once they are older than any retry.
     """
 
     def __init__(self, path: str | Path) -> None:
@@ -88,30 +88,30 @@ class SqliteResource(Resource):
         self._ended: list[Xid] = []
         self._was_busy = False
         self.forces = 0
-        """How many transactions changed something since the start: each was forced."""
+        """How many transactions changed a row since the start. Each of them was forced."""
 
     @abstractmethod
     def create(self, db: sqlite3.Connection) -> None:
-        """Makes your tables where they are missing; at every start."""
+        """Creates your tables if they are missing. Called at every start."""
 
     @abstractmethod
     def hold(self, db: sqlite3.Connection, branch: Branch) -> Vote | None:
         """Makes sure that the branch can be applied later, whatever happens, or raises `No`.
 
-        Returns `Vote.READ_ONLY` if it changes nothing, else nothing.
+        Returns `Vote.READ_ONLY` if the branch changes nothing, otherwise None.
         """
 
     @abstractmethod
     def apply(self, db: sqlite3.Connection, branch: Branch) -> None:
-        """Does what was held. It must not fail."""
+        """Turns the branch's holds into its effect. It must not fail."""
 
     @abstractmethod
     def release(self, db: sqlite3.Connection, branch: Branch) -> None:
-        """Lets go of what was held, as if nothing had been."""
+        """Releases the branch's holds, leaving no effect."""
 
     @contextmanager
     def batch(self) -> Iterator[sqlite3.Connection]:
-        """A transaction; durable when it ends. For changes of your own, too, from any thread. Raises `Busy`."""
+        """A transaction that is durable when it ends. Use it for your own writes too, from any thread. Raises `Busy`."""
         with self._lock:
             try:
                 self._db.execute("BEGIN IMMEDIATE")
@@ -148,7 +148,7 @@ class SqliteResource(Resource):
         return self._db.total_changes
 
     def close(self) -> None:
-        """Closes the database; nothing is lost without it."""
+        """Closes the database. No data is lost if this is never called."""
         with self._lock:
             self._db.close()
             os.close(self._lock_file)
@@ -179,8 +179,8 @@ class SqliteResource(Resource):
     def _settle(self) -> None:
         """Makes sure that what is read is on the disk (section 2).
 
-        After a process died the page cache may hold a commit that no sync covered. Whoever acted on it would break a promise
-        if the power went next. A checkpoint writes all that SQLite's log holds once more, into the database, and syncs that.
+        After a process died, the page cache may hold a commit that was never synced. A vote or ACK based on it would be
+        wrong after a power cut. A checkpoint copies SQLite's whole log into the database, and syncs that.
         """
         for _ in range(START_ATTEMPTS):
             busy, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
@@ -220,7 +220,7 @@ class SqliteResource(Resource):
         except (No, sqlite3.OperationalError):
             raise
         except Exception as error:
-            # It is rolled back, so nothing is held: that is a NO. Asking again would not help.
+            # The call is rolled back and holds nothing, so NO is safe. A retry would fail in the same way.
             log.exception("hold() failed for %s", branch.xid)
             raise No("RESOURCE_FAILED", f"{type(error).__name__}: {error}") from error
 
@@ -235,7 +235,7 @@ class SqliteResource(Resource):
                 self._record(db, xid, State.COMMITTED)
 
     def abort(self, xid: Xid) -> None:
-        """P10: nothing is kept of it."""
+        """P10: releases the holds and deletes the branch."""
         with self._savepoint() as db:
             kept = _kept(db, xid)
             if kept and kept.state is not State.PREPARED:
@@ -263,7 +263,7 @@ class SqliteResource(Resource):
                 _keep(db, wire.resolved_by_hand(kept.transaction_id, xid, what, by, int(time.time() * 1000)))
 
     def audit(self, start: int, limit: int) -> list[tuple[int, bytes, bytes]]:
-        """What operators ordered here, from this number on: its number, its hash, and a `covenant.v1.AuditedOrder`."""
+        """Up to `limit` audit entries from number `start`: each is (number, hash, encoded `covenant.v1.AuditedOrder`)."""
         query = "SELECT number, hash, item FROM covenant_audit WHERE number >= ? ORDER BY number LIMIT ?"
         with self.reading() as db:
             return db.execute(query, [start, limit]).fetchall()
@@ -277,7 +277,7 @@ class SqliteResource(Resource):
             self._record(db, xid, State.FORGOTTEN)
 
     def floor(self, lineage: UUID, floor: Floor, ended: Iterable[Xid]) -> None:
-        """Notes the floor; a record for each would be too many."""
+        """Notes the floor. It is stored only once `FLOOR_TOMBSTONES` tombstones can be deleted, to save forces."""
         self._floors[lineage] = floor
         self._ended.extend(ended)
         if len(self._ended) < FLOOR_TOMBSTONES or self._was_busy:
@@ -299,7 +299,7 @@ class SqliteResource(Resource):
 
     @contextmanager
     def _savepoint(self) -> Iterator[sqlite3.Connection]:
-        """One call within a batch: all of it or nothing."""
+        """Makes one call within a batch atomic."""
         self._db.execute("SAVEPOINT one_call")
         try:
             yield self._db
@@ -333,7 +333,7 @@ class SqliteResource(Resource):
 
 
 def now_ms() -> int:
-    """The wall clock, for people to read."""
+    """The wall clock in milliseconds since the Unix epoch, for display."""
     return time.time_ns() // 1_000_000
 
 
@@ -366,7 +366,7 @@ def _recover(db: sqlite3.Connection, lineage: UUID, incarnation: Incarnation) ->
 
 
 def _lock(path: Path) -> int:
-    """One process at a time; the lock goes with the process, however that ends."""
+    """Locks the database against other participant processes. The lock is released when the process ends in any way."""
     lock = os.open(path.with_name(path.name + "-lock"), os.O_RDWR | os.O_CREAT, 0o644)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -377,7 +377,7 @@ def _lock(path: Path) -> int:
 
 
 def _sync_directory(path: Path) -> None:
-    """A new file is there after a power cut only if the directory that names it was synced."""
+    """A new file survives a power cut only if its directory was synced."""
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(directory)
@@ -386,7 +386,7 @@ def _sync_directory(path: Path) -> None:
 
 
 def _warn_of_wal_reset(path: Path) -> None:
-    """See https://sqlite.org/wal.html#walresetbug. It takes a second connection that writes, and this class has only one."""
+    """See https://sqlite.org/wal.html#walresetbug. The bug needs a second writing connection; this class has only one."""
     version = sqlite3.sqlite_version_info
     if not (version >= (3, 51, 3) or (3, 50, 7) <= version < (3, 51) or (3, 44, 6) <= version < (3, 45)):
         log.warning(
@@ -408,7 +408,7 @@ def _refuse_memory(directory: Path) -> None:
 
 
 def _keep(db: sqlite3.Connection, item: bytes) -> None:
-    """Puts an order behind the last one of the audit, with a hash over that one's hash and itself."""
+    """Appends an order to the audit, with a hash over the previous entry's hash and the order."""
     last = db.execute("SELECT number, hash FROM covenant_audit ORDER BY number DESC LIMIT 1").fetchone()
     number, before = last or (-1, bytes(32))
     db.execute("INSERT INTO covenant_audit VALUES (?, ?, ?)", [number + 1, hashlib.sha256(before + item).digest(), item])

@@ -1,4 +1,4 @@
-"""The plain values of the protocol (PROTOCOL.md, section 1). Nothing here knows the wire, the disk or the clock."""
+"""The protocol's value types (PROTOCOL.md, section 1), independent of the wire format, the disk and the clock."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Incarnation(NamedTuple):
 
 
 class Xid(NamedTuple):
-    """One attempt of a transaction, never reused; it sorts in the order of minting within a lineage."""
+    """One attempt of a transaction, never reused. Within a lineage, xids sort in the order of their creation."""
 
     lineage: UUID
     counter: int
@@ -49,14 +49,14 @@ class Xid(NamedTuple):
 
 
 class Decision(enum.Enum):
-    """What became of a transaction, or of one branch by hand."""
+    """The decision for a transaction, or for one branch that is decided by hand."""
 
     COMMIT = "COMMIT"
     ABORT = "ABORT"
 
 
 class Vote(enum.Enum):
-    """The answers to PREPARE that promise something; the third one is `No`."""
+    """The positive answers to PREPARE. To vote NO, raise `No`."""
 
     YES = "YES"
     READ_ONLY = "READ_ONLY"
@@ -66,7 +66,7 @@ class No(Exception):
     """The vote NO: raise it where an operation cannot be done. Nothing is held then."""
 
     def __init__(self, code: str, detail: str = "") -> None:
-        """`code` is a stable word in upper snake case of at most 64 bytes, `detail` a sentence of at most 512."""
+        """`code` is stable, in upper snake case, and at most 64 bytes. `detail` is a sentence of at most 512 bytes."""
         super().__init__(code, detail)
         self.code = code
         self.detail = detail
@@ -82,13 +82,13 @@ class Branch:
 
     xid: Xid
     transaction_id: str
-    """The caller's name for the transaction: the unit of "once"."""
+    """The caller's id for the transaction. At most one attempt with this id may take effect."""
     operation: bytes
-    """What is to be done; its meaning is yours. At most 32 KiB."""
+    """The opaque payload, which your resource interprets. At most 32 KiB."""
     position: int = 0
     """The coordinator's highest position seen; PREPARED stores it."""
     traceparent: str = ""
-    """The place in its caller's trace (W3C Trace Context), for spans of your own in `hold`; empty: it has none."""
+    """The branch's W3C `traceparent`, for your own spans in `hold`; empty if it has none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,13 +115,13 @@ class OpenBranch:
     state: str
     """PREPARED, RESOLVING, HEURISTIC_COMMIT or HEURISTIC_ABORT."""
     age_ms: int
-    """How long it has been so in this start."""
+    """How long the branch has been in this state, counted from the participant's start at the earliest."""
     attempts: int
-    """How often the coordinator was asked or told in this session."""
+    """How often the branch's vote, inquiry or report was sent in this session; 0 once its report is recorded."""
 
 
 class State(enum.Enum):
-    """Where a branch stands (PROTOCOL.md, section 4). Aborted ones are not kept."""
+    """The state of a branch (PROTOCOL.md, section 4). Aborted branches are not kept."""
 
     WAITING = "waits for another attempt of its transaction (P3)"
     PREPARING = "is being prepared"
@@ -137,16 +137,16 @@ class State(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """A branch as a resource has it on its disk."""
+    """A branch as a resource stores it."""
 
     xid: Xid
     transaction_id: str
     state: State
     """PREPARED, COMMITTED, HEURISTIC or FORGOTTEN."""
     operation: bytes = b""
-    """As it came in PREPARE; of a prepared branch only."""
+    """The operation from PREPARE; only for a prepared branch."""
     by_hand: Decision | None = None
-    """What was decided by hand, of a heuristic or forgotten one."""
+    """The decision made by hand; only for a HEURISTIC or FORGOTTEN branch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,11 +155,11 @@ class Recovered:
 
     lineage: UUID
     incarnation: Incarnation
-    """This start, already durable."""
+    """The new incarnation, already durable."""
     floors: dict[UUID, Floor]
-    """Of each coordinator lineage."""
+    """The floor for each coordinator lineage."""
     positions: dict[UUID, int]
-    """The highest seen of each coordinator lineage."""
+    """The highest position seen of each coordinator lineage."""
     branches: list[Kept]
 
     @property

@@ -1,4 +1,4 @@
-"""Between the generated messages and the plain values; the only module that knows both."""
+"""Converts between the generated messages and the types in `values`."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ PROTOCOL_VERSION = 1
 MAX_FRAME_BYTES = 1 << 20
 """The longest frame of a session."""
 MAX_SEEN_POSITIONS = 1024
-"""The most coordinator lineages of which one Hello says a position."""
+"""The maximum number of coordinator lineages whose position one Hello reports."""
 MAX_CODE_BYTES = 64
 """The longest code of a NO."""
 MAX_DETAIL_BYTES = 512
 """The longest detail of a NO."""
 AUTHENTICATED_ACTOR = re.compile(r"(.*?) \(((?:certificate|token) .*; typed: .*)\)", re.DOTALL)
-"""`Operator.who` of a known caller: the name, and what the audit keeps as `authenticated_by`."""
+"""Splits `Operator.who` of an authenticated caller into the name and the audit's `authenticated_by`."""
 
 _CODE = re.compile(r"[A-Z][A-Z0-9_]{0,63}")
 
@@ -50,12 +50,12 @@ def xid(value: Xid) -> types.Xid:
 
 
 def from_xid(value: types.Xid) -> Xid:
-    """An attempt as the protocol's messages say it."""
+    """An xid from the wire."""
     return Xid(from_lineage(value.lineage_high, value.lineage_low), value.counter, value.bits, value.seq)
 
 
 def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Operator, now: int) -> bytes:
-    """The order that decided a prepared branch, as every participant's audit keeps it."""
+    """The encoded audit order for a branch that was decided by hand, in the form that all participants use."""
     order = types.AuditedOrder(
         time_unix_ms=now,
         reason=by.why,
@@ -69,7 +69,7 @@ def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Oper
 
 
 def forgotten_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Operator, now: int) -> bytes:
-    """The order that lets such a branch be forgotten at its participant."""
+    """The encoded audit order for forgetting a branch that was decided by hand."""
     order = types.AuditedOrder(
         time_unix_ms=now,
         reason=by.why,
@@ -105,7 +105,7 @@ def hello(name: str, own: UUID, incarnation: Incarnation, connection: int, seen:
 
 
 def from_welcome(frame: pb.JoinResponse) -> tuple[UUID, int]:
-    """Whose Welcome it is, and the longest frame for that coordinator."""
+    """The coordinator's lineage, and the maximum size of a frame to it in bytes."""
     welcome = frame.welcome
     if not frame.HasField("welcome") or not welcome.HasField("lineage"):
         raise ProtocolError("the first frame has no Welcome: this is no coordinator")
@@ -132,7 +132,7 @@ def from_frame(frame: pb.JoinResponse) -> tuple[list[Heard], Floor | None, int]:
 def frames(
     said: Iterable[Say], longest: int, events: Mapping[Xid, Sequence[types.Event]] | None = None
 ) -> Iterator[pb.JoinRequest]:
-    """The messages in their order, in frames of at most so many bytes. `events` go with the YES of their branch."""
+    """Packs the messages in order into frames of at most `longest` bytes. `events` go with the YES of their branch."""
     frame, size = pb.JoinRequest(), 0
     for say in said:
         message = _say(say)
@@ -150,7 +150,7 @@ def frames(
 
 
 def confirmations(released: list[Xid], longest: int) -> Iterator[pb.JoinRequest]:
-    """Frames that confirm these aborts; an attempt takes less than 64 bytes, and a frame at most 1,024 of them."""
+    """Frames that confirm these aborts. An xid takes less than 64 bytes, and a frame carries at most 1,024."""
     most = max(1, min(longest // 64, 1_024))
     for at in range(0, len(released), most):
         yield pb.JoinRequest(released=map(xid, released[at : at + most]))
@@ -167,13 +167,13 @@ def _say(say: Say) -> pb.ParticipantMessage:
         committed = say.value is Decision.COMMIT
         message.report.what = types.HEURISTIC_COMMIT if committed else types.HEURISTIC_ABORT
     else:
-        # An empty message: to be there is all that it says.
+        # These messages have no fields, so only mark the one as present.
         getattr(message, say.kind).SetInParent()
     return message
 
 
 def _reason(no: No) -> types.NoReason:
-    """The reason of a NO; a code that is none is said in the detail, for nobody could rely on it."""
+    """The reason of a NO. An invalid code is replaced by INVALID_REASON_CODE, and quoted in the detail."""
     if _CODE.fullmatch(no.code):
         return types.NoReason(code=no.code, detail=cut(no.detail, MAX_DETAIL_BYTES))
     detail = f"{json.dumps(cut(no.code, MAX_CODE_BYTES))} is no code of a NO: {no.detail}"
@@ -181,5 +181,5 @@ def _reason(no: No) -> types.NoReason:
 
 
 def cut(text: str, bound: int) -> str:
-    """At most `bound` bytes of a text, cut at a character."""
+    """Truncates a text to at most `bound` bytes, at a character boundary."""
     return text.encode(errors="replace")[:bound].decode(errors="ignore")
