@@ -146,6 +146,12 @@ def test_effects_are_whole_and_found_by_their_attempts(ledger: Ledger) -> None:
     assert service.ListEffects(pb.ListEffectsRequest(attempts=asked), context).effects == second.effects
 
 
+def test_too_large_a_page_of_the_audit_is_refused_with_a_status(ledger: Ledger) -> None:
+    context = Mock(**{"abort.side_effect": InterruptedError, "abort_with_status.side_effect": InterruptedError})
+    with pytest.raises(InterruptedError):
+        LedgerService(ledger).ListAudit(pb.ListAuditRequest(page_size=1001), context)
+
+
 def test_the_directory_of_another_ledger_is_not_taken_for_an_empty_one(tmp_path: Path) -> None:
     assert database(tmp_path) == tmp_path / "ledger.db"
     (tmp_path / "format").touch()

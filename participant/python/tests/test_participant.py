@@ -16,7 +16,7 @@ from covenant.v1 import participant_pb2 as pb
 from covenant.v1 import participant_pb2_grpc
 from test_sqlite import Tally, branch
 
-from covenant_participant import Decision, Event, Floor, No, Operator, Participant, Refused, sqlite, wire
+from covenant_participant import Branch, Decision, Event, Floor, No, Operator, Participant, Refused, sqlite, wire
 from covenant_participant.machine import Say
 
 LINEAGE = UUID(int=7)
@@ -129,6 +129,30 @@ def test_it_votes_acknowledges_and_after_a_lost_session_asks_and_says_what_it_ha
         session.send("commit", 1)
         assert session.next() == ("ack", 1) and tally.sums() == (0, 1)
         assert participant.in_doubt() == []
+
+
+@pytest.mark.parametrize(("failures", "first"), [(1, ("ack", 1)), (1_000, ("VOTE_KIND_YES", 2))])
+def test_rc8_a_prepare_waits_for_a_commit_that_is_retried_but_not_for_ever(
+    coordinator: Coordinator, tmp_path: Path, failures: int, first: tuple[str, int]
+) -> None:
+    class Failing(Tally):
+        left = failures
+
+        def apply(self, db: sqlite3.Connection, branch: Branch) -> None:
+            self.left -= 1
+            if self.left >= 0:
+                raise sqlite3.OperationalError("not now")
+            super().apply(db, branch)
+
+    with Participant("tally", coordinator.url, Failing(tmp_path / "tally.db")):
+        _, session = coordinator.joined()
+        session.send("prepare", 1)
+        assert session.next() == ("VOTE_KIND_YES", 1)
+        session.send("commit", 1)
+        session.send("prepare", 2)
+        assert session.next() == first
+        if failures == 1:
+            assert session.next() == ("VOTE_KIND_YES", 2)
 
 
 def test_a_session_without_a_welcome_that_it_knows_is_left_and_dialled_again(coordinator: Coordinator, tally: Tally) -> None:

@@ -133,6 +133,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
         token = page[-1].hex() if not request.attempts and len(page) == size else ""
         return pb.ListEffectsResponse(effects=effects, next_page_token=token)
 
+    @_refusing
     def ListAudit(self, request: pb.ListAuditRequest, context: grpc.ServicerContext) -> pb.ListAuditResponse:
         """Lists what operators ordered here, oldest first."""
         kept = self.ledger.audit(min(getattr(request, "from"), 2**63 - 1), _page_size(request.page_size))

@@ -41,6 +41,8 @@ WELCOME_TIMEOUT_MS = 5_000
 """How long dialling and joining may take together."""
 BUSY_PAUSE_MS = 200
 """The minimum pause before a call is retried on a busy store."""
+ORDERED_FAILURES = 3
+"""A prepare waits for a commit, abort or resolve that has failed at most this often, which takes about two seconds."""
 READ_TIMEOUT_S = 5.0
 """How long a read-only request waits for the loop before it raises `RuntimeError`."""
 LINGER_S = 0.5
@@ -352,6 +354,9 @@ class Participant:
                         answers = [(call, self._call(now, call, failures.get(call, 0))) for call in calls]
                 except Busy as busy:
                     self._alarm(now, Alarm(code="STORE_BUSY", xid=None, detail=f"{busy}; {len(calls)} calls wait for it"))
+                    # The batch may have failed at its end, after some of its calls were queued for a retry.
+                    undone = set(calls)
+                    self._again = [waiting for waiting in self._again if waiting[2] not in undone]
                     self._again += [(now + BUSY_PAUSE_MS, failures.get(call, 0), call) for call in calls]
                     break
                 # The results are durable only now.
@@ -386,6 +391,13 @@ class Participant:
         return [yes]
 
     def _call(self, now: int, call: Call, failures: int) -> Vote | No | Exception | None:
+        if call.method == "prepare":
+            # RC8: a commit or abort that waits for its retry may supply what this branch needs, so it goes first.
+            endings = ("commit", "abort", "resolve")
+            due = [at for at, failed, other in self._again if other.method in endings and failed <= ORDERED_FAILURES]
+            if due:
+                self._again.append((max(due), failures, call))
+                return Busy("an earlier call waits for its retry")
         try:
             answer: Vote | None = getattr(self._resource, call.method)(*call.arguments)
             return answer
