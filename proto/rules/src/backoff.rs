@@ -23,7 +23,7 @@ impl Backoff {
     }
 }
 
-/// Hashes the arguments, 64 bits at a time. The result is the same on every platform.
+/// Hashes the arguments, 64 bits at a time. The result is well spread, and the same on every platform.
 fn spread(xid: Xid, whom: &str, delivery: u32) -> u64 {
     let mix = |hash: u64, word: u64| {
         let hash = (hash ^ word).wrapping_mul(0xbf58_476d_1ce4_e5b9);

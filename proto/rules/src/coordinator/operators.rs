@@ -234,7 +234,11 @@ impl Coordinator {
     }
 
     fn door_at(&self, whom: Option<&Name>) -> DoorAt {
-        if whom.is_some_and(|name| self.name_at(name) == NameAt::Unknown) {
+        // A drain behind a Retire that is being forced would stay on the name, where nobody could lift it.
+        let retire = whom.cloned().map(Control::Retire);
+        let retires = |(_, record): &(_, Record)| matches!(record, Record::Control { what, .. } if Some(what) == retire.as_ref());
+        if whom.is_some_and(|name| self.name_at(name) == NameAt::Unknown) || self.pending.iter().any(retires)
+        {
             DoorAt::Unknown
         } else if self.fold.drained.contains_key(&whom.cloned()) {
             DoorAt::Drained

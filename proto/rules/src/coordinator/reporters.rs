@@ -52,7 +52,8 @@ impl Reporters {
             .flat_map(move |attempts| above(attempts, after))
     }
 
-    /// The attempts that have a durable FORGET, of every lineage of this name except `holder`, above `after`.
+    /// Lists this name's attempts that have a durable FORGET, except those of the lineage `holder`. It resumes after
+    /// the cursor `after`.
     pub(super) fn to_forget_of_others(
         &self,
         participant: &Name,

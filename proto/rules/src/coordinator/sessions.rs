@@ -94,7 +94,7 @@ pub(super) struct Member {
     pub(super) operation_bytes: usize,
     /// From PREPARE to the vote, smoothed, in sixteenths of a millisecond.
     pub(super) round_trip: Noted<Option<Millis>>,
-    /// The last Hello under this name was refused as rolled back.
+    /// A Hello under this name was refused as rolled back, and none has been accepted since.
     rolled_back: Noted<bool>,
     /// The lineage that lost the name and should probably have it back.
     pub(super) exchange: Noted<Exchange>,

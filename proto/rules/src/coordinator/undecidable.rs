@@ -24,7 +24,7 @@ impl Undecidable {
         spoken_of.filter(|at| !is_joined || is_fresh(**at, now)).count()
     }
 
-    /// A joined participant that stops mentioning an attempt has finished it.
+    /// Drops attempts not mentioned recently: a joined participant that stops mentioning one has finished it.
     pub(super) fn drop_stale(&mut self, now: Millis) {
         self.swept_at = now;
         self.last_mentioned.retain(|_, at| is_fresh(*at, now));

@@ -97,6 +97,7 @@ fn a_participant_that_is_gone_for_good_leaves_hazards_and_then_its_name() {
         "a: ACK 1/1
          order retire b ~> Denied(PARTICIPANT_JOINED)
          leave b; order retire b
+         order drain b ~> Denied(PARTICIPANT_UNKNOWN)
          force ~> alarm LINEAGE_CHANGED b 1/1 | append! HEURISTIC 1/1 b Hazard
          # A crash between the two records: the start finds the hazard again.
          crash

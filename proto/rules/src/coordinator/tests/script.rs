@@ -115,6 +115,7 @@ impl Bench {
                 ["pause", attempt] => Control::Pause(parse_xid(attempt)),
                 ["resume", attempt] => Control::Resume(parse_xid(attempt)),
                 ["retire", who] => Control::Retire(name(who)),
+                ["drain", who] => Control::Drain(Some(name(who))),
                 ["dismiss"] => Control::Dismiss,
                 _ => panic!("no such order: {step}"),
             })),
