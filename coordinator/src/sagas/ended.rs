@@ -78,7 +78,8 @@ impl Ended {
     /// Damaged items count as expired, so that their ids are not run again.
     fn lost_before(&mut self, time: UnixMillis) {
         tracing::error!(until = %crate::clock::timestamp(time), "ended sagas are damaged, and count as expired");
-        self.raise_mark(time + 1);
+        // A damaged saga's `created` may have been ahead of the clock (R5).
+        self.raise_mark(time + covenant_rules::Limits::DEFAULT.max_created_ahead_ms + 1);
     }
 
     pub(super) fn raise_mark(&mut self, since: UnixMillis) {
@@ -211,7 +212,7 @@ mod tests {
             });
         }
         // In the second round nothing readable follows the damage.
-        for (damaged, kept, since) in [(0..1, 1..3, 21), (1..3, 3..3, 41)] {
+        for (damaged, kept, since) in [(0..1, 1..3, 60_021), (1..3, 3..3, 60_041)] {
             damaged.for_each(|index| ended.waiting[index] = Bytes::from_static(b"\xff"));
             ended.expire(40, &config).unwrap();
             assert_eq!((ended.numbers(), ended.retained_since()), (kept, since));
