@@ -78,7 +78,7 @@ pub(crate) fn to_options() -> String {
 /// A warning if TLS flags were given and `url` is clear text.
 pub(crate) fn unused_for(url: &str) -> Option<String> {
     let (url, flags) = (covenant_kit::secrets::mask(url), to_options());
-    (url.starts_with("http://") && !flags.is_empty())
+    (url.to_ascii_lowercase().starts_with("http://") && !flags.is_empty())
         .then(|| format!("{url} is called in clear text, without{flags}; for TLS write https://"))
 }
 

@@ -106,6 +106,10 @@ async fn a_decision_that_does_not_decode_is_given_by_an_operator_and_told_to_eve
         Some(UNKNOWN_KIND),
     )
     .await?;
+    // The damage lies behind the first record, at which the reader is found gone.
+    let dump = covenant_tests::covenant("log dump --data-dir").arg(cluster.coordinator.data_dir());
+    let unread = dump.into_std().stdout(std::io::pipe()?.1).output()?;
+    ensure!(unread.status.code() == Some(1), "{unread:?}");
     cluster.coordinator.restart().await?;
     cluster.ledger_b.restart().await?;
     cluster.wait_joined().await?;

@@ -153,7 +153,9 @@ async fn orders_for_many_show_what_was_done_before_the_coordinator_died() -> Res
     cluster.coordinator.kill()?;
     let shown = pause.finished(PATIENCE).await?.exits(7)?.json()?;
     shown.has("transactions.0.result=DONE")?;
-    shown.row("transactions", "result=UNKNOWN").map(drop)
+    let results = shown.column("transactions", "result")?;
+    ensure!(matches!(results[..], [.., "NOT_SENT" | "UNKNOWN"]), "{shown}");
+    Ok(())
 }
 
 #[tokio::test]

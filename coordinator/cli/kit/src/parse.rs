@@ -51,7 +51,9 @@ pub struct NamedUrl {
 
 /// Reads `ledger-a=http://127.0.0.1:7410`.
 pub fn named_url(text: &str) -> Result<NamedUrl, String> {
-    let named = text.split_once('=').filter(|(_, url)| url.starts_with("http"));
+    let named = text
+        .split_once('=')
+        .filter(|(_, url)| url.to_ascii_lowercase().starts_with("http"));
     let (name, url) = named.ok_or("give NAME=URL, for example ledger-a=http://127.0.0.1:7410")?;
     let name = Name::new(name).map_err(|why| format!("the name '{name}': {why}"))?;
     Ok(NamedUrl {

@@ -17,14 +17,14 @@ Correct under no other id: nobody could see that it is done, and it would be don
 only --since checks its amount.
 @clearing stands for what came from another ledger, or should have gone there.
 
-  EFFECT_MISSING      it was committed, and the ledger has not done it (put in yourself what stands in capitals, as ACCOUNT)
+  EFFECT_MISSING      it was committed, and the ledger has not done it (replace words in capitals, such as ACCOUNT)
   EFFECT_NOT_DECIDED  the ledger did it, and nobody decided that
   AMOUNTS_DIFFER      what the ledgers did does not add up to 0; name them all
   HOLD_LEFT           the ledger holds money for a transaction that is over
 
 Without --since, only what the coordinator still retains is compared (retention, 7 days by default): run it more often than that. What a damaged
-log has lost is compared between the ledgers, if more than one is named. Damage that nobody forgot is shown for longer, but with the
-entries to look at in the place of a transfer: whether that was made is past retention.
+log has lost is compared between the ledgers, if more than one is named. Damage that is not forgotten is shown for longer. Past
+retention nobody knows whether it was corrected, so the report names entries to check instead of a correcting transfer.
 
 Sagas are always checked. What their actions did is in the services' own databases, and is not compared.
 

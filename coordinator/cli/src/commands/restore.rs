@@ -64,7 +64,7 @@ pub(crate) struct MoveArgs {
     /// The data directory on this host.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Move out: the file to create.
+    /// Move out: the file to create. Give --reason when you move in.
     #[arg(long, value_name = "FILE", group = "direction", conflicts_with = "reason")]
     to: Option<PathBuf>,
     /// Move in: the file that `move --to` wrote.

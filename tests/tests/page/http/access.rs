@@ -69,10 +69,13 @@ async fn rights_are_those_of_the_token_also_without_a_coordinator() -> Result<()
     let mut cluster = plan.start().await?;
     let flags = format!(
         "--server {} {}",
-        // A scheme may be typed in any case.
-        cluster.coordinator.url().to_uppercase(),
-        cluster.ledger_flags().replace("--ledger", "--participant")
+        cluster.coordinator.url(),
+        cluster.ledger_flags()
     );
+    // A scheme may be typed in any case.
+    let flags = flags
+        .replace("--ledger", "--participant")
+        .replace("https", "HTTPS");
     let page = || covenant("page --listen 127.0.0.1:0").words(&flags).tls(&own);
     let clear = cluster.ledger_a.url().replace("https", "--participant c=http");
     page().words(clear).exits(2).await?.says(&["differ in TLS"])?;

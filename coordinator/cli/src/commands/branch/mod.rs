@@ -27,11 +27,11 @@ pub(crate) enum Verb {
     Resolve(ResolveArgs),
     /// Forget a decision by hand, when no coordinator can send FORGET.
     #[command(after_help = "\
-A branch that was decided by hand is reported to its coordinator until that says FORGET (`covenant heuristic forget`). One whose log
-is lost never does. Once the participant has joined the coordinator that replaces it, the branch may be forgotten here; its effect
+A branch that was decided by hand is reported to its coordinator until that says FORGET (`covenant heuristic forget`). A coordinator
+that lost its log never says it. Once the participant has joined the coordinator that replaces it, the branch may be forgotten here; its effect
 stays as it is. Compare the books first, because nobody else will.
 
-Exit codes: 0 done; 1 not confirmed; 3 no such branch waits here; 6 a coordinator will say it, or the branch was not decided by hand
+Exit codes: 0 done; 1 not confirmed; 3 no such branch waits here; 6 its coordinator may still forget it, or it was not decided by hand
 (of many: at least one was refused); 7 it may have been done.
 
 Examples:

@@ -31,8 +31,8 @@ PLACE is the record's number in the log, - in the checkpoint, or @BYTE. The last
 is done for a damaged log. Such records come in any order, old ones among them, and some are missing: a COMMIT that is not listed
 may still have been decided, and --unfinished may list a few that did end.
 
-Exit codes: 0 shown; 1 some of it is damaged; 2 it is no log; 6 a process has the directory; 7 it was
-interrupted.
+Exit codes: 0 shown; 1 records are damaged (`log verify` also checks the other files); 2 it is no log; 6 a process has the
+directory; 7 it was interrupted.
 
 Examples:
   covenant log dump --data-dir data/c1
@@ -97,14 +97,15 @@ fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
     } else {
         Box::new(log.records(search)?)
     };
-    let mut together = Vec::new();
+    let (mut together, mut is_read) = (Vec::new(), true);
     for (number, record) in records.enumerate() {
         let record = record?;
         is_whole &= !record.is_damaged();
         if output.is_one_object() {
             together.push(record);
-        } else if output.item(&record, number == 0, |wide| record.table(wide))? == Reader::Gone {
-            break;
+        } else if is_read {
+            // If the reader leaves, the rest is still checked, because the exit code is about the whole log.
+            is_read = output.item(&record, number == 0, |wide| record.table(wide))? != Reader::Gone;
         }
     }
     if output.is_one_object() {

@@ -38,7 +38,7 @@ pub(crate) struct Args {
     /// How long to go on asking for a definite answer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse::duration)]
     timeout: Duration,
-    /// Why an operator aborts it; it is recorded.
+    /// Why an operator aborts it; it is recorded. --etag and --dry-run need it.
     #[arg(long, value_name = "TEXT", conflicts_with = "created")]
     reason: Option<String>,
     #[command(flatten)]

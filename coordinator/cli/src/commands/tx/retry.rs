@@ -27,14 +27,14 @@ const COLUMNS: &[Column] = &[
 Without an id it applies to every transaction in COMMITTING that matches the filters, at the rate of --pace. Transactions
 that changed meanwhile are skipped and reported.
 
-Exit codes: 0 done; 1 not confirmed; 6 refused in the present state; 7 it may have been done.
+Exit codes: 0 done; 1 not confirmed; 6 refused in the present state; 7 it may have been done, or only some were.
 
 Examples:
   covenant tx retry T100 --reason 'ledger-b is back'
   covenant tx retry --participant ledger-b --reason 'ledger-b is back' --yes
   covenant tx pause T100 --reason 'its COMMIT ends ledger-b' --dry-run")]
 pub(crate) struct Args {
-    /// The transaction's id. Without it, all transactions that match the filters.
+    /// The transaction's id. Without it, all COMMITTING transactions that match the filters.
     #[arg(value_name = "ID", value_parser = parse::transaction_id)]
     id: Option<String>,
     #[command(flatten)]
@@ -92,27 +92,26 @@ async fn give_each(
             pace.tick().await;
             let seen = operators.describe(id, READ_PATIENCE).await?;
             let request = args.common.request(order(id.clone()), seen.etag);
-            operators.operate(&request, READ_PATIENCE).await
+            Ok::<_, Error>(operators.operate(&request, READ_PATIENCE).await)
         };
-        let why = match unless_stopped(stop.clone(), give).await {
-            Some(Ok(answer)) => {
+        let (result, why) = match unless_stopped(stop.clone(), give).await {
+            Some(Ok(Ok(answer))) => {
                 rows.push(row(id, "DONE", &consequences(&answer).join("; ")));
                 continue;
             }
-            Some(Err(Error::Refused(refusal))) => {
+            Some(Ok(Err(Error::Refused(refusal)))) => {
                 rows.push(row(id, &refusal.reason, ""));
                 exit = Exit::WrongState;
                 continue;
             }
-            Some(Err(error)) if rows.is_empty() => return Err(error.into()),
+            Some(Err(error) | Ok(Err(error))) if rows.is_empty() => return Err(error.into()),
             // The orders before it were given, so their rows are still shown.
-            Some(Err(error)) => error.to_string(),
-            None => "interrupted".to_owned(),
+            Some(Err(error) | Ok(Err(error @ Error::NeverSent { .. }))) => ("NOT_SENT", error.to_string()),
+            Some(Ok(Err(error))) => ("UNKNOWN", error.to_string()),
+            None => ("UNKNOWN", "interrupted; it may have been done".to_owned()),
         };
-        say(&format!(
-            "{why}; {id} may have been done, and the rest were not begun"
-        ));
-        rows.push(row(id, "UNKNOWN", ""));
+        say(&format!("stopped at {id}, and the rest were not begun: {why}"));
+        rows.push(row(id, result, ""));
         return Ok((rows, Exit::Unknown));
     }
     Ok((rows, exit))
