@@ -13,6 +13,7 @@ use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use tempfile::TempDir;
 
 use crate::command::forget_inherited;
@@ -48,8 +49,14 @@ const LEFT_AFTER: Duration = Duration::from_secs(24 * 3_600);
 pub fn scratch() -> Result<TempDir> {
     let scratch = directories()?.0.join("tmp");
     std::fs::create_dir_all(&scratch).with_context(|| format!("cannot make {}", scratch.display()))?;
-    static SWEPT: Once = Once::new();
-    SWEPT.call_once(|| sweep(&scratch, LEFT_AFTER));
+    static FIRST: Once = Once::new();
+    FIRST.call_once(|| {
+        sweep(&scratch, LEFT_AFTER);
+        // Each directory keeps a descriptor, and a shell often allows only 1,024.
+        let mut files = getrlimit(Resource::Nofile);
+        files.current = files.current.max(files.maximum.map(|most| most.min(16_384)));
+        let _ = setrlimit(Resource::Nofile, files);
+    });
     let made = tempfile::Builder::new().prefix(SCRATCH).tempdir_in(&scratch);
     let made = made.with_context(|| format!("cannot make a directory in {}", scratch.display()))?;
     let held = File::open(made.path())?;
