@@ -1,8 +1,8 @@
 //! An optional fast path for a resource with a single log: many calls share one wait.
 //!
 //! An ordinary [`Resource`](crate::Resource) call is a future that waits until its own record is durable. A resource
-//! that decides in memory and appends to one log can instead answer at once, with the log position that must be durable
-//! first. The driver holds the answers back and waits once per force.
+//! that decides in memory and appends to one log can instead return its answer at once, with the log position that must
+//! be durable before the answer is sent. The driver holds the answers back and waits once per force.
 //!
 //! The contract is the same, except that RC1 applies when the position is durable. RC8 holds automatically.
 

@@ -36,7 +36,7 @@ pub(crate) struct Load {
     /// How many transfers run at a time; with --rate, the maximum [default: 64, with --rate 1024].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) concurrency: Option<u32>,
-    /// Start this many transfers a second, without waiting for earlier ones.
+    /// Start this many transfers a second. A start waits only while --concurrency transfers are running.
     #[arg(long, value_name = "PER_SECOND", value_parser = |text: &str| within(text, 0.1, 1e6))]
     pub(crate) rate: Option<f64>,
     /// How long to measure, e.g. 10s.

@@ -1,4 +1,5 @@
-//! Reads the ledgers and compares them with each other, for transactions that the coordinator has no record of.
+//! Reads effects, holds and booked corrections from the ledgers. Where the coordinator has no record of a transaction,
+//! it compares the ledgers with each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Compares what sagas show of their steps with the outcomes of those steps' transactions.
+//! Reports sagas that are stuck, that lack an undo, or whose steps disagree with their transactions' outcomes.
 //!
 //! A saga is read before its transactions, and DONE and FAILED are final for a transaction's id, so load causes no differences.
 

@@ -1,4 +1,4 @@
-//! Records the messages of one rule, in the words of PROTOCOL.md.
+//! Classifies the participant's replies for the checks, and records each rule's messages in the words of PROTOCOL.md.
 
 use std::time::Instant;
 

@@ -4,8 +4,8 @@
 //! what is durable, and serves all reads and checkpoints. Each change is one record, so a branch's effect, its entry
 //! and COMMITTED are atomic. The wall clock decides only when reservations expire.
 //!
-//! Opening replays the checkpoint and the records after it, which restores the holds. It refuses damage whose effect is
-//! unknown (section 2), appends INCARNATION, and returns when that is durable.
+//! Opening replays the checkpoint and the records after it, so the holds are back before any new work is taken. It
+//! refuses damage whose effect is unknown (section 2), appends INCARNATION, and returns when that is durable.
 
 use std::collections::VecDeque;
 use std::path::Path;

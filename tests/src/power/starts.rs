@@ -56,8 +56,8 @@ struct Recorded {
     history: History,
 }
 
-/// A long recording of many processes (*lives*) on one journal, and short recordings of starts after cuts and kills in
-/// it.
+/// One long recording of successive processes (*lives*) on a journal, and short recordings of restarts after a power
+/// cut or a kill during one of their starts.
 pub struct Lives {
     seed: u64,
     lives: Recorded,

@@ -40,7 +40,7 @@ pub struct QueueSource {
     uri: String,
     /// Number and subject of each row of the last batch.
     batch: Vec<(i64, String)>,
-    /// Skipped, undelivered rows. They are read again once the end of the table is reached.
+    /// Skipped, undelivered rows. They are read again at the end of the table, or once there are `MAX_PASSED_ROWS`.
     passed: Vec<(i64, String)>,
     at_end: bool,
     backlog: Backlog,

@@ -1,4 +1,5 @@
-//! Checks floors and sessions (sections 6 and 8).
+//! Checks Hello, reconnection, message order, and floors: the marks below which a participant may forget finished
+//! attempts (sections 6 and 8).
 
 use covenant_rules::Floor;
 use covenant_rules::ToParticipant::Abort;
