@@ -108,7 +108,8 @@ async fn a_decision_that_does_not_decode_is_given_by_an_operator_and_told_to_eve
     .await?;
     // The damage lies behind the first record, at which the reader is found gone.
     let dump = covenant_tests::covenant("log dump --data-dir").arg(cluster.coordinator.data_dir());
-    let unread = dump.into_std().stdout(std::io::pipe()?.1).output()?;
+    let (_, closed) = std::io::pipe()?;
+    let unread = dump.into_std().stdout(closed).output()?;
     ensure!(unread.status.code() == Some(1), "{unread:?}");
     cluster.coordinator.restart().await?;
     cluster.ledger_b.restart().await?;

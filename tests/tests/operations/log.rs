@@ -145,7 +145,8 @@ async fn a_damaged_copy_is_named_by_place_and_what_is_left_is_shown() -> Result<
             .exits(1)
             .context(damage)?;
         let mut unread = covenant("log dump -o jsonl --data-dir").arg(&copied).into_std();
-        let ended = unread.stdout(std::io::pipe()?.1).output()?.status;
+        let (_, closed) = std::io::pipe()?;
+        let ended = unread.stdout(closed).output()?.status;
         ensure!(ended.code() == Some(1), "{damage}: {ended} with a closed stdout");
         let left = ids(&dump)?.len();
         ensure!(

@@ -80,13 +80,14 @@ async fn rc8_a_refusal_is_tried_again_if_an_earlier_commit_ended_during_its_work
     let shop = Shop::open().await?;
     let (participant, gate) = (shop.start().await?, shop.client().await?);
     assert_eq!(participant.prepare(branch(1, SALE)).await?, Vote::Yes);
-    gate.batch_execute("SELECT pg_advisory_lock(8)").await?;
-    // The commit is called first, and stands still until the statement has its snapshot and waits at the gate.
+    gate.batch_execute("CREATE SEQUENCE tries; SELECT pg_advisory_lock(8)")
+        .await?;
+    // The commit is called first, and returns while the later branch waits at the gate.
     let mut commit = std::pin::pin!(participant.commit(xid(1)));
     assert!(commit.as_mut().now_or_never().is_none());
-    let needs_a_sale = "INSERT INTO shop.sale SELECT (1 / count(item))::text \
-                        FROM pg_advisory_xact_lock_shared(8) LEFT JOIN shop.sale ON true";
-    let (vote, ended) = tokio::join!(participant.prepare(branch(2, needs_a_sale)), async {
+    let refused_once = "INSERT INTO shop.sale SELECT (1 / (nextval('tries') - 1))::text \
+                        FROM pg_advisory_xact_lock_shared(8)";
+    let (vote, ended) = tokio::join!(participant.prepare(branch(2, refused_once)), async {
         shop.wait_for_count("pg_locks WHERE objid = 8 AND NOT granted", 1)
             .await?;
         commit.await?;
