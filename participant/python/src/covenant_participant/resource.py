@@ -29,8 +29,8 @@ class Resource(ABC):
     * **Once.** Where another attempt of the same `transaction_id` took effect, `prepare` raises
       `No(DUPLICATE_TRANSACTION)`, for as long as the effect's entry is kept.
 
-    All calls come from one thread, in the order of the coordinator's messages that caused them. While a commit or abort is retried,
-    after an exception or `Busy`, `prepare` waits for it, unless it has failed more than three times.
+    All calls come from one thread, in the order of the coordinator's messages that caused them. While a commit or abort is
+    retried, after an exception or `Busy`, `prepare` waits for it, unless it has failed more than three times.
     """
 
     def batch(self) -> AbstractContextManager[object]:
