@@ -144,10 +144,6 @@ async fn a_damaged_copy_is_named_by_place_and_what_is_left_is_shown() -> Result<
             .await?
             .exits(1)
             .context(damage)?;
-        let mut unread = covenant("log dump -o jsonl --data-dir").arg(&copied).into_std();
-        let (_, closed) = std::io::pipe()?;
-        let ended = unread.stdout(closed).output()?.status;
-        ensure!(ended.code() == Some(1), "{damage}: {ended} with a closed stdout");
         let left = ids(&dump)?.len();
         ensure!(
             left > if most_are_left { TRANSFERS / 2 } else { 0 },

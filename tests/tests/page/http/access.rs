@@ -67,15 +67,9 @@ async fn rights_are_those_of_the_token_also_without_a_coordinator() -> Result<()
     // The page's own certificate would be allowed everything.
     let own = pki.issue("operator page --host 127.0.0.1")?;
     let mut cluster = plan.start().await?;
-    let flags = format!(
-        "--server {} {}",
-        cluster.coordinator.url(),
-        cluster.ledger_flags()
-    );
+    let participants = cluster.ledger_flags().replace("--ledger", "--participant");
     // A scheme may be typed in any case.
-    let flags = flags
-        .replace("--ledger", "--participant")
-        .replace("https", "HTTPS");
+    let flags = format!("--server {} {participants}", cluster.coordinator.url()).replace("https", "HTTPS");
     let page = || covenant("page --listen 127.0.0.1:0").words(&flags).tls(&own);
     let clear = cluster.ledger_a.url().replace("https", "--participant c=http");
     page().words(clear).exits(2).await?.says(&["differ in TLS"])?;
