@@ -235,16 +235,20 @@ impl Coordinator {
 
     fn door_at(&self, whom: Option<&Name>) -> DoorAt {
         // A drain behind a Retire that is being forced would stay on the name, where nobody could lift it.
-        let retire = whom.cloned().map(Control::Retire);
-        let retires = |(_, record): &(_, Record)| matches!(record, Record::Control { what, .. } if Some(what) == retire.as_ref());
-        if whom.is_some_and(|name| self.name_at(name) == NameAt::Unknown) || self.pending.iter().any(retires)
-        {
+        let is_gone = |name| self.name_at(name) == NameAt::Unknown || self.is_being_retired(name);
+        if whom.is_some_and(is_gone) {
             DoorAt::Unknown
         } else if self.fold.drained.contains_key(&whom.cloned()) {
             DoorAt::Drained
         } else {
             DoorAt::Open
         }
+    }
+
+    fn is_being_retired(&self, name: &Name) -> bool {
+        let retire = Control::Retire(name.clone());
+        let mut pending = self.pending.iter();
+        pending.any(|(_, record)| matches!(record, Record::Control { what, .. } if *what == retire))
     }
 
     fn name_at(&self, name: &Name) -> NameAt {
