@@ -45,7 +45,17 @@ class Session:
         self.answers.put(pb.JoinResponse(messages=[message], position=position))
 
     def next(self) -> tuple[str, int]:
-        """The kind and the number of the next message."""
+        """The kind and the number of the next message, other than one that a timer sends or repeats."""
+        while (said := self._any())[0] in ("inquiry", "report"):
+            pass
+        return said
+
+    def hears(self, kind: str, seq: int) -> None:
+        """Expects an inquiry or a report, perhaps after others."""
+        while (said := self._any()) != (kind, seq):
+            assert said[0] in ("inquiry", "report"), said
+
+    def _any(self) -> tuple[str, int]:
         while not self.waiting:
             frame = self.frames.get(timeout=WAIT_S)
             assert frame is not None, "the participant ended the session"
@@ -91,18 +101,6 @@ class Coordinator(participant_pb2_grpc.ParticipantServiceServicer):
         return hello, session
 
 
-@pytest.fixture
-def coordinator() -> Iterator[Coordinator]:
-    coordinator = Coordinator()
-    yield coordinator
-    coordinator.server.stop(0).wait()
-
-
-@pytest.fixture
-def tally(tmp_path: Path) -> Tally:
-    return Tally(tmp_path / "tally.db")
-
-
 def test_it_votes_acknowledges_and_after_a_lost_session_asks_and_says_what_it_has_seen(
     coordinator: Coordinator, tally: Tally
 ) -> None:
@@ -124,7 +122,7 @@ def test_it_votes_acknowledges_and_after_a_lost_session_asks_and_says_what_it_ha
         second, session = coordinator.joined()
         assert second.connection > first.connection and second.incarnation == first.incarnation
         assert [(seen.position, seen.promised.seq) for seen in second.positions] == [(40, 5)]
-        assert session.next() == ("inquiry", 4)
+        session.hears("inquiry", 4)
         session.send("abort", 4)
         session.send("commit", 1)
         assert session.next() == ("ack", 1) and tally.sums() == (0, 1)
@@ -177,7 +175,7 @@ def test_an_operator_decides_without_a_coordinator_and_the_report_follows(coordi
         with pytest.raises(Refused, match="only a prepared one"):
             participant.resolve(branch(1).xid, Decision.ABORT, BY)
         _, session = coordinator.joined()
-        assert session.next() == ("report", 1)
+        session.hears("report", 1)
         session.send("forget", 1)
         assert session.next() == ("forget_ack", 1)
 
@@ -207,7 +205,7 @@ def test_what_is_prepared_stays_so_when_it_leaves_and_its_next_start_asks(
         assert [kept.transaction_id for kept in participant.recovered.in_doubt] == ["T1"]
         after, session = coordinator.joined()
         assert after.lineage == before.lineage and after.incarnation.counter == before.incarnation.counter + 1
-        assert session.next() == ("inquiry", 1)
+        session.hears("inquiry", 1)
         assert "IN_DOUBT_TOO_LONG" not in caplog.text, "the doubt is as old as this start"
 
 
@@ -255,9 +253,7 @@ def test_a_busy_database_delays_the_start_and_a_commit_and_ends_nothing(
             with pytest.raises(RuntimeError, match="the store is busy"):
                 asked.result(WAIT_S)
         other.execute("ROLLBACK")
-        while (said := session.next()) == ("inquiry", 1):
-            pass
-        assert said == ("ack", 1) and tally.sums() == (0, 1)
+        assert session.next() == ("ack", 1) and tally.sums() == (0, 1)
         assert participant.branches() == []
 
 

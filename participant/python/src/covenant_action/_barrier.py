@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeAlias
 from covenant.v1 import action_pb2 as pb
 
 from covenant_outbox import _database
+from covenant_participant.callbacks import asks_to_stop, describe
 
 MAX_RESULT_BYTES = 1024
 MAX_REASON_BYTES = 256
@@ -181,9 +182,11 @@ def _call_handler(db: sqlite3.Connection, keep: list[int], call: Callable[[], pb
         given = _answer(IMPOSSIBLE, str(error))
     except TryAgain as error:
         given = _answer(NOT_DONE, str(error))
-    except Exception as error:
+    except BaseException as error:
+        if asks_to_stop(error):
+            raise
         log.exception("the handler failed")
-        given = _answer(NOT_DONE, f"{type(error).__name__}: {error}")
+        given = _answer(NOT_DONE, describe(error))
     try:
         db.execute("RELEASE covenant_act" if given.outcome in keep else "ROLLBACK TO covenant_act")
     except sqlite3.Error as error:

@@ -15,6 +15,7 @@ import grpc
 from covenant.v1 import action_pb2 as pb
 from covenant.v1.action_pb2_grpc import ActionServiceStub
 
+from covenant_participant.callbacks import require_synchronous
 from covenant_participant.credentials import Credentials, SecurityError
 from covenant_participant.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
 
@@ -31,6 +32,7 @@ class Service:
     """Serves the actions of `name` with the SQLite file `database`. `coordinator` and `credentials` are as for `Dialer`.
 
     `act` and `withdraw` are called one at a time, in the thread of `run`. They must not commit or roll back.
+    Whatever they raise costs one try. Only Ctrl-C, or `sys.exit` in a signal handler, ends `run`.
     """
 
     def __init__(
@@ -49,6 +51,8 @@ class Service:
             raise ValueError("a temporary database would lose the barrier; give the path of a file")
         if sqlite3.sqlite_version_info < (3, 35):
             raise RuntimeError(f"this Python has SQLite {sqlite3.sqlite_version}; 3.35 or later is needed")
+        require_synchronous("act", act)
+        require_synchronous("withdraw", withdraw)
         self._name, self._dialer, self._database = name, Dialer(coordinator, credentials), database
         self._act = act
         self._withdraw: Withdraw = withdraw or (lambda _tx, _action: False)

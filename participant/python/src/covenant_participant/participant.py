@@ -13,15 +13,16 @@ import re
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, TimeoutError
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, TypeVar
 
 from covenant.v1 import participant_pb2 as pb
 from covenant.v1.types_pb2 import Event
 
 from . import wire
+from .callbacks import describe, require_synchronous
 from .consulting import Question, Questions
 from .credentials import Credentials
 from .dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
@@ -84,6 +85,8 @@ class Participant:
         """
         if not re.fullmatch(r"[!-.0-~]{1,128}", name):
             raise ValueError(f"the name {name!r} is not 1 to 128 printable ASCII characters without space and '/'")
+        for method in (*Resource.__abstractmethods__, "batch", "vote_events"):
+            require_synchronous(method, getattr(resource, method))
         self.name = name
         """The name under which it joins."""
         self._dialer = Dialer(coordinator, credentials)
@@ -100,7 +103,7 @@ class Participant:
         self._takes_events = False
         self._keep_alive_ms = KEEP_ALIVE_MS
         self._session_since = self._dial_at = 0
-        self._connection = self._failures = 0
+        self._connection = self._failures = self._floor_failures = 0
         self._again: list[tuple[int, int, Call]] = []
         self._answers: list[tuple[Future[Any], Any]] = []
         self._unconfirmed_aborts: set[Xid] = set()
@@ -345,12 +348,12 @@ class Participant:
                 elif isinstance(effect, Call):
                     calls.append(effect)
                 elif isinstance(effect, RaiseFloor):
-                    self._resource.floor(*effect)
+                    self._raise_floor(effect)
                 else:
                     self._alarm(now, effect)
             if calls:
                 try:
-                    with self._resource.batch():
+                    with self._batch():
                         answers = [(call, self._call(now, call, failures.get(call, 0))) for call in calls]
                 except Busy as busy:
                     self._alarm(now, Alarm(code="STORE_BUSY", xid=None, detail=f"{busy}; {len(calls)} calls wait for it"))
@@ -374,6 +377,27 @@ class Participant:
                     return self._lost("the coordinator does not take what is sent")
         return None
 
+    @contextmanager
+    def _batch(self) -> Iterator[None]:
+        """The resource's batch. Any error at its end stops the participant, because nobody knows what is durable then."""
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(self._resource.batch())
+            except Exception:
+                raise
+            except BaseException as error:
+                raise Busy(f"batch() was interrupted by {describe(error)}") from error
+            yield
+
+    def _raise_floor(self, floor: RaiseFloor) -> None:
+        try:
+            self._resource.floor(*floor)
+        except BaseException:
+            # Old tombstones only take space. Log the 1st, 2nd, 4th, 8th, ... failure.
+            self._floor_failures += 1
+            if self._floor_failures.bit_count() == 1:
+                log.exception("floor() failed; its tombstones may stay until the next start")
+
     def _vote_yes(self, yes: Say, events: dict[Xid, list[Event]]) -> list[Say]:
         """Adds the branch's events to `events`. If they cannot be sent, votes NO; the branch stays prepared until ABORT."""
         operation = self._machine.prepared_operation(yes.xid)
@@ -385,8 +409,8 @@ class Participant:
             check(added)
             if added and not self._takes_events:
                 raise ValueError("the coordinator is too old to publish events; upgrade it")
-        except Exception as error:
-            return [Say("vote", yes.xid, No("INVALID_EVENTS", f"{type(error).__name__}: {error}")), Say("inquiry", yes.xid)]
+        except BaseException as error:
+            return [Say("vote", yes.xid, No("INVALID_EVENTS", describe(error))), Say("inquiry", yes.xid)]
         events[yes.xid] = added
         return [yes]
 
@@ -400,16 +424,19 @@ class Participant:
                 return Busy("an earlier call waits for its retry")
         try:
             answer: Vote | None = getattr(self._resource, call.method)(*call.arguments)
-            return answer
-        except No as no:
-            return no
-        except Exception as error:
+            if call.method == "prepare" and not isinstance(answer, Vote | No):
+                raise TypeError(f"prepare returned {answer!r:.100}; return a Vote, or raise No")
+            return answer if call.method == "prepare" else None
+        except BaseException as error:
+            if isinstance(error, No) and call.method == "prepare":
+                return error
             # The result is unknown, so retry and send nothing. Log the 1st, 2nd, 4th, 8th, ... failure.
             if (failures + 1) & failures == 0:
                 log.exception("%s of %s is not known; calling again", call.method, call.xid)
             pause = pause_ms(call.xid.to_bytes(), failures, 200, 10_000)
             self._again.append((now + pause, failures + 1, call))
-            return error
+            # Only a prepare can be refused. A `No` from any other call must not count as its completion.
+            return RuntimeError(describe(error))
 
     def _alarm(self, now: int, alarm: Alarm) -> None:
         minute = now // 60_000

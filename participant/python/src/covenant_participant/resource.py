@@ -24,7 +24,8 @@ class Resource(ABC):
     * **The calls in a `batch` are durable when it ends**, effects and their records together. If the force fails or its
       result is unknown, end the process (`os.abort()`): the next start finds out what is on the disk.
     * **Calls are repeatable.** The same call may come again, after an exception or a restart, and gives the same result
-      without a second effect. An exception other than `No` is never a vote: the call is retried with back-off.
+      without a second effect. Only `No` from `prepare` is a vote. After anything else that a call raises, also
+      `asyncio.CancelledError`, it is retried with back-off.
     * **Holds survive.** The holds of prepared branches are restored before `start` returns.
     * **Once.** Where another attempt of the same `transaction_id` took effect, `prepare` raises
       `No(DUPLICATE_TRANSACTION)`, for as long as the effect's entry is kept.
@@ -34,7 +35,10 @@ class Resource(ABC):
     """
 
     def batch(self) -> AbstractContextManager[object]:
-        """Makes the calls within it durable when it ends. Their results are sent only after that."""
+        """Makes the calls within it durable when it ends. Their results are sent only after that.
+
+        An exception at its end stops the participant, because the result of the calls is unknown.
+        """
         return nullcontext()
 
     @abstractmethod

@@ -22,6 +22,7 @@ from pathlib import Path
 from uuid import UUID, uuid4
 
 from . import wire
+from .callbacks import describe, require_synchronous
 from .resource import Busy, Resource
 from .values import (
     DUPLICATE_TRANSACTION,
@@ -82,6 +83,8 @@ class SqliteResource(Resource):
 
     def __init__(self, path: str | Path) -> None:
         """Names the file of the database; `start` opens it."""
+        for method in ("create", "hold", "apply", "release"):
+            require_synchronous(method, getattr(self, method))
         self.path = Path(path)
         self._lock = threading.RLock()
         self._floors: dict[UUID, Floor] = {}
@@ -219,10 +222,10 @@ class SqliteResource(Resource):
             return self.hold(db, branch)
         except (No, sqlite3.OperationalError):
             raise
-        except Exception as error:
+        except BaseException as error:
             # The call is rolled back and holds nothing, so NO is safe. A retry would fail in the same way.
             log.exception("hold() failed for %s", branch.xid)
-            raise No("RESOURCE_FAILED", f"{type(error).__name__}: {error}") from error
+            raise No("RESOURCE_FAILED", describe(error)) from error
 
     def commit(self, xid: Xid) -> None:
         """P12: the effect and COMMITTED, in one transaction."""
