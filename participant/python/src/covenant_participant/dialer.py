@@ -108,6 +108,9 @@ class Dialer:
             options += [("grpc.default_authority", name), ("grpc.ssl_target_name_override", name)]
             address = (f"[{ip}]:" if ":" in ip else f"{ip}:") + address.rpartition(":")[2]
         if self._credentials is None:
+            # grpcio would send even loopback to `http_proxy`, which is another machine.
+            if search.is_this_machine(address):
+                options.append(("grpc.enable_http_proxy", 0))
             with grpc.insecure_channel(address, options) as channel:
                 yield channel
             return

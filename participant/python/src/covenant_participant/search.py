@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 import socket
 import threading
@@ -30,6 +31,12 @@ def resolve(target: str) -> set[str]:
         return {str(one[4][0]) for one in socket.getaddrinfo(target.rpartition(":")[0].strip("[]"), None)}
     except (OSError, UnicodeError):
         return set()
+
+
+def is_this_machine(target: str) -> bool:
+    """Whether HOST:PORT leads to loopback. A connection to 0.0.0.0 or :: does too."""
+    addresses = [ipaddress.ip_address(ip.removeprefix("::ffff:") if "." in ip else ip) for ip in resolve(target)]
+    return any(address.is_loopback or address.is_unspecified for address in addresses)
 
 
 def named_owner(error: grpc.RpcError) -> str | None:
