@@ -145,8 +145,8 @@ class Snapshot:
         for number, text in enumerate(lines, 1):
             line = " ".join(re.sub(r"(^|\s)#.*", "", text).split())
             try:
-                # `echo >>` to a file without a final line end puts a revocation into the last comment.
-                if re.search(r"[\w.)!](?<!\bun)revoked\s+[0-9a-fA-F:-]+(\s|$)", text):
+                if joined := _joined_serials(text):
+                    revoked |= joined
                     bad.append(number)
                 if found := re.fullmatch(rf"token ([0-9a-fA-F]{{64}}) ({_ROLE}) ({_NAME}) (\S+)", line):
                     until = datetime.strptime(re.sub(r"\.\d+", "", found[4]), "%Y-%m-%dT%H:%M:%S%z")
@@ -159,7 +159,7 @@ class Snapshot:
                 bad.append(number)
         self._revoked = revoked | self._revoked
         if bad:
-            wanted = "`token SHA256 ROLE NAME 2030-01-31T00:00:00Z` or `revoked SERIAL`"
+            wanted = "`token SHA256 ROLE NAME 2030-01-31T00:00:00Z` or `revoked SERIAL`, each on a line of its own"
             raise ValueError(f"{self._paths['access_file']}: line {bad[0]}: give {wanted}")
 
 
@@ -229,6 +229,14 @@ def is_issued_by(certificate: x509.Certificate, authorities: set[x509.Certificat
             certificate.verify_directly_issued_by(authority)
             return True
     return False
+
+
+def _joined_serials(line: str) -> set[int]:
+    """The revocations that `echo >>` has appended to this line, because the file did not end with a line break."""
+    # A line's own revocation is not joined to it, and one that is commented out does not count.
+    rest = re.sub(r"^\s*(#\s*)?revoked\s", "", line)
+    found = re.findall(r"(?<!unrevoked)(?<=revoked)\s+(?!\d{4}-\d\d-\d\d(?:\s|$))([0-9a-fA-F:-]+)(?=\s*$|\s+#)", rest)
+    return {int(digits, 16) for serial in found if (digits := re.sub("[:-]", "", serial))}
 
 
 def _certificates(pem: bytes) -> list[x509.Certificate]:
