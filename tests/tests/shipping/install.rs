@@ -116,10 +116,14 @@ async fn check_installed(machine: &Machine, prefix: &str) -> Result<Vec<Process>
 }
 
 #[tokio::test]
-async fn pip_installs_the_wheel() -> Result<()> {
+async fn pip_installs_the_wheel_that_is_built_from_the_source_distribution() -> Result<()> {
     let source = repository().join("participant/python");
+    // A source distribution cannot hold a link to the repository's licence, so the package has a copy.
     pip(&format!(
-        "pip wheel --no-deps {source:?}; pip install \"$(ls *.whl)[ledger]\""
+        "cmp {source:?}/LICENSE {source:?}/../../LICENSE
+         pip install build
+         python -m build --outdir dist {source:?}
+         pip install \"$(ls dist/*.whl)[ledger]\""
     ))
     .await
 }
