@@ -104,7 +104,8 @@ impl Operators {
             ..ListParticipantsRequest::default()
         };
         let mut page = self.list_participants(request, patience).await?;
-        Ok(page.participants.pop())
+        // For the server, an empty name means all participants.
+        Ok(page.participants.pop().filter(|one| one.name == name))
     }
 
     async fn list_participants(

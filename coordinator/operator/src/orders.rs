@@ -8,7 +8,7 @@ use covenant_client::v1::{
     ClusterView, Consequence, DrainOrder, FeedChange, FeedPlace, HeuristicStatus, OperateRequest,
     OperateResponse,
 };
-use covenant_client::{Branch, Client, Error, Link, to_timestamp, unix_now};
+use covenant_client::{Branch, Client, Error, Link, from_timestamp, to_timestamp, unix_now};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::parse::{self, AccountPath, CLEARING};
 use covenant_kit::{READ_PATIENCE, operation};
@@ -25,6 +25,9 @@ pub const PACE: u32 = 100;
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_PERIOD: Duration = Duration::from_millis(20);
+
+/// The position that stands for the end of the feed.
+const NEWEST: u64 = u64::MAX;
 
 /// The fields common to all orders.
 #[derive(Clone)]
@@ -96,19 +99,37 @@ pub fn changes(changes: &[FeedChange]) -> Vec<String> {
     changes.iter().map(sentence).collect()
 }
 
-/// Parses a place in the feed: `oldest`, `newest`, an RFC 3339 time, an age or a position.
+/// Parses a place in the feed: `oldest`, `newest`, an RFC 3339 time in the past, an age or a position.
 pub fn place(text: &str) -> Result<FeedPlace, String> {
-    let ago = |_| parse::duration(text).map(|age| unix_now().saturating_sub(age.as_millis() as u64));
-    let place = match (text, text.parse(), parse::time(text).or_else(ago)) {
-        ("oldest", ..) => None,
-        ("newest", ..) => Some(Place::After(u64::MAX)),
-        (_, Ok(position), _) => Some(Place::After(position)),
-        (_, _, Ok(time)) => Some(Place::Time(to_timestamp(time))),
+    let at = |time| Some(Place::Time(to_timestamp(time)));
+    let place = match (parse::ascii(text)?, text.parse()) {
+        ("oldest", _) => None,
+        ("newest", _) => Some(Place::After(NEWEST)),
+        (_, Ok(position)) => Some(Place::After(position)),
+        _ if parse::stored_time(text).is_ok() => at(parse::past_time(text)?),
         _ => {
-            return Err(
-                "give oldest, newest, a time (2026-11-30T12:00:00Z), an age (10m) or a position".into(),
-            );
+            let way = "give oldest, newest, a time (2026-11-30T12:00:00Z), an age (10m) or a position";
+            let age = parse::duration(text).map_err(|why| format!("{way}. If it is an age: {why}"))?;
+            at(unix_now().saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)))
         }
+    };
+    Ok(FeedPlace { place })
+}
+
+/// Refuses a position after `newest`, the position of the newest event. The end of the feed becomes that position, so
+/// that a reset skips no event that arrives after its dry run.
+pub fn within_feed(FeedPlace { place }: FeedPlace, newest: u64) -> Result<FeedPlace, Failure> {
+    let place = match place {
+        Some(Place::After(NEWEST)) => Some(Place::After(newest)),
+        Some(Place::After(position)) if position > newest => {
+            let why = format!(
+                "the position {position} is beyond the feed, which ends at {newest}. A number alone is a position: \
+                 write a time as 2026-11-30T12:00:00Z, an age with its unit, and the end of the feed as `newest`"
+            );
+            return Err(Failure::usage("INVALID_ARGUMENT", why));
+        }
+        Some(Place::Time(time)) if from_timestamp(&time) > Some(unix_now()) => Some(Place::After(newest)),
+        other => other,
     };
     Ok(FeedPlace { place })
 }

@@ -8,7 +8,7 @@ use covenant_client::{Client, Error, Link, Sagas, TransactionPage, View};
 use covenant_codec::ids;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::object::Object;
-use covenant_kit::{READ_PATIENCE, ledger_client};
+use covenant_kit::{READ_PATIENCE, ledger_client, parse};
 use covenant_proto::ledger::v1::{Hold, ListHoldsResponse};
 use futures_util::future::try_join_all;
 
@@ -82,9 +82,20 @@ pub async fn sagas(
 
 /// The participant with this name.
 pub async fn participant(client: &Client, name: &str) -> Result<Participant, Failure> {
-    let found = client.operators().participant(name, READ_PATIENCE).await?;
-    let why = format!("no participant named {name} ever joined");
-    found.ok_or_else(|| Failure::new(Exit::NotFound, "PARTICIPANT_UNKNOWN", why))
+    if let Some(found) = client.operators().participant(name, READ_PATIENCE).await? {
+        return Ok(found);
+    }
+    // The hint is not worth a second failure.
+    let known = client
+        .participants(1_000, "", READ_PATIENCE)
+        .await
+        .unwrap_or_default();
+    let hint = parse::near_miss(name, known.participants.iter().map(|one| &*one.name));
+    let hint = hint
+        .map(|meant| format!("; did you mean {meant}?"))
+        .unwrap_or_default();
+    let why = format!("no participant named {name} ever joined{hint}");
+    Err(Failure::new(Exit::NotFound, "PARTICIPANT_UNKNOWN", why))
 }
 
 /// The dead letters of one consumer, or of all.

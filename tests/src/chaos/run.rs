@@ -122,10 +122,9 @@ enum Victim {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    let seconds = |unit, factor| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor);
-    match seconds('s', 1).or_else(|| seconds('m', 60)) {
-        Some(seconds @ 1..=86_400) => Ok(Duration::from_secs(seconds)),
-        _ => Err("give 1s to 86400s, written like 60s or 30m".to_owned()),
+    match covenant_kit::parse::duration(text)? {
+        whole if whole.subsec_nanos() == 0 && whole <= Duration::from_hours(24) => Ok(whole),
+        _ => Err("give whole seconds from 1s to 1d, such as 60s or 30m".to_owned()),
     }
 }
 

@@ -82,9 +82,9 @@ async fn mistakes_are_refused_with_the_way_out() -> Result<()> {
         2 covenant pki issue caller a --host a.test:7400 => without scheme, port
         2 covenant pki issue caller a --host 0.0.0.0 => that clients dial
         2 covenant pki issue caller a --host a.test --token => leave out
-        2 covenant pki issue caller a --lifetime 0d => at least 1s
+        2 covenant pki issue caller a --lifetime 0d => above 0
         3 covenant pki revoke caller a => nothing was issued
-        2 covenant pki issue caller a --lifetime 99999999999d => 3650d
+        2 covenant pki issue caller a --lifetime 99999999999d => 7d
         2 covenant pki issue coordinator c --token => needs a certificate
         6 covenant pki issue viewer t --token; covenant pki issue viewer t => valid token
         6 covenant pki issue caller a --host a.test --also viewer; covenant pki issue caller a --token => valid certificate

@@ -11,6 +11,7 @@ pub mod progress;
 pub mod secrets;
 pub mod table;
 pub mod temp_dir;
+pub mod text_file;
 
 use std::time::Duration;
 

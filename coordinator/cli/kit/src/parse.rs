@@ -1,15 +1,123 @@
-//! Parses command-line values, and formats values so that they can be pasted into a shell.
+//! Parses the values that people type in options, files and forms, and formats values so that they can be pasted into
+//! a shell.
+//!
+//! Each kind of value has one parser, and it is here. A value with two possible meanings is refused. An error gives the
+//! cause and the fix; the caller adds the value and where it came from.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use covenant_client::{TraceContext, UnixMillis, v1::Xid};
+use covenant_client::{TraceContext, UnixMillis, unix_now, v1::Xid};
 use covenant_codec::{ids, trace};
 use covenant_ledger::{AccountName, Currency};
 use covenant_rules::{Incarnation, Lineage, Name, TransactionId};
-use jiff::{SignedDuration, Timestamp};
+use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 
 /// The name of a ledger's clearing account, which balances a one-sided transfer.
 pub const CLEARING: &str = "@clearing";
+
+/// How far the clocks of two machines may differ before a time counts as being in the future.
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+
+const YEAR_MS: u64 = 31_556_952_000;
+
+/// A time further ahead than this is from another calendar, or mistyped.
+const MAX_AHEAD_MS: u64 = 100 * YEAR_MS;
+
+/// The Buddhist calendar, which is used in Thailand, is ahead by this many years.
+const BUDDHIST_YEARS: u64 = 543;
+
+/// The most ids in one list: more than a participant can keep branches.
+pub const MAX_LISTED_IDS: usize = 500_000;
+
+/// Refuses a character that cannot be seen, and names it.
+pub fn visible(text: &str) -> Result<&str, String> {
+    text.chars()
+        .find(|one| is_invisible(*one))
+        .map_or(Ok(text), |one| Err(misfit(one)))
+}
+
+/// Refuses anything but printable ASCII, and names the character. Many others look just like the one that was meant.
+pub fn ascii(text: &str) -> Result<&str, String> {
+    text.chars()
+        .find(|one| !matches!(one, ' '..='~'))
+        .map_or(Ok(text), |one| Err(misfit(one)))
+}
+
+fn is_invisible(one: char) -> bool {
+    let has_no_width = matches!(
+        one,
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}'
+    );
+    has_no_width || one.is_control() || (one.is_whitespace() && one != ' ')
+}
+
+fn misfit(one: char) -> String {
+    let code = format!("U+{:04X}", u32::from(one));
+    if is_invisible(one) {
+        format!("it contains the invisible character {code}; type it again instead of pasting it")
+    } else if one.is_numeric() {
+        format!("it contains the digit {one} ({code}); use the digits 0 to 9")
+    } else {
+        format!("it contains {one} ({code}); use only printable ASCII characters")
+    }
+}
+
+/// The known word that `typed` is probably a typing error of: one edit away, or two from eight characters on. Case is
+/// ignored.
+pub fn near_miss<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let most = if typed.len() < 8 { 1 } else { 2 };
+    let distance = |word: &'a str| {
+        (
+            strsim::osa_distance(&typed.to_lowercase(), &word.to_lowercase()),
+            word,
+        )
+    };
+    let (distance, word) = known.into_iter().map(distance).min()?;
+    (distance <= most).then_some(word)
+}
+
+/// Reads the name of a participant or a consumer.
+pub fn name(text: &str) -> Result<String, String> {
+    Name::new(ascii(text)?).map_err(|why| why.to_string())?;
+    Ok(text.to_owned())
+}
+
+/// Reads names with commas between them. A repeated name is refused, because it probably stands where another was meant.
+pub fn names(text: &str) -> Result<Vec<String>, String> {
+    let mut names = Vec::new();
+    for (number, item) in (1..).zip(text.split(',')) {
+        let one = name(item.trim()).map_err(|why| format!("name {number} of the list: {why}"))?;
+        if names.contains(&one) {
+            return Err(format!("{one} is in the list twice; give each name once"));
+        }
+        names.push(one);
+    }
+    Ok(names)
+}
+
+/// Reads transaction ids or XIDs, one per line. Blank lines and repeats are left out.
+pub fn id_lines(text: &str) -> Result<Vec<String>, String> {
+    let (text, mut seen, mut ids) = (text.replace("\r\n", "\n"), HashSet::new(), Vec::new());
+    for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
+        // Files that were joined have a byte order mark in the middle.
+        for id in line.split('\u{feff}').map(str::trim) {
+            if !id.is_empty() && seen.insert(id) {
+                let refused = |why| {
+                    format!(
+                        "line {number} ({:?}): {why}; give one id per line",
+                        format!("{id:.40}")
+                    )
+                };
+                ids.push(transaction_id(id).map_err(refused)?);
+            }
+        }
+        if ids.len() > MAX_LISTED_IDS {
+            return Err(format!("it has more than {MAX_LISTED_IDS} ids; split it"));
+        }
+    }
+    Ok(ids)
+}
 
 /// An account at a participant: `PARTICIPANT/ACCOUNT`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,7 +137,7 @@ impl std::fmt::Display for AccountPath {
 /// Reads `ledger-a/alice`, or `ledger-a/@clearing`.
 pub fn transfer_path(text: &str) -> Result<AccountPath, String> {
     let way = "give PARTICIPANT/ACCOUNT, for example ledger-a/alice";
-    let (participant, account) = text.split_once('/').ok_or(way)?;
+    let (participant, account) = ascii(text)?.split_once('/').ok_or(way)?;
     Name::new(participant).map_err(|why| format!("the participant '{participant}': {why}"))?;
     if account != CLEARING {
         AccountName::new(account).map_err(|why| why.to_string())?;
@@ -55,9 +163,8 @@ pub fn named_url(text: &str) -> Result<NamedUrl, String> {
         .split_once('=')
         .filter(|(_, url)| url.to_ascii_lowercase().starts_with("http"));
     let (name, url) = named.ok_or("give NAME=URL, for example ledger-a=http://127.0.0.1:7410")?;
-    let name = Name::new(name).map_err(|why| format!("the name '{name}': {why}"))?;
     Ok(NamedUrl {
-        name: name.as_str().to_owned(),
+        name: self::name(name).map_err(|why| format!("the name '{name}': {why}"))?,
         url: url.to_owned(),
     })
 }
@@ -76,19 +183,21 @@ pub fn traceparent(text: &str) -> Result<TraceContext, String> {
 
 /// Reads a currency: three upper-case letters.
 pub fn currency(text: &str) -> Result<Currency, String> {
-    text.parse()
+    ascii(text)?
+        .parse()
         .map_err(|why: covenant_ledger::NameError| why.to_string())
 }
 
 /// Reads a transaction id.
 pub fn transaction_id(text: &str) -> Result<String, String> {
-    TransactionId::new(text)
+    TransactionId::new(ascii(text)?)
         .map(|id| id.as_str().to_owned())
         .map_err(|why| why.to_string())
 }
 
 /// Reads an attempt as lists and logs show it.
 pub fn xid(text: &str) -> Result<Xid, String> {
+    ascii(text)?;
     let read = || {
         let mut parts = text.split('/');
         let (lineage, start, seq) = (parts.next()?, parts.next()?, parts.next()?);
@@ -111,28 +220,75 @@ pub fn xid(text: &str) -> Result<Xid, String> {
 /// Reads an amount of money: a whole number of minor units above 0.
 pub fn amount(text: &str) -> Result<i64, String> {
     let way = format!(
-        "an amount is a whole number of minor units, 1 to {}: 1.50 THB is 150",
+        "an amount is a whole number of minor units, 1 to {}, without separators: 1.50 THB is 150",
         i64::MAX
     );
-    text.parse().ok().filter(|amount| *amount > 0).ok_or(way)
+    ascii(text)?.parse().ok().filter(|amount| *amount > 0).ok_or(way)
 }
 
-/// Reads `5s`, `500ms`, `1m 30s`; above 0.
+/// Reads `500ms`, `5s`, `1m 30s`, `12h` or `7d`; above 0. A day has 24 hours.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let signed: SignedDuration = text
-        .parse()
-        .map_err(|_| "give a duration with its unit, for example 5s or 500ms".to_owned())?;
+    if has_thousands_comma(ascii(text)?) {
+        return Err(
+            "the comma could separate thousands or decimals; write 3600s or 3.6s instead of 3,600s"
+                .to_owned(),
+        );
+    }
+    let with_days = |_| {
+        text.parse::<Span>()?
+            .to_duration(SpanRelativeTo::days_are_24_hours())
+    };
+    let signed = text.parse::<SignedDuration>().or_else(with_days).map_err(|_| {
+        "give a duration with its unit, for example 500ms, 5s, 10m, 12h, 7d or 1d12h".to_owned()
+    })?;
     match Duration::try_from(signed) {
         Ok(duration) if !duration.is_zero() => Ok(duration),
         Ok(_) | Err(_) => Err("it must be above 0".to_owned()),
     }
 }
 
-/// Reads an RFC 3339 time; parts finer than a millisecond are cut.
-pub fn time(text: &str) -> Result<UnixMillis, String> {
-    let why = "give an RFC 3339 time from 1970 on, for example 2026-11-30T12:00:00.000Z";
-    let timestamp: Timestamp = text.parse().map_err(|_| why.to_owned())?;
+/// `1,5s` and `0,250s` can only have a decimal comma.
+fn has_thousands_comma(text: &str) -> bool {
+    text.match_indices(',').any(|(at, _)| {
+        let mut before = text[..at].bytes().rev().take_while(u8::is_ascii_digit);
+        let after = text[at + 1..].bytes().take_while(u8::is_ascii_digit);
+        after.count() == 3 && before.any(|digit| digit != b'0')
+    })
+}
+
+/// Reads an RFC 3339 time that a program wrote, however far ahead it is. Parts finer than a millisecond are cut.
+pub fn stored_time(text: &str) -> Result<UnixMillis, String> {
+    let why = "give an RFC 3339 time from 1970 on, with Z or an offset, for example 2026-11-30T12:00:00.000Z";
+    let timestamp: Timestamp = ascii(text)?.parse().map_err(|_| why.to_owned())?;
     UnixMillis::try_from(timestamp.as_millisecond()).map_err(|_| why.to_owned())
+}
+
+/// Reads an RFC 3339 time that a server compares with its own clock. Only a year that cannot be right is refused here.
+pub fn time(text: &str) -> Result<UnixMillis, String> {
+    not_ahead(stored_time(text)?, unix_now(), MAX_AHEAD_MS)
+}
+
+/// Reads an RFC 3339 time that is not in the future, such as the start of a period to look at.
+pub fn past_time(text: &str) -> Result<UnixMillis, String> {
+    not_ahead(stored_time(text)?, unix_now(), MAX_CLOCK_SKEW_MS)
+}
+
+fn not_ahead(time: UnixMillis, now: UnixMillis, most_ms: u64) -> Result<UnixMillis, String> {
+    let ahead = time.saturating_sub(now);
+    if ahead <= most_ms {
+        return Ok(time);
+    }
+    let cause = if (ahead / YEAR_MS).abs_diff(BUDDHIST_YEARS) < 50 {
+        format!("if the year is from the Buddhist calendar, subtract {BUDDHIST_YEARS}")
+    } else if ahead <= 14 * 3_600_000 {
+        "Z means UTC, so give a local time its offset instead, such as +07:00".to_owned()
+    } else {
+        "check the year, and that the month comes before the day".to_owned()
+    };
+    Err(format!(
+        "it is in the future (this machine's clock says {}); {cause}",
+        time_text(now)
+    ))
 }
 
 /// Writes a time as [`time`] reads it, always with milliseconds.
@@ -203,6 +359,65 @@ mod tests {
         refuses(xid, "LINEAGE", &["T1", "a/b/c", &XID[1..], &format!("{XID}/1")]);
         refuses(time, "RFC 3339", &["now", "2026-11-30", "1969-12-31T23:59:59Z"]);
         refuses(transaction_id, "", &["é", &"x".repeat(129)]);
+    }
+
+    #[test]
+    fn a_duration_has_one_meaning_or_is_refused() {
+        refuses(duration, "", &["1mo", "1y", "-1d", "0d", "1,000,000ms"]);
+        for text in ["3,600s", "90,000ms", "1h 1,500s", "PT3,600S"] {
+            assert!(duration(text).unwrap_err().contains("thousands"), "{text}");
+        }
+        let read = [
+            "1d", "2 days", "1d12h", "1w", "P1D", "1,5s", "0,250s", "1m, 100s", "01:30:00",
+        ];
+        assert_eq!(
+            read.map(|text| duration_text(duration(text).unwrap())).join(" "),
+            "86400s 172800s 129600s 604800s 86400s 1500ms 250ms 160s 5400s"
+        );
+        assert_eq!(duration(&age_text(90_000_000)), duration("25h"));
+    }
+
+    #[test]
+    fn a_time_in_the_future_is_refused_with_the_likely_cause() {
+        let now = stored_time("2026-03-04T12:00:00Z").unwrap();
+        let past = |text| not_ahead(stored_time(text).unwrap(), now, MAX_CLOCK_SKEW_MS);
+        for (text, cause) in [
+            ("2569-01-01T00:00:00+07:00", "subtract 543"),
+            ("2026-03-04T19:00:00Z", "offset"),
+            ("2026-04-03T12:00:00Z", "month"),
+        ] {
+            assert!(past(text).unwrap_err().contains(cause), "{text}");
+        }
+        assert!(past("2026-03-04T12:00:30Z").is_ok());
+        assert!(time("2569-01-01T00:00:00Z").is_err());
+    }
+
+    #[test]
+    fn a_character_that_only_looks_right_is_named() {
+        for (refused, named) in [
+            (transfer_path("a/x\u{200b}").err(), "invisible character U+200B"),
+            (name("l\u{435}dger").err(), "U+0435"),
+            (amount("๕๐").err(), "digit ๕"),
+            (duration("5\u{a0}s").err(), "U+00A0"),
+            (time("2026\u{2011}11-30T12:00:00Z").err(), "U+2011"),
+            (transaction_id("T1\r").err(), "U+000D"),
+        ] {
+            assert!(refused.unwrap().contains(named), "{named}");
+        }
+    }
+
+    #[test]
+    fn a_list_is_checked_whole() {
+        assert_eq!(names("a, b").unwrap(), ["a", "b"]);
+        refuses(names, "list", &["a,", "a,,b", "a b", "a,a"]);
+        assert_eq!(
+            id_lines(" T 1\r\n\r\nT2\rT 1\n\u{feff}T3").unwrap(),
+            ["T 1", "T2", "T3"]
+        );
+        let long = id_lines(&format!("T1\r\n\r\n{}", "x".repeat(100_000))).unwrap_err();
+        assert!(long.starts_with("line 3") && long.len() < 200, "{long}");
+        assert_eq!(near_miss("legder-b", ["ledger-a", "ledger-b"]), Some("ledger-b"));
+        assert_eq!(near_miss("home", ["name"]), None);
     }
 
     #[test]

@@ -1,11 +1,14 @@
 //! Renders text tables. A [`Column`] shows one field of the JSON output, so tables and JSON cannot disagree.
 
-use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
+use unicode_width::UnicodeWidthStr;
 
 /// The number of spaces between two columns.
-const GAP: u16 = 2;
+const GAP: usize = 2;
+
+/// A wider cell is shown whole, but does not widen its column. Otherwise one long cell would pad every row.
+const MAX_COLUMN_WIDTH: usize = 200;
 
 /// How a table shows one field.
 #[derive(Clone, Copy)]
@@ -131,28 +134,32 @@ impl Table {
 
     /// The text, without trailing blanks.
     pub fn render(&self, with_header: bool) -> String {
-        let mut table = comfy_table::Table::new();
-        table
-            .load_style(presets::NOTHING)
-            .set_content_arrangement(ContentArrangement::Disabled);
-        if with_header {
-            table.set_header(self.header.clone());
-        }
-        table.add_rows(
-            self.rows
-                .iter()
-                .map(|row| row.iter().map(|cell| shown(cell)).collect::<Vec<_>>()),
-        );
-        for (index, column) in table.column_iter_mut().enumerate() {
-            column.set_padding((0, GAP));
-            if let Some(width) = self.widths.get(index) {
-                column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width + GAP)));
+        let header = with_header.then(|| Vec::from_iter(self.header.iter().map(ToString::to_string)));
+        let rows = self
+            .rows
+            .iter()
+            .map(|row| row.iter().map(|cell| shown(cell)).collect());
+        let rows: Vec<Vec<String>> = header.into_iter().chain(rows).collect();
+        let width = |index: usize| {
+            let least = self.widths.get(index).copied().map_or(0, usize::from);
+            let widths = rows.iter().map(|row| row[index].width());
+            widths
+                .filter(|width| *width <= MAX_COLUMN_WIDTH)
+                .fold(least, usize::max)
+        };
+        let widths = Vec::from_iter((0..self.header.len()).map(width));
+        let padded = |(index, cell): (usize, &String)| {
+            let padding = " ".repeat(widths[index].saturating_sub(cell.width()));
+            match self.right.contains(&index) {
+                true => padding + cell,
+                false => format!("{cell}{padding}"),
             }
-            if self.right.contains(&index) {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
-        }
-        let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
+        };
+        let line = |row: &Vec<String>| {
+            let cells = Vec::from_iter(row.iter().enumerate().map(padded));
+            cells.join(&" ".repeat(GAP)).trim_end().to_owned()
+        };
+        let lines = Vec::from_iter(rows.iter().map(line));
         lines.join("\n") + "\n"
     }
 }
@@ -170,6 +177,18 @@ fn shown(cell: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_long_cell_does_not_widen_the_other_rows() {
+        let (mut table, long) = (Table::new(&["ID", "WHY"]), "x".repeat(100_000));
+        for id in [&long, "日本", "T1"] {
+            table.row(vec![id.to_owned(), "y".to_owned()]);
+        }
+        assert_eq!(
+            table.render(true),
+            format!("ID    WHY\n{long}  y\n日本  y\nT1    y\n")
+        );
+    }
 
     #[test]
     fn columns_are_aligned_and_control_characters_removed() {

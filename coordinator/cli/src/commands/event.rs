@@ -15,6 +15,7 @@ use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered, unless_stopped};
 use crate::output::{Output, Reader, say};
+use crate::parse;
 use crate::servers::Stop;
 use crate::view::event::{EVENTS, LETTERS, event};
 use crate::view::status::{CONSUMERS, consumer};
@@ -83,6 +84,7 @@ pub(crate) enum DeadVerb {
     /// tried again.
     List {
         /// Only this consumer's letters.
+        #[arg(value_parser = parse::name)]
         consumer: Option<String>,
         #[command(flatten)]
         read: ReadArgs,
@@ -97,6 +99,7 @@ pub(crate) enum DeadVerb {
 #[command(mut_arg("etag", |etag| etag.hide(true)))]
 pub(crate) struct ConsumerOrder {
     /// The consumer's name.
+    #[arg(value_parser = parse::name)]
     consumer: String,
     #[command(flatten)]
     options: CoordinatorOrder,
@@ -125,7 +128,12 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
             args.output
                 .rows("consumers", CONSUMERS, feed.consumers.iter().map(consumer), "")
         }
-        Verb::Consumer(ConsumerVerb::Reset { to, about }) => about.give(Order::Reset(to), "consumer").await,
+        Verb::Consumer(ConsumerVerb::Reset { to, about }) => {
+            let feed = about.options.endpoint.client()?.feed().get(READ_PATIENCE).await?;
+            about
+                .give(Order::Reset(orders::within_feed(to, feed.newest)?), "consumer")
+                .await
+        }
         Verb::Consumer(ConsumerVerb::Delete(about)) => {
             about.give(Order::Delete(v1::DeleteConsumer {}), "consumer").await
         }
@@ -139,13 +147,14 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
     let (feed, output) = (args.read.endpoint.client()?.feed(), args.read.output);
     let kept = feed.get(READ_PATIENCE).await?;
     let place = Some(Place::After(kept.newest.saturating_sub(10).max(kept.expired)));
+    let from = args.from.unwrap_or(FeedPlace { place });
     let mut request = v1::SubscribeRequest {
         consumer: String::new(),
         filter: Some(v1::EventFilter {
             types: args.types,
             subject_prefix: args.subject_prefix.unwrap_or_default(),
         }),
-        start: args.from.or(Some(FeedPlace { place })),
+        start: Some(orders::within_feed(from, kept.newest)?),
     };
     let mut subscription = feed.subscribe(&request, READ_PATIENCE).await?;
     let is_one_list = output.is_one_object() && !args.follow;

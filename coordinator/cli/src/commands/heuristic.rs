@@ -3,12 +3,14 @@
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{ForgetOrder, HeuristicStatus, ListHeuristicsRequest};
 use covenant_operator::orders::is_unjudged;
+use covenant_operator::search;
 use covenant_operator::view::lists;
 
 use crate::args::{ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE};
 use crate::output::say;
+use crate::parse;
 use crate::progress::Progress;
 use crate::view::xid;
 
@@ -30,10 +32,10 @@ Examples:
   covenant heuristic forget T100 --participant ledger-b --reason 'corrected by T101'")]
     Forget {
         /// The transaction's id, or the XID that the list shows.
-        #[arg(value_name = "ID|XID", required_unless_present = "unjudged")]
+        #[arg(value_name = "ID|XID", required_unless_present = "unjudged", value_parser = parse::transaction_id)]
         id: Option<String>,
         /// The participant of the branch.
-        #[arg(long, value_name = "NAME", required_unless_present = "unjudged")]
+        #[arg(long, value_name = "NAME", required_unless_present = "unjudged", value_parser = parse::name)]
         participant: Option<String>,
         /// After a lost log: forget all heuristics whose decision the coordinator does not know (DAMAGE is empty).
         /// Reconcile first.
@@ -95,6 +97,10 @@ async fn forget_unjudged(only: Option<String>, args: CoordinatorOrder) -> Result
     let mut all = operators.all_heuristics(READ_PATIENCE).await?;
     all.retain(|one| is_unjudged(one) && only.iter().all(|only| *only == one.participant));
     let count = all.len();
+    if let Some(name) = only.as_deref().filter(|_| count == 0) {
+        // With a mistyped name it would look as if nothing were left to forget.
+        search::participant(&args.endpoint.client()?, name).await?;
+    }
     if confirm.dry_run || count == 0 {
         say(&format!("nothing was done; {count} would be forgotten"));
     } else if confirm.agrees(&format!("{count} decisions by hand will be forgotten"))? {

@@ -81,7 +81,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "WHAT", default_value = "resend")]
     on_unknown_push: OnUnknown,
     /// How long finished notifications are kept. An older event becomes a dead letter.
-    #[arg(long, value_name = "DURATION", default_value = "720h", value_parser = parse::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse::duration)]
     retention: Duration,
     /// Take no more events while this many notifications are unsent, held or failed.
     #[arg(long, value_name = "N", default_value = "1000000")]

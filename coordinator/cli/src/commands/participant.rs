@@ -9,6 +9,7 @@ use crate::args::{EndpointArgs, ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::CoordinatorOrder;
 use crate::output::{Output, Table};
+use crate::parse;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -25,6 +26,7 @@ PREPARE to the vote, including the participant's own work and forced write.
 Exit codes: 0 shown; 3 no participant of that name ever joined; 4 not reached.")]
     Show {
         /// The name under which it joined.
+        #[arg(value_parser = parse::name)]
         name: String,
         #[command(flatten)]
         endpoint: EndpointArgs,
@@ -52,6 +54,7 @@ Examples:
   covenant participant retire ledger-b --reason 'its disk is gone' --dry-run")]
 pub(crate) struct Args {
     /// The name under which it joined.
+    #[arg(value_parser = parse::name)]
     name: String,
     #[command(flatten)]
     order: CoordinatorOrder,

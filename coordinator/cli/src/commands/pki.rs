@@ -99,18 +99,11 @@ struct IssueArgs {
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     also: Vec<Role>,
     /// How long it is valid, e.g. 30d or 12h; never longer than the authority.
-    #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse::duration)]
     lifetime: Duration,
     /// Write a bearer token instead of a certificate, for a browser or a CI job.
     #[arg(long)]
     token: bool,
-}
-
-fn lifetime(text: &str) -> Result<Duration, &'static str> {
-    let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
-    let days = days.map(|days| Duration::from_hours(24) * days);
-    days.or(parse::duration(text).ok())
-        .ok_or("give 1s to 3650d, with its unit, for example 90d or 12h")
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {

@@ -51,7 +51,7 @@ pub(crate) struct Args {
     ledgers: Vec<NamedUrl>,
     /// After a loss: also compare between the ledgers what the coordinator no longer knows, back to this RFC 3339 time. Name all ledgers.
     /// With --events: leave out the transfers before this time.
-    #[arg(long, value_name = "TIME", value_parser = parse::time)]
+    #[arg(long, value_name = "TIME", value_parser = parse::past_time)]
     since: Option<covenant_client::UnixMillis>,
     /// Compare committed transfers with their TransferCompleted events.
     #[arg(long)]

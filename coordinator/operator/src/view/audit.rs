@@ -76,7 +76,7 @@ impl EntryView {
     /// The order that the hash covers. Fails if `time` is not a valid time.
     pub fn hashed(&self) -> Result<AuditedOrder, String> {
         Ok(AuditedOrder {
-            time_unix_ms: parse::time(&self.time)?,
+            time_unix_ms: parse::stored_time(&self.time)?,
             actor: self.actor.clone(),
             reason: self.reason.clone(),
             order: self.order.clone(),

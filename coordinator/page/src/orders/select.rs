@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use covenant_client::v1::feed_place::Place;
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{
     self, ListTransactionsRequest, SagaOrder, SagaState, StateFilter, operate_feed_request,
 };
-use covenant_client::{Error, Link, Transaction, Wait, from_timestamp, unix_now};
+use covenant_client::{Error, Link, Transaction, Wait, unix_now};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::table::{cell, joined};
 use covenant_kit::{READ_PATIENCE, ledger_client, parse};
@@ -91,7 +90,7 @@ pub(crate) async fn compare_books(visit: &Visit) -> Result<(Report, Vec<String>)
             "The page knows no ledger. Start it with --participant NAME=URL (serve: --page-participant) for each.",
         ));
     }
-    let since = visit.query.parse("since", parse::time)?;
+    let since = visit.query.parse("since", parse::past_time)?;
     let mut report = reconcile(session.client.clone(), &ledgers, String::new(), since).await?;
     reconcile_sagas(&session.client, "", &mut report).await?;
     Ok((report, ledgers.into_iter().map(|one| one.name).collect()))
@@ -173,8 +172,7 @@ async fn abort(visit: &Visit, id: &str) -> Result<Vec<Step>> {
 async fn decide(visit: &Visit, decision: v1::Decision) -> Result<(String, Order)> {
     let (xid, mut participants) = (Some(asked(&visit.query, "xid", parse::xid)?), Vec::new());
     if decision == v1::Decision::Commit {
-        let names = |list: &str| Ok(list.split(',').map(|name| name.trim().to_owned()).collect());
-        participants = asked(&visit.query, "participants", names)?;
+        participants = asked(&visit.query, "participants", parse::names)?;
     }
     let request = v1::ListQuarantinedRequest {
         page_size: 1_000,
@@ -377,16 +375,10 @@ async fn notification(visit: &Visit, to: State) -> Result<Vec<Step>> {
     Ok(steps.collect())
 }
 
-/// Fixes a consumer's new position now, so that no event that arrives after the dry run is skipped.
 async fn reset(visit: &Visit) -> Result<Vec<Step>> {
-    let (session, mut to) = (&visit.session, asked(&visit.query, "to", orders::place)?);
+    let (session, to) = (&visit.session, asked(&visit.query, "to", orders::place)?);
     let audited = pages::count_entries(session, None).await?.to_string();
-    let newest = session.client.feed().get(READ_PATIENCE).await?.newest;
-    to.place = to.place.map(|place| match place {
-        Place::After(position) => Place::After(position.min(newest)),
-        Place::Time(time) if from_timestamp(&time) > Some(unix_now()) => Place::After(newest),
-        past => past,
-    });
+    let to = orders::within_feed(to, session.client.feed().get(READ_PATIENCE).await?.newest)?;
     let call = Call::Feed(operate_feed_request::Order::Reset(to));
     Ok(vec![Step::new(visit.query.get("consumer"), call, audited)])
 }

@@ -85,6 +85,11 @@ impl Chain {
                     "line {number} is not UTF-8; if the file is UTF-16, convert it"
                 ))
             }
+            Err(_) if self.entries == 0 && !line.starts_with("{\"number\"") => {
+                self.fault = Some(format!(
+                    "line {number} is no entry; make the export with `covenant audit list -o jsonl`, and do not reformat it"
+                ))
+            }
             Err(error) => {
                 self.fault = Some(format!(
                     "line {number} is no entry that this version knows: {error}"

@@ -53,12 +53,13 @@ pub(super) async fn run(
 }
 
 async fn select(link: &Link, selection: &Selection, wanted: Option<Action>) -> Result<Vec<Row>, Failure> {
+    let names = selection.names()?;
     let open = participant_client::find(link, |one| selection.matches(one)).await?;
     let row = |branch| Row {
         branch,
         ..Row::default()
     };
-    let Some(names) = selection.names()? else {
+    let Some(names) = names else {
         let waiting = open.into_iter().filter(|one| waits_for(one, wanted));
         return Ok(waiting.map(row).collect());
     };

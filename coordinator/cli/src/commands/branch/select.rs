@@ -1,19 +1,18 @@
 //! Selects a participant's branches by a list of names or by a filter.
 
 use std::collections::HashMap;
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use covenant_client::{from_timestamp, unix_now};
+use covenant_kit::text_file;
 use covenant_proto::v1::LocalBranch;
 
 use crate::exit::{Exit, Failure};
 use crate::{parse, view};
 
 /// Enough for the longest id of every branch that a participant can keep.
-const MAX_LIST_BYTES: u64 = 16 * 1024 * 1024;
+const MAX_LIST_BYTES: usize = 16 * 1024 * 1024;
 
 const FILTERS: [&str; 3] = ["all", "id_prefix", "older_than"];
 
@@ -21,7 +20,7 @@ const FILTERS: [&str; 3] = ["all", "id_prefix", "older_than"];
 #[group(required = true, multiple = true)]
 pub(crate) struct Selection {
     /// Transaction ids; the attempt (XID) where an id has more than one.
-    #[arg(value_name = "ID|XID", conflicts_with_all = FILTERS)]
+    #[arg(value_name = "ID|XID", conflicts_with_all = FILTERS, value_parser = parse::transaction_id)]
     names: Vec<String>,
     /// Read ids or XIDs from this file, one per line; `-` is stdin.
     #[arg(long, value_name = "FILE", conflicts_with_all = FILTERS)]
@@ -48,9 +47,7 @@ impl Selection {
         let Some(path) = &self.from_file else {
             return Ok(Some(self.names.clone()).filter(|names| !names.is_empty()));
         };
-        let listed = read(path)
-            .map_err(|error| error.to_string())
-            .and_then(|bytes| lines(&bytes));
+        let listed = text_file::read_or_stdin(path, MAX_LIST_BYTES).and_then(|text| parse::id_lines(&text));
         let refused = |why| Failure::usage("LIST", format!("--from-file {}: {why}", path.display()));
         Ok(Some([self.names.clone(), listed.map_err(refused)?].concat()))
     }
@@ -61,26 +58,6 @@ impl Selection {
         let prefix = self.id_prefix.as_deref().unwrap_or_default();
         branch.transaction_id.starts_with(prefix) && age >= self.older_than.unwrap_or_default()
     }
-}
-
-fn read(path: &Path) -> std::io::Result<Vec<u8>> {
-    let input: Box<dyn Read> = match path.to_str() {
-        Some("-") => Box::new(std::io::stdin()),
-        _ => Box::new(File::open(path)?),
-    };
-    let mut bytes = Vec::new();
-    input.take(MAX_LIST_BYTES + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-fn lines(bytes: &[u8]) -> Result<Vec<String>, String> {
-    if bytes.len() as u64 > MAX_LIST_BYTES {
-        return Err(format!("it has more than {MAX_LIST_BYTES} bytes; split it"));
-    }
-    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or("it is not UTF-8 (perhaps UTF-16); save it as UTF-8, one id per line")?;
-    let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
-    Ok(lines.filter(|line| !line.is_empty()).map(String::from).collect())
 }
 
 /// Branches by transaction id and by XID.
