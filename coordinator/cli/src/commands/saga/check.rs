@@ -1,14 +1,24 @@
-//! `covenant saga check`: validates a definition file and draws it.
+//! `covenant saga check`: validates a definition file, draws it, and shows its payloads.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use covenant_client::v1::{SagaStep, StepKind, StepWork};
 use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
+use covenant_proto::ledger::v1::{Direction, Leg, Operation};
 use prost::Message;
 
 use super::{file, view};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table};
+use crate::parse::duration_text;
 use crate::view::text;
+
+const PAYLOADS: &[Column] = &[
+    column("STEP", "step"),
+    column("PART", "part"),
+    column("TO", "to"),
+    column("PAYLOAD", "shown"),
+];
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -30,7 +40,7 @@ pub(crate) struct Args {
 }
 
 pub(super) fn run(args: Args) -> Result<Exit, Failure> {
-    let definition = file::read(&args.file)?;
+    let definition = file::read(&args.file)?.definition;
     let steps = definition.steps.iter().map(|step| {
         Object::default()
             .with("name", &step.name)
@@ -46,9 +56,83 @@ pub(super) fn run(args: Args) -> Result<Exit, Failure> {
         .with(
             "definition_base64",
             BASE64_STANDARD.encode(definition.encode_to_vec()),
-        );
-    args.output.one(&shown, |_| vec![drawing(&definition.steps)])?;
+        )
+        .with_list("payloads", definition.steps.iter().flat_map(payloads));
+    args.output.one(&shown, |wide| {
+        vec![
+            drawing(&definition.steps),
+            Table::of(PAYLOADS, shown.list("payloads"), wide),
+        ]
+    })?;
     Ok(Exit::Done)
+}
+
+/// Everything that a step sends, in both directions.
+fn payloads(step: &SagaStep) -> Vec<Object> {
+    let mut rows = Vec::new();
+    for (part, work) in [("do", &step.forward), ("undo", &step.undo)] {
+        let Some(work) = work else { continue };
+        let action = work
+            .action
+            .iter()
+            .map(|one| (one.service.clone(), &one.operation));
+        let branches = work
+            .branches
+            .iter()
+            .map(|one| (one.participant.clone(), &one.operation));
+        let events = work
+            .events
+            .iter()
+            .map(|one| (format!("event {}", one.r#type), &one.data));
+        rows.extend(action.chain(branches).chain(events).map(|(to, bytes)| {
+            Object::default()
+                .with("step", &step.name)
+                .with("part", part)
+                .with("to", to)
+                .with("shown", readable(bytes))
+                .with("base64", BASE64_STANDARD.encode(bytes))
+        }));
+    }
+    rows
+}
+
+/// A payload on one line: a ledger's operation in words, a text, or base64.
+fn readable(bytes: &[u8]) -> String {
+    let operation = Operation::decode(bytes).unwrap_or_default();
+    if !operation.legs.is_empty() && operation.assertions.is_empty() && operation.encode_to_vec() == bytes {
+        return Vec::from_iter(operation.legs.iter().map(leg)).join(", ");
+    }
+    match str::from_utf8(bytes) {
+        Ok(text) if crate::parse::visible(text).is_ok() && text.trim() == text => text.to_owned(),
+        Ok(text) => format!("{text:?}"),
+        Err(_) => format!("base64 {}", BASE64_STANDARD.encode(bytes)),
+    }
+}
+
+fn leg(leg: &Leg) -> String {
+    let Leg {
+        account,
+        amount,
+        currency,
+        reservation,
+        ..
+    } = leg;
+    let lasts = leg
+        .expires_after
+        .and_then(|lasts| lasts.try_into().ok())
+        .unwrap_or_default();
+    match leg.direction() {
+        Direction::Debit => format!("debit {account} {amount} {currency}"),
+        Direction::Credit => format!("credit {account} {amount} {currency}"),
+        Direction::Reserve => format!(
+            "reserve {account} {amount} {currency} as {reservation} for {}",
+            duration_text(lasts)
+        ),
+        Direction::Post => format!("post {account} {amount} {currency} from {reservation}"),
+        Direction::Release => format!("release {reservation} of {account}"),
+        Direction::AssertVersion => format!("{account} has version {}", leg.version),
+        Direction::Unspecified => format!("{leg:?}"),
+    }
 }
 
 fn drawing(steps: &[SagaStep]) -> Table {

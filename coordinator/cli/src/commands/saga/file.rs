@@ -3,20 +3,20 @@
 //! A file must always give the same bytes, or a repeated start would be refused as another definition.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::fmt;
 use std::num::NonZeroU32;
-use std::{fmt, fs, io};
 
 use covenant_client::v1::{self, SagaDefinition, SagaStep, StepAction, StepBranch, StepKind, StepWork};
+use covenant_kit::text_file;
 use covenant_proto::ledger::v1::Direction;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 use serde_saphyr::Spanned;
 
-use super::ledger;
-use super::value::{millis, payload};
+use super::payload::{Json, Payloads};
+use super::value::millis;
+use super::{ledger, pitfalls};
 use crate::exit::Failure;
 
 const MAX_FILE_BYTES: usize = 1 << 20;
@@ -60,7 +60,7 @@ struct Undo(Option<Work>);
 struct Work {
     action: Option<String>,
     text: Option<String>,
-    json: Option<Value>,
+    json: Option<Json>,
     base64: Option<String>,
     uses: Vec<String>,
     branches: Vec<Branch>,
@@ -78,7 +78,7 @@ struct Work {
 struct Branch {
     participant: String,
     text: Option<String>,
-    json: Option<Value>,
+    json: Option<Json>,
     base64: Option<String>,
     #[serde(default)]
     append_result: String,
@@ -90,56 +90,60 @@ struct Event {
     r#type: String,
     subject: String,
     text: Option<String>,
-    json: Option<Value>,
+    json: Option<Json>,
     base64: Option<String>,
     content_type: Option<String>,
     #[serde(default)]
     attributes: BTreeMap<String, String>,
 }
 
+/// What a file defines.
+pub(super) struct Read {
+    pub(super) definition: SagaDefinition,
+    /// What earlier versions made of the same file, if that differs. They shortened numbers such as `10.50`.
+    pub(super) earlier: Option<SagaDefinition>,
+}
+
 /// Reads and checks a definition; `-` is stdin.
-pub(super) fn read(path: &str) -> Result<SagaDefinition, Failure> {
-    let definition = bytes(path)
-        .map_err(|why| format!("it cannot be read: {why}"))
-        .and_then(|bytes| parse(&bytes));
-    definition.map_err(|why| Failure::usage("SAGA_FILE", format!("{path}: {why}")))
+pub(super) fn read(path: &str) -> Result<Read, Failure> {
+    let read = text_file::read_or_stdin(path.as_ref(), MAX_FILE_BYTES).and_then(|source| {
+        pitfalls::check(&source)?;
+        let with = |shortens_numbers| {
+            parse(Payloads {
+                source: &source,
+                shortens_numbers,
+            })
+        };
+        let definition = with(false)?;
+        let earlier = with(true).ok().filter(|earlier| *earlier != definition);
+        Ok(Read { definition, earlier })
+    });
+    read.map_err(|why| Failure::usage("SAGA_FILE", format!("{path}: {why}")))
 }
 
-fn bytes(path: &str) -> io::Result<Vec<u8>> {
-    let source: Box<dyn Read> = match path {
-        "-" => Box::new(io::stdin()),
-        _ => Box::new(fs::File::open(path)?),
-    };
-    let mut bytes = Vec::new();
-    source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-fn parse(bytes: &[u8]) -> Result<SagaDefinition, String> {
-    if bytes.len() > MAX_FILE_BYTES {
-        return Err(format!(
-            "it has more than {MAX_FILE_BYTES} bytes; pass references in place of documents"
-        ));
-    }
-    // A byte order mark overrides the encoding.
-    let (text, _, is_damaged) = encoding_rs::UTF_8.decode(bytes);
-    if is_damaged || text.contains('\0') {
-        return Err("it is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8".into());
-    }
+fn parse(payloads: Payloads<'_>) -> Result<SagaDefinition, String> {
+    let text = payloads.source;
     if text.trim().is_empty() {
         return Err("it is empty; `covenant saga check --help` has an example".into());
     }
-    // Otherwise the country `NO` in a payload would become `false`.
-    let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
+    let options = serde_saphyr::options! {
+        // Otherwise the country `NO` in a payload would become `false`.
+        strict_booleans: true,
+        // Otherwise the first word of `!urgent order` would be dropped.
+        reject_unsupported_tags: true,
+        // Many steps may share one anchor. Other limits of the budget bound what aliases expand to.
+        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+        with_snippet: false,
+    };
     let file: File =
-        serde_saphyr::from_str_with_options(&text, options).map_err(|error| explain(&error, &text))?;
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| explain(&error, text))?;
     let mut definition = SagaDefinition {
         name: file.name,
         steps: Vec::new(),
     };
     for (number, step) in (1..).zip(file.steps) {
         let (line, name) = (step.referenced.line(), step.value.name.escape_debug().to_string());
-        let step = step.value.build(definition.steps.last(), &file.owner);
+        let step = step.value.build(definition.steps.last(), &file.owner, payloads);
         definition
             .steps
             .push(step.map_err(|why| format!("line {line}: step {number} ({name:.64}): {why}"))?);
@@ -154,13 +158,24 @@ fn explain(error: &serde_saphyr::Error, text: &str) -> String {
     let why = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
     let index = error.location().and_then(|at| at.line().checked_sub(1));
     match index.and_then(|index| text.lines().nth(index as usize)) {
+        Some(line) if line.contains(" //") || line.contains(" /*") => {
+            format!(
+                "{why}: {:?}; neither JSON nor YAML has // or /* comments",
+                format!("{line:.200}")
+            )
+        }
         Some(line) => format!("{why}: {:?}", format!("{line:.200}")),
         None => why,
     }
 }
 
 impl Step {
-    fn build(self, before: Option<&SagaStep>, owner: &str) -> Result<SagaStep, String> {
+    fn build(
+        self,
+        before: Option<&SagaStep>,
+        owner: &str,
+        payloads: Payloads<'_>,
+    ) -> Result<SagaStep, String> {
         let is_past_pivot =
             before.is_some_and(|step| matches!(step.kind(), StepKind::Pivot | StepKind::MustSucceed));
         let kind = match (self.pivot, self.must_succeed, &self.undo) {
@@ -175,11 +190,19 @@ impl Step {
                 return Err("give it an `undo`, `undo: none`, `pivot: true` or `must-succeed: true`".into());
             }
         };
-        let undo = self.undo.and_then(|undo| undo.0).map(Work::build).transpose();
+        let undo = self
+            .undo
+            .and_then(|undo| undo.0)
+            .map(|undo| undo.build(payloads))
+            .transpose();
         Ok(SagaStep {
             name: self.name,
             kind: kind.into(),
-            forward: Some(self.forward.ok_or("it does nothing; give it a `do`")?.build()?),
+            forward: Some(
+                self.forward
+                    .ok_or("it does nothing; give it a `do`")?
+                    .build(payloads)?,
+            ),
             undo: undo.map_err(|why| format!("its undo: {why}"))?,
             together: self.together,
             owner: self.owner.unwrap_or_else(|| owner.into()),
@@ -192,8 +215,8 @@ impl Step {
 }
 
 impl Work {
-    fn build(self) -> Result<StepWork, String> {
-        let (operation, uses) = (payload(self.text, self.json, self.base64)?, self.uses);
+    fn build(self, payloads: Payloads<'_>) -> Result<StepWork, String> {
+        let (operation, uses) = (payloads.bytes(self.text, self.json, self.base64)?, self.uses);
         if self.action.is_none() && !(operation.is_empty() && uses.is_empty()) {
             return Err(
                 "`text`, `json`, `base64` and `uses` need `action: SERVICE`; a branch has its own payload"
@@ -212,7 +235,7 @@ impl Work {
         for branch in self.branches {
             branches.push(StepBranch {
                 participant: branch.participant,
-                operation: payload(branch.text, branch.json, branch.base64)?.into(),
+                operation: payloads.bytes(branch.text, branch.json, branch.base64)?.into(),
                 append_result: branch.append_result,
             });
         }
@@ -221,7 +244,7 @@ impl Work {
             events: self
                 .events
                 .into_iter()
-                .map(Event::build)
+                .map(|event| event.build(payloads))
                 .collect::<Result<_, _>>()?,
             action: self.action.map(|service| StepAction {
                 service,
@@ -234,7 +257,7 @@ impl Work {
 }
 
 impl Event {
-    fn build(self) -> Result<v1::Event, String> {
+    fn build(self, payloads: Payloads<'_>) -> Result<v1::Event, String> {
         let implied = match (&self.json, &self.text) {
             (Some(_), _) => "application/json",
             (_, Some(_)) => "text/plain",
@@ -244,7 +267,7 @@ impl Event {
             r#type: self.r#type,
             subject: self.subject,
             content_type: self.content_type.unwrap_or_else(|| implied.into()),
-            data: payload(self.text, self.json, self.base64)?.into(),
+            data: payloads.bytes(self.text, self.json, self.base64)?.into(),
             attributes: self.attributes,
         })
     }

@@ -4,6 +4,8 @@ mod check;
 mod file;
 mod inspect;
 mod ledger;
+mod payload;
+mod pitfalls;
 mod resolve;
 mod start;
 mod value;

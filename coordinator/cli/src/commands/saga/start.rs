@@ -46,10 +46,11 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         .clone()
         .unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
     let created = args.created.unwrap_or_else(unix_now);
-    let request = StartSagaRequest {
+    let file::Read { definition, earlier } = file::read(&args.file)?;
+    let mut request = StartSagaRequest {
         saga_id: id.clone(),
         created: Some(to_timestamp(created)),
-        definition: Some(file::read(&args.file)?),
+        definition: Some(definition),
         wait: false,
         trace: args.traceparent.clone(),
     };
@@ -58,7 +59,16 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     say(&format!("saga {}, created {created}", quoted(&id)));
     let again = format!("start --id={} --created {created}{flag}", quoted(&id));
     let again = command(&again, &args.file, &args.endpoint);
-    let started = answered(&again, sagas.start(&request, PATIENCE)).await;
+    let mut started = answered(&again, sagas.start(&request, PATIENCE)).await;
+    // The id exists with another definition, so an earlier version may have started it from this file.
+    if earlier.is_some()
+        && started
+            .as_ref()
+            .is_err_and(|failure| failure.exit == Exit::Negative)
+    {
+        request.definition = earlier;
+        started = answered(&again, sagas.start(&request, PATIENCE)).await;
+    }
     let saga = started.map_err(|mut failure| {
         match failure.exit {
             _ if failure.code == "SAGA_MAY_HAVE_RUN" => {

@@ -1,0 +1,148 @@
+//! Turns the payloads of a saga's definition file into bytes.
+//!
+//! Every value of a `json` payload is sent as it is written. Only the layout changes: it is made compact and its keys
+//! are sorted, so that a repeated start gives the same bytes however the file was generated.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::Value;
+use serde_saphyr::Spanned;
+
+/// A JSON value with its place in the file, which has the digits of a number as they were written.
+pub(super) type Json = Spanned<Node>;
+
+pub(super) enum Node {
+    Scalar(Value),
+    List(Vec<Json>),
+    Object(BTreeMap<String, Json>),
+}
+
+/// Encodes the payloads of one file.
+#[derive(Clone, Copy)]
+pub(super) struct Payloads<'a> {
+    pub(super) source: &'a str,
+    /// Writes `10.50` as `10.5`, as earlier versions did. It serves only to recognise the sagas that they started.
+    pub(super) shortens_numbers: bool,
+}
+
+impl Payloads<'_> {
+    /// The payload from whichever key is given.
+    pub(super) fn bytes(
+        self,
+        text: Option<String>,
+        json: Option<Json>,
+        base64: Option<String>,
+    ) -> Result<Vec<u8>, String> {
+        match (text, json, base64) {
+            (text, None, None) => Ok(text.unwrap_or_default().into_bytes()),
+            (None, Some(json), None) => self.json("json", &json).map(String::into_bytes),
+            (None, None, Some(base64)) => BASE64_STANDARD
+                .decode(base64.replace(char::is_whitespace, ""))
+                .map_err(|why| format!("`base64` is not standard, padded base64: {why}")),
+            _ => Err("give only one of `text`, `json` and `base64`".into()),
+        }
+    }
+
+    /// `key` is the nearest key above the value.
+    fn json(self, key: &str, json: &Json) -> Result<String, String> {
+        let joined = |parts: Result<Vec<String>, String>| parts.map(|parts| parts.join(","));
+        Ok(match &json.value {
+            Node::Scalar(number @ Value::Number(_)) => self.number(key, json, number)?,
+            Node::Scalar(other) => other.to_string(),
+            Node::List(items) => format!(
+                "[{}]",
+                joined(items.iter().map(|item| self.json(key, item)).collect())?
+            ),
+            Node::Object(fields) => {
+                let field = |(key, value): (&String, &Json)| {
+                    Ok(format!("{}:{}", Value::from(&**key), self.json(key, value)?))
+                };
+                format!("{{{}}}", joined(fields.iter().map(field).collect())?)
+            }
+        })
+    }
+
+    fn number(self, key: &str, json: &Json, number: &Value) -> Result<String, String> {
+        let span = json.defined.span();
+        let place = span.byte_offset().zip(span.byte_len());
+        let written = place.and_then(|(at, length)| self.source.get(at as usize..(at + length) as usize));
+        let written = written.unwrap_or_default();
+        // YAML also reads 007, +6681, 0x1F and 1_000 as numbers, which would change an id or a telephone number.
+        if written.starts_with('"') || serde_json::from_str::<IgnoredAny>(written).is_err() {
+            return Err(format!(
+                "`{key:.64}` in line {} is {written:.64}, which is not a number in JSON. For a text, put it in quotation \
+                 marks; for a number, write plain digits without a plus sign, separators or leading zeros",
+                json.defined.line()
+            ));
+        }
+        let has_fraction = number.as_f64().is_some_and(|number| number.fract() != 0.0);
+        Ok(match self.shortens_numbers && has_fraction {
+            true => number.to_string(),
+            false => written.to_owned(),
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for Node {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(NodeVisitor)
+    }
+}
+
+struct NodeVisitor;
+
+impl<'de> Visitor<'de> for NodeVisitor {
+    type Value = Node;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Node, E> {
+        Ok(Node::Scalar(Value::Null))
+    }
+
+    fn visit_none<E>(self) -> Result<Node, E> {
+        Ok(Node::Scalar(Value::Null))
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Node, E> {
+        Ok(Node::Scalar(value.into()))
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Node, E> {
+        Ok(Node::Scalar(value.into()))
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Node, E> {
+        Ok(Node::Scalar(value.into()))
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Node, E> {
+        Ok(Node::Scalar(value.into()))
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Node, E> {
+        Ok(Node::Scalar(value.into()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Node, A::Error> {
+        let items = std::iter::from_fn(|| list.next_element().transpose());
+        items.collect::<Result<_, _>>().map(Node::List)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Node, A::Error> {
+        let mut fields = BTreeMap::new();
+        while let Some(key) = map.next_key::<String>()? {
+            // For YAML, 1 and "1" are two keys.
+            if fields.contains_key(&key) {
+                return Err(de::Error::custom(format!("duplicate key `{key:.64}`")));
+            }
+            fields.insert(key, map.next_value()?);
+        }
+        Ok(Node::Object(fields))
+    }
+}
