@@ -1,7 +1,8 @@
 //! Loads the coordinator's configuration in layers: defaults, file, environment, flags. The later layer wins.
 //!
-//! Each value remembers its origin. An unknown key is refused, so a typing error never leaves a default in force. The
-//! meaning and bounds of the values are in [`Config`].
+//! Each value remembers its origin. An unknown key is refused, so a typing error never leaves a default in force. Other
+//! programs set `COVENANT_` variables too, so one that resembles no key only causes a warning. The meaning and bounds of
+//! the values are in [`Config`].
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -9,10 +10,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use covenant_coordinator::Config;
-use covenant_kit::secrets;
+use covenant_kit::{parse, secrets, text_file};
 use toml::{Table, Value};
 
 use crate::exit::Failure;
+use crate::output::say;
+
+const MAX_FILE_BYTES: usize = 1 << 20;
 
 /// The prefix of this program's environment variables.
 const PREFIX: &str = "COVENANT_";
@@ -71,7 +75,16 @@ impl ConfigArgs {
     pub(crate) fn load(&self) -> Result<Settings, Failure> {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        self.load_with(&variables.collect())
+        let settings = self.load_with(&variables.collect())?;
+        for variable in &settings.ignored {
+            let warning = format!("the variable {variable} names no configuration key, and is ignored");
+            // A server's log may be JSON, so nothing else may write to its stderr.
+            match tracing::dispatcher::has_been_set() {
+                true => tracing::warn!("{warning}"),
+                false => say(&format!("covenant: warning: {warning}")),
+            }
+        }
+        Ok(settings)
     }
 
     /// The table `[etcd]` of this file and the environment, for the log at `url`.
@@ -102,11 +115,7 @@ impl ConfigArgs {
                 continue;
             }
             if let Some(name) = variable.strip_prefix(PREFIX).filter(|name| is_key(name)) {
-                let key = name.to_ascii_lowercase().replace("__", ".");
-                // Clients treat an empty TLS variable as unset, too. It must not turn off TLS that the file enables.
-                if !(text.is_empty() && (key.starts_with("tls_") || key == "access_file")) {
-                    settings.set(&key, text, format!("environment {variable}"))?;
-                }
+                settings.read_variable(name, text)?;
             }
         }
         let flags = [
@@ -147,6 +156,8 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     /// The origin of each value that was set, by dotted key.
     origins: BTreeMap<String, String>,
+    /// The `COVENANT_` variables that are not meant for this program.
+    ignored: Vec<String>,
 }
 
 impl Settings {
@@ -195,8 +206,8 @@ impl Settings {
 
     fn read_file(&mut self, path: &Path) -> Result<(), Failure> {
         let file = format!("file {}", path.display());
-        let bytes = std::fs::read(path)
-            .map_err(|error| refused(format!("the configuration {file} cannot be read: {error}")))?;
+        let bytes = text_file::bytes(path, MAX_FILE_BYTES)
+            .map_err(|why| refused(format!("the configuration {file}: {why}")))?;
         // UTF-16 without a byte order mark can be valid UTF-8 full of zero bytes.
         let Some(text) = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0')) else {
             let why = "is not UTF-8 (perhaps UTF-16 or a Windows code page); save it as UTF-8";
@@ -221,6 +232,31 @@ impl Settings {
         Ok(())
     }
 
+    /// `name` is the variable without its prefix.
+    fn read_variable(&mut self, name: &str, text: &str) -> Result<(), Failure> {
+        let (key, origin) = (
+            name.to_ascii_lowercase().replace("__", "."),
+            format!("environment {PREFIX}{name}"),
+        );
+        let keys = Vec::from_iter(self.values()?.into_iter().map(|(key, _)| key));
+        if keys.contains(&key) {
+            // Clients treat an empty TLS variable as unset, too. It must not turn off TLS that the file enables.
+            let is_unset = text.is_empty() && (key.starts_with("tls_") || key == "access_file");
+            return if is_unset {
+                Ok(())
+            } else {
+                self.set(&key, text, origin)
+            };
+        }
+        let Some(meant) = meant_variable(name, &keys) else {
+            self.ignored.push(format!("{PREFIX}{name}"));
+            return Ok(());
+        };
+        Err(refused(format!(
+            "{origin} names no configuration key ('{key}'); did you mean {meant}? `covenant config show -o wide` lists the variables"
+        )))
+    }
+
     /// Sets a dotted key, parsing `text` as the key's type.
     fn set(&mut self, key: &str, text: &str, origin: String) -> Result<(), Failure> {
         let invalid = |why: &str| refused(format!("{origin} sets {key} to '{text}': {why}"));
@@ -231,7 +267,10 @@ impl Settings {
         {
             Some(Value::String(value)) => text.clone_into(value),
             Some(Value::Integer(value)) => {
-                *value = text.parse().map_err(|_| invalid("expected a whole number"))?
+                *value = parse::ascii(text)
+                    .map_err(|why| invalid(&why))?
+                    .parse()
+                    .map_err(|_| invalid("expected a whole number"))?
             }
             Some(Value::Boolean(value)) => {
                 *value = text.parse().map_err(|_| invalid("expected true or false"))?
@@ -284,6 +323,25 @@ fn is_key(name: &str) -> bool {
     !(OPTIONS.contains(&name) || name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST"))
 }
 
+/// The variable that `name` is a near miss of: it is mistyped, lacks its table, or is in one of our tables.
+fn meant_variable(name: &str, keys: &[String]) -> Option<String> {
+    let (typed, lower) = (name.to_ascii_uppercase(), name.to_ascii_lowercase());
+    let others = secrets::VARIABLES
+        .iter()
+        .filter_map(|one| one.strip_prefix(PREFIX));
+    let variables = Vec::from_iter(keys.iter().map(|key| variable(key)));
+    let known = variables.iter().filter_map(|one| one.strip_prefix(PREFIX));
+    if let Some(meant) = parse::near_miss(&typed, known.chain(others).chain(OPTIONS.iter().copied())) {
+        return Some(format!("{PREFIX}{meant}"));
+    }
+    let (table, leaf) = lower.split_once("__").unwrap_or((&lower, &lower));
+    let in_tables = || keys.iter().filter_map(|key| Some((key, key.split_once('.')?)));
+    // A word such as `url` or `user` is too common to be taken for a key without its table.
+    let by_leaf = in_tables().find(|(_, parts)| parts.1 == leaf && leaf.contains('_'));
+    let (key, _) = by_leaf.or_else(|| in_tables().find(|(_, parts)| parts.0 == table))?;
+    Some(variable(key))
+}
+
 /// Every value that is not a table, by its dotted key.
 fn leaves(table: Table, prefix: &str) -> Vec<(String, Value)> {
     let below = |(key, value)| match value {
@@ -316,6 +374,27 @@ mod tests {
     fn an_empty_variable_does_not_turn_tls_off() {
         let settings = load(b"tls_dir = 'tls'", "COVENANT_TLS_DIR=").unwrap();
         assert_eq!(settings.config.tls_dir, "tls");
+    }
+
+    #[test]
+    fn a_stray_variable_is_ignored_and_a_near_miss_is_refused() {
+        let stray = "COVENANT_HOME=/ COVENANT_IMAGE_TAG=x COVENANT_USER=me COVENANT_VERSION=1";
+        let settings = load(b"", &format!("{stray} COVENANT_PORT=tcp://10.0.0.1:7400")).unwrap();
+        assert_eq!(settings.ignored.len(), 4, "{:?}", settings.ignored);
+        for (typed, meant) in [
+            ("DATADIR", "DATA_DIR"),
+            ("TLS_DRI", "TLS_DIR"),
+            ("SESSIONS_DRAIN_MS", "SESSIONS__DRAIN_MS"),
+            ("DRAIN_MS", "SESSIONS__DRAIN_MS"),
+            ("LOG__DRAIN_MS", "SESSIONS__DRAIN_MS"),
+            ("ETCD__ADDRESS", "ETCD__"),
+        ] {
+            let message = load(b"", &format!("COVENANT_{typed}=1")).unwrap_err();
+            assert!(
+                message.contains(&format!("did you mean COVENANT_{meant}")),
+                "{message}"
+            );
+        }
     }
 
     #[test]
