@@ -11,6 +11,7 @@
 //! deadlock. Each round takes a bounded number of inputs, steps the machines, hands all appends to the journal as one
 //! batch, and releases all sends for one participant together.
 
+mod askers;
 mod effects;
 mod events;
 mod handle;
@@ -88,6 +89,7 @@ pub(crate) struct Driver {
     /// When each absent participant left; never earlier than this start.
     pub(crate) away: BTreeMap<Name, UnixMillis>,
     pub(crate) unconfirmed: UnconfirmedAborts,
+    pub(crate) askers: askers::Askers,
     pub(crate) tally: Tally,
     /// `None` without a trace collector.
     pub(crate) traced: Option<Box<Traced>>,
@@ -174,6 +176,7 @@ impl Driver {
             lines: RepeatedLines::new(),
             last_request: 0,
             unconfirmed: UnconfirmedAborts::default(),
+            askers: askers::Askers::default(),
             failed: None,
             stop_at: None,
             keep_alive: Duration::from_millis(keep_alive_ms) + CLOCK_PERIOD,

@@ -66,10 +66,13 @@ impl Driver {
     }
 
     fn message(&mut self, session: SessionId, message: ToCoordinator) -> Result<(), Status> {
-        let known = match self.machine.wants_archive(&message) {
-            Some(xid) => self.checked(self.archive.by_xid(xid))?,
-            None => None,
-        };
+        let mut known = None;
+        if let Some(xid) = self.machine.wants_archive(&message) {
+            known = self.checked(self.archive.by_xid(xid))?;
+            if known.is_none() {
+                self.note_asker(session, &message, xid);
+            }
+        }
         // A participant that asks about an aborted transaction still holds its branch.
         if let (ToCoordinator::Inquire(_), Some(outcome)) = (&message, &known)
             && outcome.aborted.is_some()

@@ -25,7 +25,13 @@ pub(super) fn of(machine: &Coordinator, order: &Order) -> Vec<Consequence> {
             let committed = |name| to(Some(name), "it is answered COMMIT when it asks");
             let others = "every other branch of the attempt is answered ABORT when it asks";
             let named = participants.iter().map(committed);
-            named.chain([to(None, others)]).collect()
+            let unheard =
+                "it is disconnected and not named: if it holds a branch of the attempt, that branch aborts";
+            let away = machine
+                .away()
+                .filter(|name| !participants.is_empty() && !participants.contains(name));
+            let away = away.take(MAX_LISTED).map(|name| to(Some(name), unheard));
+            named.chain(away).chain([to(None, others)]).collect()
         }
         Order::ClearSuspect => {
             let stays = "a branch of it that is in doubt, and whose decision was lost, stays so until it is resolved there";

@@ -7,6 +7,7 @@ mod actions;
 mod cluster;
 mod consequences;
 mod convert;
+mod decide;
 mod events;
 mod feed_orders;
 mod listing;

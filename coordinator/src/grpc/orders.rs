@@ -35,6 +35,15 @@ pub(super) fn operate(
     let order = order(driver, given)?;
     let allowed = driver.machine.may(&order);
     allowed.map_err(|denial| refusal::by_machine(Refusal::Denied(denial)))?;
+    if let Order::Decide {
+        xid,
+        decision,
+        participants,
+        ..
+    } = &order
+    {
+        super::decide::check(driver, *xid, *decision, participants)?;
+    }
     if !request.etag.is_empty() && etag::of_order(&driver.machine, &order) != Some(request.etag) {
         return Err(other_state());
     }

@@ -9,6 +9,9 @@ use crate::exit::{Exit, Failure};
 use crate::order::CoordinatorOrder;
 use crate::parse;
 
+/// The value of one `--commit`. Without the alias, clap would take each name for a value of its own.
+type Names = Vec<String>;
+
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
     /// List log records that cannot be decoded.
@@ -37,7 +40,10 @@ Its participants keep their holds, and get this decision when they next ask. Che
 committed, the decision was COMMIT. The order is final and cannot be repeated. If the record names the transaction, callers
 are told the outcome too, marked as heuristic.
 
-Exit codes: 0 done; 1 not confirmed; 6 no unreadable record blocks this attempt; 7 it may have been done.
+With --commit, name every participant of the transaction, also one that is disconnected. The coordinator refuses a name that it
+does not know, and a list without a participant that has asked it for this decision.
+
+Exit codes: 0 done; 1 not confirmed; 6 no unreadable record blocks this attempt, or the list is wrong; 7 it may have been done.
 
 Examples:
   covenant quarantine resolve XID --commit ledger-a,ledger-b --reason 'ledger-a committed it'
@@ -47,8 +53,8 @@ pub(crate) struct ResolveArgs {
     #[arg(value_name = "XID", value_parser = parse::xid)]
     xid: Xid,
     /// Commit the branches of these participants; all others abort.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
-    commit: Vec<String>,
+    #[arg(long, value_name = "NAME,...", value_parser = parse::names)]
+    commit: Vec<Names>,
     /// Abort all branches.
     #[arg(long)]
     abort: bool,
@@ -69,7 +75,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
             let order = DecideOrder {
                 xid: Some(args.xid),
                 decision: decision.into(),
-                participants: args.commit,
+                participants: args.commit.concat(),
             };
             args.order.give_now(Order::Decide(order)).await
         }
