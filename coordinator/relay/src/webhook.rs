@@ -1,9 +1,11 @@
 //! Posts events over HTTP, in the binary mode of CloudEvents and signed as Standard Webhooks specifies.
 
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use covenant_net::Secret;
 use covenant_proto::v1::CommittedEvent;
 use hmac::{Hmac, KeyInit, Mac};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -27,7 +29,7 @@ const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 pub struct Webhook {
     client: Client,
     url: Url,
-    keys: Vec<Hmac<Sha256>>,
+    keys: Secret<Vec<Hmac<Sha256>>>,
 }
 
 impl Webhook {
@@ -63,8 +65,17 @@ impl Webhook {
                 .build()
                 .map_err(|error| format!("TLS cannot be set up: {}", cause(error)))?,
             url,
-            keys: secrets.map(keys).transpose()?.unwrap_or_default(),
+            keys: Secret::fixed(secrets.map(keys).transpose()?.unwrap_or_default()),
         })
+    }
+
+    /// Signs with the secrets in this file instead, and follows its changes.
+    ///
+    /// # Errors
+    /// The path, and why the file cannot be used.
+    pub fn with_secret_file(self, path: &Path) -> Result<Self, String> {
+        let keys = Secret::from_file(path, |text| Ok(keys(text)?))?;
+        Ok(Self { keys, ..self })
     }
 
     /// Makes one attempt of at most 15 s. `id` is the same in every attempt, so that the receiver can tell a repeat.
@@ -88,8 +99,9 @@ impl Webhook {
         // A full stop separates the signed parts, so the id must have none.
         let id = utf8_percent_encode(id, ENCODED).to_string().replace('.', "%2E");
         let mut request = self.client.post(self.url.clone()).body(body.to_vec());
-        if !self.keys.is_empty() {
-            request = request.header("webhook-signature", sign(&self.keys, &id, now, body));
+        let keys = self.keys.current();
+        if !keys.is_empty() {
+            request = request.header("webhook-signature", sign(&keys, &id, now, body));
         }
         request = request.header("webhook-id", id).header("webhook-timestamp", now);
         // Set it explicitly: the library omits it for an empty body, which some servers refuse.

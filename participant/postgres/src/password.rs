@@ -1,9 +1,21 @@
 //! Finds the password: in the address, in `PGPASSWORD`, or in the file that `PGPASSFILE` names.
 //!
-//! The file is read for every new connection, so a changed password needs no restart.
+//! The file is read for every new connection, so a changed password needs no restart. While the file has no password
+//! for a login, the last one stays in use.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Mutex, PoisonError};
+
+use covenant_net::Secret;
 use tokio_postgres::Config;
 use tokio_postgres::config::Host;
+
+/// Host, port, database and user.
+type Login = [String; 4];
+
+/// One entry for each login of the process's addresses.
+static FROM_FILE: Mutex<BTreeMap<Login, Secret<String>>> = Mutex::new(BTreeMap::new());
 
 /// Puts the password into `config`, and returns advice to show if the server refuses the login.
 pub(crate) fn fill_in(config: &mut Config) -> String {
@@ -19,29 +31,41 @@ pub(crate) fn fill_in(config: &mut Config) -> String {
     let Some(path) = variable("PGPASSFILE") else {
         return format!("give a user that the server lets in; put its password in PGPASSWORD, {OR_FILE}");
     };
-    match std::fs::read_to_string(&path).map(|text| look_up(&text, config)) {
-        Ok(Some(password)) => {
+    match from_file(&path, login(config)) {
+        Ok(password) => {
             config.password(password);
             format!("correct the password in {path}; it is read again for every connection")
         }
-        Ok(None) => {
-            format!("no line of {path} matches; add HOST:PORT:DATABASE:USER:PASSWORD (* matches all)")
-        }
-        Err(error) => format!("PGPASSFILE names {path}, which must be a readable file in UTF-8: {error}"),
+        Err(why) => format!("PGPASSFILE names {why}"),
     }
 }
 
-/// The password of the first matching line, in the format of PostgreSQL's `.pgpass`.
-fn look_up(text: &str, config: &Config) -> Option<String> {
+fn from_file(path: &str, login: Login) -> Result<String, String> {
+    const NO_LINE: &str = "no line matches; add HOST:PORT:DATABASE:USER:PASSWORD (* matches all)";
+    let mut known = FROM_FILE.lock().unwrap_or_else(PoisonError::into_inner);
+    let secret = match known.entry(login.clone()) {
+        Entry::Occupied(entry) => entry.into_mut(),
+        Entry::Vacant(entry) => {
+            let parse = move |text: &str| look_up(text, &login).ok_or_else(|| NO_LINE.to_owned());
+            entry.insert(Secret::from_file(path.as_ref(), parse)?)
+        }
+    };
+    Ok(secret.current().to_string())
+}
+
+fn login(config: &Config) -> Login {
     let host = match config.get_hosts().first() {
         Some(Host::Tcp(name)) => name,
         Some(Host::Unix(_)) | None => "localhost",
     };
     let port = config.get_ports().first().unwrap_or(&5432).to_string();
     let user = config.get_user().unwrap_or_default();
-    let wanted = [host, &port, config.get_dbname().unwrap_or(user), user];
-    let lines = text.trim_start_matches('\u{feff}').lines();
-    lines.map(fields).find_map(|fields| {
+    [host, &port, config.get_dbname().unwrap_or(user), user].map(str::to_owned)
+}
+
+/// The password of the first matching line, in the format of PostgreSQL's `.pgpass`.
+fn look_up(text: &str, wanted: &Login) -> Option<String> {
+    text.lines().map(fields).find_map(|fields| {
         let matches = fields
             .iter()
             .zip(wanted)

@@ -22,6 +22,7 @@ mod identity;
 pub mod limits;
 pub mod roles;
 mod search;
+mod secret;
 mod verify;
 mod visitor;
 
@@ -34,6 +35,7 @@ pub use files::{Files, FilesError};
 pub use follow::addresses;
 pub use gate::{Gate, Guarded, Holder, Overview};
 pub use identity::{Certificate, Identity, Peer, Role};
+pub use secret::Secret;
 pub use visitor::Visitor;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

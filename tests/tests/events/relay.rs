@@ -65,6 +65,23 @@ async fn a_webhook_gets_signed_cloudevents_over_tls_that_is_verified() -> Result
 }
 
 #[tokio::test]
+async fn a_new_secret_needs_no_restart_and_a_broken_file_keeps_the_last() -> Result<()> {
+    let (cluster, hook) = start("a", "").await?;
+    let file = hook.directory.path().join("secret");
+    std::fs::write(&file, format!("whsec_{}", "A".repeat(32)))?;
+    let relay = relay(&cluster, &hook, "--secret-file secret")?;
+    hook.requests(1, "ce-id=T/1 signed=false").await?;
+    for (id, text) in [("U", SECRET), ("V", ""), ("W", "hunter2")] {
+        std::fs::write(&file, text)?;
+        publish(&cluster, id, &[event("a", 0)]).await?;
+        hook.requests(1, &format!("ce-id={id}/1 signed=true")).await?;
+    }
+    relay.says(&["at least 24", "stays in use"]).await?;
+    ensure!(!relay.stderr().concat().contains("hunter2"));
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_outage_uses_no_budget_and_moves_no_position() -> Result<()> {
     let (cluster, hook) = start("aa", "*=429").await?;
     let mut relay = relay(&cluster, &hook, "--retry-budget 1ms")?;

@@ -169,6 +169,11 @@ async fn a_password_with_odd_characters_works_and_changes_without_a_restart() ->
         .await?;
     std::fs::write(&file, "*:*:*:bert:x\n\nlocalhost:5432:*:anne:a\\:b\\\\c\n")?;
     cluster.ledger_b.says(&["connected to PostgreSQL again"]).await?;
+    std::fs::write(&file, "")?;
+    shop.run(END_SESSIONS).await?;
+    cluster.ledger_b.says(&["it is empty", "stays in use"]).await?;
+    let accounts = format!("accounts --ledger {}", cluster.ledger_b.url());
+    eventually(async || covenant(&accounts).exits(0).await).await?;
     cluster.commits(&Transfer::new("T", 7)).await?;
     cluster.check(&[]).await.map(drop)
 }

@@ -47,10 +47,11 @@ pub(crate) struct Args {
     /// The `source` attribute of the CloudEvents; /covenant for the feed. Set it if several coordinators share a receiver.
     #[arg(long, value_name = "URI", value_parser = uri)]
     source_uri: Option<String>,
-    /// The webhook's signing secret, whsec_BASE64; two lines during a rotation. Default: the variable COVENANT_WEBHOOK_SECRET.
+    /// The webhook's signing secret, whsec_BASE64; two lines during a rotation. It is read again when it changes.
+    /// Default: the variable COVENANT_WEBHOOK_SECRET.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Trust these certificate authorities (PEM) for the webhook, instead of the system's.
+    /// Trust these certificate authorities (PEM) for the webhook, instead of the system's. A change needs a restart.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// Relay an outbox without a coordinator. There are no dead letters then: a refused event stays in the outbox.
@@ -130,16 +131,20 @@ async fn publish(source: impl Source, mut consumer: Consumer, args: &Args) -> Re
 }
 
 fn webhook(args: &Args, uri: String) -> Result<WebhookSink, Failure> {
-    let secrets = read_text("--secret-file", args.secret_file.as_deref())?;
-    let secrets = secrets
-        .or_else(|| std::env::var(SECRET_VARIABLE).ok())
-        .ok_or_else(|| {
-            misconfigured(format!(
-                "a webhook needs a signing secret in --secret-file or {SECRET_VARIABLE}; make one with: \
+    let secret = std::env::var(SECRET_VARIABLE).ok();
+    if secret.is_none() && args.secret_file.is_none() {
+        return Err(misconfigured(format!(
+            "a webhook needs a signing secret in --secret-file or {SECRET_VARIABLE}; make one with: \
              echo whsec_$(head -c 32 /dev/urandom | base64)"
-            ))
-        })?;
+        )));
+    }
+    let secret = secret.filter(|_| args.secret_file.is_none());
     let authorities = read_text("--ca-file", args.ca_file.as_deref())?;
-    let webhook = Webhook::new(&args.to, Some(&secrets), authorities.as_deref()).map_err(misconfigured)?;
+    let mut webhook =
+        Webhook::new(&args.to, secret.as_deref(), authorities.as_deref()).map_err(misconfigured)?;
+    if let Some(path) = &args.secret_file {
+        let signed = webhook.with_secret_file(path);
+        webhook = signed.map_err(|why| misconfigured(format!("--secret-file {why}")))?;
+    }
     Ok(WebhookSink::new(webhook, uri))
 }

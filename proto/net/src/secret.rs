@@ -1,0 +1,87 @@
+//! Holds a password or a key from a file, and follows the file's changes without a restart.
+//!
+//! The file is read at each use, so there is no task and no delay. While it is missing, empty or invalid, as it is during
+//! a rewrite, the last good value stays in use. Certificates and tokens are followed by [`Credentials`](crate::Credentials),
+//! because a change in those must also cut connections.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use crate::limits::MAX_FILE_BYTES;
+use crate::lock;
+
+type Parse<T> = Box<dyn Fn(&str) -> Result<T, String> + Send + Sync>;
+
+/// A value that is fixed, or parsed from a file that may change.
+pub struct Secret<T> {
+    file: Option<(PathBuf, Parse<T>)>,
+    /// The result of the last read, and the last good value.
+    last: Mutex<(Result<String, String>, Arc<T>)>,
+}
+
+impl<T> Secret<T> {
+    /// A value that never changes.
+    pub fn fixed(value: T) -> Self {
+        Self {
+            file: None,
+            last: Mutex::new((Ok(String::new()), Arc::new(value))),
+        }
+    }
+
+    /// Reads a file. `parse` gets its text without a byte order mark; its error is logged, so it must not quote the text.
+    ///
+    /// # Errors
+    /// The path, and why the file cannot be used now.
+    pub fn from_file(
+        path: &Path,
+        parse: impl Fn(&str) -> Result<T, String> + Send + Sync + 'static,
+    ) -> Result<Self, String> {
+        let bad = |why| format!("{}: {why}", path.display());
+        let text = read(path).map_err(bad)?;
+        let value = parse(&text).map_err(bad)?;
+        Ok(Self {
+            // A pipe gives its text only once, and opening it again may block.
+            file: path.is_file().then(|| (path.to_owned(), Box::new(parse) as _)),
+            last: Mutex::new((Ok(text), Arc::new(value))),
+        })
+    }
+
+    /// The newest good value. Each change of the file is logged once.
+    pub fn current(&self) -> Arc<T> {
+        let (seen, value) = &mut *lock(&self.last);
+        if let Some((path, parse)) = &self.file
+            && let text = read(path)
+            && text != *seen
+        {
+            *seen = text.clone();
+            let parsed = text.and_then(|text| match text.trim() {
+                "" => Err("it is empty".to_owned()),
+                _ => parse(&text),
+            });
+            match parsed {
+                Ok(new) => {
+                    tracing::info!("read {} again", path.display());
+                    *value = Arc::new(new);
+                }
+                Err(why) => tracing::warn!("{}: {why}. The last valid version stays in use", path.display()),
+            }
+        }
+        Arc::clone(value)
+    }
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| error.to_string())?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(format!(
+            "it is larger than {MAX_FILE_BYTES} bytes; check the path"
+        ));
+    }
+    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or("it is not UTF-8 text (perhaps UTF-16); save it as UTF-8")?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
