@@ -43,7 +43,8 @@ pub(crate) struct ConsumerArgs {
     /// How many subjects are delivered at a time, 1 to 256.
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     concurrency: u16,
-    /// More properties for the Kafka client (librdkafka), one NAME=VALUE per line.
+    /// More properties for the Kafka client (librdkafka), one NAME=VALUE per line. It is read again when it changes, and so
+    /// are the certificates and keys that it names.
     #[arg(long, value_name = "FILE")]
     kafka_properties: Option<PathBuf>,
     /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Default: not served.
@@ -110,8 +111,12 @@ impl ConsumerArgs {
 
     /// The topic of a `kafka://` URL, with `--kafka-properties`. `KafkaSource::new(&topic, group, filter)` reads it.
     pub(crate) fn kafka_topic(&self, url: &str) -> Result<KafkaTopic, Failure> {
-        let properties = read_text("--kafka-properties", self.kafka_properties.as_deref())?;
-        KafkaTopic::new(url, &properties.unwrap_or_default()).map_err(misconfigured)
+        let topic = KafkaTopic::new(url, "").map_err(misconfigured)?;
+        let Some(path) = &self.kafka_properties else {
+            return Ok(topic);
+        };
+        let topic = topic.with_properties_file(path);
+        topic.map_err(|why| misconfigured(format!("--kafka-properties {why}")))
     }
 }
 

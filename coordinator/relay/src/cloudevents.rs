@@ -56,6 +56,12 @@ pub(crate) fn headers(
     attributes(event, source).into_iter().map(header).collect()
 }
 
+pub(crate) fn is_json(content_type: &str) -> bool {
+    let media_type = content_type.split(';').next().unwrap_or_default();
+    let media_type = media_type.trim().to_lowercase();
+    media_type.ends_with("/json") || media_type.ends_with("+json")
+}
+
 /// The event in the JSON format of CloudEvents: one line, without its line end.
 ///
 /// Valid JSON with a JSON content type goes into `data`. Anything else goes into `data_base64`.
@@ -64,16 +70,9 @@ pub(crate) fn structured(event: &CommittedEvent, source: &str) -> String {
     let Event {
         content_type, data, ..
     } = content(event);
-    let media_type = content_type
-        .split(';')
-        .next()
-        .unwrap_or_default()
-        .trim()
-        .to_lowercase();
-    let is_json = media_type.ends_with("/json") || media_type.ends_with("+json");
     let member = if data.is_empty() {
         String::new()
-    } else if is_json && serde_json::from_slice::<Value>(data).is_ok() {
+    } else if is_json(content_type) && serde_json::from_slice::<Value>(data).is_ok() {
         // Copied as text, because parsing would round long numbers.
         format!(
             ",\"data\":{}",

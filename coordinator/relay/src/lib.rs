@@ -21,7 +21,7 @@ pub use counters::Counters;
 pub use covenant_fault::{ConsumerPlan, ConsumerPoint};
 pub use engine::run;
 pub use feed::FeedSource;
-pub use kafka::{KafkaSink, KafkaSource, KafkaTopic};
+pub use kafka::{KafkaSink, KafkaSource, KafkaTopic, SourcedId};
 pub use options::{OnDead, Options};
 pub use outbox::{QueueSource, SlotSource};
 pub use sink::{Sink, Undelivered};

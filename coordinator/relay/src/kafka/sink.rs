@@ -4,7 +4,7 @@
 //! rest goes through a second producer, one message per request: a broker refuses a request as a whole, so only then is
 //! the refused event known.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use covenant_proto::v1::CommittedEvent;
@@ -13,7 +13,7 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord, Producer};
 use tokio::time::{Instant, timeout_at};
 
-use super::topic::KafkaTopic;
+use super::topic::{KafkaTopic, LastError, Version, lock};
 use crate::cloudevents::{self, content};
 use crate::{Sink, Undelivered};
 
@@ -42,20 +42,31 @@ pub struct KafkaSink {
     singles: Slot,
 }
 
-struct Slot(Properties, Mutex<Option<FutureProducer>>);
+struct Slot(Properties, Mutex<Option<(Version, FutureProducer<LastError>)>>);
 
 impl Slot {
-    fn get(&self, topic: &KafkaTopic) -> Result<FutureProducer, String> {
-        let mut slot = self.1.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*slot {
-            Some(producer) if producer.client().fatal_error().is_none() => Ok(producer.clone()),
-            _ => Ok(slot.insert(topic.client(&[ALWAYS, self.0].concat())?).clone()),
-        }
+    /// The producer. It is replaced after a fatal error, and when the credentials change.
+    fn get(&self, topic: &KafkaTopic) -> Result<FutureProducer<LastError>, String> {
+        let (mut slot, version) = (lock(&self.1), topic.version());
+        let create = || topic.client(&[ALWAYS, self.0].concat());
+        let old = slot
+            .take()
+            .filter(|(_, old)| old.client().fatal_error().is_none());
+        let producer = match old {
+            Some((seen, old)) if seen == version => old,
+            Some((_, old)) => create().unwrap_or_else(|why| {
+                tracing::warn!("{why}. The last valid version stays in use");
+                old
+            }),
+            None => create()?,
+        };
+        *slot = Some((version, producer.clone()));
+        Ok(producer)
     }
 
     /// Ends the producer, and with it the messages that it has not sent.
     async fn discard(&self) {
-        let producer = self.1.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let producer = lock(&self.1).take();
         let _ = tokio::task::spawn_blocking(|| drop(producer)).await;
     }
 }
@@ -93,16 +104,18 @@ impl KafkaSink {
 impl Sink for KafkaSink {
     async fn deliver(&self, event: &CommittedEvent) -> Result<(), Undelivered> {
         use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
-        let producer = self.singles.get(&self.topic).map_err(Undelivered::Closed)?;
+        let outage = |why| Undelivered::Outage { why, after: None };
+        let producer = self.singles.get(&self.topic).map_err(outage)?;
         let Err((error, _)) = producer.send(self.record(event), Duration::ZERO).await else {
+            self.topic.last_error.clear();
             return Ok(());
         };
-        let why = format!("Kafka topic {}: {error}", self.topic.name);
+        let why = self.topic.last_error.explain(&self.topic.name, &error);
         Err(match error {
             KafkaError::MessageProduction(InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge) => {
                 Undelivered::Refused(why)
             }
-            _ => Undelivered::Outage { why, after: None },
+            _ => outage(why),
         })
     }
 
@@ -119,6 +132,7 @@ impl Sink for KafkaSink {
                 return Some(confirmed);
             }
         }
+        self.topic.last_error.clear();
         Some(queued)
     }
 }

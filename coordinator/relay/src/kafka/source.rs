@@ -1,37 +1,57 @@
-//! Reads events from Kafka as a member of a consumer group. A message that is not a valid event becomes a dead letter.
+//! Reads events from Kafka as a member of a consumer group.
+//!
+//! A message that is not a valid event becomes a dead letter, and so does a range of messages that was deleted unread.
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use covenant_client::to_timestamp;
-use covenant_proto::events::{MAX_EVENT_ID_BYTES, check};
-use covenant_proto::v1::{CommittedEvent, Event, EventFilter};
+use covenant_proto::v1::{CommittedEvent, EventFilter};
 use futures_util::FutureExt;
 use rdkafka::consumer::{CommitMode, Consumer, StreamConsumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
-use rdkafka::message::Headers;
 use rdkafka::{Message, Offset, TopicPartitionList};
 
-use super::topic::{KafkaTopic, REBUILD};
-use crate::cloudevents::PARTICIPANT;
+use super::decode::{decode, stand_in};
+use super::gaps::{Gaps, bounds};
+use super::topic::{KafkaTopic, LastError, REBUILD, Version};
 use crate::{Batch, Error, Source};
 
 const BATCH_MESSAGES: usize = 1024;
-/// How much of a malformed message its dead letter keeps.
-const KEPT_BYTES: usize = 1024;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a reader of a quiet topic looks for new partitions and new credentials.
+const IDLE_CHECK: Duration = Duration::from_secs(1);
+
+type Client = StreamConsumer<LastError>;
 
 /// A topic as a source. A new group begins at the oldest message.
 pub struct KafkaSource {
-    consumer: Arc<StreamConsumer>,
-    topic: String,
+    consumer: Arc<Client>,
+    version: Version,
+    topic: KafkaTopic,
+    group: String,
     filter: EventFilter,
+    has_sourced_ids: bool,
     /// The events that were read and are not yet done, and each partition's next offset.
     batch: Batch,
     offsets: BTreeMap<i32, i64>,
+    gaps: Gaps,
     has_failed: bool,
+}
+
+fn join(topic: &KafkaTopic, group: &str) -> Result<Arc<Client>, String> {
+    let consumer: Client = topic.client(&[
+        ("group.id", group),
+        ("enable.auto.commit", "false"),
+        ("auto.offset.reset", "earliest"),
+        // These bound how long a crashed member keeps its partitions, and how long a new topic goes unnoticed.
+        ("session.timeout.ms", "10000"),
+        ("topic.metadata.refresh.interval.ms", "10000"),
+    ])?;
+    consumer
+        .subscribe(&[&topic.name])
+        .map_err(|error| error.to_string())?;
+    Ok(Arc::new(consumer))
 }
 
 impl KafkaSource {
@@ -40,53 +60,127 @@ impl KafkaSource {
     /// # Errors
     /// The client refuses a property.
     pub fn new(topic: &KafkaTopic, group: &str, filter: EventFilter) -> Result<Self, String> {
-        let consumer: StreamConsumer = topic.client(&[
-            ("group.id", group),
-            ("enable.auto.commit", "false"),
-            ("auto.offset.reset", "earliest"),
-            // These bound how long a crashed member keeps its partitions, and how long a new topic goes unnoticed.
-            ("session.timeout.ms", "10000"),
-            ("topic.metadata.refresh.interval.ms", "10000"),
-        ])?;
-        consumer
-            .subscribe(&[&topic.name])
-            .map_err(|error| error.to_string())?;
         Ok(Self {
-            consumer: Arc::new(consumer),
-            topic: topic.name.clone(),
+            version: topic.version(),
+            consumer: join(topic, group)?,
+            topic: topic.clone(),
+            group: group.to_owned(),
             filter,
+            has_sourced_ids: false,
             batch: Batch::default(),
             offsets: BTreeMap::new(),
+            gaps: Gaps::default(),
             has_failed: false,
         })
     }
 
+    /// Gives each event a [`SourcedId`](super::SourcedId), so that equal ids from two sources stay apart.
+    #[must_use]
+    pub fn with_sourced_ids(mut self) -> Self {
+        self.has_sourced_ids = true;
+        self
+    }
+
+    /// Joins again if the credentials have changed. The new client reads again what was not committed.
+    fn follow_properties(&mut self) {
+        let version = self.topic.version();
+        if version == self.version {
+            return;
+        }
+        self.version = version;
+        match join(&self.topic, &self.group) {
+            Ok(new) => {
+                let old = std::mem::replace(&mut self.consumer, new);
+                // Leaving the group blocks, for long if the old login is refused.
+                std::thread::spawn(|| drop(old));
+                (self.batch, self.offsets, self.gaps) = Default::default();
+            }
+            Err(why) => tracing::warn!("{why}. The last valid version stays in use"),
+        }
+    }
+
+    /// Waits for messages, for at most [`IDLE_CHECK`].
+    async fn read(&mut self) -> Result<(), Error> {
+        let consumer = Arc::clone(&self.consumer);
+        let Ok(first) = tokio::time::timeout(IDLE_CHECK, consumer.recv()).await else {
+            let assigned = consumer.assignment().map_err(|error| self.failed(&error))?;
+            for one in assigned.elements() {
+                self.gaps.see(one.partition(), None);
+            }
+            return Ok(());
+        };
+        let more = std::iter::from_fn(|| consumer.recv().now_or_never());
+        for message in std::iter::once(first).chain(more).take(BATCH_MESSAGES) {
+            let message = message.map_err(|error| self.failed(&error))?;
+            self.add(&message);
+        }
+        Ok(())
+    }
+
     fn add(&mut self, message: &impl Message) {
-        self.offsets.insert(message.partition(), message.offset() + 1);
-        match decode(message, &self.filter) {
+        let (partition, offset) = (message.partition(), message.offset());
+        self.gaps.see(partition, Some(offset));
+        self.offsets.insert(partition, offset + 1);
+        match decode(message, &self.filter, self.has_sourced_ids) {
             Ok(event) => self.batch.events.extend(event),
             Err(why) => {
-                self.batch.malformed.insert(self.batch.events.len(), why);
-                self.batch.events.push(stand_in(message));
+                let id = format!("{:.120}/{partition}/{offset}", self.topic.name);
+                let data = message.payload().unwrap_or_default();
+                self.add_letter(stand_in("MalformedKafkaMessage", id, data), why);
             }
         }
     }
 
-    async fn blocking(
+    fn add_letter(&mut self, event: CommittedEvent, why: String) {
+        self.batch.malformed.insert(self.batch.events.len(), why);
+        self.batch.events.push(event);
+    }
+
+    /// Adds a dead letter for each gap. The group's position passes the gap only when that letter is stored.
+    async fn add_gaps(&mut self) -> Result<(), Error> {
+        let partitions = self.gaps.unchecked();
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let ask = move |consumer: &Client, topic: &str| bounds(consumer, topic, &partitions, PROBE_TIMEOUT);
+        let bounds = self.blocking(ask).await?;
+        for (partition, gap) in self.gaps.check(&bounds) {
+            // A position is also committed in a quiet partition, or a later gap there would go unnoticed.
+            self.offsets.entry(partition).or_insert(gap.end);
+            let (first, last) = (gap.start, gap.end - 1);
+            if !gap.is_empty() {
+                let id = format!("{:.100}/{partition}/{first}-{last}", self.topic.name);
+                let why = format!(
+                    "Kafka deleted the offsets {first} to {last} of partition {partition} before this group read them; \
+                     publish their events again, raise the topic's retention, and drop this letter"
+                );
+                self.add_letter(stand_in("DeletedKafkaMessages", id, &[]), why);
+            } else if first > 0 {
+                tracing::warn!(
+                    "the group has no position in partition {partition}, so it begins at offset {first}; Kafka has \
+                     deleted the earlier messages"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    async fn blocking<T: Send + 'static>(
         &mut self,
-        call: impl FnOnce(&StreamConsumer, &str) -> KafkaResult<()> + Send + 'static,
-    ) -> Result<(), Error> {
-        let (consumer, topic) = (Arc::clone(&self.consumer), self.topic.clone());
+        call: impl FnOnce(&Client, &str) -> KafkaResult<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (consumer, topic) = (Arc::clone(&self.consumer), self.topic.name.clone());
         let result = tokio::task::spawn_blocking(move || call(&consumer, &topic)).await;
         result
             .unwrap_or(Err(KafkaError::Canceled))
+            .inspect(|_| self.topic.last_error.clear())
             .map_err(|error| self.failed(&error))
     }
 
     fn failed(&mut self, error: &KafkaError) -> Error {
         use RDKafkaErrorCode::{BadCompression, BadMessage, NotImplemented};
         self.has_failed = true;
-        let why = format!("Kafka topic {}: {error}", self.topic);
+        let why = self.topic.last_error.explain(&self.topic.name, error);
         // The client skips messages that it cannot unpack, so going on would lose them.
         let message = match error {
             KafkaError::MessageConsumption(NotImplemented) => format!("{why}; {REBUILD}"),
@@ -101,21 +195,21 @@ impl KafkaSource {
 
 impl Source for KafkaSource {
     fn uri(&self) -> String {
-        format!("/kafka/{}", self.topic)
+        format!("/kafka/{}", self.topic.name)
     }
 
     async fn next(&mut self) -> Result<Batch, Error> {
+        self.follow_properties();
         if std::mem::take(&mut self.has_failed) {
             // Probe the broker, because on a quiet topic no message would show that the failure is over.
-            self.blocking(|consumer, topic| consumer.fetch_watermarks(topic, 0, PROBE_TIMEOUT).map(drop))
+            self.blocking(|consumer, topic| consumer.fetch_watermarks(topic, 0, PROBE_TIMEOUT))
                 .await?;
-        } else if self.offsets.is_empty() {
-            let consumer = Arc::clone(&self.consumer);
-            let first = consumer.recv().await;
-            let more = std::iter::from_fn(|| consumer.recv().now_or_never());
-            for message in std::iter::once(first).chain(more).take(BATCH_MESSAGES) {
-                let message = message.map_err(|error| self.failed(&error))?;
-                self.add(&message);
+            self.add_gaps().await?;
+        } else {
+            while self.offsets.is_empty() {
+                self.read().await?;
+                self.add_gaps().await?;
+                self.follow_properties();
             }
         }
         Ok(self.batch.clone())
@@ -128,7 +222,7 @@ impl Source for KafkaSource {
         self.batch = Batch::default();
         // A failed commit is not retried, since the partitions may have moved. That only causes repeated events.
         let offsets = std::mem::take(&mut self.offsets);
-        let commit = |consumer: &StreamConsumer, topic: &str| {
+        let commit = |consumer: &Client, topic: &str| {
             let mut list = TopicPartitionList::new();
             for (partition, offset) in offsets {
                 list.add_partition_offset(topic, partition, Offset::Offset(offset))?;
@@ -136,91 +230,5 @@ impl Source for KafkaSource {
             consumer.commit(&list, CommitMode::Sync)
         };
         self.blocking(commit).await
-    }
-}
-
-fn attributes(message: &impl Message) -> Option<BTreeMap<String, String>> {
-    let mut attributes = BTreeMap::new();
-    for header in message.headers().into_iter().flat_map(Headers::iter) {
-        let content_type = (header.key == "content-type").then_some("datacontenttype");
-        if let Some(name) = content_type.or(header.key.strip_prefix("ce_")) {
-            let value = str::from_utf8(header.value.unwrap_or_default()).ok()?;
-            attributes.insert(name.to_owned(), value.to_owned());
-        }
-    }
-    Some(attributes)
-}
-
-/// The event in a message, or `None` if it does not fit the filter.
-fn decode(message: &impl Message, filter: &EventFilter) -> Result<Option<CommittedEvent>, String> {
-    // The library panics at a header whose name is not UTF-8.
-    let attributes = catch_unwind(AssertUnwindSafe(|| attributes(message)));
-    let mut attributes = attributes.ok().flatten().ok_or("a header is not UTF-8")?;
-    attributes.remove("source");
-    let mut take = |name: &str| {
-        attributes
-            .remove(name)
-            .ok_or_else(|| format!("the header ce_{name} is missing"))
-    };
-    if take("specversion")? != "1.0" {
-        return Err("ce_specversion is not 1.0".into());
-    }
-    let (r#type, subject) = (take("type")?, take("subject").unwrap_or_default());
-    if !(filter.types.is_empty() || filter.types.contains(&r#type))
-        || !subject.starts_with(&filter.subject_prefix)
-    {
-        return Ok(None);
-    }
-    let id = take("id")?;
-    if !(1..=MAX_EVENT_ID_BYTES).contains(&id.len()) || !id.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
-        return Err(format!(
-            "ce_id is not 1 to {MAX_EVENT_ID_BYTES} printable ASCII characters"
-        ));
-    }
-    let time = take("time")?.parse::<jiff::Timestamp>().ok();
-    let millis = time.and_then(|time| time.as_millisecond().try_into().ok());
-    let time = to_timestamp(millis.ok_or("ce_time is not an RFC 3339 time from 1970 on")?);
-    let participant = take(PARTICIPANT).unwrap_or_default();
-    let event = Event {
-        r#type,
-        subject,
-        content_type: take("datacontenttype").unwrap_or_default(),
-        data: message.payload().unwrap_or_default().to_vec().into(),
-        attributes,
-    };
-    check(std::slice::from_ref(&event))?;
-    if participant.len() > covenant_client::MAX_ID_BYTES {
-        return Err(format!(
-            "ce_{PARTICIPANT} is longer than the name of a participant"
-        ));
-    }
-    Ok(Some(CommittedEvent {
-        id,
-        position: 0,
-        time: Some(time),
-        participant,
-        event: Some(event),
-    }))
-}
-
-/// The event that represents a malformed message as a dead letter. Its id says where the full message is.
-fn stand_in(message: &impl Message) -> CommittedEvent {
-    let id = format!(
-        "{:.120}/{}/{}",
-        message.topic(),
-        message.partition(),
-        message.offset()
-    );
-    let data = message.payload().unwrap_or_default();
-    let event = Event {
-        r#type: "MalformedKafkaMessage".to_owned(),
-        subject: id.clone(),
-        data: data.iter().copied().take(KEPT_BYTES).collect(),
-        ..Event::default()
-    };
-    CommittedEvent {
-        id,
-        event: Some(event),
-        ..CommittedEvent::default()
     }
 }
