@@ -9,6 +9,8 @@ use crate::store::{Notification, State};
 
 /// After this many failures a message waits for a person. The pauses between them add up to about eight hours.
 pub(crate) const MAX_FAILURES: u32 = 20;
+/// The same for refusals without a known reason, while the server accepts other messages.
+const MAX_UNEXPLAINED: u32 = 4;
 pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 const MAX_DETAIL_CHARS: usize = 300;
 
@@ -16,6 +18,12 @@ const MAX_DETAIL_CHARS: usize = 300;
 pub(crate) enum Cause {
     /// The server accepts no messages now: it is down, or the login is wrong.
     Outage,
+    /// The server's answer points to the sender, a quota or its own trouble. `Blame` makes it an outage or a deferral.
+    Restricted,
+    /// The server refuses this message, or all. `Blame` makes it an outage unless the server accepts others.
+    Unexplained,
+    /// The gateway calls the request invalid. `Blame` makes it a refusal unless it says so of all.
+    Invalid,
     /// The server does not accept this message now.
     Deferred,
     /// The server will never accept this message.
@@ -67,10 +75,15 @@ pub(crate) fn conclude(
     row.detail.clone_from(why);
     row.unanswered += u32::from(*cause == Cause::Unknown);
     row.failures += u32::from(*cause != Cause::Outage);
+    let most = match cause {
+        Cause::Unknown | Cause::Deferred | Cause::Restricted => MAX_FAILURES,
+        Cause::Unexplained => MAX_UNEXPLAINED,
+        _ => 0,
+    };
     row.state = match cause {
         Cause::Outage => State::Pending,
         Cause::Unknown if row.unanswered >= max_unanswered => State::Held,
-        Cause::Unknown | Cause::Deferred if row.failures < MAX_FAILURES => {
+        _ if row.failures < most => {
             let pause = Duration::from_millis(500 << row.failures)
                 .max(*after)
                 .min(MAX_PAUSE);
@@ -86,7 +99,7 @@ pub(crate) fn conclude(
 
 #[cfg(test)]
 mod tests {
-    use super::Cause::{Deferred, Outage, Refused, Unknown};
+    use super::Cause::{Deferred, Outage, Refused, Unexplained, Unknown};
     use super::*;
 
     #[test]
@@ -95,6 +108,8 @@ mod tests {
             (&[Outage; 99][..], State::Pending, 0),
             (&[Deferred; 19], State::Pending, 3_600_000),
             (&[Deferred; 20], State::Failed, 0),
+            (&[Unexplained; 3], State::Pending, 4_000),
+            (&[Unexplained; 4], State::Failed, 0),
             (&[Unknown; 2], State::Pending, 2_000),
             (&[Unknown; 3], State::Held, 0),
             (&[Unknown, Refused], State::Held, 0),

@@ -4,11 +4,14 @@
 //! Each channel then sends its own rows, so a mail server that is down neither delays nor repeats a push.
 
 mod attempt;
+mod blame;
 mod database;
 mod email;
+mod identity;
 mod message;
 mod push;
 mod recipients;
+mod reply;
 mod sender;
 mod service;
 mod store;
@@ -19,4 +22,4 @@ pub use message::{EVENT_TYPE, amount_text};
 pub use recipients::{Recipient, Recipients};
 pub use sender::{Sender, Transport};
 pub use service::{Options, Service};
-pub use store::{CHANNELS, Notification, State, Store};
+pub use store::{CHANNELS, Filter, Notification, State, Store};

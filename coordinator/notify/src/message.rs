@@ -2,6 +2,7 @@
 
 use covenant_client::v1::CommittedEvent;
 use covenant_client::{UnixMillis, from_timestamp};
+use covenant_relay::SourcedId;
 use iso_currency::Currency;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -20,6 +21,8 @@ pub(crate) struct Transfer {
 /// A valid event, as it is stored.
 pub(crate) struct Received {
     pub(crate) id: String,
+    /// A digest of its source; `None` for an event of the feed.
+    pub(crate) source: Option<String>,
     pub(crate) time: UnixMillis,
     pub(crate) account: String,
     pub(crate) transfer: String,
@@ -39,8 +42,11 @@ impl Received {
         if transfer.from != event.subject {
             return Err("the subject differs from `from`; give the account that pays as both".into());
         }
+        // Only the feed's events have positions.
+        let sourced = (committed.position == 0).then(|| SourcedId::split(&committed.id));
         Ok(Self {
-            id: committed.id.clone(),
+            id: sourced.as_ref().map_or(&*committed.id, |(id, _)| id).to_owned(),
+            source: sourced.map(|(_, source)| source),
             time: committed
                 .time
                 .as_ref()
@@ -74,7 +80,8 @@ impl<'a> Message<'a> {
         to: &'a str,
     ) -> Self {
         let title = format!("You sent {}", amount_text(transfer.amount, &transfer.currency));
-        let reference = event_id.rsplit_once('/').map_or(event_id, |(id, _)| id);
+        let (own_id, _) = SourcedId::split(event_id);
+        let reference = own_id.rsplit_once('/').map_or(own_id, |(id, _)| id);
         let body = one_line(&format!(
             "{title} from {} to {}. Reference: {reference}",
             transfer.from, transfer.to

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::attempt::{Cause, MAX_FAILURES, MAX_PAUSE, Unsent, conclude};
+use crate::blame::Blame;
 use crate::message::Message;
 use crate::{CHANNELS, Error, Notification, Recipients, Smtp, State, Store, push};
 
@@ -44,6 +45,8 @@ pub struct Sender {
     max_unanswered: u32,
     pub(crate) channel: &'static str,
     pub(crate) wake: Notify,
+    /// Why the server takes no messages, until it answers one in a way that concerns only that message.
+    pub(crate) trouble: watch::Sender<Option<String>>,
     pub(crate) attempts: AtomicU64,
     pub(crate) sent: AtomicU64,
     pub(crate) no_recipient: AtomicU64,
@@ -61,6 +64,7 @@ impl Sender {
             max_unanswered: if hold { 1 } else { copies },
             channel,
             wake: Notify::new(),
+            trouble: watch::Sender::new(None),
             attempts: 0.into(),
             sent: 0.into(),
             no_recipient: 0.into(),
@@ -70,11 +74,12 @@ impl Sender {
     /// Runs until the service stops, and finishes its round first.
     pub(crate) async fn run(&self, shared: &Shared) {
         let (mut stopping, mut pause) = (shared.stopping.subscribe(), Duration::ZERO);
+        let mut blame = Blame::new();
         while !*stopping.borrow() {
             // In an outage one message probes the server.
-            let most = if pause.is_zero() { shared.concurrency } else { 1 };
+            let most = pause.is_zero().then_some(shared.concurrency);
             let results = self
-                .round(shared, most)
+                .round(shared, most, &mut blame)
                 .await
                 .unwrap_or_else(|error| vec![Err(Cause::Outage.with(error))]);
             if results.is_empty() {
@@ -103,13 +108,25 @@ impl Sender {
         }
     }
 
-    async fn round(&self, shared: &Shared, most: usize) -> Result<Vec<Result<(), Unsent>>, Error> {
+    async fn round(
+        &self,
+        shared: &Shared,
+        most: Option<usize>,
+        blame: &mut Blame,
+    ) -> Result<Vec<Result<(), Unsent>>, Error> {
         let mut rows = shared.store.claimed(self.channel).await?;
         let interrupted = |_| Err(Cause::Unknown.with("the service was interrupted while it sent this"));
         let mut results = Vec::from_iter(rows.iter().map(interrupted));
         if rows.is_empty() {
             rows = shared.store.claim(self.channel, most).await?;
             results = join_all(rows.iter().map(|row| self.send(shared, row))).await;
+            let has_accepted = results.iter().any(Result::is_ok);
+            let causes = results
+                .iter_mut()
+                .zip(&rows)
+                .filter_map(|(result, row)| Some((&mut result.as_mut().err()?.cause, row.attempts == 1)));
+            blame.assign(has_accepted, causes.collect());
+            self.note_trouble(has_accepted, &results);
         }
         for (row, result) in rows.iter_mut().zip(&results) {
             conclude(row, result, self.max_unanswered, unix_now());
@@ -131,6 +148,22 @@ impl Sender {
             }
         }
         Ok(results)
+    }
+
+    fn note_trouble(&self, has_accepted: bool, results: &[Result<(), Unsent>]) {
+        let mut unsent = results.iter().filter_map(|result| result.as_ref().err());
+        let general = unsent
+            .clone()
+            .find(|one| matches!(one.cause, Cause::Outage | Cause::Unknown));
+        if let Some(Unsent { why, .. }) = general.filter(|_| !has_accepted) {
+            // Monitoring shows this text, and replies often repeat the customer's address.
+            let words = why
+                .split(' ')
+                .map(|word| if word.contains('@') { "***" } else { word });
+            self.trouble.send_replace(Some(Vec::from_iter(words).join(" ")));
+        } else if has_accepted || unsent.any(|one| one.cause != Cause::NoRecipient) {
+            self.trouble.send_replace(None);
+        }
     }
 
     async fn send(&self, shared: &Shared, row: &Notification) -> Result<(), Unsent> {

@@ -190,6 +190,13 @@ impl Service {
                 .filter(move |(state, of, ..)| states.contains(state) && of == channel)
         };
         let unsent: &[State] = &[State::Pending, State::Sending];
+        for sender in &self.options.senders {
+            // Without a message to try, nothing would show that the trouble is over.
+            let has_work = rows(sender.channel, unsent).next().is_some();
+            let trouble = sender.trouble.borrow().clone().filter(|_| has_work);
+            let why = trouble.map(|why| format!("{} cannot be sent: {why}", sender.channel));
+            report.check(sender.channel, why.map_or(Ok(()), Err));
+        }
         for (name, help, states) in [
             ("covenant_notify_unsent", "Messages still to send.", unsent),
             ("covenant_notify_held", "Messages in HELD.", &[State::Held]),

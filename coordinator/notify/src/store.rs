@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio::sync::Mutex;
 
 use crate::database::{Database, Error, INBOX};
+use crate::identity::stored_as;
 use crate::message::{Received, one_line};
 
 /// The names of the channels.
@@ -80,6 +81,24 @@ pub struct Notification {
     pub by_hand: String,
 }
 
+/// Selects notifications. The default selects all.
+#[derive(Clone, Default, Debug)]
+#[non_exhaustive]
+pub struct Filter {
+    /// Only those in this state.
+    pub state: Option<State>,
+    /// Only those of this event.
+    pub event_id: Option<String>,
+    /// Only those of this channel.
+    pub channel: Option<String>,
+    /// Only those of events at or after this time.
+    pub since: Option<UnixMillis>,
+    /// Only those of events before this time.
+    pub until: Option<UnixMillis>,
+    /// Only those whose detail contains this text. The case of ASCII letters does not count.
+    pub detail: Option<String>,
+}
+
 /// State, channel, count and oldest event time of notifications that are not finished.
 pub(crate) type Unfinished = (State, String, u64, UnixMillis);
 
@@ -137,16 +156,9 @@ impl Store {
         let write = |db: &Database, [email, push]: [State; 2]| {
             let mut are_new = Vec::new();
             for one in events {
-                let values = json!([
-                    one.id,
-                    one.time,
-                    one.account,
-                    one.transfer,
-                    unix_now(),
-                    email,
-                    push
-                ]);
-                match db.once(&one.id, one.time, sql, &values) {
+                let (id, transfer) = stored_as(db, &one)?;
+                let values = json!([id, one.time, one.account, transfer, unix_now(), email, push]);
+                match db.once(&id, one.time, sql, &values) {
                     Err(Error::Inbox(why @ (Invalid(_) | TooOld { .. }))) => {
                         return Ok((are_new, Some(why.to_string())));
                     }
@@ -158,12 +170,14 @@ impl Store {
         self.with(move |db| db.transaction(|| write(db, states))).await
     }
 
-    /// Durably marks up to `most` due messages as SENDING.
-    pub(crate) async fn claim(&self, channel: &str, most: usize) -> Result<Vec<Notification>, Error> {
+    /// Durably marks up to `most` due messages as SENDING. With `None` it takes one to probe the server: the least tried,
+    /// because the server may refuse only the others.
+    pub(crate) async fn claim(&self, channel: &str, most: Option<usize>) -> Result<Vec<Notification>, Error> {
+        let (order, most) = most.map_or(("attempts, due_ms", 1), |most| ("due_ms", most));
         let sql = format!(
             "UPDATE covenant_notifications SET state = 'SENDING', attempts = attempts + 1 WHERE id IN (\
              SELECT id FROM covenant_notifications WHERE state = 'PENDING' AND channel = $1 AND due_ms <= $2 \
-             ORDER BY due_ms LIMIT $3) AND state <> 'SETTLED_BY_HAND' RETURNING {COLUMNS}"
+             ORDER BY {order} LIMIT $3) AND state <> 'SETTLED_BY_HAND' RETURNING {COLUMNS}"
         );
         let values = json!([channel, unix_now(), most]);
         self.with(move |db| db.query(&sql, &values)).await
@@ -227,12 +241,37 @@ impl Store {
         after: u64,
         most: u32,
     ) -> Result<Vec<Notification>, Error> {
-        let of_state = state.map_or("$1 IS NULL", |_| "state = $1");
-        let of_event = event_id.map_or("$2 IS NULL", |_| "event_id = $2");
+        let filter = Filter {
+            state,
+            event_id: event_id.map(str::to_owned),
+            ..Filter::default()
+        };
+        self.search(&filter, after, most).await
+    }
+
+    /// Up to `most` rows that fit the filter and have an id above `after`, oldest first.
+    pub async fn search(&self, filter: &Filter, after: u64, most: u32) -> Result<Vec<Notification>, Error> {
+        let mut conditions = vec![
+            ("id > $", json!(after)),
+            ("state = $", json!(filter.state)),
+            ("event_id = $", json!(filter.event_id)),
+            ("channel = $", json!(filter.channel)),
+            ("time_ms >= $", json!(filter.since)),
+            ("time_ms < $", json!(filter.until)),
+            // The two databases share no function that finds a text, and LIKE would read % and _ in it.
+            (
+                "replace(lower(detail), lower($), '') <> lower(detail)",
+                json!(filter.detail),
+            ),
+        ];
+        conditions.retain(|(_, value)| !value.is_null());
+        let numbered = conditions.iter().zip(1..);
+        let numbered = numbered.map(|((sql, _), number)| sql.replace('$', &format!("${number}")));
         let sql = format!(
-            "SELECT {COLUMNS} FROM covenant_notifications WHERE {of_state} AND {of_event} AND id > $3 ORDER BY id LIMIT $4"
+            "SELECT {COLUMNS} FROM covenant_notifications WHERE {} ORDER BY id LIMIT {most}",
+            Vec::from_iter(numbered).join(" AND ")
         );
-        let values = json!([state, event_id, after, most]);
+        let values = conditions.into_iter().map(|(_, value)| value).collect();
         self.with(move |db| db.query(&sql, &values)).await
     }
 
@@ -243,18 +282,35 @@ impl Store {
         to: State,
         record: &str,
     ) -> Result<Option<Notification>, Error> {
+        Ok(self
+            .order_all(std::slice::from_ref(seen), to, record)
+            .await?
+            .pop())
+    }
+
+    /// The same for many rows, in one commit. Returns those that had not changed since they were read.
+    pub async fn order_all(
+        &self,
+        seen: &[Notification],
+        to: State,
+        record: &str,
+    ) -> Result<Vec<Notification>, Error> {
         let sql = format!(
             "UPDATE covenant_notifications SET state = $4, due_ms = $5, failures = 0, by_hand = ltrim(by_hand || '; ' || $6, '; ') \
              WHERE id = $1 AND state = $2 AND attempts = $3 RETURNING {COLUMNS}"
         );
-        let values = json!([
-            seen.id,
-            seen.state,
-            seen.attempts,
-            to,
-            unix_now(),
-            one_line(record)
-        ]);
-        Ok(self.with(move |db| db.query(&sql, &values)).await?.pop())
+        let (now, record) = (unix_now(), one_line(record));
+        let values = seen
+            .iter()
+            .map(|row| json!([row.id, row.state, row.attempts, to, now, record]));
+        let values = Vec::from_iter(values);
+        let write = move |db: &Database| {
+            let mut changed = Vec::new();
+            for values in &values {
+                changed.extend(db.query::<Notification>(&sql, values)?);
+            }
+            Ok(changed)
+        };
+        self.with(move |db| db.transaction(|| write(db))).await
     }
 }

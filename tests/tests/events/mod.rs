@@ -4,6 +4,7 @@ mod bank;
 mod feed;
 mod inbox;
 mod keeping;
+mod mail_servers;
 mod notify;
 mod outbox;
 mod relay;

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
+use covenant_client::UnixMillis;
 use covenant_kit::table::{Column, column};
-use covenant_notify::{CHANNELS, Recipients, State, Store};
+use covenant_notify::{CHANNELS, Filter, Notification, Recipients, State, Store};
 use covenant_operator::view::event::NOTIFICATIONS as COLUMNS;
 
 use crate::args::PageArgs;
@@ -12,7 +13,12 @@ use crate::consumer::misconfigured;
 use crate::exit::{Exit, Failure};
 use crate::order::{agrees, default_actor};
 use crate::output::{Output, say};
-use crate::parse::time_text;
+use crate::parse::{self, time_text};
+
+/// The most messages that one order by filter changes.
+const MAX_ORDERED: u32 = 100_000;
+/// This many changes share a commit. The service waits for each commit.
+const ORDERS_PER_COMMIT: usize = 500;
 
 const RECIPIENTS: &[Column] = &[
     column("ACCOUNT", "account"),
@@ -28,13 +34,45 @@ pub(crate) struct DatabaseArgs {
     pub(crate) database: String,
 }
 
+#[derive(clap::Args)]
+pub(crate) struct FilterArgs {
+    /// Only those in this state, such as held, failed, pending or no-recipient.
+    #[arg(long, value_parser = state)]
+    state: Option<State>,
+    /// Only those of this channel.
+    #[arg(long, value_parser = CHANNELS)]
+    channel: Option<String>,
+    /// Only those of events at or after this time.
+    #[arg(long, value_name = "TIME", value_parser = parse::past_time)]
+    since: Option<UnixMillis>,
+    /// Only those of events before this time.
+    #[arg(long, value_name = "TIME", value_parser = parse::time)]
+    until: Option<UnixMillis>,
+    /// Only those whose last error (the column DETAIL) contains this text, such as 5.7.1.
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    detail: Option<String>,
+}
+
+impl FilterArgs {
+    fn read(&self) -> Result<Filter, Failure> {
+        if let Some((since, until)) = self.since.zip(self.until).filter(|(since, until)| since >= until) {
+            let (since, until) = (time_text(since), time_text(until));
+            let why = format!("--since {since} is not before --until {until}; swap them");
+            return Err(Failure::usage("FILTER", why));
+        }
+        let mut filter = Filter::default();
+        (filter.state, filter.since, filter.until) = (self.state, self.since, self.until);
+        (filter.channel, filter.detail) = (self.channel.clone(), self.detail.clone());
+        Ok(filter)
+    }
+}
+
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
     /// List notifications, oldest first.
     List {
-        /// Only those in this state, such as held, failed, pending or no-recipient.
-        #[arg(long, value_parser = state)]
-        state: Option<State>,
+        #[command(flatten)]
+        filter: FilterArgs,
         /// Only those of this event.
         #[arg(long, value_name = "EVENT_ID")]
         event: Option<String>,
@@ -46,6 +84,10 @@ pub(crate) enum Verb {
         output: Output,
     },
     /// Let the service try messages again. A held one may then arrive twice.
+    #[command(after_help = "\
+Examples:
+  covenant notification resend T1/1 --channel push --reason \"the customer asked\"
+  covenant notification resend --state failed --channel email --detail 5.7.1 --reason \"the server is fixed\" --dry-run")]
     Resend(OrderArgs),
     /// Close messages without sending them.
     Settle(OrderArgs),
@@ -60,12 +102,16 @@ pub(crate) enum Verb {
 
 #[derive(clap::Args)]
 pub(crate) struct OrderArgs {
-    /// The events, such as T1/1.
-    #[arg(value_name = "EVENT_ID", required = true)]
+    /// The events, such as T1/1; they need --channel. Without events, --state and the other filters choose the messages.
+    #[arg(
+        value_name = "EVENT_ID",
+        required_unless_present = "state",
+        requires = "channel",
+        conflicts_with_all = ["state", "since", "until", "detail"]
+    )]
     events: Vec<String>,
-    /// The channel of the messages.
-    #[arg(long, value_parser = CHANNELS)]
-    channel: String,
+    #[command(flatten)]
+    filter: FilterArgs,
     /// The reason; it is recorded.
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     reason: String,
@@ -91,7 +137,7 @@ fn state(word: &str) -> Result<State, serde_json::Error> {
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
         Verb::List {
-            state,
+            filter,
             event,
             page,
             database,
@@ -101,7 +147,9 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
             let after = after
                 .map_err(|_| misconfigured("--page-token must be the number that the last page gave"))?;
             let store = Store::new(&database.database);
-            let rows = store.list(state, event.as_deref(), after, page.page_size).await?;
+            let mut filter = filter.read()?;
+            filter.event_id = event;
+            let rows = store.search(&filter, after, page.page_size).await?;
             let next = rows
                 .get(page.page_size as usize - 1)
                 .map(|last| last.id.to_string());
@@ -116,15 +164,20 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     }
 }
 
-async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> {
-    let (store, channel) = (Store::new(&args.database.database), &args.channel);
+/// The messages of the named events. Each must exist and allow the change.
+async fn named(
+    store: &Store,
+    events: &[String],
+    channel: &str,
+    to: State,
+) -> Result<Vec<Notification>, Failure> {
     let refuse = |exit, id: &str, why: &str| {
         Failure::new(exit, "NOTIFICATION_STATE", format!("the {channel} of {id} {why}"))
     };
     let mut rows = Vec::new();
-    for id in std::collections::BTreeSet::from_iter(&args.events) {
+    for id in std::collections::BTreeSet::from_iter(events) {
         let found = store.list(None, Some(id), 0, u32::MAX).await?;
-        let row = found.into_iter().find(|row| row.channel == *channel);
+        let row = found.into_iter().find(|row| row.channel == channel);
         let row =
             row.ok_or_else(|| refuse(Exit::NotFound, id, "does not exist; an event id looks like T1/1"))?;
         if !row.state.may_become(to) {
@@ -133,8 +186,39 @@ async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> 
         }
         rows.push(row);
     }
+    Ok(rows)
+}
+
+async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> {
+    let (store, filter) = (Store::new(&args.database.database), args.filter.read()?);
+    let refuse = |why| Err(Failure::new(Exit::WrongState, "NOTIFICATION_STATE", why));
+    let mut rows = match filter.state {
+        None => {
+            named(
+                &store,
+                &args.events,
+                filter.channel.as_deref().unwrap_or_default(),
+                to,
+            )
+            .await?
+        }
+        Some(state) if state.may_become(to) => store.search(&filter, 0, MAX_ORDERED).await?,
+        Some(state) => {
+            let state = serde_json::json!(state);
+            return refuse(format!(
+                "you cannot {verb} messages that are {state}; give another --state, such as failed or held"
+            ));
+        }
+    };
     let what = format!("This will {verb} {} message(s)", rows.len());
-    if args.dry_run {
+    if rows.len() == MAX_ORDERED as usize {
+        say(&format!(
+            "One command takes the oldest {MAX_ORDERED} messages; repeat it for the rest."
+        ));
+    }
+    if rows.is_empty() {
+        say("No message fits the filter. Nothing was changed.");
+    } else if args.dry_run {
         say(&format!("{what}. Nothing was changed."));
     } else if args.yes || agrees(&what)? {
         let (actor, now) = (
@@ -142,10 +226,15 @@ async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> 
             covenant_client::unix_now(),
         );
         let record = format!("{verb} by {actor} at {}: {}", time_text(now), args.reason);
-        for row in &mut rows {
-            let changed = store.order(row, to, &record).await?;
-            let why = "changed meanwhile; others may be done, so list them again";
-            *row = changed.ok_or_else(|| refuse(Exit::WrongState, &row.event_id, why))?;
+        let seen = std::mem::take(&mut rows);
+        for chunk in seen.chunks(ORDERS_PER_COMMIT) {
+            rows.extend(store.order_all(chunk, to, &record).await?);
+        }
+        if rows.len() < seen.len() {
+            let (left, done) = (seen.len() - rows.len(), rows.len());
+            return refuse(format!(
+                "{left} message(s) changed meanwhile, and {done} are done; list them again"
+            ));
         }
     } else {
         return Ok(Exit::Negative);

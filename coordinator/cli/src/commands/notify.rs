@@ -59,19 +59,23 @@ pub(crate) struct Args {
     /// Log in to the mail server as this user.
     #[arg(long, value_name = "NAME", requires = "smtp")]
     smtp_user: Option<String>,
-    /// That user's password. Default: the variable COVENANT_SMTP_PASSWORD.
+    /// That user's password. It is read again when it changes. Default: the variable COVENANT_SMTP_PASSWORD.
     #[arg(long, value_name = "FILE", requires = "smtp_user")]
     smtp_password_file: Option<PathBuf>,
+    /// The name that this machine gives the mail server in EHLO. Default: the domain of --mail-from.
+    #[arg(long, value_name = "HOST", requires = "smtp")]
+    smtp_hello: Option<String>,
     /// The longest wait for an answer of the mail server; five times that after the text of a mail.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse::duration)]
     smtp_timeout: Duration,
     /// The http or https URL of the push gateway.
     #[arg(long, value_name = "URL", env = "COVENANT_PUSH_URL", hide_env_values = true)]
     push: Option<String>,
-    /// Sign pushes with this secret, whsec_BASE64. Default: the variable COVENANT_PUSH_SECRET, or no signature.
+    /// Sign pushes with this secret, whsec_BASE64. It is read again when it changes. Default: the variable
+    /// COVENANT_PUSH_SECRET, or no signature.
     #[arg(long, value_name = "FILE", requires = "push")]
     push_secret_file: Option<PathBuf>,
-    /// Trust these certificate authorities (PEM) for both servers, instead of the system's.
+    /// Trust these certificate authorities (PEM) for both servers, instead of the system's. A change needs a restart.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// What to do with an e-mail that may have been sent.
@@ -119,7 +123,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let intake = async {
         if let Some(topic) = topic {
             let source = KafkaSource::new(&topic, &consumer.options.consumer, filter);
-            return consumer.run(source.map_err(misconfigured)?, &*service).await;
+            let source = source.map_err(misconfigured)?.with_sourced_ids();
+            return consumer.run(source, &*service).await;
         }
         let source = consumer.feed_source(filter);
         consumer.run(source, &*service).await
@@ -128,39 +133,52 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
 }
 
 fn senders(args: &Args) -> Result<Vec<Sender>, Failure> {
-    let secret = |option, file: &Option<PathBuf>, variable| {
-        read_text(option, file.as_deref()).map(|text| text.or_else(|| std::env::var(variable).ok()))
-    };
     let authorities = read_text("--ca-file", args.ca_file.as_deref())?;
     let mut senders = Vec::new();
     if let (Some(url), Some(from)) = (&args.smtp, &args.mail_from) {
-        let password = secret(
-            "--smtp-password-file",
-            &args.smtp_password_file,
-            "COVENANT_SMTP_PASSWORD",
-        )?;
-        if args.smtp_user.is_some() && password.as_ref().is_none_or(String::is_empty) {
-            return Err(misconfigured(
-                "--smtp-user needs a password in --smtp-password-file or COVENANT_SMTP_PASSWORD",
-            ));
-        }
-        let login = args.smtp_user.clone().zip(password);
-        let server = Smtp::new(url, from, login, authorities.as_deref(), args.smtp_timeout);
-        let server = server.map_err(|why| misconfigured(format!("--smtp: {why}")))?;
+        let server = mail_server(args, url, from, authorities.as_deref())?;
         let hold = args.on_unknown_email == OnUnknown::Hold;
         senders.push(Sender::new(Transport::Email(server.into()), hold));
     }
     if let Some(url) = &args.push {
-        let secret = secret(
-            "--push-secret-file",
-            &args.push_secret_file,
-            "COVENANT_PUSH_SECRET",
-        )?;
+        let secret = std::env::var("COVENANT_PUSH_SECRET").ok();
+        let secret = secret.filter(|_| args.push_secret_file.is_none());
         let authorities = authorities.as_deref().filter(|_| !url.starts_with("http:"));
-        let gateway = Webhook::new(url, secret.as_deref(), authorities);
-        let gateway = gateway.map_err(|why| misconfigured(format!("--push: {why}")))?;
+        let mut gateway = Webhook::new(url, secret.as_deref(), authorities).map_err(wrong("--push"))?;
+        if let Some(path) = &args.push_secret_file {
+            gateway = gateway
+                .with_secret_file(path)
+                .map_err(wrong("--push-secret-file"))?;
+        }
         let hold = args.on_unknown_push == OnUnknown::Hold;
         senders.push(Sender::new(Transport::Push(gateway.into()), hold));
     }
     Ok(senders)
+}
+
+fn mail_server(args: &Args, url: &str, from: &str, authorities: Option<&str>) -> Result<Smtp, Failure> {
+    let password = std::env::var("COVENANT_SMTP_PASSWORD").ok();
+    let login = args
+        .smtp_user
+        .clone()
+        .zip(password.filter(|text| !text.is_empty()));
+    if args.smtp_user.is_some() && login.is_none() && args.smtp_password_file.is_none() {
+        return Err(misconfigured(
+            "--smtp-user needs a password in --smtp-password-file or COVENANT_SMTP_PASSWORD",
+        ));
+    }
+    let mut server = Smtp::new(url, from, login, authorities, args.smtp_timeout).map_err(wrong("--smtp"))?;
+    if let (Some(user), Some(path)) = (&args.smtp_user, &args.smtp_password_file) {
+        server = server
+            .with_password_file(user, path)
+            .map_err(wrong("--smtp-password-file"))?;
+    }
+    if let Some(name) = &args.smtp_hello {
+        server = server.with_hello(name).map_err(wrong("--smtp-hello"))?;
+    }
+    Ok(server)
+}
+
+fn wrong(option: &str) -> impl Fn(String) -> Failure {
+    move |why| misconfigured(format!("{option}: {why}"))
 }
