@@ -1,6 +1,7 @@
 //! The relay and the notification service with a real Kafka broker. There is one broker, so no leader is ever elected anew.
 
 mod broker;
+mod managed;
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -189,7 +190,7 @@ async fn notify_acts_once_on_repeats_and_keeps_foreign_messages_as_dead_letters(
     ensure!(hook.requests(1, "").await?.len() == 1);
 
     // The offsets were committed, so nothing is read again. What cannot be unpacked is not skipped, at any start.
-    foreign("-z gzip").await?;
+    foreign("-z zstd").await?;
     for _ in 0..2 {
         notify()
             .words("--crash-at e.event.read")

@@ -3,7 +3,7 @@
 //!
 //! It is built in the profile and the target directory of the running test, and with the features that
 //! `cargo test --workspace` gives the shared dependencies, so that none of them is built twice. Cargo's own lock keeps
-//! test binaries that run at the same time from building it twice.
+//! test binaries that run at the same time from building it twice. The variable `COMMAND_FEATURES` adds features.
 
 use std::env;
 use std::fs::{DirEntry, File};
@@ -109,6 +109,9 @@ fn build(kind: &str, name: &str) -> Result<PathBuf> {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // A test among the targets makes cargo count the features of development dependencies, as `cargo test` does.
     command.args(["build", "--quiet", "--workspace", kind, name, "--test", "house"]);
+    if let Ok(features) = env::var("COMMAND_FEATURES") {
+        command.args(["--features", &features]);
+    }
     command.current_dir(repository()).arg("--target-dir").arg(&target);
     for (flag, value) in ["--profile", "--target"]
         .iter()
