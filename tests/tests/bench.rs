@@ -2,6 +2,7 @@
 //!
 //! One test compares speeds, so these tests are a program of their own and no other load runs beside them.
 
+use covenant_tests::postgres::{Postgres, connect};
 use covenant_tests::prelude::*;
 use covenant_tests::process::Family;
 use covenant_tests::server::free_port;
@@ -60,6 +61,43 @@ async fn a_bench_at_a_fixed_rate_drives_servers_that_run_and_leaves_them_running
     report.has("money.adds_up=true latency_us.count=200 processes.0.process_id=null load.pace=open")?;
     ensure!(report.number("per_transaction.messages")? > 0.0);
     cluster.wait_joined().await
+}
+
+#[tokio::test]
+async fn ledgers_on_one_database_server_count_its_log_once_and_keep_their_accounts() -> Result<()> {
+    let server = Postgres::shared()?;
+    let (a, b) = (
+        server.database("bench_a").await?,
+        server.database("bench_b").await?,
+    );
+    let plan = Plan::new()?.with(Who::LedgerA, |launch| launch.in_database(&a));
+    let cluster = plan
+        .with(Who::LedgerB, |launch| launch.in_database(&b))
+        .start()
+        .await?;
+    let bench = |accounts: u32| {
+        let flags = format!("--duration 300ms --warm-up 50ms --concurrency 1 --accounts {accounts}");
+        driving(&cluster, &flags).json(0)
+    };
+    let report = bench(3).await?;
+    report.has("processes.1.shares_log_with=null processes.2.shares_log_with=ledger-a")?;
+    report.has("processes.2.forced_writes=null")?;
+    let decided = report.number("outcomes.committed")? + report.number("outcomes.aborted")?;
+    let once = report.number("processes.0.bytes_logged")? + report.number("processes.1.bytes_logged")?;
+    let counted = report.number("per_transaction.bytes_logged")? * decided;
+    ensure!((counted - once).abs() < 1.0, "{report}");
+
+    // Every opening takes this lock, also that of an account that exists.
+    let lock = connect(&a).await?;
+    lock.batch_execute("SELECT pg_advisory_lock(hashtext('covenant_ledger.account'))")
+        .await?;
+    bench(3).await?.has("money.adds_up=true")?;
+    drop(lock);
+    bench(4).await?;
+    contains(
+        &format!("{:?}", cluster.ledger(Who::LedgerA).await?),
+        &["bench-3"],
+    )
 }
 
 #[tokio::test]

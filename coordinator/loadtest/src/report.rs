@@ -30,6 +30,7 @@ const PROCESSES: &[Column] = &[
     column("FORCES", "forced_writes").right(),
     column("RECORDS", "records").right(),
     column("BYTES LOGGED", "bytes_logged").right(),
+    column("SHARES LOG WITH", "shares_log_with"),
 ];
 
 /// The result of a bench.
@@ -97,9 +98,12 @@ fn gone(failure: Failure) -> Failure {
 fn costs(servers: &Servers, before: &Snapshot, after: &Snapshot, tally: &Tally) -> (Vec<Object>, Object) {
     let each = |sum: Option<u64>| sum.map(|sum| sum as f64 / tally.decided().max(1) as f64);
     let count = servers.all.len();
+    // A log that several ledgers share, such as that of one database server, is counted at the first of them.
+    let counted_elsewhere = |at: usize| after.counted_at.get(at).copied().filter(|first| *first != at);
     // A counter that fell means that the server restarted: none of its counters can be used.
     let log = |at: usize| {
-        let (was, is) = (before.logs.get(at)?, after.logs[at]);
+        let was = before.logs.get(at).filter(|_| counted_elsewhere(at).is_none())?;
+        let is = after.logs[at];
         let forces = is.forces.checked_sub(was.forces)?;
         let records = is.records.checked_sub(was.records)?;
         Some([forces, records, is.bytes.checked_sub(was.bytes)?])
@@ -124,8 +128,15 @@ fn costs(servers: &Servers, before: &Snapshot, after: &Snapshot, tally: &Tally) 
             .with("forced_writes", log(at).map(|log| log[0]))
             .with("records", log(at).map(|log| log[1]))
             .with("bytes_logged", log(at).map(|log| log[2]))
+            .with(
+                "shares_log_with",
+                counted_elsewhere(at).map(|first| &servers.all[first].name),
+            )
     };
-    let logged = |which: usize| each((0..count).map(|at| Some(log(at)?[which])).sum());
+    let logged = |which: usize| {
+        let counted = (0..count).filter(|at| counted_elsewhere(*at).is_none());
+        each(counted.map(|at| Some(log(at)?[which])).sum())
+    };
     let sums = Object::default()
         .with("forced_writes", logged(0))
         .with("records", logged(1))

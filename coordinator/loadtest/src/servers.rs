@@ -1,5 +1,6 @@
 //! Starts the servers of a bench, or takes running ones, and reads their counters and balances.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -46,6 +47,8 @@ pub(crate) struct Servers {
 /// The counters of all servers, in the order of [`Servers::all`].
 pub(crate) struct Snapshot {
     pub(crate) logs: Vec<LogFigures>,
+    /// For each server, the first one that writes to the same log; usually the server itself.
+    pub(crate) counted_at: Vec<usize>,
     pub(crate) processes: Vec<Option<ProcessFigures>>,
     /// Messages between the coordinator and the ledgers, in both directions.
     pub(crate) messages: u64,
@@ -184,12 +187,22 @@ impl Servers {
         &self.all[1..]
     }
 
+    /// Opens the accounts that are missing. Listing is much faster than opening again, which waits for an fsync each time.
     pub(crate) async fn open_accounts(&self, accounts: u32) -> Result<(), Failure> {
         for ledger in self.ledgers() {
             let link = self.link(Role::Participant, &ledger.url)?;
-            let open = |number| ledger_client::open_account(&link, account(number), CURRENCY, OPENING);
-            let all = iter(0..accounts as usize).map(Ok);
-            all.try_for_each_concurrent(OPENINGS_AT_A_TIME, open).await?;
+            let listed = ledger_client::accounts(&link, false).await?.items.into_iter();
+            // The opening of an account that exists in another currency is refused, with a clear message.
+            let usable = listed.filter(|one| one.currency == CURRENCY);
+            let existing: HashSet<String> = usable.map(|one| one.account).collect();
+            let missing = (0..accounts as usize)
+                .map(account)
+                .filter(|name| !existing.contains(name));
+            let open = |name| ledger_client::open_account(&link, name, CURRENCY, OPENING);
+            iter(missing)
+                .map(Ok)
+                .try_for_each_concurrent(OPENINGS_AT_A_TIME, open)
+                .await?;
         }
         Ok(())
     }
@@ -199,12 +212,20 @@ impl Servers {
             .figures(READ_PATIENCE)
             .await?;
         let mut logs = vec![figures.log.unwrap_or_default()];
+        let mut names = vec![String::new()];
         for ledger in self.ledgers() {
-            logs.push(ledger_client::log_figures(&self.link(Role::Participant, &ledger.url)?).await?);
+            let figures = ledger_client::figures(&self.link(Role::Participant, &ledger.url)?).await?;
+            logs.push(figures.log.unwrap_or_default());
+            names.push(figures.shared_log);
         }
+        let first_with_log = |at: usize| {
+            let is_same = |name: &String| !name.is_empty() && *name == names[at];
+            names.iter().position(is_same).unwrap_or(at)
+        };
         let process = |at: usize| ProcessFigures::of(self.children.get(at)?.id());
         Ok(Snapshot {
             processes: (0..logs.len()).map(process).collect(),
+            counted_at: (0..logs.len()).map(first_with_log).collect(),
             logs,
             messages: figures.messages_sent + figures.messages_received,
         })

@@ -111,6 +111,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns the counters of writes to the log.
     fn figures(&self) -> impl Future<Output = Result<Figures, Error>> + Send;
+
+    /// Names the log if the figures also count what other ledgers write to it. By default the log is the ledger's own.
+    fn shared_log(&self) -> impl Future<Output = Result<Option<String>, Error>> + Send {
+        std::future::ready(Ok(None))
+    }
 }
 
 /// Reads run on threads that may block.

@@ -172,7 +172,10 @@ impl<L: Backend> Service for LedgerService<L> {
             records: figures.records,
             bytes: figures.bytes,
         };
-        Ok(Response::new(proto::GetFiguresResponse { log: Some(log) }))
+        Ok(Response::new(proto::GetFiguresResponse {
+            log: Some(log),
+            shared_log: self.ledger.shared_log().await?.unwrap_or_default(),
+        }))
     }
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use covenant_client::{Error, Link, MAX_RESPONSE_BYTES, bounded};
 use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
 use covenant_proto::ledger::v1::{
-    Account, Attempt, Entry, GetFiguresRequest, Hold, ListAccountsRequest, ListAuditRequest,
-    ListEffectsRequest, ListEffectsResponse, ListEntriesRequest, ListEntriesResponse, ListHoldsRequest,
-    ListHoldsResponse, OpenAccountRequest,
+    Account, Attempt, Entry, GetFiguresRequest, GetFiguresResponse, Hold, ListAccountsRequest,
+    ListAuditRequest, ListEffectsRequest, ListEffectsResponse, ListEntriesRequest, ListEntriesResponse,
+    ListHoldsRequest, ListHoldsResponse, OpenAccountRequest,
 };
 use covenant_proto::v1::{AuditEntry, LogFigures};
 use tonic::transport::Channel;
@@ -128,8 +128,12 @@ pub async fn audit(link: &Link, from: u64, page_size: u32) -> Result<Vec<AuditEn
 
 /// The counters of the ledger's log since the ledger started.
 pub async fn log_figures(link: &Link) -> Result<LogFigures, Error> {
-    let figures = ask(link, READ_PATIENCE, Service::get_figures, GetFiguresRequest {}).await?;
-    Ok(figures.log.unwrap_or_default())
+    Ok(figures(link).await?.log.unwrap_or_default())
+}
+
+/// The same counters, with the name of the log if other ledgers share it.
+pub async fn figures(link: &Link) -> Result<GetFiguresResponse, Error> {
+    ask(link, READ_PATIENCE, Service::get_figures, GetFiguresRequest {}).await
 }
 
 async fn all<T>(page: impl AsyncFn(String) -> Result<(Vec<T>, String), Error>) -> Result<Listed<T>, Error> {

@@ -267,6 +267,16 @@ impl Backend for PostgresLedger {
             bytes: figure(2),
         })
     }
+
+    /// The server's start time, in microseconds, tells servers apart. Its system identifier would not: servers that were
+    /// restored from one backup have the same.
+    async fn shared_log(&self) -> Result<Option<String>, Error> {
+        let connection = self.begin().await?;
+        let name = "SELECT 'postgres-' || (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
+        let rows = query(&connection, name, &[]).await?;
+        commit(connection).await?;
+        Ok(rows.first().map(|row| row.get(0)))
+    }
 }
 
 fn bound(limit: usize) -> i64 {
