@@ -1,5 +1,6 @@
 //! Posts events over HTTP, in the binary mode of CloudEvents and signed as Standard Webhooks specifies.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -24,6 +25,14 @@ const QUOTED_BYTES: usize = 200;
 const MIN_TOKEN_BYTES: usize = 12;
 /// The characters that the HTTP binding of CloudEvents encodes in a header, besides all non-ASCII ones.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']', '.']);
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.to_canonical().is_loopback(),
+        Err(_) => host.rsplit('.').next() == Some("localhost"),
+    }
+}
 
 /// A URL to post to. Messages never show it, because it may hold a token.
 pub struct Webhook {
@@ -50,6 +59,12 @@ impl Webhook {
             .redirect(redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT);
+        // A proxy is another machine, and would connect to its own loopback.
+        let client = if is_loopback(&url) {
+            client.no_proxy()
+        } else {
+            client
+        };
         let client = match (url.scheme(), authorities) {
             ("https", Some(pem)) => match Certificate::from_pem_bundle(pem.as_bytes()) {
                 Ok(found) if !found.is_empty() => client.tls_certs_only(found),

@@ -20,7 +20,10 @@ fn relay(cluster: &Cluster, hook: &Webhook, flags: &str) -> Result<Process> {
     ));
     relay
         .env("COVENANT_WEBHOOK_SECRET", SECRET)
-        .env("NO_PROXY", "127.0.0.1")
+        // The receiver is on loopback, so this proxy must not be asked. The coordinator would not pass anything on.
+        .env("HTTPS_PROXY", cluster.coordinator.url())
+        .env("ALL_PROXY", cluster.coordinator.url())
+        .env("NO_PROXY", "")
         .dir(&hook.directory)
         .spawn()
 }
