@@ -183,6 +183,13 @@ pub(crate) fn is_wrong_server(status: &Status) -> bool {
     status.code() == Code::Unimplemented || chain(status).any(is_no_frame)
 }
 
+/// Whether the server accepted the connection and then closed it. The libraries expose this only as text.
+pub(crate) fn was_closed(status: &Status) -> bool {
+    let root = root(status).to_lowercase();
+    let signs = ["closed", "broken pipe", "reset by peer", "close_notify"];
+    chain(status).next().is_some() && signs.iter().any(|sign| root.contains(sign))
+}
+
 /// The status in a few words, with its deepest cause.
 pub(crate) fn describe(status: &Status) -> String {
     if is_wrong_server(status) {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
-use crate::error::{describe, is_wrong_server, never_left};
+use crate::error::{describe, is_wrong_server, never_left, was_closed};
 use crate::{
     CONNECT_TIMEOUT_MS, Error, KEEP_ALIVE_INTERVAL_MS, KEEP_ALIVE_TIMEOUT_MS, MAX_PATIENCE_MS, RETRY_BASE_MS,
     RETRY_CAP_MS, Refusal, RefusalKind, Why,
@@ -20,6 +20,9 @@ use crate::{
 
 /// How long a call that a standby refused waits for the owner to be found, before it is sent again anyway.
 const OWNER_WAIT: Duration = Duration::from_millis(300);
+
+/// How many connections in a row a server must close before the client's credentials are suspected. A crash closes one.
+const CLOSED_BY_REFUSAL: u32 = 3;
 
 /// A failed try, as reported to the `on_retry` callback.
 #[derive(Clone, Debug)]
@@ -214,6 +217,18 @@ impl Link {
         })
     }
 
+    /// Adds the likely cause if the server closed every connection. The last try may have run out of time instead.
+    fn explained(&self, last: Status, tries: u32, closed: u32) -> Status {
+        let is_refusing = closed >= CLOSED_BY_REFUSAL.max(tries - 1) && !is_wrong_server(&last);
+        match is_refusing.then(|| self.dialer.flaw()).flatten() {
+            Some(flaw) => Status::new(
+                last.code(),
+                format!("it closes every connection without a message, probably for {flaw}"),
+            ),
+            None => last,
+        }
+    }
+
     /// Repeats a call until there is an answer, a final refusal, or `patience` ends.
     pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
         &self,
@@ -224,7 +239,7 @@ impl Link {
         // A try that is still connecting when `patience` ends gets extra time, to learn whether anything was sent. A
         // try that was sent ends by its own deadline.
         let cut = until + Duration::from_millis(CONNECT_TIMEOUT_MS);
-        let mut may_have_run = false;
+        let (mut may_have_run, mut closed) = (false, 0);
         for attempt in 1.. {
             let sent = CALLING.sync_scope(self.dialer.clone(), || call(self.channel.clone(), until));
             let status = match timeout_at(cut, CALLING.scope(self.dialer.clone(), sent)).await {
@@ -234,6 +249,7 @@ impl Link {
             };
             let refusal = Refusal::from_status(&status);
             may_have_run |= refusal.is_none() && !never_left(&status);
+            closed += u32::from(was_closed(&status));
             let pause = self.pause_after(&status, pause(attempt));
             let retry = match &refusal {
                 Some(refusal) if may_have_run => refusal.is_transient(),
@@ -249,7 +265,7 @@ impl Link {
                     Some(refusal) => Err(Error::Refused(refusal)),
                     None if may_have_run => Ok(Ended::Open(Why::Unanswered {
                         sends: attempt,
-                        last: Box::new(status),
+                        last: Box::new(self.explained(status, attempt, closed)),
                     })),
                     None => Err(Error::NeverSent {
                         endpoint: self.endpoint.to_string(),

@@ -77,6 +77,30 @@ impl Dialer {
         request
     }
 
+    /// Why a server with the same authorities would refuse this dialer's connections, if it would. This explains a server
+    /// that closes them without a message, as one built on grpcio does.
+    #[must_use]
+    pub fn flaw(&self) -> Option<Denied> {
+        let Some(credentials) = &self.credentials else {
+            let cause = "a server that uses TLS does this when it is called in clear text";
+            return Some(Denied::new(
+                "TLS_REQUIRED",
+                cause,
+                "if this one does, dial https:// with --tls-dir",
+            ));
+        };
+        let trust = credentials.trust();
+        let Some(own) = &trust.own else {
+            let way = "give --tls-dir with tls.crt and tls.key, or send a token to the server's --token-listen port";
+            return Some(Denied::new(
+                "NO_CREDENTIALS",
+                "the client showed no certificate",
+                way,
+            ));
+        };
+        trust.verify(&own.chain, None).err()
+    }
+
     /// The meter of the latest connection of this dialer and its clones.
     #[must_use]
     pub fn meter(&self) -> Option<Arc<Meter>> {

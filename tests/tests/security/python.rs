@@ -12,6 +12,7 @@ use covenant_tests::server::free_port;
 use covenant_tests::tls::{Pki, link};
 
 use super::common::Authority;
+use super::refusals::flawed;
 
 const OWN: &str = "participant ledger-b";
 
@@ -134,6 +135,30 @@ async fn a_refused_start_or_dial_names_its_cause() -> Result<()> {
         bare.command()?.words(flags).exits(2).await?.says(&said)?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn when_the_admin_port_closes_a_connection_both_sides_say_why() -> Result<()> {
+    let (plan, ours) = (plan().await?, Authority::new("ours", 99)?);
+    let (own, viewer) = (ours.issue("participant/ledger-b")?, ours.issue("viewer/v")?);
+    let ledger = plan.ledger_b.clone().tls(&own, &viewer).start().await?;
+    let refused = async |(code, logged): (&str, &str)| {
+        let scheme = if code == "TLS_REQUIRED" { "http" } else { "https" };
+        let list = covenant("in-doubt --participant-endpoint").arg(ledger.url().replace("https", scheme));
+        let list = list.tls(&flawed(&ours, "viewer/v", code)?);
+        list.exits(7).await?.says(&[code])?;
+        // The log lines are those of gRPC's own library, which the README lists.
+        ledger.says(&[logged]).await
+    };
+    let cases = [
+        ("TLS_REQUIRED", "WRONG_VERSION_NUMBER"),
+        ("NO_CREDENTIALS", "PEER_DID_NOT_RETURN_A_CERTIFICATE"),
+        ("CERTIFICATE_EXPIRED", "certificate has expired"),
+        ("CERTIFICATE_NOT_YET_VALID", "certificate is not yet valid"),
+        ("UNKNOWN_AUTHORITY", "certificate signature failure"),
+    ];
+    futures_util::future::try_join_all(cases.map(refused)).await?;
+    ledger.exits(0, "in-doubt").await.map(drop)
 }
 
 #[tokio::test]

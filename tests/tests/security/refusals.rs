@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::common::*;
 
 /// Credentials that trust `ours` and earn this code from a peer that is [`strict`].
-fn flawed(ours: &Authority, identity: &str, code: &str) -> Result<PathBuf> {
+pub(super) fn flawed(ours: &Authority, identity: &str, code: &str) -> Result<PathBuf> {
     let directory = ours.issue_with(identity, |it| match code {
         "CERTIFICATE_EXPIRED" => it.not_after = from_now(-DAY),
         "CERTIFICATE_NOT_YET_VALID" => it.not_before = from_now(DAY),
