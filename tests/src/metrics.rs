@@ -106,6 +106,15 @@ impl Samples {
         Ok(())
     }
 
+    /// Fails if a sample is below its value. Use it for counts of messages and calls, which a retry raises.
+    pub fn are_at_least(&self, expected: &[(&str, f64)]) -> Result<()> {
+        for (name, value) in expected {
+            let found = self.value(name)?;
+            ensure!(found >= *value, "{name} is {found}, less than {value}");
+        }
+        Ok(())
+    }
+
     /// The value of one sample. Fails if it is missing.
     pub fn value(&self, name: &str) -> Result<f64> {
         let value = self.0.get(name);

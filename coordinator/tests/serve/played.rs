@@ -52,6 +52,11 @@ impl Coordinator {
         };
         config.log.checkpoint_records = CHECKPOINT_RECORDS;
         config.sessions.drain_ms = 100;
+        // These tests expect one message after the other, so no timer may repeat a COMMIT between them.
+        (
+            config.transactions.retry_base_ms,
+            config.transactions.retry_cap_ms,
+        ) = (600_000, 600_000);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (sender, is_ready) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();

@@ -130,8 +130,13 @@ async fn all_addresses_of_a_name_are_asked_and_a_single_machine_is_not_as_root()
             .await?
             .value(r#"covenant_connections_accepted_total{transport="clear"}"#)
     };
-    let before = accepted().await?;
-    command(format!("tx list --endpoint http://one:{port}"))?.await?;
-    assert_eq!(accepted().await?, before + 1.0);
-    Ok(())
+    // A search for the owner would always add connections. A ledger that dials again meanwhile adds one by chance.
+    eventually(async || {
+        let before = accepted().await?;
+        command(format!("tx list --endpoint http://one:{port}"))?.await?;
+        let added = accepted().await? - before;
+        ensure!(added == 1.0, "{added} connections");
+        Ok(())
+    })
+    .await
 }

@@ -195,7 +195,12 @@ pub(crate) async fn counts(notify: &Process, expected: &str, deadline: Duration)
             let name = name
                 .split_once(':')
                 .map_or(name.into(), |(name, of)| format!("{name}{{channel={of:?}}}"));
-            samples.are(&[(&format!("covenant_notify_{name}"), value.parse()?)])
+            let expected = [(&*format!("covenant_notify_{name}"), value.parse()?)];
+            // An event may be delivered again at any time, such as after a lost connection.
+            if name == "deliveries_total" {
+                return samples.are_at_least(&expected);
+            }
+            samples.are(&expected)
         })
     })
     .await

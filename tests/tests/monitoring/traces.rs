@@ -7,9 +7,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Instant;
 
 use covenant_client::{TraceContext, Transaction};
+use covenant_proto::v1::VoteKind;
 use covenant_tests::collector::{Collector, Seen, caller};
 use covenant_tests::postgres::Postgres;
 use covenant_tests::prelude::*;
+use covenant_tests::rogue::{Rogue, message, only_rogue, vote};
 use covenant_tests::server::free_port;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
@@ -78,23 +80,38 @@ fn only<'a>(seen: &'a [Seen], service: &str, name: &str, is: impl Fn(&Seen) -> b
 
 #[tokio::test]
 async fn a_callers_trace_shows_the_votes_the_decision_and_what_both_ledgers_did() -> Result<()> {
+    one_transfer(|plan| plan).await
+}
+
+#[tokio::test]
+async fn so_it_does_if_commit_is_sent_again_before_the_ledgers_can_answer() -> Result<()> {
+    one_transfer(|plan| plan.set("transactions.retry_base_ms", 1)).await
+}
+
+/// Whether a span is there only because something was slow: a COMMIT that was sent again, or a ledger's inquiry.
+fn is_from_a_repeat(span: &Seen) -> bool {
+    span.name == "inquire" || (span.service == "covenant" && span.name == "commit" && span.failed)
+}
+
+async fn one_transfer(change: impl FnOnce(Plan) -> Plan) -> Result<()> {
     let collector = Collector::start().await?;
-    let cluster = traced(&collector)?.start().await?;
+    let cluster = change(traced(&collector)?).start().await?;
     commits(&cluster, "untraced", None).await?;
     let unsampled = caller("0af7651916cd43dd8448eb211c80319c", CALLER, false);
     commits(&cluster, "unsampled", Some(unsampled)).await?;
     commits(&cluster, "T1", Some(caller(TRACE, CALLER, true))).await?;
-    let seen = wait_until("every span of the transfer", PATIENCE, async || {
-        let seen = collector.seen();
+    let (repeats, seen) = wait_until("every span of the transfer", PATIENCE, async || {
+        let (repeats, seen): (Vec<_>, Vec<_>) = collector.seen().into_iter().partition(is_from_a_repeat);
         ensure!(seen.len() >= 10, "{seen:#?}");
-        Ok(seen)
+        Ok((repeats, seen))
     })
     .await?;
-    ensure!(seen.len() == 10, "{seen:#?}");
     ensure!(
-        seen.iter().all(|span| span.trace_id == TRACE && !span.failed),
+        seen.len() == 10 && seen.iter().all(|span| !span.failed),
         "{seen:#?}"
     );
+    let all = [&seen[..], &repeats[..]].concat();
+    ensure!(all.iter().all(|span| span.trace_id == TRACE), "{all:#?}");
 
     let call = only(&seen, "covenant", EXECUTE, |_| true)?;
     ensure!(call.parent == CALLER && call.links.is_empty(), "{call:?}");
@@ -107,19 +124,26 @@ async fn a_callers_trace_shows_the_votes_the_decision_and_what_both_ledgers_did(
     );
     for ledger in [LEDGER_A, LEDGER_B] {
         for name in ["prepare", "commit"] {
-            let told = only(&seen, "covenant", name, |span| {
-                span.attribute("covenant.participant") == ledger
-            })?;
+            let is_told = |span: &Seen| span.name == name && span.attribute("covenant.participant") == ledger;
+            only(&seen, "covenant", name, is_told)?;
             let done = only(&seen, ledger, name, |_| true)?;
-            ensure!(told.took_ns >= done.took_ns, "{told:?} is around {done:?}");
+            let told_ns: u64 = all
+                .iter()
+                .filter(|span| is_told(span))
+                .map(|span| span.took_ns)
+                .sum();
+            ensure!(
+                told_ns >= done.took_ns,
+                "the coordinator's spans are around {done:?}: {all:#?}"
+            );
             ensure!(
                 done.attribute("covenant.xid") == call.attribute("covenant.xid"),
                 "{done:?}"
             );
         }
     }
-    let below = seen.iter().filter(|span| span.parent == call.id);
-    ensure!(below.count() == 9, "all else is below the call: {seen:#?}");
+    let is_below = |span: &Seen| span == call || span.parent == call.id;
+    ensure!(all.iter().all(is_below), "all else is below the call: {all:#?}");
 
     cluster.stop_and_check_logs().await
 }
@@ -263,34 +287,41 @@ async fn variables_retries_and_partial_success_follow_the_specification() -> Res
         ("OTEL_EXPORTER_OTLP_HEADERS", "api-key=a%20b=,nonsense"),
         ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
         ("OTEL_SERVICE_NAME", "payments"),
-        // The coordinator's six spans of a transfer are one batch.
-        ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "6"),
+        // A transaction that only reads has no COMMIT that could be repeated. Its three spans are one batch.
+        ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "3"),
         ("OTEL_BSP_SCHEDULE_DELAY", "60000"),
     ] {
         plan.coordinator = plan.coordinator.variable(name, value);
     }
     let cluster = plan.start().await?;
+    let mut reader = Rogue::at(&cluster).await?;
     let retry_info = ErrorDetails::with_retry_info(Some(Duration::from_secs(2)));
     let throttled = Status::with_error_details(Code::ResourceExhausted, "", retry_info);
     let mut by_a_proxy = Status::unavailable("");
     by_a_proxy.metadata_mut().insert("retry-after", 2.into());
     // The answers to a batch, the seconds that it must take, and the totals of sent and dropped spans after it.
     for (answers, seconds, sent, dropped) in [
-        (vec![Err(Status::unavailable("")); 5], 3, 6, 0),
-        (vec![Err(throttled)], 2, 12, 0),
-        (vec![Err(by_a_proxy)], 2, 18, 0),
-        (vec![Ok(2)], 0, 22, 2),
-        (vec![Err(Status::resource_exhausted(""))], 0, 22, 8),
-        (vec![Err(Status::invalid_argument(""))], 0, 22, 14),
+        (vec![Err(Status::unavailable("")); 5], 3, 3, 0),
+        (vec![Err(throttled)], 2, 6, 0),
+        (vec![Err(by_a_proxy)], 2, 9, 0),
+        (vec![Ok(2)], 0, 10, 2),
+        (vec![Err(Status::resource_exhausted(""))], 0, 10, 5),
+        (vec![Err(Status::invalid_argument(""))], 0, 10, 8),
     ] {
         collector.state().answers = answers;
         let (began, id) = (Instant::now(), format!("T{}", sent + dropped));
-        commits(&cluster, &id, Some(caller(TRACE, CALLER, true))).await?;
+        let told = cluster.send(Transaction {
+            trace: Some(caller(TRACE, CALLER, true)),
+            ..only_rogue(Transfer::new(id.clone(), 1).within(PATIENCE))
+        });
+        let xid = reader.prepare().await?;
+        reader.say(vec![message(xid, vote(VoteKind::ReadOnly))]).await?;
+        told.await??.is("COMMITTED")?;
         ensure!(reaches(&cluster.coordinator, SENT, sent).await? == sent);
         ensure!(reaches(&cluster.coordinator, DROPPED, dropped).await? == dropped);
         ensure!(began.elapsed().as_secs() >= seconds, "{id} was retried too early");
     }
-    ensure!(collector.seen().len() == 24 && collector.seen()[0].service == "payments");
+    ensure!(collector.seen().len() == 12 && collector.seen()[0].service == "payments");
     ensure!(collector.state().headers.get("api-key").context("no header")? == "a b=");
     let warnings = ["2 rejected", "item 2 of", "'gzip' and is ignored"];
     cluster.coordinator.says(&warnings).await
