@@ -18,15 +18,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
-PROTO_FILES = [
-    "v1/types.proto",
-    "v1/participant.proto",
-    "v1/participant_admin.proto",
-    "v1/transaction.proto",
-    "v1/event.proto",
-    "v1/action.proto",
-    "ledger/v1/ledger.proto",
-]
+PROTO_FILES = ["covenant/v1/*.proto", "covenant/ledger/v1/*.proto"]
 OTHER_DEPENDENCIES = ["cryptography>=42"]
 
 
@@ -42,7 +34,7 @@ def stubs(root: Path, scratch: str) -> Path:
         raise FileNotFoundError(f"{proto} has no .proto files; build in the whole repository, or from a source distribution")
     well_known = Path(grpc_tools.__file__).parent / "_proto"
     outputs = [f"--{kind}_out={scratch}" for kind in ("python", "pyi", "grpc_python")]
-    files = [f"covenant/{name}" for name in PROTO_FILES]
+    files = sorted(str(file.relative_to(proto)) for pattern in PROTO_FILES for file in proto.glob(pattern))
     if protoc.main(["protoc", f"-I{proto}", f"-I{well_known}", *outputs, *files]) != 0:
         raise RuntimeError("the .proto files do not compile; the compiler said why above")
     (package / "py.typed").touch()
