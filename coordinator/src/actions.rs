@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use covenant_codec::{MAX_FRAME_BYTES, trace};
 use covenant_proto::frames::{FrameQueue, Source, fitting};
-use covenant_proto::v1::{Action, ActionAnswer, ActionOutcome, ServeActionsResponse, ServiceHello};
+use covenant_proto::v1::{
+    Action, ActionAnswer, ActionOutcome, HistoryQuestion, ServeActionsResponse, ServiceHello,
+};
 use covenant_rules::{Noted, TraceContext};
 use covenant_trace::{Kind, Span, Spans, new_span_id};
 use prost::Message;
@@ -14,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use crate::history::queue_question;
 use crate::refusal;
 
 const DEFAULT_TIMEOUT_MS: u64 = 30_000;
@@ -27,6 +30,7 @@ const MAX_UNANSWERED_BYTES: usize = 16 << 20;
 pub(crate) struct Outgoing {
     greets: bool,
     actions: VecDeque<Action>,
+    questions: Vec<HistoryQuestion>,
     end: Option<Status>,
 }
 
@@ -38,11 +42,18 @@ impl Source for Outgoing {
         let count = match (&self.end, fitting(sizes, MAX_FRAME_BYTES).0) {
             (Some(end), _) => return Poll::Ready(Some(Err(end.clone()))),
             _ if std::mem::take(&mut self.greets) => 0,
+            _ if !self.questions.is_empty() => {
+                return Poll::Ready(Some(Ok(ServeActionsResponse {
+                    actions: Vec::new(),
+                    questions: std::mem::take(&mut self.questions),
+                })));
+            }
             (_, 0) => return Poll::Pending,
             (_, count) => count,
         };
         Poll::Ready(Some(Ok(ServeActionsResponse {
             actions: self.actions.drain(..count).collect(),
+            questions: Vec::new(),
         })))
     }
 }
@@ -194,6 +205,18 @@ impl Services {
             }
         };
         self.finish(delivery, said(ActionOutcome::NotDone, why));
+    }
+
+    /// Sends a question to the service's least busy session. Returns false if it has none.
+    pub(crate) fn ask(&self, service: &str, question: HistoryQuestion) -> bool {
+        let sessions = self.sessions.values().filter(|one| one.hello.name == service);
+        let Some(session) = sessions.min_by_key(|one| one.unanswered.len()) else {
+            return false;
+        };
+        let mut queue = session.queue.lock();
+        queue_question(&mut queue.questions, question);
+        queue.wake();
+        true
     }
 
     /// Takes a service's answer. It is ignored if it is late, repeated, or for an action that is not sent yet.

@@ -46,6 +46,7 @@ mod error;
 mod etag;
 mod feed;
 mod grpc;
+mod history;
 mod life;
 mod monitor;
 mod needs;

@@ -11,11 +11,13 @@ use covenant_codec::trace::MAX_TRACE_BYTES;
 use covenant_codec::{FRAME_OVERHEAD_BYTES, MAX_FRAME_BYTES};
 use covenant_fault::metered;
 use covenant_proto::frames::{FrameQueue, FrameStream, Source, fitting};
-use covenant_proto::v1::{JoinResponse, Welcome};
+use covenant_proto::v1::{HistoryQuestion, JoinResponse, Welcome};
 use covenant_rules::{Floor, Limits, ToParticipant};
 use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
+
+use crate::history::queue_question;
 
 /// Room for messages beyond those due on joining, such as answers to votes and repeated decisions.
 const MAX_UNDRAINED_BYTES: usize = 16 * 1024 * 1024;
@@ -50,6 +52,7 @@ pub(crate) struct State {
     /// Each message with an upper bound on its size in a frame.
     messages: VecDeque<(ToParticipant, usize)>,
     bytes: usize,
+    questions: Vec<HistoryQuestion>,
     floor: Option<Floor>,
     position: u64,
     /// The status with which the coordinator ended the session. Queued messages are not sent any more.
@@ -107,6 +110,12 @@ impl Outbox {
         state.wake();
     }
 
+    pub(crate) fn ask(&self, question: HistoryQuestion) {
+        let mut state = self.queue.lock();
+        queue_question(&mut state.questions, question);
+        state.wake();
+    }
+
     pub(crate) fn end(&self, status: Status) {
         let mut state = self.queue.lock();
         state.end.get_or_insert(status);
@@ -147,6 +156,14 @@ impl Source for State {
             self.closed = true;
             return Poll::Ready(Some(Err(status.clone())));
         }
+        if !self.questions.is_empty() && self.welcome.is_none() {
+            let frame = JoinResponse {
+                questions: std::mem::take(&mut self.questions),
+                ..JoinResponse::default()
+            };
+            self.handed_over += metered::frame_bytes(frame.encoded_len());
+            return Poll::Ready(Some(Ok(frame)));
+        }
         if self.messages.is_empty() && self.welcome.is_none() {
             return Poll::Pending;
         }
@@ -161,6 +178,7 @@ impl Source for State {
             // Floor and position apply only after the last message. Earlier, the floor could pass a queued one.
             floor: self.floor.filter(|_| all).map(covenant_codec::ids::floor),
             position: if all { self.position } else { 0 },
+            questions: Vec::new(),
         };
         self.handed_over += metered::frame_bytes(frame.encoded_len());
         if all && let Some(drained) = self.drained.take() {

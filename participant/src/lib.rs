@@ -18,6 +18,7 @@ pub mod config;
 mod driver;
 mod error;
 mod handle;
+mod history;
 mod link;
 mod logged;
 mod monitor;
@@ -40,5 +41,5 @@ pub use handle::{AgedBranch, BranchPage, Handle, InDoubtBranch, InDoubtList, Joi
 pub use logged::{Logged, Position};
 pub use monitor::Monitor;
 pub use participant::Participant;
-pub use resource::{Event, InDoubt, Resource};
+pub use resource::{Committed, Event, InDoubt, Resource};
 pub use tally::Figures;

@@ -6,7 +6,7 @@
 
 pub use covenant_proto::v1::Event;
 use covenant_rules::participant::{Branch, Recovered};
-use covenant_rules::{Decision, Floor, Lineage, Operator, TransactionId, Vote, Xid};
+use covenant_rules::{Decision, Floor, Lineage, Operator, TransactionId, UnixMillis, Vote, Xid};
 
 use crate::{Error, Logged};
 
@@ -26,6 +26,15 @@ impl From<&Branch> for InDoubt {
             transaction_id: branch.transaction_id.clone(),
         }
     }
+}
+
+/// A transaction that took effect at a resource.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Committed {
+    /// The id that the caller gave the transaction.
+    pub transaction_id: TransactionId,
+    /// When it ran, by the wall clock, if that is known.
+    pub time: Option<UnixMillis>,
 }
 
 /// Something that can prepare, commit and abort its share of a transaction.
@@ -119,6 +128,23 @@ pub trait Resource: Send + Sync + 'static {
     /// # Errors
     /// The branches cannot be listed now.
     fn in_doubt(&self) -> impl Future<Output = Result<Vec<InDoubt>, Error>> + Send;
+
+    /// Lists the first `limit` transactions that took effect here and whose id begins with `prefix` and sorts after `after`,
+    /// in the order of the ids' bytes. Ids that contain neither `/do` nor `/undo` may be left out.
+    ///
+    /// After a coordinator's log is lost, this tells it how far its sagas had come. The list must have every commit that
+    /// `in_doubt` no longer listed when the call began. The default is `None`: an operator must then look here by hand.
+    ///
+    /// # Errors
+    /// The transactions cannot be listed now.
+    fn committed(
+        &self,
+        _prefix: &str,
+        _after: &str,
+        _limit: usize,
+    ) -> impl Future<Output = Result<Option<Vec<Committed>>, Error>> + Send {
+        async { Ok(None) }
+    }
 
     /// The fast path for `prepare` and `commit`, for a resource that keeps one log and decides in memory. None by
     /// default.

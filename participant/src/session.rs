@@ -46,6 +46,7 @@ pub(crate) struct Session {
     pub(crate) inbound: Streaming<JoinResponse>,
     pub(crate) outbound: PollSender<JoinRequest>,
     pub(crate) since: Instant,
+    pub(crate) history: crate::history::Answerer,
     meter: Option<Arc<Meter>>,
     /// Bytes of frames given to the connection since it began.
     handed_over: u64,
@@ -65,6 +66,7 @@ async fn join(endpoint: Endpoint, dialer: Dialer, hello: Hello) -> Result<Sessio
         .connect_with_connector(dialer.clone())
         .await
         .map_err(Error::Connect)?;
+    let history = crate::history::Answerer::new(hello.name.clone(), channel.clone(), dialer.clone());
     let (outbound, frames) = mpsc::channel(OUTGOING_FRAMES);
     let hello = JoinRequest {
         hello: Some(frame::hello(&hello)),
@@ -91,6 +93,7 @@ async fn join(endpoint: Endpoint, dialer: Dialer, hello: Hello) -> Result<Sessio
         inbound,
         outbound: PollSender::new(outbound),
         since: Instant::now(),
+        history,
         meter,
         handed_over,
     })

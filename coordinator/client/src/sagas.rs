@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use covenant_proto::v1::action_service_client::ActionServiceClient;
+use covenant_proto::v1::history_service_client::HistoryServiceClient;
 use covenant_proto::v1::saga_service_client::SagaServiceClient;
 use covenant_proto::v1::*;
 use tonic::transport::Channel;
@@ -151,6 +152,29 @@ impl Sagas {
     ) -> Result<ResolveSagaResponse, Error> {
         let call = async |to, until| stub(to).resolve_saga(bounded(request.clone(), until)).await;
         Ok(self.link.order(patience, call).await?.into_inner())
+    }
+
+    /// Brings back a saga that only its participants remember. It is safe to repeat.
+    pub async fn recover(
+        &self,
+        request: &RecoverSagaRequest,
+        patience: Duration,
+    ) -> Result<RecoverSagaResponse, Error> {
+        let call = async |to, until| stub(to).recover_saga(bounded(request.clone(), until)).await;
+        Ok(self.link.order(patience, call).await?.into_inner())
+    }
+
+    /// Lists one page of the ids that participants and services remember.
+    pub async fn history(
+        &self,
+        request: &ListHistoryRequest,
+        patience: Duration,
+    ) -> Result<ListHistoryResponse, Error> {
+        let call = async |to, until| {
+            let mut stub = HistoryServiceClient::new(to);
+            stub.list_history(bounded(request.clone(), until)).await
+        };
+        Ok(self.link.ask(patience, call).await?.into_inner())
     }
 }
 

@@ -10,6 +10,7 @@ mod convert;
 mod decide;
 mod events;
 mod feed_orders;
+mod history;
 mod listing;
 mod many;
 mod operator;
@@ -19,6 +20,7 @@ mod page;
 mod partial_messages;
 mod participant;
 mod saga_listing;
+mod saga_recovery;
 mod sagas;
 mod subscription;
 mod transaction;
@@ -32,6 +34,7 @@ use covenant_net::limits::{MAX_HEALTH_REQUEST_BYTES, MAX_UNFINISHED_HEALTH_BYTES
 use covenant_net::{Gate, Visitor};
 use covenant_proto::v1::action_service_server::ActionServiceServer;
 use covenant_proto::v1::cluster_service_server::ClusterServiceServer;
+use covenant_proto::v1::history_service_server::HistoryServiceServer;
 use covenant_proto::v1::operator_service_server::OperatorServiceServer;
 use covenant_proto::v1::participant_service_server::ParticipantServiceServer;
 use covenant_proto::v1::saga_service_server::SagaServiceServer;
@@ -117,6 +120,7 @@ pub(crate) async fn serve(
         .add_service(transactions.max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(participants)
         .add_service(SagaServiceServer::new(sagas.clone()))
+        .add_service(HistoryServiceServer::new(sagas.clone()).max_decoding_message_size(MAX_FRAME_BYTES))
         .add_service(ActionServiceServer::new(sagas).max_decoding_message_size(MAX_FRAME_BYTES))
         .add_service(events::service(handle.clone()))
         .add_service(OperatorServiceServer::new(operator::OperatorApi { handle }))
@@ -190,6 +194,7 @@ async fn set_health(reporter: &HealthReporter, phase: Phase) {
         "covenant.v1.EventService",
         "covenant.v1.SagaService",
         "covenant.v1.ActionService",
+        "covenant.v1.HistoryService",
     ] {
         reporter.set_service_status(service, status).await;
     }

@@ -14,8 +14,8 @@ use super::transaction::{changes, trace_context};
 use super::{Rpc, convert, orders, page, saga_listing};
 use crate::clock::{timestamp, unix_millis};
 use crate::driver::{Driver, Handle};
-use crate::needs;
 use crate::refusal::{self, invalid, unreadable};
+use crate::{history, needs};
 
 #[derive(Clone)]
 pub(super) struct SagaApi {
@@ -100,8 +100,10 @@ impl SagaService for SagaApi {
 
     async fn get_saga(&self, request: Request<GetSagaRequest>) -> Rpc<GetSagaResponse> {
         let saga = self.get(saga_id(&request.get_ref().saga_id)?).await?;
+        let timeout = history::timeout_for(request.metadata());
+        let memory = self.memory(&request.get_ref().saga_id, &saga, timeout).await?;
         Ok(page::answer(GetSagaResponse {
-            saga: Some(saga.view()),
+            saga: Some(saga.view_with(memory.as_ref())),
             definition: saga.start().definition.clone(),
         }))
     }
@@ -148,14 +150,21 @@ impl SagaService for SagaApi {
 
     async fn resolve_saga(&self, mut request: Request<ResolveSagaRequest>) -> Rpc<ResolveSagaResponse> {
         request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
+        let timeout = history::timeout_for(request.metadata());
         let request = request.into_inner();
         let (id, by) = (
             saga_id(&request.saga_id)?,
             orders::operator(&request.actor, &request.reason)?,
         );
-        let order = order(&request)?;
+        let mut order = order(&request)?;
         self.handle.call(|driver| check_log_is_whole(driver)).await?;
         let mut saga = self.get(id.clone()).await?;
+        if matches!(order.what, SagaOrder::Retry | SagaOrder::TurnBack) {
+            order.memory = self.memory(&id, &saga, timeout).await?;
+        }
+        if let Some(memory) = &mut order.memory {
+            memory.is_vouched_for = !request.evidence.trim().is_empty();
+        }
         let consequence = saga.consequence(&order).map_err(|why| refused(&id, &why))?;
         if !request.etag.is_empty() && request.etag != saga.etag() {
             return Err(orders::other_state());
@@ -188,6 +197,11 @@ impl SagaService for SagaApi {
             saga: Some(saga.view()),
             consequence,
         }))
+    }
+
+    async fn recover_saga(&self, mut request: Request<RecoverSagaRequest>) -> Rpc<RecoverSagaResponse> {
+        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
+        Ok(Response::new(self.recover(request.into_inner()).await?))
     }
 }
 
@@ -222,6 +236,7 @@ fn order(request: &ResolveSagaRequest) -> Result<Order, Status> {
         step: request.step.clone(),
         note,
         result: request.result.to_vec(),
+        memory: None,
     })
 }
 
@@ -269,7 +284,7 @@ fn find(driver: &Driver, id: &str) -> Result<SagaRecord, Status> {
         .ok_or_else(|| refused(id, &Refusal::NotFound))
 }
 
-fn saga_id(text: &str) -> Result<SagaId, Status> {
+pub(super) fn saga_id(text: &str) -> Result<SagaId, Status> {
     covenant_saga::saga_id(text).map_err(|why| invalid("saga_id", why))
 }
 
@@ -279,7 +294,7 @@ pub(super) fn at_most(field: &str, bytes: usize, most: usize) -> Result<(), Stat
         .ok_or_else(|| invalid(field, format!("it has {bytes} bytes; give at most {most}")))
 }
 
-fn refused(id: &str, why: &Refusal) -> Status {
+pub(super) fn refused(id: &str, why: &Refusal) -> Status {
     let (code, reason) = match why {
         Refusal::Full(bound, value) => return refusal::exhausted(bound, value, &why.to_string()),
         Refusal::NotFound => (Code::NotFound, "NOT_FOUND"),

@@ -63,3 +63,9 @@ SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('sync
 
 -- name: postgres_state
 SELECT current_setting('fsync') = 'on', to_regclass('covenant_barrier_id') IS NOT NULL;
+
+-- name: history
+-- The keys from $1 to below $2 that sort after $3. On SQLite the COLLATE clauses are removed, because it compares bytes anyway.
+SELECT key, outcome, CAST(detail AS bytea), time_ms FROM covenant_barrier
+WHERE key COLLATE "C" >= $1 AND key COLLATE "C" < $2 AND key COLLATE "C" > $3 AND outcome <> 0
+ORDER BY key COLLATE "C" LIMIT $4;

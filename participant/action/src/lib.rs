@@ -4,6 +4,7 @@
 //! table, in the same local transaction as the effect. README.md is the manual.
 
 mod barrier;
+mod history;
 pub mod postgres;
 mod session;
 pub mod sqlite;

@@ -8,6 +8,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
 use crate::barrier::{self, Database, Report, Row, Value, answer, statement};
+use crate::history::{Bounds, Columns};
 use crate::session::{self, Store};
 use crate::{Action, Answer, Error, Failure};
 
@@ -165,6 +166,25 @@ impl<H: Handler> Store for Service<H> {
             self.idle.lock().await.push(db);
         }
         given
+    }
+
+    async fn history(&self, (from, below, after, limit): Bounds) -> Result<Vec<Columns>, Error> {
+        let db = self.connection().await?;
+        let values = [
+            Value::Text(&from),
+            Value::Text(&below),
+            Value::Text(&after),
+            Value::Number(limit),
+        ];
+        let values: Vec<_> = values.iter().map(typed).collect();
+        let rows = self
+            .watched(db.query_typed(statement("history"), &values))
+            .await??;
+        self.idle.lock().await.push(db);
+        Ok(rows
+            .iter()
+            .map(|row| (row.get(0), row.get(1), row.get(2), row.get(3)))
+            .collect())
     }
 
     async fn next_reports(&self, sent: Vec<(String, Report)>) -> Result<Vec<Row>, Error> {

@@ -16,10 +16,11 @@ use tonic::{Code, Status};
 
 use crate::Error;
 use crate::barrier::{Report, Row, is_failure};
+use crate::history::{self, Bounds, Columns};
 
 const ACTIONS_AT_ONCE: usize = 8;
 const POLL: Duration = Duration::from_millis(100);
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Stub = ActionServiceClient<Channel>;
 
@@ -33,6 +34,9 @@ pub(crate) trait Store: Sync {
     ) -> impl Future<Output = Result<(String, String), Error>> + Send;
 
     fn deliver(&self, action: Action) -> impl Future<Output = ActionAnswer> + Send;
+
+    /// Runs the statement `history` of barrier.sql.
+    fn history(&self, bounds: Bounds) -> impl Future<Output = Result<Vec<Columns>, Error>> + Send;
 
     fn next_reports(
         &self,
@@ -110,14 +114,29 @@ async fn session(
 
     let mut reporter = std::pin::pin!(report_completions(link, store));
     let mut running = FuturesUnordered::new();
+    // One question is answered at a time, so that they take at most one connection from the actions.
+    let (mut questions, mut answering) = (VecDeque::new(), FuturesUnordered::new());
     loop {
         while running.len() < ACTIONS_AT_ONCE
             && let Some(action) = waiting.pop_front()
         {
             running.push(answer(store, action));
         }
+        if answering.is_empty() {
+            answering.extend(
+                questions
+                    .pop_front()
+                    .map(|one| history::answer(name, link, store, one)),
+            );
+        }
         tokio::select! {
-            frame = frames.message(), if waiting.is_empty() => waiting.extend(frame?.ok_or_else(ended)?.actions),
+            frame = frames.message(), if waiting.is_empty() => {
+                let frame = frame?.ok_or_else(ended)?;
+                waiting.extend(frame.actions);
+                questions.extend(frame.questions);
+                questions.drain(..questions.len().saturating_sub(history::MAX_QUESTIONS));
+            }
+            Some(()) = answering.next() => {}
             Some(answer) = running.next() => send(None, vec![answer]),
             never = &mut reporter => return Ok(never),
         }

@@ -9,6 +9,7 @@ use rusqlite::{Connection, ToSql, params_from_iter};
 use tokio::sync::Mutex;
 
 use crate::barrier::{self, Database, Report, Row, Value, statement};
+use crate::history::{Bounds, Columns};
 use crate::session::{self, Store};
 use crate::{Action, Answer, Error, Failure};
 
@@ -59,7 +60,10 @@ fn finish<T>(rules: impl Future<Output = T>) -> T {
 }
 
 fn dialect(name: &str) -> String {
-    statement(name).replace('$', "?").replace("bytea", "blob")
+    statement(name)
+        .replace(r#" COLLATE "C""#, "")
+        .replace('$', "?")
+        .replace("bytea", "blob")
 }
 
 impl Database for Connection {
@@ -113,6 +117,15 @@ impl<H: Handler> Store for Service<H> {
             let act = async { handler.act(db, &action) };
             let withdraw = async { handler.withdraw(db, &action) };
             finish(barrier::deliver(db, &action, act, withdraw))
+        })
+        .await
+    }
+
+    async fn history(&self, bounds: Bounds) -> Result<Vec<Columns>, Error> {
+        self.blocking(move |db, _| {
+            let mut prepared = db.prepare_cached(&dialect("history"))?;
+            let rows = prepared.query_map(bounds, |row| row.try_into())?;
+            Ok(rows.collect::<Result<_, _>>()?)
         })
         .await
     }

@@ -240,6 +240,7 @@ impl Runner {
             messages: messages.iter().map(frame::to_participant).collect(),
             floor: floor.map(ids::floor),
             position: self.position,
+            questions: Vec::new(),
         }
     }
 

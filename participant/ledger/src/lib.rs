@@ -20,6 +20,7 @@ mod effect;
 mod entry;
 mod error;
 mod folded;
+mod history;
 mod live;
 mod log;
 mod operation;

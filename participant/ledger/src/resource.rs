@@ -10,7 +10,7 @@
 use std::pin::Pin;
 
 use covenant_participant::{
-    Branch, Error, Event, InDoubt, Logged, Position, Recovered, RecoveredBranch, Resource,
+    Branch, Committed, Error, Event, InDoubt, Logged, Position, Recovered, RecoveredBranch, Resource,
 };
 use covenant_rules::participant::Identity;
 use covenant_rules::{Decision, Floor, Lineage, Lsn, Operator, Vote, Xid};
@@ -91,6 +91,16 @@ impl Resource for Ledger {
             in_doubt.collect()
         };
         Ok(self.inner.change(prepared))
+    }
+
+    async fn committed(
+        &self,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Option<Vec<Committed>>, Error> {
+        let steps = self.saga_steps(prefix.into(), after.into(), limit).await;
+        steps.map(Some).map_err(Error::resource)
     }
 
     fn logged(&self) -> Option<&dyn Logged> {

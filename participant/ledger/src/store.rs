@@ -83,6 +83,7 @@ pub(crate) struct Inner {
     live: Mutex<Live>,
     folded: Mutex<Folded>,
     checkpoint_thread: Mutex<Option<JoinHandle<()>>>,
+    pub(crate) steps: Mutex<crate::history::Steps>,
 }
 
 impl Ledger {
@@ -226,6 +227,7 @@ impl Inner {
             live: Mutex::new(live),
             folded: Mutex::new(folded),
             checkpoint_thread: Mutex::new(None),
+            steps: Mutex::default(),
         };
         Ok((inner, start))
     }

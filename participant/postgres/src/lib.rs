@@ -65,6 +65,7 @@ mod endings;
 mod error;
 mod floors;
 mod gid;
+mod history;
 mod password;
 mod pool;
 mod promises;

@@ -357,6 +357,18 @@ impl<W: Work> Resource for Postgres<W> {
         Ok(in_doubt.iter().map(|one| InDoubt::from(&one.branch)).collect())
     }
 
+    async fn committed(
+        &self,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Option<Vec<covenant_participant::Committed>>, SdkError> {
+        let connection = self.lend().await?;
+        let steps = crate::history::saga_steps(&connection, prefix, after, limit).await?;
+        connection.give_back();
+        Ok(Some(steps))
+    }
+
     async fn ended(&self) -> String {
         self.0.pool.keep_lock().await.to_string()
     }

@@ -210,13 +210,20 @@ impl<R: Resource> Driver<R> {
                     .send_replace(JoinState::Joined { lineage, incarnation });
                 self.step(cx, Event::Welcomed { lineage, incarnation });
             }
-            LinkInput::Frame(frame) => match session::event(frame) {
-                Ok(event) => {
-                    self.points.received(&event);
-                    self.step(cx, event);
+            LinkInput::Frame(mut frame) => {
+                if let Some(session) = self.link.session() {
+                    for question in frame.questions.drain(..) {
+                        session.history.answer(&self.resource, question);
+                    }
                 }
-                Err(error) => self.away(cx, &error),
-            },
+                match session::event(frame) {
+                    Ok(event) => {
+                        self.points.received(&event);
+                        self.step(cx, event);
+                    }
+                    Err(error) => self.away(cx, &error),
+                }
+            }
             LinkInput::Lost(error) => self.away(cx, &error),
         }
         Poll::Ready(())

@@ -1,6 +1,5 @@
 //! Decides what a saga does next: which steps begin, which are given up, and when it ends (G6 to G8).
 
-use covenant_proto::log::v1::SagaRun;
 use covenant_proto::v1::{SagaNoteKind as Note, SagaProblem, SagaState, StepKind, StepState};
 use covenant_rules::{Millis, UnixMillis};
 
@@ -93,13 +92,8 @@ impl Saga {
         if let Some(at) = self.find(step, undo) {
             return matches!(self.run(at).state(), StepState::Done | StepState::Skipped);
         }
-        self.progress.runs.push(SagaRun {
-            step,
-            undo,
-            since_unix_ms: self.now,
-            ..SagaRun::default()
-        });
-        self.send(self.progress.runs.len() - 1);
+        let at = self.find_or_add(step, undo);
+        self.send(at);
         false
     }
 
@@ -145,6 +139,8 @@ impl Saga {
         let run = self.run(at);
         let may_give_up = self.may_fail(at) && !run.cancelling;
         let attempts = match self.step(at).attempts {
+            // Asking for an outcome runs nothing, so only the deadline limits it.
+            _ if run.cancelling => u32::MAX,
             0 if may_give_up => DEFAULT_ATTEMPTS,
             0 => u32::MAX,
             given => given,
@@ -161,6 +157,7 @@ impl Saga {
         };
         match (may_give_up, run.uncertain) {
             (true, _) => self.give_up(at, &why),
+            (false, true) if !is_late && self.action(at).is_some() => self.ask_for_outcome(at, &why),
             (false, true) => self.stick(at, SagaProblem::OutcomeUnknown, &why),
             (false, false) => self.stick(at, SagaProblem::Exhausted, &why),
         }
@@ -172,15 +169,16 @@ impl Saga {
             self.note(Some(at), Note::GivenUp, why);
             self.fail(at, why);
         } else if self.action(at).is_some() {
-            self.note(
-                Some(at),
-                Note::GivenUp,
-                &format!("{why}; the service is asked for its outcome"),
-            );
-            self.edit(at).cancelling = true;
-            self.renew(at);
-            self.wait(at, 0);
+            self.ask_for_outcome(at, why);
         }
+    }
+
+    fn ask_for_outcome(&mut self, at: usize, why: &str) {
+        let text = format!("{why}; the service is asked for its outcome");
+        self.note(Some(at), Note::GivenUp, &text);
+        self.edit(at).cancelling = true;
+        self.renew(at);
+        self.wait(at, 0);
     }
 
     pub(crate) fn fail(&mut self, at: usize, why: &str) {
@@ -237,7 +235,7 @@ impl Saga {
             let why = "the record with its definition is damaged; finish or undo it by hand";
             self.halt(SagaProblem::DefinitionLost, why);
         } else if !self.is_halted() {
-            let why = "the log was restored or damaged, so it may have gone further, or back; ask its participants first";
+            let why = "the log was restored or damaged, so it may have gone further, or back; `covenant saga resolve resume` asks its participants";
             self.halt(SagaProblem::HistoryLost, why);
         }
     }

@@ -71,7 +71,14 @@ impl Saga {
 
     pub(crate) fn answer(&mut self, at: usize, answer: Answer) {
         let is_action = self.action(at).is_some();
+        // A run that may not fail was only asked for its outcome, and is not given up (G7).
+        let is_outcome = matches!(answer, Answer::Accepted | Answer::Refused(_) | Answer::Cancelled);
+        let was_asked = is_outcome && !self.may_fail(at) && std::mem::take(&mut self.edit(at).cancelling);
         match answer {
+            Answer::Cancelled if was_asked => {
+                let why = "its last try had no effect, as the service says";
+                self.refused(at, SagaProblem::Exhausted, why);
+            }
             Answer::Done(result) => {
                 self.note(
                     Some(at),

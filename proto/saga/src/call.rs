@@ -85,7 +85,10 @@ impl Saga {
             .filter(|done| run.undo && self.action(*done).is_some());
         let input = |name: &String| Some((name.clone(), Bytes::copy_from_slice(self.result(name)?)));
         // A step that was done by hand has no row in the service's barrier.
-        let in_barrier = |done: &usize| !self.run(*done).by_hand && self.blamed(*done) == action.service;
+        // Cancelling an undo must not mark its step as undone.
+        let in_barrier = |done: &usize| {
+            !self.run(*done).by_hand && self.blamed(*done) == action.service && !run.cancelling
+        };
         Action {
             key: self.key(at).to_string(),
             operation: action.operation.clone(),

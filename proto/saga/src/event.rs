@@ -6,7 +6,7 @@ use covenant_proto::log::v1::{SagaRecord, SagaStart};
 use covenant_proto::v1::{self, Action, ActionAnswer, SagaOrder, TraceContext};
 use covenant_rules::{Millis, Name, UnixMillis, Wait};
 
-use crate::{Key, SagaId};
+use crate::{Key, Memory, SagaId};
 
 /// The machine's bounds.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +60,8 @@ pub enum Event {
 pub enum Ask {
     /// Start it, with a definition that [`check`](crate::check) has passed.
     Start(Box<SagaStart>),
+    /// Take it in as a saga whose history is lost, and send nothing (G15).
+    Recover(Box<SagaStart>),
     /// Turn it back, for this reason.
     Cancel(String),
     /// End an accepted action as DONE or REFUSED.
@@ -79,6 +81,8 @@ pub struct Order {
     pub note: String,
     /// The step's result, if the order is DONE.
     pub result: Vec<u8>,
+    /// What the participants remember, if the saga's history is lost. Without it, RETRY and TURN_BACK trust the log.
+    pub memory: Option<Memory>,
 }
 
 /// An output of the machine. The driver must carry effects out in order.

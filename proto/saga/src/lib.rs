@@ -10,6 +10,7 @@
 //! | `saga` | one saga: its state, its history and its record |
 //! | `advance` | decides what a saga does next |
 //! | `answers`, `orders` | take answers and completions; cancellations and operators' orders |
+//! | `recall` | takes what participants remember into a saga whose history is lost |
 //! | `call`, `view` | build what is sent for a step; what people see |
 //! | `machine`, `requests` | keep all open sagas, their timers and what waits for the disk; serve requests |
 //! | `budget` | paces retries for each participant |
@@ -27,6 +28,7 @@ mod event;
 mod key;
 mod machine;
 mod orders;
+mod recall;
 mod replay;
 mod requests;
 mod saga;
@@ -38,6 +40,7 @@ pub use definition::{MAX_RESULT_BYTES, MAX_STEPS, MAX_TEXT_BYTES, check};
 pub use event::{Answer, Ask, Call, Counts, Effect, Event, Limits, Order, Refusal, Work};
 pub use key::{Key, MAX_SAGA_ID_BYTES, SagaId, saga_id};
 pub use machine::Machine;
+pub use recall::{Memory, check_record, recipients};
 pub use replay::Replay;
 pub use saga::{Saga, has_ended};
 pub use view::word;

@@ -1,12 +1,11 @@
 //! Applies a caller's cancellation and operators' orders to a saga, and says what each order would do (G10).
 
-use covenant_proto::log::v1::SagaRun;
 use covenant_proto::v1::{
     SagaNoteKind as Note, SagaOption, SagaOrder, SagaProblem, SagaState, StepKind, StepState,
 };
 
 use crate::view::word;
-use crate::{Order, Refusal, Saga};
+use crate::{Memory, Order, Refusal, Saga};
 
 fn other<T>(why: impl Into<String>) -> Result<T, Refusal> {
     Err(Refusal::OtherState(why.into()))
@@ -27,7 +26,7 @@ impl Saga {
         Ok(())
     }
 
-    fn may_turn_back(&self) -> Result<(), Refusal> {
+    pub(crate) fn may_turn_back(&self) -> Result<(), Refusal> {
         if self.state == SagaState::Completed {
             return Err(Refusal::PastPivot(
                 "it is COMPLETED; start another saga to reverse it".into(),
@@ -61,6 +60,11 @@ impl Saga {
                 "it is {}; only a STUCK saga takes orders",
                 word(self.state)
             ));
+        }
+        if let (Some(memory), SagaOrder::Retry | SagaOrder::TurnBack) = (&order.memory, order.what)
+            && self.has_lost_history()
+        {
+            return self.catch_up(order, memory);
         }
         if order.what == SagaOrder::TurnBack {
             if !self.has_turned_back() {
@@ -141,7 +145,7 @@ impl Saga {
     fn order_halted(&mut self, order: &Order) -> Result<String, Refusal> {
         let did = match (self.progress.halted(), order.what) {
             (SagaProblem::HistoryLost, SagaOrder::Retry) => {
-                "it goes on from the history that it shows, and may repeat any step that is missing there"
+                "it goes on, unless its participants remember that it was being compensated"
             }
             (SagaProblem::HistoryLost, what) => self.close(what == SagaOrder::Skip)?,
             (_, SagaOrder::Done) => "it counts as put right by hand",
@@ -190,14 +194,7 @@ impl Saga {
     }
 
     fn close_run(&mut self, step: u32, undo: bool, state: StepState) -> usize {
-        let at = self.find(step, undo).unwrap_or_else(|| {
-            self.progress.runs.push(SagaRun {
-                step,
-                undo,
-                ..SagaRun::default()
-            });
-            self.progress.runs.len() - 1
-        });
+        let at = self.find_or_add(step, undo);
         if !matches!(
             self.run(at).state(),
             StepState::Done | StepState::Failed | StepState::Skipped
@@ -209,7 +206,7 @@ impl Saga {
         at
     }
 
-    fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         if !self.is_halted() {
             return;
         }
@@ -235,7 +232,7 @@ impl Saga {
         Ok(format!("{text}; the saga is then {}", word(copy.state)))
     }
 
-    pub(crate) fn options(&self) -> Vec<SagaOption> {
+    pub(crate) fn options(&self, memory: Option<&Memory>) -> Vec<SagaOption> {
         let steps: Vec<&str> = if self.is_halted() {
             vec![""]
         } else {
@@ -250,6 +247,7 @@ impl Saga {
             let said = self.consequence(&Order {
                 what,
                 step: step.into(),
+                memory: memory.cloned(),
                 ..Order::default()
             });
             SagaOption {

@@ -12,12 +12,17 @@ impl Machine {
             self.insert(id, record, None);
         }
         let result = match ask {
-            Ask::Start(start) if !self.open.contains_key(id) => Some(self.begin(id, *start)),
+            Ask::Start(start) if !self.open.contains_key(id) => Some(self.begin(id, *start, |_| ())),
+            Ask::Recover(start) if !self.open.contains_key(id) => {
+                Some(self.begin(id, *start, Saga::lose_history))
+            }
             ask => self.change(id, true, |saga| match ask {
-                Ask::Start(start) if start.definition == saga.start.definition || saga.steps().is_empty() => {
+                Ask::Start(start) | Ask::Recover(start)
+                    if start.definition == saga.start.definition || saga.steps().is_empty() =>
+                {
                     Ok(())
                 }
-                Ask::Start(_) => Err(Refusal::OtherDefinition),
+                Ask::Start(_) | Ask::Recover(_) => Err(Refusal::OtherDefinition),
                 Ask::Cancel(reason) => saga.cancel(&reason),
                 Ask::Complete(key, answer) => saga.complete(&key, answer.into()),
                 Ask::Order(order) => saga.order(&order).map(drop),
@@ -30,7 +35,7 @@ impl Machine {
         self.remove_if_ended(id);
     }
 
-    fn begin(&mut self, id: &SagaId, mut start: SagaStart) -> Result<(), Refusal> {
+    fn begin(&mut self, id: &SagaId, mut start: SagaStart, first: fn(&mut Saga)) -> Result<(), Refusal> {
         if self.open.len() >= self.limits.max_open {
             return Err(Refusal::Full("sagas.max_open", self.limits.max_open));
         }
@@ -44,7 +49,7 @@ impl Machine {
         };
         self.insert(id, record, Some(Box::new(Saga::new(id.clone(), start))));
         self.counts.started += 1;
-        self.change(id, true, |_| ());
+        self.change(id, true, first);
         Ok(())
     }
 }

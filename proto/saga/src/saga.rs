@@ -127,6 +127,19 @@ impl Saga {
             .position(|run| (run.step, run.undo) == (step, undo))
     }
 
+    /// The run of this step and direction. A new one has no state yet.
+    pub(crate) fn find_or_add(&mut self, step: u32, undo: bool) -> usize {
+        self.find(step, undo).unwrap_or_else(|| {
+            self.progress.runs.push(SagaRun {
+                step,
+                undo,
+                since_unix_ms: self.now,
+                ..SagaRun::default()
+            });
+            self.progress.runs.len() - 1
+        })
+    }
+
     pub(crate) fn step(&self, at: usize) -> &SagaStep {
         &self.steps()[self.run(at).step as usize - 1]
     }
@@ -159,7 +172,18 @@ impl Saga {
 
     /// Whether a failure of this run turns the saga back. If not, a failure makes the saga stuck.
     pub(crate) fn may_fail(&self, at: usize) -> bool {
-        !self.run(at).undo && self.step(at).kind() != StepKind::MustSucceed
+        // A step can be open behind the point of no return only after a lost history (G14).
+        let is_final = |other: usize| match self.step(other).kind() {
+            StepKind::Pivot => self.run(other).state() == StepState::Done,
+            kind => kind == StepKind::MustSucceed,
+        };
+        let is_overtaken = || {
+            let mut later = self
+                .runs()
+                .filter(|other| self.run(*other).step > self.run(at).step);
+            self.progress.by_hand && !self.has_turned_back() && later.any(is_final)
+        };
+        !self.run(at).undo && self.step(at).kind() != StepKind::MustSucceed && !is_overtaken()
     }
 
     pub(crate) fn has_turned_back(&self) -> bool {

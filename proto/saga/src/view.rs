@@ -2,7 +2,7 @@
 
 use covenant_proto::v1::{self, SagaNote, SagaNoteKind as Note, SagaProblem, SagaState, StepState};
 
-use crate::Saga;
+use crate::{Memory, Saga};
 
 /// A state as people read it, such as `STUCK`.
 #[must_use]
@@ -14,6 +14,12 @@ impl Saga {
     /// The saga as the API shows it.
     #[must_use]
     pub fn view(&self) -> v1::Saga {
+        self.view_with(None)
+    }
+
+    /// The saga together with what its participants remember, which decides the commands that it allows.
+    #[must_use]
+    pub fn view_with(&self, memory: Option<&Memory>) -> v1::Saga {
         let step = |(number, step): (u32, &v1::SagaStep)| v1::StepStatus {
             name: step.name.clone(),
             kind: step.kind,
@@ -43,13 +49,15 @@ impl Saga {
                 .map(|note| self.described(note))
                 .collect(),
             options: if self.state == SagaState::Stuck {
-                self.options()
+                self.options(memory)
             } else {
                 Vec::new()
             },
             started_unix_ms: self.start.started_unix_ms,
             updated_unix_ms: self.progress.updated_unix_ms,
             etag: self.etag(),
+            remembered: memory.map(|one| one.records.clone()).unwrap_or_default(),
+            unanswered: memory.map(|one| one.unanswered.clone()).unwrap_or_default(),
         }
     }
 

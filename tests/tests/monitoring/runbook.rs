@@ -106,6 +106,9 @@ async fn every_command_line_of_the_runbook_is_one_that_the_command_takes() -> Re
     let (address, _reserved) = covenant_tests::server::free_port()?;
     let (nobody, directory, mut runs) = (format!("http://{address}"), scratch()?, Vec::new());
     std::fs::write(directory.path().join("committed.txt"), "T100")?;
+    std::fs::create_dir(directory.path().join("orders"))?;
+    let order = "steps: [{name: book, do: {action: seats, text: 12A}, undo: none}]";
+    std::fs::write(directory.path().join("orders/order-1.yaml"), order)?;
     for line in text.lines().filter(is_online) {
         let line = line
             .replace("http://127.0.0.1:7410", &nobody)

@@ -250,7 +250,10 @@ async fn follows_the_rules(barrier: &Barrier) -> Result<()> {
         };
         for (frames, _) in &sessions {
             let actions = vec![action.clone(); 2];
-            frames.send(Ok(ServeActionsResponse { actions }))?;
+            frames.send(Ok(ServeActionsResponse {
+                actions,
+                questions: Vec::new(),
+            }))?;
         }
         for session in [0, 0, 1, 1] {
             let frame = timeout(PATIENCE, sessions[session].1.message()).await??;
@@ -316,6 +319,18 @@ async fn passes(barrier: Barrier) -> Result<()> {
     // The restarted services report what was left, and this coordinator does not know those keys.
     let _services = barrier.serve(&coordinator.url());
     has(4, "covenant_barrier WHERE unreported = 2").await?;
+
+    // Sorted by bytes, whatever the database's collation; an undone action still shows that it was done.
+    let history = coordinator
+        .json(0, "participant history shop --id-prefix g")
+        .await?;
+    history.has(
+        "records.0.id=g records.0.state=DONE records.0.result=late records.1.id=g/undo records.2.id=g1",
+    )?;
+    let history = coordinator
+        .json(0, "participant history shop --id-prefix d")
+        .await?;
+    history.has("records.0.state=REFUSED records.1.state=CANCELLED")?;
 
     let request = ExecuteOnePhaseRequest {
         transaction_id: "one".into(),

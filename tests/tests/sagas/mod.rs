@@ -3,6 +3,7 @@
 mod actions;
 mod command;
 mod keeping;
+mod lost;
 mod orders;
 mod played;
 mod reservations;

@@ -105,6 +105,7 @@ async fn g7_a_silent_pivot_goes_neither_way_until_its_outcome_is_known() -> Resu
     let pivot = SagaStep {
         attempts: 1,
         timeout_ms: 300,
+        deadline_ms: 2_000,
         owner: "finance".into(),
         ..of_kind(StepKind::Pivot, act())
     };
@@ -126,6 +127,60 @@ async fn g7_a_silent_pivot_goes_neither_way_until_its_outcome_is_known() -> Resu
     complete(&cluster, "S/2/do", &credit).await?;
     reaches(&cluster, "S", "Completed: Done Done Done").await?;
     cluster.ends_with(11).await
+}
+
+#[tokio::test]
+async fn g7_a_step_with_one_attempt_is_asked_for_its_outcome_after_its_service_restarts() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    for (id, kind, outcome, end) in [
+        ("A", StepKind::Pivot, ActionOutcome::Done, "Completed: Done"),
+        (
+            "B",
+            StepKind::Pivot,
+            ActionOutcome::Cancelled,
+            "Compensated: Failed",
+        ),
+        ("C", StepKind::MustSucceed, ActionOutcome::Done, "Completed: Done"),
+        (
+            "D",
+            StepKind::MustSucceed,
+            ActionOutcome::Cancelled,
+            "Stuck: Stuck",
+        ),
+    ] {
+        let mut service = Played::join(&cluster, "one").await?;
+        let once = SagaStep {
+            attempts: 1,
+            ..of_kind(kind, act())
+        };
+        start(&cluster, &saga(id, &[once])).await?;
+        ensure!(!service.next().await?.cancel);
+        drop(service);
+        eventually(async || {
+            let (saga, _) = cluster.client().sagas().get(id, PATIENCE).await?;
+            let tries = saga.steps[0].forward.as_ref().map_or(0, |run| run.tries);
+            ensure!(tries > 1 && saga.state() != SagaState::Stuck, "{saga:?}");
+            Ok(())
+        })
+        .await?;
+        let mut service = Played::join(&cluster, "one").await?;
+        ensure!(service.answers(&format!("{id}/1/do"), outcome).await?.cancel);
+        let ended = reaches(&cluster, id, end).await?;
+        ensure!(
+            id != "D" || ended.problem() == SagaProblem::Exhausted,
+            "{ended:?}"
+        );
+        drop(service);
+        // The next saga's only try must not go to the session that is ending.
+        eventually(async || {
+            cluster
+                .exits(7, "participant history played")
+                .await?
+                .says(&["not connected"])
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]

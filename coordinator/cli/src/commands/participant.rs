@@ -33,6 +33,8 @@ Exit codes: 0 shown; 3 no participant of that name ever joined; 4 not reached.")
         #[command(flatten)]
         output: Output,
     },
+    /// Ask a participant or an action service which steps of sagas it remembers: its commits, or its barrier's rows.
+    History(super::saga::lost::HistoryArgs),
     /// Refuse new transactions with a participant and let running ones finish. Lasts until undrain, also across restarts.
     Drain(Args),
     /// Accept new transactions with it again.
@@ -81,6 +83,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
             })?;
             Ok(Exit::Done)
         }
+        Verb::History(args) => super::saga::lost::history(args).await,
         Verb::Drain(args) => give(args, |participant| Order::Drain(DrainOrder { participant })).await,
         Verb::Undrain(args) => give(args, |participant| Order::Undrain(DrainOrder { participant })).await,
         Verb::Retire(args) => give(args, Order::Retire).await,

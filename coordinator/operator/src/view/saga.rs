@@ -1,7 +1,9 @@
 //! Shows a saga.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use covenant_client::v1::{Saga, SagaNote, SagaOrder, SagaProblem, StepKind, StepRun, StepState, StepStatus};
+use covenant_client::v1::{
+    HistoryRecord, Saga, SagaNote, SagaOrder, SagaProblem, StepKind, StepRun, StepState, StepStatus,
+};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, cell, column};
 use serde_json::Value;
@@ -53,6 +55,29 @@ pub const OPTIONS: &[Column] = &[
     column("CONSEQUENCE", "consequence"),
 ];
 
+/// The columns of [`remembered`].
+pub const REMEMBERED: &[Column] = &[
+    column("REMEMBERED-BY", "participant"),
+    column("ID", "id"),
+    column("STATE", "state"),
+    column("TIME", "time"),
+    column("RESULT", "result"),
+];
+
+/// An id that a participant or service remembers.
+pub fn remembered(record: &HistoryRecord) -> Object {
+    Object::default()
+        .with("participant", &record.participant)
+        .with("id", &record.id)
+        .with("state", strip(record.state().as_str_name(), "HISTORY_STATE_"))
+        .with(
+            "time",
+            (record.time_unix_ms > 0).then(|| time_text(record.time_unix_ms)),
+        )
+        .with("result", std::str::from_utf8(&record.result).ok().and_then(text))
+        .with("result_base64", text(&BASE64_STANDARD.encode(&record.result)))
+}
+
 /// All that is known of a saga.
 pub fn object(saga: &Saga) -> Object {
     let is_open = |run: &Option<StepRun>| {
@@ -97,6 +122,8 @@ pub fn object(saga: &Saga) -> Object {
         .with_list("steps", saga.steps.iter().map(step))
         .with_list("history", saga.history.iter().map(|one| note(saga, one)))
         .with_list("options", options)
+        .with_list("remembered", saga.remembered.iter().map(remembered))
+        .with("unanswered", &saga.unanswered)
 }
 
 fn step(step: &StepStatus) -> Object {

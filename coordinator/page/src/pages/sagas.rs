@@ -7,7 +7,7 @@ use covenant_client::v1::{ListSagasRequest, Saga, SagaState};
 use covenant_kit::table::cell;
 use covenant_kit::{READ_PATIENCE, parse};
 use covenant_operator::states;
-use covenant_operator::view::saga::{self, COLUMNS, HISTORY, OPTIONS, STEPS};
+use covenant_operator::view::saga::{self, COLUMNS, HISTORY, OPTIONS, REMEMBERED, STEPS};
 use futures_util::future::try_join_all;
 use serde_json::json;
 
@@ -141,10 +141,26 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         _ => Section::new(""),
     };
     let rows = |of, columns, key| shown.list(key).iter().map(move |one| row(of, columns, one));
+    let remembered = match one.problem() {
+        covenant_client::v1::SagaProblem::HistoryLost => {
+            let unanswered = one.unanswered.iter();
+            let section = Section::new("What its participants remember");
+            unanswered
+                .fold(section, |section, who| {
+                    section.text(&format!("No answer from {who}."))
+                })
+                .table(
+                    rows("", REMEMBERED, "remembered"),
+                    "None that answered remembers a step.",
+                )
+        }
+        _ => Section::new(""),
+    };
     Ok(Page::new("Saga")
         .about(id)
         .verdict(tone, format!("{word}: {meaning}{by_hand}"))
         .with(orders)
+        .with(remembered)
         .with(Section::new("Steps").table(rows("step", STEPS, "steps"), ""))
         .with(Section::new("Timeline").with(drawing::saga(&one)))
         .with(Section::new("Details").with(facts("saga", &COLUMNS[1..], &shown)))

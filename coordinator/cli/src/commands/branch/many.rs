@@ -26,12 +26,13 @@ const COLUMNS: &[Column] = &[
     column("XID", "xid").wide(),
 ];
 
-/// Without `wanted`, each branch ends as it did at the peers.
+/// Without `wanted`, each branch ends as it did at the peers. With `else_abort`, one that no peer has ended is aborted.
 pub(super) async fn run(
     target: &Target,
     selection: &Selection,
     wanted: Option<Action>,
     peers: &[String],
+    else_abort: bool,
 ) -> Result<Exit, Failure> {
     if target.order.confirm.etag.is_some() && selection.single().is_none() {
         let why = "--etag names the state of one branch: give one id, or leave it out";
@@ -41,6 +42,12 @@ pub(super) async fn run(
     let mut rows = select(&link, selection, wanted).await?;
     let peers: Result<Vec<_>, _> = peers.iter().map(|url| participant_link(url)).collect();
     plan(&link, &peers?, &mut rows, wanted).await?;
+    for row in rows
+        .iter_mut()
+        .filter(|row| else_abort && row.code() == "PEERS_IN_DOUBT")
+    {
+        (row.action, row.result) = (Some(Action::Abort), None);
+    }
     if to_send(&mut rows).next().is_some() {
         let plan = counted(to_send(&mut rows).filter_map(|row| row.action.map(Action::word)));
         if !target.confirm(&format!("of {} branches, by hand: {plan}", rows.len()), wanted)? {

@@ -75,6 +75,9 @@ pub(crate) struct ResolveArgs {
     /// of.
     #[arg(long, requires = "peer", conflicts_with = "unchecked")]
     as_peers: bool,
+    /// With --as-peers: abort the branches that it would skip. First commit those whose caller was told COMMITTED.
+    #[arg(long, requires = "as_peers", conflicts_with_all = ["commit", "abort"])]
+    else_abort: bool,
     /// Another ledger of these transactions, as http://HOST:PORT; give it once for each.
     #[arg(long, value_name = "URL")]
     peer: Vec<String>,
@@ -86,6 +89,7 @@ pub(crate) struct ResolveArgs {
 }
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
+    let else_abort = matches!(&verb, Verb::Resolve(args) if args.else_abort);
     let (selection, target, action, peers) = match verb {
         Verb::Forget { selection, target } => (selection, target, Some(Action::Forget), Vec::new()),
         Verb::Resolve(args) => {
@@ -101,7 +105,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     };
     match (selection.single(), action) {
         (Some(name), Some(action)) if peers.is_empty() => one(&target, name, action).await,
-        _ => many::run(&target, &selection, action, &peers).await,
+        _ => many::run(&target, &selection, action, &peers, else_abort).await,
     }
 }
 

@@ -69,12 +69,19 @@ pub(crate) struct ListArgs {
     /// Only those whose id begins with this.
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     id_prefix: Option<String>,
+    /// List the sagas that only participants remember, because they were lost with the coordinator's log. The exit code is 7 if
+    /// a participant gives no answer.
+    #[arg(long, conflicts_with_all = ["state", "page_token"])]
+    lost: bool,
     #[command(flatten)]
     list: args::ListArgs,
 }
 
 pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
     let sagas = args.list.endpoint.client()?.sagas();
+    if args.lost {
+        return super::lost::list(&sagas, args.id_prefix.unwrap_or_default(), args.list.output).await;
+    }
     let request = ListSagasRequest {
         states: args.state.iter().map(|state| *state as i32).collect(),
         id_prefix: args.id_prefix.unwrap_or_default(),

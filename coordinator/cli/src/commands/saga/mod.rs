@@ -4,9 +4,12 @@ mod check;
 mod file;
 mod inspect;
 mod ledger;
+pub(super) mod lost;
 mod payload;
 mod pitfalls;
+mod recover;
 mod resolve;
+mod resume;
 mod start;
 mod value;
 mod view;
@@ -39,6 +42,8 @@ pub(crate) enum Verb {
     Cancel(start::CancelArgs),
     /// Give an operator's order to STUCK sagas.
     Resolve(resolve::Args),
+    /// Bring back sagas that were lost with the coordinator's log, from their definition files.
+    Recover(recover::Args),
 }
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
@@ -50,6 +55,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         Verb::Watch(args) => inspect::watch(args).await,
         Verb::Cancel(args) => start::cancel(args).await,
         Verb::Resolve(args) => resolve::run(args).await,
+        Verb::Recover(args) => recover::run(args).await,
     }
 }
 

@@ -12,7 +12,7 @@ use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
 use crate::output::say;
 
-const COLUMNS: &[Column] = &[
+pub(super) const COLUMNS: &[Column] = &[
     column("ID", "saga_id"),
     column("STATE", "state"),
     column("BY-HAND", "by_hand"),
@@ -30,29 +30,37 @@ enum Order {
     Skip = SagaOrder::Skip as isize,
     /// Undo what is done.
     TurnBack = SagaOrder::TurnBack as isize,
+    /// After a lost log: take over what the participants remember, and go on in the direction that the saga had.
+    Resume = 0,
 }
 
 #[derive(clap::Args)]
 #[command(after_help = "\
 If the dry run of any saga is refused, no order is given. A later failure stops the command, which says how far it came.
+`resume` is different: it goes on with the other sagas, and lists those that it left.
 
 Exit codes: 0 the order was given (`covenant saga watch ID` shows how the saga ends); 1 you did not agree; 3 not found; 4 surely
 never sent; 6 the saga is not STUCK, has changed, or cannot take this order; 7 UNKNOWN.
 
 Examples:
   covenant saga resolve retry order-7 order-8 --reason 'the kitchen is back' --dry-run
-  covenant saga resolve done order-7 --reason 'refunded by phone' --evidence 'receipt 4711'")]
+  covenant saga resolve done order-7 --reason 'refunded by phone' --evidence 'receipt 4711'
+  covenant saga resolve resume --all --reason 'the log was restored'")]
 pub(crate) struct Args {
     /// What to do.
     #[arg(value_enum)]
     order: Order,
     /// The sagas.
-    #[arg(value_name = "ID", required = true, value_parser = saga_id)]
+    #[arg(value_name = "ID", required_unless_present = "all", value_parser = saga_id)]
     ids: Vec<String>,
+    /// With resume: every saga whose history is lost.
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
     /// The stuck step; needed only if a saga has several.
     #[arg(long, value_name = "NAME")]
     step: Option<String>,
-    /// What shows that the step was done; it is recorded.
+    /// What shows that the step was done. For a saga whose history is lost: what you saw at a participant that cannot be asked.
+    /// It is recorded.
     #[arg(long, value_name = "TEXT", required_if_eq("order", "done"))]
     evidence: Option<String>,
     /// With done: the action's result, for its undo and for later steps.
@@ -91,6 +99,22 @@ impl Args {
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (endpoint, confirm) = (&args.common.endpoint, &args.common.order.confirm);
+    let is_particular =
+        args.step.is_some() || args.result.is_some() || args.evidence.is_some() || confirm.etag.is_some();
+    match (args.order == Order::Resume, args.all) {
+        (true, _) if is_particular => {
+            let why = "`resume` takes no --step, --result, --evidence or --etag; use `retry` or `turn-back` with them";
+            return Err(Failure::usage("INVALID_ARGUMENT", why));
+        }
+        (true, _) => return super::resume::run(&args.ids, &args.common).await,
+        (false, true) => {
+            return Err(Failure::usage(
+                "INVALID_ARGUMENT",
+                "only `resume` takes --all; name the sagas",
+            ));
+        }
+        (false, false) => {}
+    }
     let (sagas, look) = (endpoint.client()?.sagas(), |id: &str| {
         command("get", id, endpoint)
     });
@@ -136,7 +160,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     args.common.output.rows("consequences", COLUMNS, rows, "")
 }
 
-fn row(answer: ResolveSagaResponse) -> Object {
+pub(super) fn row(answer: ResolveSagaResponse) -> Object {
     let saga = answer.saga.unwrap_or_default();
     Object::default()
         .with("saga_id", &saga.saga_id)

@@ -3,8 +3,8 @@
 use covenant_client::v1::{Saga, SagaState};
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, Table};
-pub(super) use crate::view::saga::{COLUMNS, HISTORY, OPTIONS, STEPS, kind, object};
+use crate::output::{Output, Table, say};
+pub(super) use crate::view::saga::{COLUMNS, HISTORY, OPTIONS, REMEMBERED, STEPS, kind, object};
 
 pub(super) fn exit(saga: &Saga) -> Exit {
     match saga.state() {
@@ -21,11 +21,19 @@ pub(super) fn exit(saga: &Saga) -> Exit {
 pub(super) fn show(output: Output, saga: &Saga) -> Result<Exit, Failure> {
     let shown = object(saga);
     output.one(&shown, |wide| {
-        let parts = [(STEPS, "steps"), (HISTORY, "history"), (OPTIONS, "options")];
+        let parts = [
+            (STEPS, "steps"),
+            (HISTORY, "history"),
+            (REMEMBERED, "remembered"),
+            (OPTIONS, "options"),
+        ];
         let mut tables = vec![Table::of(COLUMNS, [&shown], wide)];
         tables.extend(parts.map(|(columns, key)| Table::of(columns, shown.list(key), wide)));
         tables.retain(|table| !table.is_empty());
         tables
     })?;
+    for who in &saga.unanswered {
+        say(&format!("no answer from {who}"));
+    }
     Ok(exit(saga))
 }

@@ -1,0 +1,127 @@
+//! `covenant saga recover`: brings back sagas that only participants remember, from their definition files.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use covenant_client::v1::{RecoverSagaRequest, RecoverSagaResponse};
+use covenant_kit::object::Object;
+use covenant_kit::progress::Progress;
+use covenant_kit::table::{Column, column};
+
+use super::{command, file, saga_id};
+use crate::exit::{Exit, Failure};
+use crate::order::{CoordinatorOrder, PATIENCE, answered};
+use crate::output::say;
+
+const COLUMNS: &[Column] = &[
+    column("ID", "saga_id"),
+    column("RESULT", "result"),
+    column("WHAT", "what"),
+];
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+Give each saga exactly the definition that it was started with: participants remember ids, not amounts. A recovered saga is STUCK with a
+lost history, and sends nothing until `covenant saga resolve resume`. Files of sagas that the coordinator knows, or that no participant
+remembers, are skipped, so you can give all the files that you have. Running it again is safe.
+
+Exit codes: 0 done; 1 you did not agree; 2 a file is wrong; 4 surely never sent; 6 a definition does not fit what participants remember, and
+nothing was done; 7 UNKNOWN.
+
+Examples:
+  covenant saga recover orders/*.yaml --reason 'the log was lost' --dry-run
+  covenant saga recover ticket.yaml --id ticket-1 --reason 'the log was lost'")]
+pub(crate) struct Args {
+    /// The definitions. Each file's name, without its extension, is the saga's id.
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<String>,
+    /// The saga's id, if there is only one file and its name is another.
+    #[arg(long, value_parser = saga_id)]
+    id: Option<String>,
+    #[command(flatten)]
+    common: CoordinatorOrder,
+}
+
+impl Args {
+    /// Reads every file before anything is sent.
+    fn dry_runs(&self) -> Result<BTreeMap<String, RecoverSagaRequest>, Failure> {
+        let (order, wrong) = (&self.common.order, |why| Failure::usage("INVALID_ARGUMENT", why));
+        if order.confirm.etag.is_some() {
+            return Err(wrong("a lost saga has no etag; leave --etag out".to_owned()));
+        }
+        let mut requests = BTreeMap::new();
+        for path in &self.files {
+            let name = Path::new(path).file_stem().unwrap_or_default().to_string_lossy();
+            let id = saga_id(self.id.as_deref().unwrap_or(&name))
+                .map_err(|why| wrong(format!("the name of {path} is no saga's id: {why}; or give --id")))?;
+            let request = RecoverSagaRequest {
+                saga_id: id.clone(),
+                definition: Some(file::read(path)?),
+                actor: order.confirm.actor(),
+                reason: order.reason.clone(),
+                validate_only: true,
+            };
+            if requests.insert(id.clone(), request).is_some() {
+                return Err(wrong(format!(
+                    "several files are given for the saga {id}; give one"
+                )));
+            }
+        }
+        Ok(requests)
+    }
+}
+
+pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
+    let (endpoint, confirm) = (&args.common.endpoint, &args.common.order.confirm);
+    let (requests, sagas, progress) = (args.dry_runs()?, endpoint.client()?.sagas(), Progress::default());
+    let (mut rows, mut lost) = (Vec::new(), Vec::new());
+    for (id, request) in requests {
+        progress.show(&format!("{} of {} sagas looked up", rows.len(), args.files.len()));
+        let (result, what) = match sagas.recover(&request, PATIENCE).await.map_err(Failure::from) {
+            Ok(RecoverSagaResponse { known: true, .. }) => ("KNOWN", "the coordinator has it".to_owned()),
+            Ok(RecoverSagaResponse { remembered, .. }) => {
+                lost.push(request);
+                let ids = Vec::from_iter(
+                    remembered
+                        .iter()
+                        .map(|one| format!("{} at {}", one.id, one.participant)),
+                );
+                (
+                    if confirm.dry_run { "DRY_RUN" } else { "RECOVERED" },
+                    ids.join(", "),
+                )
+            }
+            Err(failure) if failure.exit == Exit::NotFound => ("NOT_FOUND", failure.message),
+            Err(failure) => return Err(failure),
+        };
+        rows.push(
+            Object::default()
+                .with("saga_id", id)
+                .with("result", result)
+                .with("what", what),
+        );
+    }
+    drop(progress);
+    if !confirm.dry_run && !lost.is_empty() {
+        if !confirm.agrees(&format!(
+            "bring back {} sagas, as STUCK with a lost history",
+            lost.len()
+        ))? {
+            say("nothing was done");
+            return Ok(Exit::Negative);
+        }
+        for mut request in lost {
+            request.validate_only = false;
+            answered(
+                &command("get", &request.saga_id, endpoint),
+                sagas.recover(&request, PATIENCE),
+            )
+            .await?;
+        }
+        say(&format!(
+            "next: covenant saga resolve resume --all --reason TEXT{}",
+            endpoint.to_option()
+        ));
+    }
+    args.common.output.rows("sagas", COLUMNS, rows, "")
+}

@@ -1,0 +1,123 @@
+//! Asks the participants of a saga whose history is lost, and brings back a saga that only they remember (G14, G15).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use covenant_codec::Audited;
+use covenant_proto::log::v1::SagaStart;
+use covenant_proto::v1::{RecoverSagaRequest, RecoverSagaResponse, SagaDefinition};
+use covenant_saga::{Ask, Memory, Saga, SagaRecord, check_record, recipients};
+use tonic::{Code, Status};
+
+use super::sagas::{Prepared, SagaApi, refused, saga_id};
+use super::{convert, orders};
+use crate::clock::unix_millis;
+use crate::driver::Driver;
+use crate::history::{self, ANSWER_TIMEOUT, Source};
+use crate::refusal::{self, invalid, unreadable};
+
+fn sources(definition: &SagaDefinition) -> BTreeSet<Source> {
+    let steps = definition.steps.iter();
+    let works = steps.flat_map(|step| step.forward.iter().chain(&step.undo));
+    let of_work = |work| {
+        recipients(work).map(move |name| Source {
+            name: name.into(),
+            is_service: work.action.is_some(),
+        })
+    };
+    works.flat_map(of_work).collect()
+}
+
+impl SagaApi {
+    /// What the saga's participants remember; `None` unless its history is lost.
+    pub(super) async fn memory(
+        &self,
+        id: &str,
+        saga: &Saga,
+        timeout: Duration,
+    ) -> Result<Option<Memory>, Status> {
+        let Some(definition) = saga
+            .start()
+            .definition
+            .as_ref()
+            .filter(|_| saga.has_lost_history())
+        else {
+            return Ok(None);
+        };
+        let sources = Vec::from_iter(sources(definition));
+        history::recall((&self.handle, timeout), id, &sources)
+            .await
+            .map(Some)
+    }
+
+    pub(super) async fn recover(&self, request: RecoverSagaRequest) -> Result<RecoverSagaResponse, Status> {
+        let (id, by) = (
+            saga_id(&request.saga_id)?,
+            orders::operator(&request.actor, &request.reason)?,
+        );
+        let definition = request.definition.unwrap_or_default();
+        covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
+        let look = move |driver: &mut Driver| {
+            let known = driver.sagas.get(&request.saga_id).map_err(unreadable)?;
+            Ok((
+                known.is_some(),
+                driver.sources(),
+                driver.sagas.ended.retained_since(),
+            ))
+        };
+        let (known, everybody, retained_since) = self.handle.call(look).await?;
+        if known {
+            return Ok(RecoverSagaResponse {
+                known,
+                remembered: Vec::new(),
+            });
+        }
+        // Everybody is asked: a step at a participant that the definition lacks shows that it is the wrong definition.
+        let mut asked = sources(&definition);
+        asked.extend(everybody);
+        let Memory {
+            records, unanswered, ..
+        } = history::recall((&self.handle, ANSWER_TIMEOUT), &id, &Vec::from_iter(asked)).await?;
+        for record in &records {
+            check_record(&definition.steps, record).map_err(|why| refused(&id, &why))?;
+        }
+        let has_expired = |time| (1..retained_since).contains(&time);
+        if records.iter().all(|one| has_expired(one.time_unix_ms)) {
+            let silent: String = unanswered
+                .iter()
+                .map(|who| format!("; no answer from {who}"))
+                .collect();
+            let why = format!(
+                "saga {id}: no participant remembers a step of it within the retention of sagas{silent}"
+            );
+            return Err(refusal::new(Code::NotFound, "NOT_FOUND", why));
+        }
+        if !request.validate_only {
+            let entry = Audited {
+                at: unix_millis(),
+                by: &by,
+                order: "SagaRecover",
+                transaction_id: Some(&convert::transaction_id(&id)?),
+                xid: None,
+                participants: &[],
+                before: &format!(
+                    "lost with the log; its participants remember {} ids",
+                    records.len()
+                ),
+                after: "STUCK with a lost history",
+            };
+            let start = SagaStart {
+                definition: Some(definition),
+                created_unix_ms: unix_millis(),
+                ..SagaStart::default()
+            };
+            let prepared = Prepared(Ask::Recover(Box::new(start)), Some(entry.encode()));
+            self.ask(&id, false, |_, _: Option<&SagaRecord>| Ok(prepared))
+                .await?;
+        }
+        Ok(RecoverSagaResponse {
+            known,
+            remembered: records,
+        })
+    }
+}

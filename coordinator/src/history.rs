@@ -1,0 +1,217 @@
+//! Asks participants and action services which ids they remember (G14).
+//!
+//! A question travels in a frame of the session, and its answer comes back as a call of its own. Nothing is stored or cached,
+//! so an operator's command always rests on what the participants say at that moment.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use covenant_proto::v1::{AnswerHistoryRequest, HistoryQuestion, HistoryRecord, HistoryState};
+use covenant_rules::TransactionId;
+use covenant_saga::{Key, MAX_RESULT_BYTES, MAX_TEXT_BYTES, Memory};
+use tokio::sync::oneshot;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use crate::driver::{Driver, Handle};
+use crate::refusal;
+
+/// The most records in one answer. With their results they fit into one frame.
+pub(crate) const MAX_RECORDS: usize = 500;
+/// The most questions that wait for an answer, and the most that are queued for one session.
+const MAX_QUESTIONS: usize = 256;
+/// The most answers that are read for one saga from one participant. Other sagas' ids can begin with the same prefix.
+const MAX_PAGES_PER_SAGA: usize = 100;
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Somebody who can be asked. A participant and a service may have the same name.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Source {
+    pub(crate) name: String,
+    pub(crate) is_service: bool,
+}
+
+/// The questions that wait for an answer, each with the name of whoever was asked.
+#[derive(Default)]
+pub(crate) struct Questions(BTreeMap<u64, (String, oneshot::Sender<AnswerHistoryRequest>)>);
+
+impl Questions {
+    /// Passes an answer on. It is ignored if it is late, repeated, or from somebody who was not asked.
+    pub(crate) fn answered(&mut self, answer: AnswerHistoryRequest) {
+        if self
+            .0
+            .get(&answer.number)
+            .is_some_and(|(name, _)| *name == answer.participant)
+            && let Some((_, asker)) = self.0.remove(&answer.number)
+        {
+            let _ = asker.send(answer);
+        }
+    }
+}
+
+/// Queues a question for a session. The oldest one gives way, because nobody waits for it any more.
+pub(crate) fn queue_question(queue: &mut Vec<HistoryQuestion>, question: HistoryQuestion) {
+    if queue.len() == MAX_QUESTIONS {
+        queue.remove(0);
+    }
+    queue.push(question);
+}
+
+impl Driver {
+    /// Every participant and service that this log knows, in order.
+    pub(crate) fn sources(&self) -> Vec<Source> {
+        let joined = self.sessions.values().map(|session| &session.name);
+        let participants = joined
+            .chain(self.machine.away())
+            .map(|name| (name.as_str(), false));
+        let services = self.sagas.barriers.keys().map(|name| (name.as_str(), true));
+        let source = |(name, is_service): (&str, bool)| Source {
+            name: name.into(),
+            is_service,
+        };
+        let mut all: Vec<_> = participants.chain(services).map(source).collect();
+        all.sort();
+        all.dedup();
+        all
+    }
+
+    /// Sends a question. Returns `None` if the source is not connected.
+    fn send_question(
+        &mut self,
+        source: Source,
+        mut question: HistoryQuestion,
+    ) -> Result<Option<oneshot::Receiver<AnswerHistoryRequest>>, Status> {
+        self.questions.0.retain(|_, (_, asker)| !asker.is_closed());
+        if self.questions.0.len() >= MAX_QUESTIONS {
+            let why = "too many questions wait for participants";
+            return Err(refusal::exhausted("MAX_QUESTIONS", MAX_QUESTIONS, why));
+        }
+        // A random number keeps an answer to an earlier coordinator process from being taken for this one's.
+        question.number = covenant_trace::new_span_id();
+        let number = question.number;
+        let is_sent = if source.is_service {
+            self.services.ask(&source.name, question)
+        } else {
+            let mut sessions = self.sessions.values();
+            let session = sessions.find(|one| one.name.as_str() == source.name && !one.outbox.has_ended());
+            session.map(|session| session.outbox.ask(question)).is_some()
+        };
+        let (asker, answer) = oneshot::channel();
+        self.questions.0.insert(number, (source.name, asker));
+        Ok(is_sent.then_some(answer))
+    }
+}
+
+/// How long a call may wait for a participant: half of the caller's own timeout, so that the caller learns who was silent.
+pub(crate) fn timeout_for(metadata: &MetadataMap) -> Duration {
+    let of_caller = || {
+        let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+        let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+        let nanos = match unit {
+            "n" => 1,
+            "u" => 1_000,
+            "m" => 1_000_000,
+            "S" => 1_000_000_000,
+            _ => return None,
+        };
+        Some(Duration::from_nanos(
+            count.parse::<u64>().ok()?.saturating_mul(nanos),
+        ))
+    };
+    of_caller().map_or(ANSWER_TIMEOUT, |timeout| ANSWER_TIMEOUT.min(timeout / 2))
+}
+
+/// Asks for one page of ids. The inner error names the source and says why it gave no answer.
+pub(crate) async fn ask(
+    (handle, timeout): (&Handle, Duration),
+    source: &Source,
+    prefix: &str,
+    after: &str,
+) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
+    let question = HistoryQuestion {
+        number: 0,
+        prefix: prefix.into(),
+        after: after.into(),
+        limit: MAX_RECORDS as u32,
+    };
+    let to = source.clone();
+    let answer = match handle
+        .call(move |driver| driver.send_question(to, question))
+        .await?
+    {
+        None => Err("it is not connected".to_owned()),
+        Some(answer) => match tokio::time::timeout(timeout, answer).await {
+            Ok(answer) => checked(answer.map_err(|_| refusal::unanswered())?, prefix, after),
+            Err(_) => Err(format!(
+                "it did not answer within {timeout:.1?}, so it is busy or too old to know the question"
+            )),
+        },
+    };
+    Ok(answer.map_err(|why| format!("{}: {why}", source.name)))
+}
+
+/// A wrong answer counts as none: out of order, it could make the next page skip a step that ran.
+fn checked(answer: AnswerHistoryRequest, prefix: &str, after: &str) -> Result<Vec<HistoryRecord>, String> {
+    let (mut records, error) = (answer.records, answer.error);
+    if !error.is_empty() {
+        return Err(error[..error.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " "));
+    }
+    let fits = |one: &HistoryRecord| {
+        TransactionId::new(&one.id).is_ok()
+            && one.id.starts_with(prefix)
+            && *one.id > *after
+            && one.state() != HistoryState::Unspecified
+            && one.result.len() <= MAX_RESULT_BYTES
+    };
+    if records.len() > MAX_RECORDS || !records.iter().all(fits) || !records.is_sorted_by(|a, b| a.id < b.id) {
+        return Err("its answer breaks the rules of history.proto".into());
+    }
+    for record in &mut records {
+        record.participant.clone_from(&answer.participant);
+    }
+    Ok(records)
+}
+
+/// Asks all these sources at once what they remember of one saga.
+pub(crate) async fn recall(
+    via: (&Handle, Duration),
+    saga_id: &str,
+    sources: &[Source],
+) -> Result<Memory, Status> {
+    let answers = sources.iter().map(|source| steps_at(via, source, saga_id));
+    let mut memory = Memory::default();
+    for answer in futures_util::future::try_join_all(answers).await? {
+        match answer {
+            Ok(records) => memory.records.extend(records),
+            Err(why) => memory.unanswered.push(why),
+        }
+    }
+    memory.records.sort_by_cached_key(|record| Key::parse(&record.id));
+    Ok(memory)
+}
+
+async fn steps_at(
+    via: (&Handle, Duration),
+    source: &Source,
+    saga_id: &str,
+) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
+    let (prefix, mut after, mut steps) = (format!("{saga_id}/"), String::new(), Vec::new());
+    for _ in 0..MAX_PAGES_PER_SAGA {
+        let page = match ask(via, source, &prefix, &after).await? {
+            Ok(page) => page,
+            unanswered => return Ok(unanswered),
+        };
+        let next = page.get(MAX_RECORDS - 1).map(|last| last.id.clone());
+        let is_own = |one: &HistoryRecord| Key::parse(&one.id).is_some_and(|key| *key.saga == *saga_id);
+        steps.extend(page.into_iter().filter(is_own));
+        match next {
+            Some(next) if steps.len() < MAX_RECORDS => after = next,
+            Some(_) => break,
+            None => return Ok(Ok(steps)),
+        }
+    }
+    Ok(Err(format!(
+        "{}: it has too many ids that begin with {prefix}",
+        source.name
+    )))
+}

@@ -1,0 +1,219 @@
+//! Brings a saga with a lost history up to date from what its participants remember (G14).
+//!
+//! A commit at any participant proves that the step's transaction committed, and a barrier keeps the answer of each
+//! action. Aborted transactions leave no record, and need none: their ids may run again.
+
+use std::collections::BTreeMap;
+
+use covenant_proto::v1::{
+    HistoryRecord, HistoryState, SagaNoteKind as Note, SagaOrder, SagaProblem, StepState, StepWork,
+};
+
+use crate::definition::stages;
+use crate::{Answer, Key, Order, Refusal, Saga};
+
+/// What the participants and services of one saga said when they were asked.
+#[derive(Clone, Debug, Default)]
+pub struct Memory {
+    /// The ids of the saga's steps that they remember.
+    pub records: Vec<HistoryRecord>,
+    /// Who gave no answer, and why.
+    pub unanswered: Vec<String>,
+    /// An operator has looked at those who gave no answer, and found nothing that the saga lacks.
+    pub is_vouched_for: bool,
+}
+
+/// The record that decides each run, with its attempt. Forward runs sort first.
+type Known<'a> = BTreeMap<(bool, u32), (u32, &'a HistoryRecord)>;
+
+fn refuse<T>(why: String) -> Result<T, Refusal> {
+    Err(Refusal::OtherState(why))
+}
+
+/// The participants or the service that a step's work is sent to.
+pub fn recipients(work: &StepWork) -> impl Iterator<Item = &str> {
+    let participants = work.branches.iter().map(|branch| &*branch.participant);
+    participants.chain(work.action.iter().map(|action| &*action.service))
+}
+
+/// Checks that a record is of a step that these steps send to whoever remembers it.
+pub fn check_record(steps: &[covenant_proto::v1::SagaStep], record: &HistoryRecord) -> Result<Key, Refusal> {
+    let fitting = Key::parse(&record.id).filter(|key| {
+        let step = steps.get((key.step as usize).wrapping_sub(1));
+        let work = step.and_then(|step| if key.undo { &step.undo } else { &step.forward }.as_ref());
+        work.is_some_and(|work| recipients(work).any(|name| name == record.participant))
+    });
+    fitting.ok_or_else(|| {
+        Refusal::OtherState(format!(
+            "{} remembers {}, but the definition sends no such step there, so the saga ran with another definition",
+            record.participant, record.id
+        ))
+    })
+}
+
+impl Saga {
+    /// Whether the saga waits for an operator because the log may lack its latest records.
+    #[must_use]
+    pub fn has_lost_history(&self) -> bool {
+        self.progress.halted() == SagaProblem::HistoryLost
+    }
+
+    /// Carries out RETRY or TURN_BACK, starting from what the participants remember. On an error, nothing has changed.
+    pub(crate) fn catch_up(&mut self, order: &Order, memory: &Memory) -> Result<String, Refusal> {
+        let known = self.known(memory)?;
+        let (was_turned_back, turns_back) = (self.has_turned_back(), order.what == SagaOrder::TurnBack);
+        let mut next = self.clone();
+        next.resume();
+        match known.range((true, 0)..).next() {
+            _ if was_turned_back && turns_back => return refuse("it has turned back already".into()),
+            Some((_, (_, undo))) if !was_turned_back => {
+                let seen = format!("{} remembers {}", undo.participant, undo.id);
+                if !turns_back {
+                    return refuse(format!(
+                        "{seen}, so the saga was being compensated and must not go forward; turn it back"
+                    ));
+                }
+                next.turn_back(&format!("it was being compensated when the log was lost: {seen}"));
+            }
+            _ => {}
+        }
+        let mut adopted = 0;
+        for (&(undo, step), &(attempt, record)) in &known {
+            adopted += usize::from(next.adopt(step, undo, attempt, record)?);
+        }
+        if memory.unanswered.is_empty() {
+            next.rule_out(&known, turns_back && !was_turned_back);
+        }
+        if turns_back && !next.has_turned_back() {
+            next.may_turn_back()?;
+            next.turn_back("by an operator's command");
+        }
+        match next.has_turned_back() {
+            false => next.stop_at_gaps(&known),
+            true if !was_turned_back => next.fence_actions(),
+            true => {}
+        }
+        let way = if next.has_turned_back() { "back" } else { "forward" };
+        let did = format!("it takes {adopted} missing results from its participants, and goes {way}");
+        next.note(None, Note::Order, &format!("{did}: {}", order.note));
+        *self = next;
+        Ok(did)
+    }
+
+    fn known<'a>(&self, memory: &'a Memory) -> Result<Known<'a>, Refusal> {
+        if let Some(who) = memory.unanswered.first().filter(|_| !memory.is_vouched_for) {
+            return refuse(format!(
+                "a step could run twice, because not every participant has said what it remembers ({who}). \
+                 Start it, or look there yourself and say what you saw with --evidence"
+            ));
+        }
+        let mut known = Known::new();
+        for record in &memory.records {
+            let key = check_record(self.steps(), record)?;
+            if record.state() == HistoryState::InDoubt {
+                return refuse(format!(
+                    "{} is in doubt at {}; decide it first with `covenant branch resolve`",
+                    record.id, record.participant
+                ));
+            }
+            let rank = |attempt, one: &HistoryRecord| (one.state() == HistoryState::Done, attempt);
+            let best = known.entry((key.undo, key.step)).or_insert((key.attempt, record));
+            if rank(key.attempt, record) > rank(best.0, best.1) {
+                *best = (key.attempt, record);
+            }
+        }
+        Ok(known)
+    }
+
+    /// Takes a participant's record as the result of a run. Returns whether the log lacked it.
+    fn adopt(
+        &mut self,
+        step: u32,
+        undo: bool,
+        attempt: u32,
+        record: &HistoryRecord,
+    ) -> Result<bool, Refusal> {
+        let at = self.find_or_add(step, undo);
+        let (run, is_done) = (self.run(at), record.state() == HistoryState::Done);
+        match run.state() {
+            StepState::Running if run.attempt == attempt => return Ok(false),
+            StepState::Running => return refuse("a step is still under way; wait for its answer".into()),
+            StepState::Done => return Ok(false),
+            StepState::Failed | StepState::Skipped if !is_done => return Ok(false),
+            _ if !is_done && attempt < run.attempt + u32::from(run.spent) => return Ok(false),
+            _ => {}
+        }
+        self.renew(at);
+        let run = self.edit(at);
+        (run.attempt, run.spent, run.uncertain) = (attempt, false, !is_done);
+        let seen = format!("as {} remembers", record.participant);
+        match record.state() {
+            HistoryState::Done => {
+                self.note(Some(at), Note::Done, &seen);
+                self.done(at, record.result.to_vec());
+            }
+            HistoryState::Refused | HistoryState::Cancelled if self.may_fail(at) => {
+                self.answer(at, Answer::Refused(format!("it had no effect, {seen}")));
+            }
+            // Sending the same key again gets the stored answer, with its reason.
+            _ => self.wait(at, 0),
+        }
+        Ok(true)
+    }
+
+    /// Notes that a run which nobody remembers had no effect. An action may still be on its way, so this holds for it
+    /// only if it is about to be cancelled.
+    fn rule_out(&mut self, known: &Known<'_>, cancels_actions: bool) {
+        for at in self.runs() {
+            let run = self.run(at);
+            let is_open = matches!(run.state(), StepState::Waiting | StepState::Stuck);
+            if is_open
+                && run.uncertain
+                && run.problem() != SagaProblem::BarrierLost
+                && (self.action(at).is_none() || cancels_actions)
+                && !known.contains_key(&(run.undo, run.step))
+            {
+                self.edit(at).uncertain = false;
+                self.renew(at);
+                self.wait(at, 0);
+            }
+        }
+    }
+
+    /// The former coordinator may have sent any unfinished action. Marking it uncertain cancels it at its barrier before
+    /// the earlier steps are undone.
+    fn fence_actions(&mut self) {
+        for step in 1..=self.steps().len() as u32 {
+            let defined = &self.steps()[step as usize - 1];
+            let is_action = defined.forward.iter().any(|work| work.action.is_some());
+            if !is_action || defined.kind() == covenant_proto::v1::StepKind::MustSucceed {
+                continue;
+            }
+            let at = self.find_or_add(step, false);
+            if matches!(self.run(at).state(), StepState::Unspecified | StepState::Waiting) {
+                self.edit(at).uncertain = true;
+                self.renew(at);
+                self.wait(at, 0);
+            }
+        }
+    }
+
+    /// A step that nobody remembers, before one that ran, was read-only, settled by hand, or lost at its participant.
+    fn stop_at_gaps(&mut self, known: &Known<'_>) {
+        let last = known.keys().map(|(_, step)| *step).max().unwrap_or(0);
+        let earlier = stages(self.steps())
+            .into_iter()
+            .filter(|stage| stage.clone().all(|step| step < last));
+        for step in earlier
+            .flatten()
+            .filter(|step| !known.contains_key(&(false, *step)))
+        {
+            let at = self.find_or_add(step, false);
+            if matches!(self.run(at).state(), StepState::Unspecified | StepState::Waiting) {
+                self.edit(at).uncertain = true;
+                let why = "a later step ran, but no participant remembers this one";
+                self.stick(at, SagaProblem::OutcomeUnknown, why);
+            }
+        }
+    }
+}
