@@ -133,7 +133,7 @@ async fn a_damaged_copy_is_named_by_place_and_what_is_left_is_shown() -> Result<
             .exits(1)
             .context(damage)?;
         let report = verified.json()?;
-        let is_named = report["why"].is_string() || report["faults"] != serde_json::json!([]);
+        let is_named = report["faults"] != serde_json::json!([]);
         ensure!(is_named, "{damage}: {report}");
         let why = report["why"].as_str().unwrap_or_default();
         ensure!(

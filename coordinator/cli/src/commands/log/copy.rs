@@ -133,7 +133,7 @@ async fn relocate(
         scratch: args.scratch.clone(),
         role: None,
     };
-    if !stopped.read(Report::of).await?.is_whole() {
+    if !stopped.read(Report::of).await?.may_be_copied() {
         let mut failure = Failure::new(
             Exit::Negative,
             "DATA_DIRECTORY",

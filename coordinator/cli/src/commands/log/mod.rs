@@ -58,7 +58,9 @@ pub(crate) struct DumpArgs {
 It reads all records, the archive, and the chain of what operators ordered. If the log does not open, WHY says what its server would say, and
 RECORDS how many records `log dump` still finds. Of the replicas of one log on etcd, that with the highest REPLICA-OFFSET has the most.
 
-Exit codes: 0 nothing is damaged; 1 something is, and it is named; 2 it is no log; 6 a process has the directory; 7 it was
+FAULTS also counts lost records, a log that does not open, and losses that an earlier start found and that still wait for an operator.
+
+Exit codes: 0 FAULTS is 0; 1 something is damaged or lost, and it is named; 2 it is no log; 6 a process has the directory; 7 it was
 interrupted.
 
 Examples:
@@ -118,5 +120,8 @@ fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
 fn verify(output: Output, log: StoppedLog) -> Result<bool, Failure> {
     let report = Report::of(log)?;
     output.one(&report, |_| report.tables())?;
+    if report.restored {
+        say("this log was restored from a backup: it lacks what was decided after that, and is SUSPECT");
+    }
     Ok(report.is_whole())
 }

@@ -89,6 +89,9 @@ pub(crate) struct RecordView {
     detail: String,
     /// The damage; null if the record is intact.
     pub(crate) damage: Option<String>,
+    /// The content, if this is a record of the coordinator's transaction machine.
+    #[serde(skip)]
+    pub(crate) decoded: Option<Record>,
 }
 
 impl RecordView {
@@ -101,6 +104,20 @@ impl RecordView {
             Ok(detail) => (detail, None),
             Err(why) => (String::new(), Some(why)),
         };
+        let decoded = record
+            .as_ref()
+            .ok()
+            .filter(|_| role == Role::Coordinator)
+            .and_then(|one| {
+                let xid = one.head.xid.as_ref().map(Xid::from_bytes);
+                record::decode(
+                    one.head.kind,
+                    xid,
+                    one.head.transaction_id.as_deref(),
+                    &one.payload,
+                )
+                .ok()
+            });
         let (lsn, byte) = match place {
             Place::Checkpoint => (None, None),
             Place::Log(lsn) => (Some(lsn), None),
@@ -114,6 +131,7 @@ impl RecordView {
             xid: head.and_then(|head| head.xid.as_ref().map(|xid| Xid::from_bytes(xid).to_string())),
             detail,
             damage,
+            decoded,
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use covenant_journal::{ArchiveReader, ChainHash, ChainReader, Error, Journal, chain_hash};
 use covenant_kit::table::column;
+use covenant_rules::coordinator::Fold;
 use serde::Serialize;
 
 use super::record::{RecordView, Role};
@@ -36,14 +37,21 @@ pub(crate) struct Report {
     archived: u64,
     /// Entries of the audit.
     audit: u64,
-    /// What is damaged, by its place.
+    /// What is damaged or lost, by its place; at most [`MAX_FAULTS`].
     faults: Vec<Fault>,
+    /// The number of faults, including those that are not listed.
+    total_faults: u64,
+    /// Whether the log comes from a backup and SUSPECT is not cleared. What was decided after the backup is not in it.
+    pub(crate) restored: bool,
+    /// How many of the faults are losses that an earlier start has already recorded in the log.
+    #[serde(skip)]
+    recorded_losses: u64,
 }
 
-/// Something that cannot be read.
+/// Something that cannot be read, or is gone.
 #[derive(Serialize)]
 struct Fault {
-    /// `record N`, `archive N to M`, `feed N to M`, `audit N` or `byte N`.
+    /// Such as `record N`, `records N to M`, `archive N to M`, `feed N to M`, `audit N` or `byte N`.
     place: String,
     transaction_id: Option<String>,
     why: String,
@@ -61,12 +69,24 @@ impl Report {
             last: journal.as_ref().map(Journal::durable_lsn),
             ..Self::default()
         };
+        if let Some(why) = report.why.clone() {
+            let lost = log.opened.as_ref().ok().and_then(|opened| opened.lost_tail);
+            let place = lost.map(|lost| format!("records {} to {}", lost.ends_at + 1, lost.forced));
+            report.fault(place.unwrap_or_else(|| "the log".to_owned()), None, why);
+        }
+        let mut fold = Fold::default();
         for record in log.records(!report.opens)? {
             match record {
-                Ok(record) => report.take(&record, if report.opens { "record" } else { "byte" }),
+                Ok(record) => {
+                    report.take(&record, if report.opens { "record" } else { "byte" });
+                    if let Some(decoded) = record.decoded.filter(|_| report.opens) {
+                        fold.apply(decoded);
+                    }
+                }
                 Err(failure) => report.fault("the file `db`".to_owned(), None, failure.message),
             }
         }
+        report.recorded(&fold);
         if let Some(journal) = journal {
             report.archived = report.archive("archive", &journal.archive())?;
             report.archive("feed", &journal.feed())?;
@@ -82,7 +102,31 @@ impl Report {
     }
 
     pub(crate) fn is_whole(&self) -> bool {
-        self.opens && self.why.is_none() && self.faults.is_empty()
+        self.total_faults == 0
+    }
+
+    /// Whether a copy of the records would keep all evidence of a loss.
+    pub(crate) fn may_be_copied(&self) -> bool {
+        self.total_faults == self.recorded_losses
+    }
+
+    /// Adds the losses that wait for an operator. A start repairs the files, so only the log's own records show them.
+    fn recorded(&mut self, fold: &Fold) {
+        let before = self.total_faults;
+        match &fold.suspect {
+            Some((None, _)) if !fold.former.is_empty() && fold.cleared.is_none() => self.restored = true,
+            Some((_, position)) => {
+                let why = "an earlier start found that the log had lost its end, and SUSPECT is not cleared";
+                self.fault(format!("records up to {position}"), None, why.to_owned());
+            }
+            None => {}
+        }
+        for one in fold.waiting_quarantined() {
+            let why = "an earlier start could not decode it, and it waits for `covenant quarantine`";
+            let id = one.transaction_id.as_ref().map(ToString::to_string);
+            self.fault("a quarantined record".to_owned(), id, why.to_owned());
+        }
+        self.recorded_losses = self.total_faults - before;
     }
 
     fn take(&mut self, record: &RecordView, what: &str) {
@@ -97,6 +141,7 @@ impl Report {
     }
 
     fn fault(&mut self, place: String, transaction_id: Option<String>, why: String) {
+        self.total_faults += 1;
         if self.faults.len() < MAX_FAULTS {
             self.faults.push(Fault {
                 place,
@@ -150,7 +195,7 @@ impl Report {
             records.to_string(),
             self.archived.to_string(),
             self.audit.to_string(),
-            self.faults.len().to_string(),
+            self.total_faults.to_string(),
             self.why.clone().unwrap_or_default(),
         ]);
         let mut tables = vec![table.right(&[1, 2, 3, 4, 5])];
