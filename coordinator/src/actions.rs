@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 
 use crate::history::queue_question;
 use crate::refusal;
+use crate::services::Sightings;
 
 const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 const MAX_SERVICE_SESSIONS: usize = 1_024;
@@ -93,6 +94,7 @@ pub(crate) struct Services {
     timeouts: BTreeSet<(Instant, u64, u64)>,
     last_number: u64,
     pub(crate) spans: Option<Spans>,
+    pub(crate) sightings: Sightings,
     /// Answers for sagas, until the loop takes them.
     pub(crate) answers: VecDeque<covenant_saga::Event>,
 }
@@ -155,11 +157,21 @@ impl Services {
         let Some(session) = self.sessions.remove(&id) else {
             return;
         };
+        self.sightings.left(&session.hello.name);
         for (number, delivery) in session.unanswered {
             self.timeouts.remove(&(delivery.due, id, number));
             let why = format!("{} left before it answered", session.hello.name);
             self.finish(delivery, said(ActionOutcome::Unknown, why));
         }
+    }
+
+    /// How many sessions each service has.
+    pub(crate) fn replicas(&self) -> BTreeMap<&str, u64> {
+        let mut counts = BTreeMap::new();
+        for session in self.sessions.values() {
+            *counts.entry(&*session.hello.name).or_default() += 1;
+        }
+        counts
     }
 
     pub(crate) fn end_all(&self, why: &Status) {
@@ -231,6 +243,7 @@ impl Services {
             && let Some(delivery) = session.unanswered.remove(&number)
         {
             session.bytes -= delivery.bytes;
+            self.sightings.answered(&session.hello.name, &answer);
             self.timeouts.remove(&(delivery.due, id, number));
             self.finish(delivery, answer);
         }
@@ -252,6 +265,7 @@ impl Services {
                 ..*kept
             };
             let why = format!("{} did not answer in time", session.hello.name);
+            self.sightings.failed(&session.hello.name, &why);
             self.finish(late, said(ActionOutcome::Unknown, why));
         }
     }

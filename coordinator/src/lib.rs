@@ -56,6 +56,7 @@ mod refusal;
 mod restore;
 mod sagas;
 mod server;
+mod services;
 mod standby;
 mod tally;
 mod unconfirmed;

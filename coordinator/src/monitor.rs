@@ -8,9 +8,10 @@ use crate::driver::{Driver, Handle, Phase, TOO_LONG_MS};
 use crate::feed::ConsumerView;
 use crate::needs::{self, Needs};
 use crate::refusal::disk_full_text;
+use crate::services::Service;
 use crate::tally::{ABORTS, MESSAGES, REFUSALS, Tally};
 
-/// How many participants, the first by name, get their own label. The others share one.
+/// How many participants, and how many services, get their own label. The others share one.
 const MAX_LABELLED_PARTICIPANTS: usize = 100;
 
 #[derive(Clone)]
@@ -116,6 +117,7 @@ fn measure(mut report: Report, phase: Phase, driver: &mut Driver) -> Report {
     participants(&mut report, driver, &views);
     feed(&mut report, driver);
     sagas(&mut report, &driver.sagas.machine);
+    services(&mut report, &needs.services);
     tally(&mut report, &driver.tally);
     if let Some(traced) = &driver.traced {
         let help = covenant_trace::Figures::HELP;
@@ -199,10 +201,14 @@ fn participants(report: &mut Report, driver: &Driver, views: &[ParticipantView])
     sums("covenant_unconfirmed_aborts", help, &|one| {
         driver.unconfirmed.count(&one.name)
     });
+    let help = "Prepared branches whose decision this log cannot give.";
+    sums("covenant_undecidable", help, &|one| {
+        driver.machine.undecidable_after(&one.name, None).count()
+    });
 }
 
 fn feed(report: &mut Report, driver: &Driver) {
-    let feed = driver.feed.view(unix_millis());
+    let feed = driver.feed.view(unix_millis(), TOO_LONG_MS);
     let help = "Events of committed transactions, each once, since the log began.";
     report.counter("covenant_events", help, feed.newest);
     report.gauge(
@@ -231,6 +237,29 @@ fn feed(report: &mut Report, driver: &Driver) {
     let help = "Events that the consumer has put aside.";
     gauges("covenant_consumer_dead_letters", help, |one| {
         Some(one.dead_letters as f64)
+    });
+    let help = "1 if the consumer has stopped delivering; `covenant status` says why.";
+    gauges("covenant_consumer_stalled", help, |one| Some(one.stalled.into()));
+}
+
+fn services(report: &mut Report, services: &[Service]) {
+    let groups = groups(services, |(one, _)| &*one.name);
+    let mut sums = |name, help, count: fn(&Service) -> u64| {
+        let sum = |all: &[Service]| all.iter().map(count).sum::<u64>() as f64;
+        report.gauges(
+            name,
+            help,
+            "service",
+            groups.iter().map(|(label, all)| (*label, sum(all))),
+        );
+    };
+    let help = "Processes of an action service that are connected.";
+    sums("covenant_service_replicas", help, |(one, _)| one.replicas);
+    let help = "Actions of sagas that wait for the service's answer or for their next try.";
+    sums("covenant_service_waiting_actions", help, |(one, _)| one.waiting);
+    let help = "1 if sagas wait for the service in vain; `covenant status` says why.";
+    sums("covenant_service_stalled", help, |(_, need)| {
+        need.is_some().into()
     });
 }
 

@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 
 use covenant_rules::coordinator::ParticipantView;
-use covenant_rules::{Coordinator, Heuristic, Millis, Name, TransactionId, UnixMillis};
+use covenant_rules::{Coordinator, Heuristic, Millis, Name, TransactionId, UnixMillis, Xid};
 use covenant_saga::{Saga, SagaState};
 
 use crate::clock::unix_millis;
 use crate::driver::Driver;
 use crate::refusal::disk_full_text;
+use crate::services::{self, Service};
 
 /// The most needs that are listed; the others are only counted.
 const MAX_NEEDS: usize = 100;
 
 /// The stable codes; each has an entry in the runbook.
-const CODES: [&str; 23] = [
+const CODES: &[&str] = &[
     "SUSPECT",
     "SUSPECT_CLEARED",
     "DISK_FULL",
@@ -33,7 +34,10 @@ const CODES: [&str; 23] = [
     "CONSUMER_BEHIND",
     "EVENTS_EXPIRED",
     "DEAD_LETTERS",
+    "CONSUMER_STALLED",
     "SAGA_STUCK",
+    "SERVICE_AWAY",
+    "SERVICE_FAILING",
     "CERTIFICATE_EXPIRING",
     "TLS_FILES",
     "NO_STANDBY",
@@ -45,6 +49,8 @@ pub(crate) struct Need {
     pub(crate) detail: String,
     pub(crate) participant: Option<Name>,
     pub(crate) transaction_id: Option<TransactionId>,
+    pub(crate) saga_id: Option<String>,
+    pub(crate) xid: Option<Xid>,
 }
 
 pub(crate) struct Needs {
@@ -52,6 +58,7 @@ pub(crate) struct Needs {
     pub(crate) listed: Vec<Need>,
     /// How many there are of each code, 0 included.
     pub(crate) by_code: BTreeMap<&'static str, usize>,
+    pub(crate) services: Vec<Service>,
 }
 
 fn branches(count: impl std::fmt::Display) -> String {
@@ -68,16 +75,19 @@ impl Needs {
         driver.update_participants(now);
         let mut needs = Self {
             listed: Vec::new(),
-            by_code: CODES.map(|code| (code, 0)).into(),
+            by_code: CODES.iter().map(|code| (*code, 0)).collect(),
+            services: services::all(driver, too_long_ms),
         };
         needs.of_server(driver);
         needs.of_orders(&driver.machine);
         for participant in participants {
             needs.of_participant(driver, participant, now, too_long_ms);
         }
-        needs.of_consumers(driver, now);
-        needs.of_sagas(driver);
+        needs.of_consumers(driver, now, too_long_ms);
+        needs.of_services();
         needs.of_gate(&driver.gate.overview());
+        // Stuck sagas come last, because they can be so many that they fill the list.
+        needs.of_sagas(driver);
         needs
     }
 
@@ -101,16 +111,29 @@ impl Needs {
     }
 
     fn add(&mut self, code: &'static str, detail: &str, name: Option<&Name>, id: Option<&TransactionId>) {
+        self.list(code, detail, name, id);
+    }
+
+    /// Counts a need, and returns it if the list has room for it.
+    fn list(
+        &mut self,
+        code: &'static str,
+        detail: &str,
+        name: Option<&Name>,
+        id: Option<&TransactionId>,
+    ) -> Option<&mut Need> {
         debug_assert!(CODES.contains(&code), "{code}");
         *self.by_code.entry(code).or_default() += 1;
-        if self.listed.len() < MAX_NEEDS {
-            self.listed.push(Need {
+        (self.listed.len() < MAX_NEEDS).then(|| {
+            self.listed.push_mut(Need {
                 code,
                 detail: detail.to_owned(),
                 participant: name.cloned(),
                 transaction_id: id.cloned(),
-            });
-        }
+                saga_id: None,
+                xid: None,
+            })
+        })
     }
 
     fn of_server(&mut self, driver: &Driver) {
@@ -150,13 +173,27 @@ impl Needs {
             .filter(|one| one.state() == SagaState::Stuck);
         for one in stuck.by_ref().take(MAX_NEEDS) {
             let detail = format!("saga {}: {}", one.saga_id, Saga::of(one).problem().1);
-            self.add("SAGA_STUCK", &detail, None, None);
+            if let Some(need) = self.list("SAGA_STUCK", &detail, None, None) {
+                need.saga_id = Some(one.saga_id.clone());
+            }
         }
         *self.by_code.entry("SAGA_STUCK").or_default() += stuck.count();
     }
 
-    fn of_consumers(&mut self, driver: &Driver, now: UnixMillis) {
-        for one in driver.feed.view(now).consumers {
+    fn of_services(&mut self) {
+        for (one, code) in self.services.clone() {
+            if let Some(code) = code {
+                let detail = format!(
+                    "service {} (waiting actions: {}): {}",
+                    one.name, one.waiting, one.problem
+                );
+                self.add(code, &detail, None, None);
+            }
+        }
+    }
+
+    fn of_consumers(&mut self, driver: &Driver, now: UnixMillis, too_long_ms: Millis) {
+        for one in driver.feed.view(now, too_long_ms).consumers {
             let mut add =
                 |code, what: String| self.add(code, &format!("consumer {} {what}", one.name), None, None);
             if one.missed > 0 {
@@ -173,6 +210,9 @@ impl Needs {
             }
             if one.dead_letters > 0 {
                 add("DEAD_LETTERS", format!("has {} dead letters", one.dead_letters));
+            }
+            if one.stalled {
+                add("CONSUMER_STALLED", one.problem.clone());
             }
         }
     }
@@ -238,7 +278,9 @@ impl Needs {
                 Heuristic::Abort => ("HEURISTIC_DAMAGE", by_hand("aborted")),
                 Heuristic::Mixed | Heuristic::Hazard => ("HAZARD", lost.to_owned()),
             };
-            self.add(code, &detail, Some(participant), machine.transaction_id(*xid));
+            if let Some(need) = self.list(code, &detail, Some(participant), machine.transaction_id(*xid)) {
+                need.xid = Some(*xid);
+            }
         }
         // Drains and pauses are listed because operators forget them.
         for whom in machine.drained() {

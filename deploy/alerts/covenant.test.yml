@@ -89,6 +89,34 @@ tests:
           - exp_labels: { severity: warning, consumer: c }
             exp_annotations: { summary: "The consumer c has put 2 events aside" }
 
+  - name: work that has stopped
+    interval: 1m
+    input_series:
+      - { series: 'covenant_consumer_stalled{consumer="c"}', values: "0 1 1 0" }
+      - { series: 'covenant_service_stalled{service="s"}', values: "0 0 1 0" }
+      - { series: 'covenant_undecidable{participant="b", instance="c1"}', values: "0 22 22 0" }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 3m }
+    alert_rule_test:
+      - { alertname: CovenantConsumerStalled, eval_time: 1m }
+      - alertname: CovenantConsumerStalled
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, consumer: c }
+            exp_annotations: { summary: "The consumer c has stopped delivering. `covenant status` says why" }
+      - { alertname: CovenantServiceStalled, eval_time: 1m }
+      - alertname: CovenantServiceStalled
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, service: s }
+            exp_annotations: { summary: "Sagas wait for the service s, which is missing or failing. `covenant status` says why" }
+      - { alertname: CovenantUndecidable, eval_time: 1m }
+      - alertname: CovenantUndecidable
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: page, participant: b, instance: c1 }
+            exp_annotations: { summary: "b holds 22 branches whose decision is not in the log of c1" }
+
   - name: sagas
     interval: 1m
     input_series:

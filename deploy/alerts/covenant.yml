@@ -32,6 +32,13 @@ groups:
         annotations:
           summary: "{{ $labels.participant }} at {{ $labels.instance }} has held something for {{ $value | humanizeDuration }}"
 
+      - alert: CovenantUndecidable
+        expr: covenant_undecidable > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.participant }} holds {{ $value }} branches whose decision is not in the log of {{ $labels.instance }}"
+
       - alert: CovenantParticipantAway
         expr: covenant_participant_up == 0
         for: 1m
@@ -95,6 +102,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses transactions because a bound is reached"
 
+      - alert: CovenantConsumerStalled
+        expr: covenant_consumer_stalled == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The consumer {{ $labels.consumer }} has stopped delivering. `covenant status` says why"
+
       - alert: CovenantConsumerBehind
         expr: time() - covenant_consumer_oldest_timestamp_seconds > 900
         labels: { severity: warning }
@@ -131,6 +145,12 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} sagas wait for a person"
+
+      - alert: CovenantServiceStalled
+        expr: covenant_service_stalled > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Sagas wait for the service {{ $labels.service }}, which is missing or failing. `covenant status` says why"
 
       - alert: CovenantCompensationFailed
         expr: increase(covenant_saga_failed_compensations_total[10m]) > 0

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use covenant_client::{Client, Feed};
+use covenant_kit::secrets::mask;
 use covenant_monitor::{Monitored, Report};
 use covenant_proto::v1::EventFilter;
 use covenant_relay::{
-    ConsumerPlan, ConsumerPoint, Counters, Error, FeedSource, KafkaTopic, Metrics, OnDead, Options, Sink,
-    Source,
+    ConsumerPlan, ConsumerPoint, Counters, Error, FeedSource, KafkaTopic, Metrics, OnDead, Options, Reporter,
+    Sink, Source,
 };
 use serde_json::json;
 
@@ -138,14 +139,15 @@ impl Consumer {
         FeedSource::new(self.feed.clone(), &self.options.consumer, filter)
     }
 
-    /// Serves metrics, prints the ready line, and delivers until a signal comes.
+    /// Serves metrics, prints the ready line, and delivers until a signal comes. Whatever fails a check of `/readyz` is
+    /// also reported to the coordinator.
     pub(crate) async fn run(mut self, source: impl Source, sink: impl Sink) -> Result<Exit, Failure> {
         let listener = servers::bind_metrics(self.metrics_listen).await?;
         let address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
+        self.metrics.extend(source.metrics());
+        let pages = Pages(Arc::clone(&self.options.counters), self.metrics);
         if let Some((listener, gate)) = listener.zip(self.gate) {
-            self.metrics.extend(source.metrics());
-            let pages = Pages(Arc::clone(&self.options.counters), self.metrics);
-            tokio::spawn(covenant_monitor::serve_behind(gate, listener, pages));
+            tokio::spawn(covenant_monitor::serve_behind(gate, listener, pages.clone()));
         }
         let mut about = json!({"consumer": self.options.consumer, "metrics_listen": address});
         if self.stdout_is_data {
@@ -154,11 +156,32 @@ impl Consumer {
         } else {
             servers::print_ready(about)?;
         }
+        let coordinator = self.options.dead_letters.clone();
+        let reporter = coordinator.map(|feed| Reporter::new(feed, &self.options.consumer));
         let relay = covenant_relay::run(source, sink, self.options, self.stop.clone().wait());
+        let relay = reported(relay, reporter, &pages);
         self.stop
             .bounded(STOP_WAIT, async { relay.await.map_err(failure) })
             .await
     }
+}
+
+/// Runs `relay`, and keeps the coordinator informed if there is one.
+async fn reported(
+    relay: impl Future<Output = Result<(), Error>>,
+    reporter: Option<Reporter>,
+    pages: &Pages,
+) -> Result<(), Error> {
+    let Some(reporter) = reporter else {
+        return relay.await;
+    };
+    let problem = || mask(&Vec::from_iter(pages.collect().failures()).join("; "));
+    let result = tokio::select! {
+        result = relay => result,
+        never = reporter.repeat(problem) => match never {},
+    };
+    reporter.ended(&result, mask).await;
+    result
 }
 
 #[derive(Clone)]
@@ -166,6 +189,12 @@ struct Pages(Arc<Counters>, Vec<Metrics>);
 
 impl Monitored for Pages {
     async fn report(&self) -> Report {
+        self.collect()
+    }
+}
+
+impl Pages {
+    fn collect(&self) -> Report {
         let mut report = Report::new(env!("CARGO_PKG_VERSION"));
         self.0.report(&mut report);
         self.1.iter().for_each(|add| add(&mut report));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use covenant_proto::v1::event_service_client::EventServiceClient;
 use covenant_proto::v1::{
     AcknowledgeRequest, DeadLetter, FeedChange, GetFeedRequest, GetFeedResponse, ListDeadLettersRequest,
-    OperateFeedRequest, SubscribeRequest, SubscribeResponse, UpdateDeadLettersRequest,
+    OperateFeedRequest, ReportDeliveryRequest, SubscribeRequest, SubscribeResponse, UpdateDeadLettersRequest,
 };
 use tonic::{Status, Streaming};
 
@@ -81,6 +81,19 @@ impl Feed {
             EventServiceClient::new(to).list_dead_letters(request).await
         };
         Ok(self.link.ask(patience, call).await?.into_inner().letters)
+    }
+
+    /// Tells the coordinator whether this consumer can deliver. An older coordinator answers [`Error::WrongServer`].
+    pub async fn report_delivery(
+        &self,
+        request: &ReportDeliveryRequest,
+        patience: Duration,
+    ) -> Result<(), Error> {
+        let call = async |to, until| {
+            let request = bounded(request.clone(), until);
+            EventServiceClient::new(to).report_delivery(request).await
+        };
+        self.link.ask(patience, call).await.map(drop)
     }
 
     /// Gives an operator's order. It fails as [`Link::order`] does.

@@ -7,8 +7,8 @@ use covenant_proto::v1::{
     DescribeTransactionRequest, DescribeTransactionResponse, FindTransactionsRequest, GetFiguresRequest,
     GetFiguresResponse, GetStatusRequest, GetStatusResponse, HeuristicStatus, ListAuditRequest,
     ListAuditResponse, ListHeuristicsRequest, ListHeuristicsResponse, ListParticipantsRequest,
-    ListParticipantsResponse, ListQuarantinedRequest, ListQuarantinedResponse, OperateRequest,
-    OperateResponse, Participant, Transaction,
+    ListParticipantsResponse, ListQuarantinedRequest, ListQuarantinedResponse, ListUndecidableRequest,
+    ListUndecidableResponse, OperateRequest, OperateResponse, Participant, Transaction,
 };
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -151,6 +151,16 @@ impl Operators {
         patience: Duration,
     ) -> Result<ListQuarantinedResponse, Error> {
         let call = |mut service: Service, request| async move { service.list_quarantined(request).await };
+        self.ask(request.clone(), patience, call).await
+    }
+
+    /// One page of the branches that participants have reported and that the coordinator's log cannot decide.
+    pub async fn undecidable(
+        &self,
+        request: &ListUndecidableRequest,
+        patience: Duration,
+    ) -> Result<ListUndecidableResponse, Error> {
+        let call = |mut service: Service, request| async move { service.list_undecidable(request).await };
         self.ask(request.clone(), patience, call).await
     }
 

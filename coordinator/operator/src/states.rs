@@ -22,6 +22,7 @@ transaction | EXPIRED | warn | It is past retention, and may have been committed
 branch | UNKNOWN | warn | Nothing is known of this branch, or its state was lost.
 branch | PREPARING | busy | The participant has not voted yet.
 branch | PREPARED | warn | The participant voted yes, and holds what it reserved until it hears the decision.
+branch | UNDECIDABLE | bad | The participant voted yes and holds what it reserved, but this coordinator's log does not have the decision. A person must decide it.
 branch | COMMITTING | busy | The decision is commit, and the participant has not acknowledged it.
 branch | COMMITTED | good | The participant committed it.
 branch | ABORTED | plain | It has no effect at this participant.

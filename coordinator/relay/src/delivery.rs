@@ -152,7 +152,7 @@ impl<'a, S: Sink> Delivery<'a, S> {
                 item.state = State::Dead(why);
                 break;
             }
-            let before = self.options.counters.lock().failing.replace(why.clone());
+            let before = self.options.counters.lock().fail(why.clone());
             if before.as_ref() != Some(&why) {
                 tracing::warn!(
                     event = item.event.id,
@@ -195,6 +195,7 @@ impl<'a, S: Sink> Delivery<'a, S> {
         let mut figures = self.options.counters.lock();
         figures.deliveries += 1;
         figures.failing = None;
+        figures.delivering_since = figures.delivering_since.map(|_| std::time::Instant::now());
     }
 
     fn holds(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::future::pending;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use covenant_client::{UnixMillis, from_timestamp};
 use covenant_fault::ConsumerPoint;
@@ -91,18 +91,23 @@ impl<S: Sink> Relay<'_, S> {
             stopped.cancelled().await;
             sleep(STOP_GRACE).await;
         };
+        self.options.counters.lock().delivering_since = Some(Instant::now());
         let settled = tokio::select! {
             settled = self.settle(&mut items, &halt) => settled,
             never = cancel_after(source.lost(), &halt) => match never {},
             never = cancel_after(grace, &halt) => match never {},
         };
+        self.options.counters.lock().delivering_since = None;
         let finished: Vec<_> = items.iter().map(Item::is_finished).collect();
         self.remembered.clear();
         if finished.contains(&false) {
             let entry = |item: &Item| ((subscription, item.event.id.clone()), item.state.clone());
             self.remembered.extend(items.iter().map(entry));
         }
-        settled.and(source.done(&finished).await)?;
+        self.options.counters.lock().storing_since = Some(Instant::now());
+        let stored = source.done(&finished).await;
+        self.options.counters.lock().storing_since = None;
+        settled.and(stored)?;
 
         for item in items.iter().take_while(|item| item.is_finished()) {
             self.options

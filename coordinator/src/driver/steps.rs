@@ -78,10 +78,11 @@ impl Driver {
             }
         } else {
             // A stop or a full disk is not the step's failure, and costs it no attempt.
-            let Ok(known) = self.admit(&call) else {
-                return Ok(Some(Answer::Interrupted));
-            };
-            known
+            match self.admit(&call) {
+                Ok(known) => known,
+                Err(_) if self.stop_at.is_some() => return Ok(Some(Answer::Interrupted)),
+                Err(why) => return Ok(Some(Answer::Deferred(why.message().to_owned()))),
+            }
         };
         self.begin(call, known, Caller::Step(key.clone()));
         Ok(None)
@@ -106,7 +107,12 @@ impl Driver {
                 },
             ) => Answer::Unknown(text(why)),
             // An operator's drain costs the step no attempt.
-            Reply::Refused(Refusal::Drained(_)) => Answer::Interrupted,
+            Reply::Refused(Refusal::Drained(whom)) => {
+                let whom = whom.as_ref().map_or("the coordinator", |name| name.as_str());
+                Answer::Deferred(format!(
+                    "an operator drains {whom}; the step waits until that ends"
+                ))
+            }
             Reply::Refused(why @ Refusal::ParticipantUnknown(name)) => {
                 Answer::NotDone(text(why), Some(name.clone()))
             }

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::refusal;
 
-const MAX_CONSUMERS: usize = 256;
+pub(crate) const MAX_CONSUMERS: usize = 256;
 /// Every checkpoint writes all dead letters again, so they must stay few.
 const MAX_LETTERS: usize = 1_000;
 const MAX_LETTER_BYTES: usize = 2 * 1024 * 1024;

@@ -4,11 +4,13 @@
 //! when that record is durable. A replay fills the store from the same records.
 
 mod consumers;
+mod health;
 mod store;
 mod undecided;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use covenant_journal::{FeedUpdate, Force, HeadRef, Journal, Records};
 pub(crate) use covenant_proto::log::v1::CommitEvents;
@@ -16,13 +18,15 @@ use covenant_proto::log::v1::consumer_record::Change;
 use covenant_proto::log::v1::{ConsumerRecord, CoordinatorRecordKind as Kind};
 use covenant_proto::v1;
 pub(crate) use covenant_proto::v1::{Consumer as ConsumerView, Event};
-use covenant_rules::{Lsn, Outcome, Record, UnixMillis};
+use covenant_rules::{Lsn, Millis, Outcome, Record, UnixMillis};
 use prost::{DecodeError, Message};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::clock::timestamp;
 use crate::config;
-pub(crate) use consumers::{Consumer, Consumers, Subscribers, id_of};
+pub(crate) use consumers::{Consumer, Consumers, MAX_CONSUMERS, Subscribers, id_of};
+use health::Health;
 pub(crate) use store::{MAX_GRACE, Store};
 pub(crate) use undecided::{Undecided, encode};
 
@@ -50,6 +54,7 @@ pub(crate) struct Feed {
     /// Includes only durable changes; used for checkpoints.
     durable_consumers: Consumers,
     pub(crate) subscribers: Subscribers,
+    pub(crate) health: Health,
 }
 
 impl Feed {
@@ -66,6 +71,7 @@ impl Feed {
             changed_at: 0,
             durable_consumers: Consumers::default(),
             subscribers: Subscribers::default(),
+            health: Health::new(Instant::now()),
         }
     }
 
@@ -104,6 +110,7 @@ impl Feed {
         self.last_position = self.store.end();
         self.newest.send_replace(self.last_position);
         self.consumers = self.durable_consumers.clone();
+        self.health = Health::new(Instant::now());
     }
 
     /// Observes a record that the machine appends, and returns the events to write into it.
@@ -134,6 +141,11 @@ impl Feed {
     pub(crate) fn change(&mut self, lsn: Lsn, record: ConsumerRecord, records: &mut Records) {
         self.journal.use_feed();
         push(records, &record);
+        match record.change {
+            Some(Change::Position(_)) => self.health.moved(&record.consumer, Instant::now()),
+            Some(Change::Deleted(_)) => self.health.forget(&record.consumer),
+            _ => {}
+        }
         self.consumers.apply(record.clone());
         self.changed_at = lsn;
         self.appended
@@ -161,13 +173,14 @@ impl Feed {
         self.store.checkpoint()
     }
 
-    pub(crate) fn view(&self, now: UnixMillis) -> v1::GetFeedResponse {
+    /// A consumer counts as stalled once it has been waited for longer than `too_long_ms`.
+    pub(crate) fn view(&self, now: UnixMillis, too_long_ms: Millis) -> v1::GetFeedResponse {
         let (store, expired, newest) = (&self.store, self.store.start(), self.store.end());
         let consumer = |(name, consumer): (&String, &Consumer)| {
             let position = consumer.position.unwrap_or(newest);
             let oldest = store.mark(position);
             let used = oldest.map_or(0.0, |mark| store.retention_used(mark, now));
-            ConsumerView {
+            let mut view = ConsumerView {
                 name: name.clone(),
                 position: consumer.position,
                 connected: self.subscribers.is_connected(name),
@@ -176,8 +189,22 @@ impl Feed {
                 missed: expired.saturating_sub(position),
                 retention_used: if position < expired { 1.0 } else { used },
                 dead_letters: consumer.letters().count() as u64,
-            }
+                ..ConsumerView::default()
+            };
+            let waited = oldest.map(|mark| Duration::from_millis(now.saturating_sub(mark.time)));
+            let problem =
+                self.health
+                    .problem(&view, waited, Instant::now(), Duration::from_millis(too_long_ms));
+            (view.problem, view.stalled) = problem.unwrap_or_default();
+            view
         };
+        // The relay of an outbox has nothing stored here, unless it has dead letters.
+        let (unstored, nothing) = (self.health.reporters(), Consumer::default());
+        let unstored = unstored.filter(|name| self.consumers.get(name).is_none());
+        let unstored = unstored.map(|name| consumer((name, &nothing)));
+        let mut consumers = Vec::from_iter(self.consumers.0.iter().map(consumer));
+        consumers.extend(unstored.filter(|one| !one.problem.is_empty()));
+        consumers.sort_by(|one, other| one.name.cmp(&other.name));
         let oldest = store.mark(expired);
         v1::GetFeedResponse {
             expired,
@@ -185,7 +212,7 @@ impl Feed {
             newest,
             bytes: oldest.map_or(0, |mark| store.bytes_from(mark)),
             oldest: oldest.map(|mark| timestamp(mark.time)),
-            consumers: self.consumers.0.iter().map(consumer).collect(),
+            consumers,
         }
     }
 }

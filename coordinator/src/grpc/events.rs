@@ -17,8 +17,8 @@ use super::convert::name;
 use super::subscription::{self, Frames};
 use super::{Rpc, feed_orders, orders};
 use crate::clock::{timestamp, unix_millis};
-use crate::driver::{Driver, Handle};
-use crate::feed::id_of;
+use crate::driver::{Driver, Handle, TOO_LONG_MS};
+use crate::feed::{MAX_CONSUMERS, id_of};
 use crate::refusal::{self, invalid};
 
 /// Bounds memory: a subscriber that does not read holds about two frames.
@@ -74,8 +74,10 @@ impl EventService for EventApi {
     }
 
     async fn get_feed(&self, request: Request<v1::GetFeedRequest>) -> Rpc<v1::GetFeedResponse> {
-        self.durably(request, |driver, _| Ok(driver.feed.view(unix_millis())))
-            .await
+        self.durably(request, |driver, _| {
+            Ok(driver.feed.view(unix_millis(), TOO_LONG_MS))
+        })
+        .await
     }
 
     async fn update_dead_letters(
@@ -105,6 +107,24 @@ impl EventService for EventApi {
             Ok(v1::ListDeadLettersResponse { letters })
         })
         .await
+    }
+
+    async fn report_delivery(
+        &self,
+        request: Request<v1::ReportDeliveryRequest>,
+    ) -> Rpc<v1::ReportDeliveryResponse> {
+        name("consumer", &request.get_ref().consumer)?;
+        check_consumer(&request, &request.get_ref().consumer)?;
+        let report = request.into_inner();
+        let noted = |driver: &mut Driver| Ok(driver.feed.health.report(report, tokio::time::Instant::now()));
+        if !self.handle.call(noted).await? {
+            return Err(refusal::exhausted(
+                "MAX_CONSUMERS",
+                MAX_CONSUMERS,
+                "too many consumers report",
+            ));
+        }
+        Ok(Response::new(v1::ReportDeliveryResponse {}))
     }
 
     async fn operate_feed(

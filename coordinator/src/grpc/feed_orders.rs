@@ -47,7 +47,14 @@ pub(super) fn operate(
             "there is no consumer {name}; see `covenant event consumer list`"
         ))
     };
-    let consumer = driver.feed.consumers.get(name).ok_or_else(unknown)?;
+    let has_reported = driver.feed.health.reporters().any(|one| one == name);
+    let unstored = has_reported.then(Consumer::default);
+    let consumer = driver
+        .feed
+        .consumers
+        .get(name)
+        .or(unstored.as_ref())
+        .ok_or_else(unknown)?;
     let (word, ends) = match order {
         Order::Reset(_) => ("ResetConsumer", Some((Code::Unavailable, "CONSUMER_RESET"))),
         Order::Delete(_) => ("DeleteConsumer", Some((Code::Aborted, "CONSUMER_DELETED"))),
@@ -86,7 +93,7 @@ fn steps(store: &Store, consumer: &Consumer, order: &Order) -> Result<Vec<Step>,
     let position = || {
         consumer
             .position
-            .ok_or_else(|| other_state("this consumer has only dead letters, and no position in the feed"))
+            .ok_or_else(|| other_state("this consumer reads another source, and has no position in the feed"))
     };
     let (change, after) = match order {
         Order::Retry(given) | Order::Drop(given) => {
@@ -99,6 +106,13 @@ fn steps(store: &Store, consumer: &Consumer, order: &Order) -> Result<Vec<Step>,
             return Err(other_state(
                 "this consumer has dead letters; retry or drop them first",
             ));
+        }
+        Order::Delete(_) if consumer.position.is_none() => {
+            return Ok(vec![(
+                Change::Deleted(true),
+                "known from its reports".to_owned(),
+                "deleted".to_owned(),
+            )]);
         }
         Order::Delete(_) => (Change::Deleted(true), "deleted".to_owned()),
         Order::Reset(place) => {

@@ -94,6 +94,10 @@ pub(crate) async fn serve(
     let sagas = sagas::SagaApi {
         handle: handle.clone(),
     };
+    let operators = operator::OperatorApi {
+        handle: handle.clone(),
+        store: config.store(),
+    };
     let sessions = &config.sessions;
     let (member, mut open) = (handle.member.clone(), Open::default());
     let connections = gate
@@ -122,8 +126,8 @@ pub(crate) async fn serve(
         .add_service(SagaServiceServer::new(sagas.clone()))
         .add_service(HistoryServiceServer::new(sagas.clone()).max_decoding_message_size(MAX_FRAME_BYTES))
         .add_service(ActionServiceServer::new(sagas).max_decoding_message_size(MAX_FRAME_BYTES))
-        .add_service(events::service(handle.clone()))
-        .add_service(OperatorServiceServer::new(operator::OperatorApi { handle }))
+        .add_service(events::service(handle))
+        .add_service(OperatorServiceServer::new(operators))
         .serve_with_incoming_shutdown(connections, stopped.map(drop));
     Ok(server.await?)
 }

@@ -7,11 +7,13 @@ use covenant_proto::v1::*;
 use tonic::{Request, Response, Status};
 
 use super::{Rpc, convert, operator_views as views, orders, page};
-use crate::driver::{Driver, Handle};
+use crate::driver::{Driver, Handle, Phase};
 use crate::refusal;
 
 pub(super) struct OperatorApi {
     pub(super) handle: Handle,
+    /// Where the log is kept.
+    pub(super) store: String,
 }
 
 impl OperatorApi {
@@ -29,7 +31,11 @@ impl OperatorApi {
 impl OperatorService for OperatorApi {
     async fn get_status(&self, request: Request<GetStatusRequest>) -> Rpc<GetStatusResponse> {
         let peer = covenant_net::Peer::of(&request);
-        let mut status = self.on_loop(request, views::status).await?;
+        let phase = *self.handle.phase.borrow();
+        let mut status = match phase {
+            Phase::NoRoom => views::status_without_room(&self.store),
+            _ => self.on_loop(request, views::status).await?,
+        };
         status.security.get_or_insert_default().identities =
             peer.identities().iter().map(ToString::to_string).collect();
         Ok(Response::new(status))
@@ -67,6 +73,13 @@ impl OperatorService for OperatorApi {
         request: Request<ListQuarantinedRequest>,
     ) -> Rpc<ListQuarantinedResponse> {
         self.on_loop(request, views::quarantined).await.map(page::answer)
+    }
+
+    async fn list_undecidable(
+        &self,
+        request: Request<ListUndecidableRequest>,
+    ) -> Rpc<ListUndecidableResponse> {
+        self.on_loop(request, views::undecidable).await.map(page::answer)
     }
 
     async fn operate(&self, mut request: Request<OperateRequest>) -> Rpc<OperateResponse> {

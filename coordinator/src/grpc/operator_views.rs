@@ -15,7 +15,7 @@ use crate::clock::{timestamp, unix_millis};
 use crate::driver::{Driver, TOO_LONG_MS};
 use crate::needs::{self, Needs};
 use crate::unconfirmed::Reported;
-use crate::{etag, refusal};
+use crate::{etag, refusal, services};
 
 type Result<T> = std::result::Result<T, Status>;
 
@@ -48,8 +48,15 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         detail: cut(&need.detail),
         participant: text(need.participant),
         transaction_id: text(need.transaction_id),
+        saga_id: need.saga_id.unwrap_or_default(),
+        xid: need.xid.map(ids::xid),
     });
+    let undecidable = participants
+        .iter()
+        .map(|one| count_undecidable(driver, &one.name));
     Ok(v1::GetStatusResponse {
+        undecidable: Some(undecidable.sum()),
+        sagas: Some(services::summary(driver, needs.services)),
         state: state.into(),
         lineage: Some(ids::lineage(machine.lineage())),
         incarnation: Some(ids::incarnation(machine.incarnation())),
@@ -63,13 +70,80 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         joined: participants.iter().filter(|one| one.session.is_some()).count() as u64,
         participants: participants.len() as u64,
         needs: listed.collect(),
-        consumers: driver.feed.view(crate::clock::unix_millis()).consumers,
+        consumers: driver.feed.view(unix_millis(), too_long_ms).consumers,
         total_needs: needs.by_code.values().sum::<usize>() as u64,
         etag: etag::of_server(machine),
         recent: recent(driver),
         store: driver.store.clone(),
         cluster: driver.tenure.as_ref().map(|tenure| tenure.member().cluster()),
         security: Some(security(&driver.gate.overview())),
+    })
+}
+
+/// The status of a coordinator that has not opened its log, because the disk is full.
+pub(super) fn status_without_room(store: &str) -> v1::GetStatusResponse {
+    let need = v1::Need {
+        code: "DISK_FULL".to_owned(),
+        detail: cut(&format!(
+            "the disk with {store} is full, and the start waits until it has room; make room"
+        )),
+        ..v1::Need::default()
+    };
+    v1::GetStatusResponse {
+        state: v1::ServerState::DiskFull.into(),
+        store: store.to_owned(),
+        needs: vec![need],
+        total_needs: 1,
+        ..v1::GetStatusResponse::default()
+    }
+}
+
+fn count_undecidable(driver: &Driver, participant: &Name) -> u64 {
+    driver.machine.undecidable_after(participant, None).count() as u64
+}
+
+pub(super) fn undecidable(
+    driver: &mut Driver,
+    request: v1::ListUndecidableRequest,
+) -> Result<v1::ListUndecidableResponse> {
+    let after = page::decode(&request.page_token, page::parse_branch)?;
+    let only = convert::optional_name("participant", &request.participant)?;
+    let machine = &driver.machine;
+    let names = machine.participants_after(None).map(|view| view.name);
+    let names = names.filter(|name| {
+        only.as_ref().is_none_or(|only| only == name) && after.as_ref().is_none_or(|(_, last)| last <= name)
+    });
+    let all = names.flat_map(|name| {
+        let from = after
+            .as_ref()
+            .filter(|(_, last)| *last == name)
+            .map(|(xid, _)| *xid);
+        machine
+            .undecidable_after(&name, from)
+            .map(move |one| (name.clone(), one))
+    });
+    let (found, next_page_token) = page::take(all, request.page_size, |(name, one)| {
+        page::branch_token(&(one.xid, name.clone()))
+    });
+    let started = unix_millis().saturating_sub(driver.now());
+    let quarantined_id = |xid| {
+        let mut records = machine.fold().quarantined.iter();
+        records.find(|one| one.xid == Some(xid))?.transaction_id.as_ref()
+    };
+    let branches = found.into_iter().map(|(name, one)| v1::UndecidableBranch {
+        participant: name.to_string(),
+        xid: Some(ids::xid(one.xid)),
+        transaction_id: text(
+            machine
+                .transaction_id(one.xid)
+                .or_else(|| quarantined_id(one.xid)),
+        ),
+        since: Some(timestamp(started + one.since)),
+        quarantined: one.is_quarantined,
+    });
+    Ok(v1::ListUndecidableResponse {
+        branches: branches.collect(),
+        next_page_token,
     })
 }
 
@@ -230,6 +304,7 @@ fn participant(driver: &Driver, view: &ParticipantView) -> v1::Participant {
         in_progress: view.in_progress as u64,
         in_doubt: view.in_doubt as u64,
         unconfirmed_aborts: driver.unconfirmed.count(&view.name) as u64,
+        undecidable: Some(count_undecidable(driver, &view.name)),
         floor: Some(ids::floor(driver.machine.floor(&view.name))),
         oldest_in_doubt: view.oldest_in_doubt.map(timestamp),
         retries_pending: view.retries as u64,

@@ -173,6 +173,11 @@ impl Report {
         self.registry.register(name, help.trim_end_matches('.'), family);
     }
 
+    /// The reasons of the checks that fail.
+    pub fn failures(&self) -> impl Iterator<Item = &str> {
+        self.checks.iter().filter_map(|check| check.failed.as_deref())
+    }
+
     /// Whether every check holds.
     pub(crate) fn is_ready(&self) -> bool {
         self.checks.iter().all(|check| check.failed.is_none())

@@ -104,6 +104,10 @@ impl Saga {
                 self.not_done(at, &why, blamed);
             }
             Answer::NotDone(why, blamed) => self.not_done(at, &why, blamed),
+            Answer::Deferred(why) => {
+                self.note(Some(at), Note::NotDone, &why);
+                self.answer(at, Answer::Interrupted);
+            }
             Answer::Interrupted => {
                 // A try that began after the deadline counts, or the saga could never get stuck during a drain.
                 let is_free = self.run(at).at_unix_ms < self.deadline(at);

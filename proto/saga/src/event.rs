@@ -151,8 +151,10 @@ pub enum Answer {
     Aborted(String, Option<Name>),
     /// This try certainly did nothing, because of this participant if one is named. The same id may work.
     NotDone(String, Option<Name>),
-    /// A restart, a drain or a full disk stopped the try. A transaction then surely did nothing; an action may have run.
+    /// A stop or a restart ended the try. A transaction then surely did nothing; an action may have run.
     Interrupted,
+    /// As `Interrupted`, for a cause that lasts and that the history must show, such as a drain or a full disk.
+    Deferred(String),
     /// It may have taken effect.
     Unknown(String),
     /// This try did nothing, and none will work until a person acts.

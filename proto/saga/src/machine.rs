@@ -26,7 +26,8 @@ pub(crate) struct Entry {
     decoded: Option<Box<Saga>>,
     /// This saga's entries in the machine's `deadlines` and `budgets`.
     deadline: Option<UnixMillis>,
-    retries: Vec<(String, Retry)>,
+    /// The flag says whether the run is an action.
+    retries: Vec<(String, Retry, bool)>,
 }
 
 /// The state machine of all open sagas. It uses wall-clock time, because deadlines outlive the process.
@@ -128,6 +129,25 @@ impl Machine {
     #[must_use]
     pub fn open(&self) -> usize {
         self.open.len()
+    }
+
+    /// For each service, how many actions wait for its answer or for their next try. It decodes no saga.
+    #[must_use]
+    pub fn waiting_actions(&self) -> BTreeMap<&str, u64> {
+        let mut counts = BTreeMap::new();
+        for entry in self.open.values() {
+            let paused = entry.retries.iter().filter(|(.., is_action)| *is_action);
+            let sent = entry.decoded.iter().flat_map(|saga| {
+                let running = saga
+                    .runs()
+                    .filter(|at| saga.run(*at).state() == StepState::Running);
+                running.filter_map(|at| Some(&*saga.action(at)?.service))
+            });
+            for service in paused.map(|(service, ..)| &**service).chain(sent) {
+                *counts.entry(service).or_default() += 1;
+            }
+        }
+        counts
     }
 
     /// The counters since the process started.
@@ -310,7 +330,7 @@ impl Entry {
         if let Some(at) = self.deadline.take() {
             deadlines.remove(&(at, saga.id.clone()));
         }
-        for (name, retry) in std::mem::take(&mut self.retries) {
+        for (name, retry, _) in std::mem::take(&mut self.retries) {
             budgets.remove(&name, &retry);
         }
         if saga.is_halted() {
@@ -320,7 +340,8 @@ impl Entry {
         for at in runs(StepState::Waiting) {
             let retry = (saga.run(at).at_unix_ms, saga.id.clone(), at);
             budgets.add(saga.blamed(at), retry.clone());
-            self.retries.push((saga.blamed(at).to_owned(), retry));
+            self.retries
+                .push((saga.blamed(at).to_owned(), retry, saga.action(at).is_some()));
         }
         let all = runs(StepState::Waiting)
             .chain(runs(StepState::Accepted))

@@ -8,5 +8,6 @@ mod mail_servers;
 mod notify;
 mod outbox;
 mod relay;
+mod stalled;
 mod ten_thousand;
 mod votes;

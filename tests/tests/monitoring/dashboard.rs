@@ -47,6 +47,10 @@ async fn every_query_of_the_dashboard_has_an_answer() -> Result<()> {
     cluster
         .exits(0, &format!("{TRANSFER} --amount 1 --event"))
         .await?;
+    let saga = "steps: [{name: book, undo: none, attempts: 1000, do: {action: seats, text: x}}]";
+    std::fs::write(cluster.directory().join("saga.yaml"), saga)?;
+    let start = cluster.covenant("saga start --id S saga.yaml");
+    start.dir(cluster.directory()).exits(0).await?;
     // What is in doubt is shown only while something is.
     cluster.commits(&Transfer::new("T", 1)).await?;
     cluster.ledger_b.died_at("p.vote.sent").await?;

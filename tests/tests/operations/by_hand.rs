@@ -236,6 +236,9 @@ async fn what_a_lost_log_left_in_doubt_is_shown_by_its_successor_and_ends_by_com
     cluster.coordinator.restart().await?;
     needs_at_b(&cluster, &["UNDECIDABLE"]).await?;
     cluster.ledger_b.exits(0, ABORT_T).await?;
+    cluster
+        .shows(0, "in-doubt --participant ledger-b", "branches=[]")
+        .await?;
     cluster.coordinator.kill()?;
     eventually(async || refused(&cluster, "COORDINATOR_AWAY").await).await?;
     cluster.coordinator.restart().await?;

@@ -57,6 +57,22 @@ async fn a_log_that_lost_its_end_serves_again_once_an_operator_says_so() -> Resu
     std::fs::copy(data.join("end"), older.join("end"))?;
     std::fs::remove_dir_all(&data)?;
     copy(&older, &data)?;
+    let verify = async |code| {
+        covenant_tests::prelude::covenant("log verify --data-dir")
+            .arg(&data)
+            .json(code)
+            .await
+    };
+    let report = verify(1).await?;
+    ensure!(report["total_faults"] == 1, "{report}");
+    // A start rewrites the mark, but the records are as lost as before.
+    cluster.coordinator.restart().await?;
+    cluster.coordinator.stop_cleanly().await?;
+    let report = verify(1).await?;
+    ensure!(
+        report["faults"][0]["why"].to_string().contains("SUSPECT"),
+        "{report}"
+    );
 
     cluster.coordinator.restart().await?;
     ensure!(
@@ -87,7 +103,8 @@ async fn a_log_that_lost_its_end_serves_again_once_an_operator_says_so() -> Resu
         .await?
         .exits(6)?;
     cluster.covenant("audit verify").await?.exits(0)?;
-    Ok(())
+    cluster.coordinator.stop_cleanly().await?;
+    verify(0).await.map(drop)
 }
 
 #[tokio::test]
@@ -120,6 +137,23 @@ async fn a_decision_that_does_not_decode_is_given_by_an_operator_and_told_to_eve
         needs(&cluster).await?
     );
     cluster.covenant("tx get T").await?.exits(7)?;
+    cluster
+        .shows(
+            0,
+            "in-doubt",
+            "branches.0.transaction_id=T branches.0.state_text=UNDECIDABLE",
+        )
+        .await?;
+    // A restore makes a checkpoint, in which the damaged bytes are part of a record that does decode.
+    let restored = "covenant backup --to backup; covenant restore --from backup --data-dir again --reason test; \
+                    covenant log verify --data-dir again";
+    let restored =
+        covenant_tests::prelude::shell(restored).env("COVENANT_ENDPOINT", cluster.coordinator.url());
+    restored
+        .dir(cluster.directory())
+        .exits(1)
+        .await?
+        .prints(&["a quarantined record"])?;
     let listed = cluster
         .covenant("quarantine list -o json")
         .await?

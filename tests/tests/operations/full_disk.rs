@@ -44,8 +44,8 @@ async fn a_full_disk_loses_nothing_and_is_left_without_a_hand_as_root() -> Resul
     cluster.coordinator.respawn()?;
     let waits = "the start waits until it has room";
     cluster.coordinator.says(&[waits]).await?;
-    let status = cluster.covenant("status").await?;
-    ensure!(status.code != Some(0), "nobody serves: {}", status.stdout);
+    let status = cluster.json(1, "status").await?;
+    status.has("state=DISK_FULL needs.0.code=DISK_FULL")?;
     disk.free()?;
     cluster.coordinator.wait_ready().await?;
     for id in ["T1", "T2"] {

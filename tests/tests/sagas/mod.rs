@@ -8,3 +8,4 @@ mod orders;
 mod played;
 mod reservations;
 mod steps;
+mod waiting;

@@ -37,10 +37,12 @@ fn expected(path: &str) -> &'static [Role] {
             &[Caller, Operator]
         }
         "Join" | "ServeActions" | "CompleteAction" => &[Role::Participant],
-        "Acknowledge" | "UpdateDeadLetters" => &[Consumer, Operator],
+        "Acknowledge" | "UpdateDeadLetters" | "ReportDelivery" => &[Consumer, Operator],
         "CopyReplica" => &[Role::Coordinator],
         "GetTransaction" | "ListTransactions" | "WatchTransactions" | "GetSaga" | "ListSagas"
-        | "WatchSagas" | "GetAccount" | "ListAccounts" | "ListEntries" => &[Caller, Viewer, Operator],
+        | "WatchSagas" | "GetAccount" | "ListAccounts" | "ListEntries" | "ListUndecidable" => {
+            &[Caller, Viewer, Operator]
+        }
         "DescribeTransaction" | "FindTransactions" | "ListParticipants" => &[Viewer, Operator],
         "ListHeuristics" | "ListQuarantined" | "ListAudit" | "ListBranches" | "ListHolds" | "ListEffects" => {
             &[Viewer, Operator]

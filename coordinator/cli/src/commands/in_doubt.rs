@@ -1,10 +1,10 @@
 //! `covenant in-doubt`: lists the branches that wait for a decision or have not acknowledged it.
 
 use covenant_client::Error;
-use covenant_operator::search;
+use covenant_operator::{in_doubt, search};
 
-use super::tx::{self, FilterArgs, State};
-use crate::args::{EndpointArgs, PageArgs, participant_link};
+use super::tx::{FilterArgs, State};
+use crate::args::{EndpointArgs, PageArgs, READ_PATIENCE, participant_link};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::participant_client;
@@ -22,6 +22,10 @@ AGE is the time since the decision or, without one, since the transaction was fi
 sent since the coordinator's start. A page counts transactions.
 
 `abort decided, not confirmed` is a branch that will never commit, but whose participant has not said that it released it.
+
+UNDECIDABLE is a branch that its participant has asked about, and whose decision is not in this log: the log was lost, restored
+or damaged. These come last. If only the participant knows the transaction's id, the table shows the attempt (XID) instead, and
+filters on ids keep the branch. AGE counts from the first question. NEXT is the command that shows more.
 
 Examples:
   covenant in-doubt
@@ -46,11 +50,33 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         return at_participant(&args, url).await;
     }
     let client = args.endpoint.client()?;
-    let page = tx::page(&client, args.filter.request(Some(State::InDoubt)), &args.page).await?;
-    let is_nothing_found = page.transactions.is_empty() && args.page.page_token.is_empty();
+    let mut request = args.filter.request(Some(State::InDoubt));
+    (request.page_size, request.page_token) = (args.page.page_size, args.page.page_token.clone());
+    let page = in_doubt::page(&client, request, READ_PATIENCE).await?;
+    let is_nothing_found = page.is_empty() && args.page.page_token.is_empty();
     args.filter.check(&client, is_nothing_found).await?;
     let participant = args.filter.participant.as_deref();
-    let rows = search::in_doubt(&client, &page.transactions, participant).await;
+    let mut rows = search::in_doubt(&client, &page.transactions, participant).await;
+    for one in &page.undecidable {
+        let row = view::undecidable(one, &args.endpoint.to_option());
+        rows.push(
+            match one.transaction_id.is_empty() && !args.output.is_for_programs() {
+                true => row.with("transaction_id", crate::view::xid(one.xid)),
+                false => row,
+            },
+        );
+    }
+    if page.is_partial {
+        say(
+            "this coordinator is too old to list branches that its log cannot decide; `covenant status` counts them",
+        );
+    }
+    if page.undecidable.iter().any(|one| !one.quarantined) {
+        say(
+            "this log cannot decide the UNDECIDABLE branches. URL is the participant's own address, where you see their ids \
+             and amounts; then follow RUNBOOK.md, After a lost log",
+        );
+    }
     args.output
         .rows("branches", AT_COORDINATOR, rows, &page.next_page_token)
 }

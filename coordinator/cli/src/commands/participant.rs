@@ -1,23 +1,37 @@
 //! `covenant participant`: lists, drains and retires a coordinator's participants.
 
+use std::time::Duration;
+
+use covenant_client::Client;
 use covenant_client::v1::DrainOrder;
 use covenant_client::v1::operate_request::Order;
+use covenant_kit::object::Object;
 use covenant_operator::search;
 use covenant_operator::view::lists;
 
 use crate::args::{EndpointArgs, ListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::CoordinatorOrder;
-use crate::output::{Output, Table};
+use crate::output::{Output, Table, say};
 use crate::parse;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// List every participant that ever joined.
+    /// List every participant that ever joined, and the services that run the actions of sagas.
     #[command(after_help = "\
 SINCE is when the present session began. IN-PROGRESS and IN-DOUBT count the participant's branches. With `-o wide`, INCARNATION
-counts its starts, VERSION is the protocol version, and it may forget finished attempts below FLOOR.")]
-    List(ListArgs),
+counts its starts, VERSION is the protocol version, and it may forget finished attempts below FLOOR. UNDECIDABLE counts
+branches whose decision this log does not have.
+
+Services follow the last page, in a second table or under the key `services`; with `-o jsonl`, ask for them with --services.
+WAITING-ACTIONS counts the steps of sagas that wait for the service's answer or for their next try.")]
+    List {
+        /// List only the services.
+        #[arg(long)]
+        services: bool,
+        #[command(flatten)]
+        list: ListArgs,
+    },
     /// Show one participant in full.
     #[command(after_help = "\
 RETRIES counts branches that were sent COMMIT more than once and have not acknowledged. ROUND-TRIP-MS is the smoothed time from
@@ -64,13 +78,11 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
-        Verb::List(args) => {
-            let (client, size, token) = (args.endpoint.client()?, args.page.page_size, args.page.page_token);
-            let page = client.participants(size, &token, READ_PATIENCE).await?;
-            let rows = page.participants.iter().map(lists::participant);
-            args.output
-                .rows("participants", lists::PARTICIPANTS, rows, &page.next_page_token)
+        Verb::List { services: true, list } => {
+            let rows = services(&list.endpoint.client()?).await?;
+            list.output.rows("services", lists::SERVICES, rows, "")
         }
+        Verb::List { list: args, .. } => list(args).await,
         Verb::Show {
             name,
             endpoint,
@@ -88,6 +100,44 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         Verb::Undrain(args) => give(args, |participant| Order::Undrain(DrainOrder { participant })).await,
         Verb::Retire(args) => give(args, Order::Retire).await,
     }
+}
+
+async fn services(client: &Client) -> Result<Vec<Object>, Failure> {
+    // The threshold only concerns the needs, which are not shown.
+    let status = client
+        .operators()
+        .status(Duration::from_secs(60), READ_PATIENCE)
+        .await?;
+    if status.sagas.is_none() {
+        say("this coordinator does not list services; it is an older version, or has not opened its log");
+    }
+    Ok(lists::services(&status))
+}
+
+async fn list(
+    ListArgs {
+        page,
+        endpoint,
+        output,
+    }: ListArgs,
+) -> Result<Exit, Failure> {
+    let client = endpoint.client()?;
+    let page = client
+        .participants(page.page_size, &page.page_token, READ_PATIENCE)
+        .await?;
+    let rows = page.participants.iter().map(lists::participant);
+    if output.is_for_lines() || !page.next_page_token.is_empty() {
+        return output.rows("participants", lists::PARTICIPANTS, rows, &page.next_page_token);
+    }
+    let shown = Object::default().with_list("participants", rows);
+    let shown = shown.with_list("services", services(&client).await?);
+    output.one(&shown, |wide| {
+        let services = Some(Table::of(lists::SERVICES, shown.list("services"), wide));
+        let mut tables = vec![Table::of(lists::PARTICIPANTS, shown.list("participants"), wide)];
+        tables.extend(services.filter(|table| !table.is_empty()));
+        tables
+    })?;
+    Ok(Exit::Done)
 }
 
 async fn give(args: Args, order: fn(String) -> Order) -> Result<Exit, Failure> {

@@ -17,7 +17,7 @@ Examples:
   covenant status
   covenant status --in-doubt-after 5m -o json")]
 pub(crate) struct Args {
-    /// Report a branch that is in doubt, or a participant that is away, for longer than this.
+    /// Report a branch that is in doubt, or a participant, service or consumer that is waited for, for longer than this.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse::duration)]
     in_doubt_after: Duration,
     /// Instead, list decisions, time held and retries for each 10 s of the last 15 minutes.

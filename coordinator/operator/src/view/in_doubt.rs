@@ -7,7 +7,7 @@ use covenant_proto::v1;
 use prost::Message;
 use serde_json::{Value, json};
 
-use super::{age, age_ms, branch_state, branch_state_text, time, xid};
+use super::{age, age_ms, branch_state, branch_state_text, text, time, xid};
 
 pub(super) const HOLDS: Column = column("HOLDS", "holds").format(holds_text);
 
@@ -21,7 +21,14 @@ pub const AT_COORDINATOR: &[Column] = &[
     column("SINCE", "since").wide(),
     column("XID", "xid").wide(),
     HOLDS,
+    column("NEXT", "next"),
 ];
+
+/// The state of a prepared branch whose decision the coordinator's log cannot give.
+pub const UNDECIDABLE: &str = "UNDECIDABLE";
+
+/// The command that lists a participant's branches with their ids. The coordinator does not know its address.
+pub const ASK_PARTICIPANT: &str = "covenant in-doubt --participant-endpoint URL";
 
 /// The columns of [`at_participant`].
 pub const AT_PARTICIPANT: &[Column] = &[
@@ -60,8 +67,30 @@ pub fn at_coordinator(
             .with("attempts", one.deliveries)
             .with("holds", wait.and_then(held))
             .with("xid", xid(transaction.xid))
+            .with("next", Value::Null)
     };
     transaction.branches.iter().filter(is_wanted).map(view).collect()
+}
+
+/// A branch that the coordinator cannot decide, in the form of [`at_coordinator`]. `endpoint` is the `--endpoint`
+/// option to add to the suggested command.
+pub fn undecidable(one: &v1::UndecidableBranch, endpoint: &str) -> Object {
+    let next = match one.quarantined {
+        true => format!("covenant quarantine list{endpoint}"),
+        false => ASK_PARTICIPANT.to_owned(),
+    };
+    Object::default()
+        .with("participant", &one.participant)
+        .with("transaction_id", text(&one.transaction_id))
+        .with("state", branch_state(v1::BranchState::Prepared.into()))
+        .with("state_text", UNDECIDABLE)
+        .with("abort_unconfirmed", false)
+        .with("since", time(one.since))
+        .with("age_ms", age_ms(one.since))
+        .with("attempts", 0)
+        .with("holds", Value::Null)
+        .with("xid", xid(one.xid))
+        .with("next", next)
 }
 
 /// A branch that is prepared or was decided by hand, with what it holds in a ledger if that is known.
@@ -75,6 +104,11 @@ pub fn at_participant(one: &v1::LocalBranch, holds: Option<&[Hold]>) -> Object {
         .with("holds", Value::Null)
         .with("xid", xid(one.xid))
         .with("etag", &one.etag);
+    with_holds(shown, holds)
+}
+
+/// Adds what a ledger holds for a branch, if that is known.
+pub fn with_holds(shown: Object, holds: Option<&[Hold]>) -> Object {
     let Some(holds) = holds else { return shown };
     // The ledger's own accounts only mirror the customers'.
     let holds = holds.iter().filter(|hold| !hold.account.starts_with('@'));
@@ -86,16 +120,23 @@ pub fn at_participant(one: &v1::LocalBranch, holds: Option<&[Hold]>) -> Object {
 
 /// A branch's holds, if the coordinator still has its operation and it is a ledger operation.
 pub fn held(wait: &v1::BranchWait) -> Option<Value> {
-    let operation = Operation::decode(&*wait.operation).ok()?;
-    // Another participant's bytes may decode by chance.
-    let is_leg =
-        |leg: &Leg| leg.amount >= 0 && leg.currency.len() == 3 && leg.direction() != Direction::Unspecified;
-    let legs = Some(operation.legs).filter(|legs| !legs.is_empty() && legs.iter().all(is_leg))?;
+    let legs = Some(ledger_operation(&wait.operation)?.legs).filter(|legs| !legs.is_empty())?;
     Some(
         legs.iter()
             .map(|leg| json!(hold(&leg.account, &leg.currency, leg.direction(), leg.amount)))
             .collect(),
     )
+}
+
+/// Decodes an operation if it is a ledger's.
+pub fn ledger_operation(bytes: &[u8]) -> Option<Operation> {
+    let operation = Operation::decode(bytes).ok()?;
+    // Another participant's bytes may decode by chance.
+    let is_leg =
+        |leg: &Leg| leg.amount >= 0 && leg.currency.len() == 3 && leg.direction() != Direction::Unspecified;
+    let is_valid =
+        operation.legs.iter().all(is_leg) && operation.assertions.iter().all(|one| one.currency.len() == 3);
+    (is_valid && operation.legs.len() + operation.assertions.len() > 0).then_some(operation)
 }
 
 fn hold(account: &str, currency: &str, direction: Direction, amount: i64) -> Object {

@@ -1,6 +1,8 @@
-//! Shows participants, heuristics, quarantined records and recent activity.
+//! Shows participants, services, heuristics, quarantined records and recent activity.
 
-use covenant_client::v1::{Activity, Decision, HeuristicStatus, Participant, QuarantinedRecord};
+use covenant_client::v1::{
+    Activity, Decision, GetStatusResponse, HeuristicStatus, Participant, QuarantinedRecord, ServiceStatus,
+};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 
@@ -18,6 +20,16 @@ pub const PARTICIPANTS: &[Column] = &[
     column("VERSION", "protocol_version").wide(),
     column("FLOOR", "floor").wide(),
     column("LINEAGE", "lineage").wide(),
+    column("UNDECIDABLE", "undecidable").right(),
+];
+
+/// The columns of [`service`].
+pub const SERVICES: &[Column] = &[
+    column("SERVICE", "name"),
+    column("CONNECTED", "connected"),
+    column("REPLICAS", "replicas").right(),
+    column("WAITING-ACTIONS", "waiting_actions").right(),
+    column("PROBLEM", "problem"),
 ];
 
 /// Extra columns for showing a single participant.
@@ -70,6 +82,27 @@ pub fn participant(one: &Participant) -> Object {
         .with("last_error", error)
         .with("drained", one.drained)
         .with("etag", &one.etag)
+        .with("undecidable", one.undecidable)
+}
+
+/// The services that run the actions of sagas; none from an older coordinator.
+pub fn services(status: &GetStatusResponse) -> Vec<Object> {
+    status
+        .sagas
+        .iter()
+        .flat_map(|sagas| &sagas.services)
+        .map(service)
+        .collect()
+}
+
+/// A service that runs the actions of sagas.
+pub fn service(one: &ServiceStatus) -> Object {
+    Object::default()
+        .with("name", &one.name)
+        .with("connected", one.replicas > 0)
+        .with("replicas", one.replicas)
+        .with("waiting_actions", one.waiting)
+        .with("problem", text(&one.problem))
 }
 
 /// A branch that was decided by hand or lost.

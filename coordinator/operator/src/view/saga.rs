@@ -2,7 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use covenant_client::v1::{
-    HistoryRecord, Saga, SagaNote, SagaOrder, SagaProblem, StepKind, StepRun, StepState, StepStatus,
+    HistoryRecord, Saga, SagaNote, SagaNoteKind, SagaOrder, SagaProblem, StepKind, StepRun, StepState,
+    StepStatus,
 };
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, cell, column};
@@ -102,7 +103,6 @@ pub fn object(saga: &Saga) -> Object {
             .with("allowed", option.allowed)
             .with("consequence", &option.consequence)
     });
-    let last_note = || text(&saga.history.last()?.text);
     Object::default()
         .with("saga_id", &saga.saga_id)
         .with("name", text(&saga.name))
@@ -111,10 +111,7 @@ pub fn object(saga: &Saga) -> Object {
         .with("waits_for", open.map(label).collect::<Vec<_>>())
         .with("owners", owners)
         .with("problem", problem(saga.problem()))
-        .with(
-            "detail",
-            text(&saga.detail).or(text(&saga.turned_back)).or_else(last_note),
-        )
+        .with("detail", detail(saga))
         .with("turned_back", text(&saga.turned_back))
         .with("started", time_text(saga.started_unix_ms))
         .with("updated", time_text(saga.updated_unix_ms))
@@ -124,6 +121,17 @@ pub fn object(saga: &Saga) -> Object {
         .with_list("options", options)
         .with_list("remembered", saga.remembered.iter().map(remembered))
         .with("unanswered", &saga.unanswered)
+}
+
+/// Why the saga is stuck, why it waits, or why it turned back; or else the last thing that happened.
+fn detail(saga: &Saga) -> Option<String> {
+    let last = saga.history.last();
+    let failure = last.filter(|note| matches!(note.kind(), SagaNoteKind::NotDone | SagaNoteKind::Unknown));
+    let [failure, last] = [failure, last].map(|note| text(&note?.text));
+    text(&saga.detail)
+        .or(failure)
+        .or(text(&saga.turned_back))
+        .or(last)
 }
 
 fn step(step: &StepStatus) -> Object {

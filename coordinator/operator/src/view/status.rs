@@ -7,7 +7,7 @@ use covenant_kit::table::{Column, Table, column};
 use covenant_proto::v1;
 use serde_json::json;
 
-use super::{lineage, state, strip, text, time};
+use super::{in_doubt, lineage, lists, state, strip, text, time, xid};
 use covenant_kit::parse::{option, quoted};
 
 const SUMMARY: &[Column] = &[
@@ -20,6 +20,9 @@ const SUMMARY: &[Column] = &[
     column("QUARANTINED", "quarantined").right(),
     column("JOINED", "joined"),
     column("STORE", "store"),
+    column("UNDECIDABLE", "undecidable").right(),
+    column("OPEN-SAGAS", "open_sagas").right(),
+    column("STUCK-SAGAS", "stuck_sagas").right(),
 ];
 
 const NEEDS: &[Column] = &[
@@ -39,6 +42,7 @@ pub const CONSUMERS: &[Column] = &[
     column("OLDEST-UNACKNOWLEDGED", "oldest_unacknowledged"),
     column("MISSED", "missed").right(),
     column("DEAD-LETTERS", "dead_letters").right(),
+    column("PROBLEM", "problem"),
 ];
 
 /// A consumer of the feed.
@@ -52,6 +56,8 @@ pub fn consumer(one: &v1::Consumer) -> Object {
         .with("retention_used", one.retention_used)
         .with("missed", one.missed)
         .with("dead_letters", one.dead_letters)
+        .with("problem", text(&one.problem))
+        .with("stalled", one.stalled)
 }
 
 /// The columns of a cluster's members.
@@ -121,14 +127,6 @@ pub fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
     let counts: BTreeMap<_, _> = counts
         .filter_map(|of| Some((state(of.state)?, of.count)))
         .collect();
-    let need = |one: &v1::Need| {
-        Object::default()
-            .with("code", &one.code)
-            .with("detail", &one.detail)
-            .with("participant", text(&one.participant))
-            .with("transaction_id", text(&one.transaction_id))
-            .with("next", next_command(one, endpoint))
-    };
     let shown = Object::default()
         .with("state", strip(one.state().as_str_name(), "SERVER_STATE_"))
         .with("store", &one.store)
@@ -144,11 +142,15 @@ pub fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
         .with("joined", one.joined)
         .with("participants", one.participants)
         .with_list("consumers", one.consumers.iter().map(consumer))
-        .with_list("needs", one.needs.iter().map(need))
+        .with_list("needs", one.needs.iter().map(|one| need(one, endpoint)))
         .with("total_needs", one.total_needs)
         .with_object("security", security(&one.security.clone().unwrap_or_default()))
         .with_object("cluster", one.cluster.as_ref().map(cluster))
-        .with("etag", &one.etag);
+        .with("etag", &one.etag)
+        .with("undecidable", one.undecidable)
+        .with("open_sagas", one.sagas.as_ref().map(|sagas| sagas.open))
+        .with("stuck_sagas", one.sagas.as_ref().map(|sagas| sagas.stuck))
+        .with_list("services", lists::services(one));
     let mut summary = json!(shown);
     summary["transactions"] = counts.values().sum::<u64>().into();
     summary["joined"] = format!("{}/{}", one.joined, one.participants).into();
@@ -159,21 +161,38 @@ pub fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
     if let Some(found) = &one.cluster {
         tables.push(Table::of(MEMBERS, cluster(found).list("members"), false));
     }
-    if !one.consumers.is_empty() {
-        tables.push(Table::of(CONSUMERS, shown.list("consumers"), false));
-    }
-    if !one.needs.is_empty() {
-        tables.push(Table::of(NEEDS, shown.list("needs"), false));
+    for (columns, key) in [
+        (CONSUMERS, "consumers"),
+        (lists::SERVICES, "services"),
+        (NEEDS, "needs"),
+    ] {
+        if !shown.list(key).is_empty() {
+            tables.push(Table::of(columns, shown.list(key), false));
+        }
     }
     (shown, tables)
+}
+
+fn need(one: &v1::Need, endpoint: &str) -> Object {
+    Object::default()
+        .with("code", &one.code)
+        .with("detail", &one.detail)
+        .with("participant", text(&one.participant))
+        .with("transaction_id", text(&one.transaction_id))
+        .with("next", next_command(one, endpoint))
+        .with("saga_id", text(&one.saga_id))
+        .with("xid", xid(one.xid))
 }
 
 /// The command that shows the details of a problem that needs an operator.
 pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
     match (&*need.code, &*need.transaction_id, &*need.participant) {
         ("QUARANTINED", ..) => format!("covenant quarantine list{endpoint}"),
-        ("CONSUMER_BEHIND" | "EVENTS_EXPIRED", ..) => format!("covenant event consumer list{endpoint}"),
+        ("CONSUMER_BEHIND" | "CONSUMER_STALLED" | "EVENTS_EXPIRED", ..) => {
+            format!("covenant event consumer list{endpoint}")
+        }
         ("SAGA_STUCK", ..) => format!("covenant saga list --state stuck{endpoint}"),
+        ("SERVICE_AWAY" | "SERVICE_FAILING", ..) => format!("covenant participant list --services{endpoint}"),
         ("DEAD_LETTERS", ..) => format!("covenant event dead list{endpoint}"),
         ("NO_STANDBY" | "ETCD_FULL", ..) => format!("covenant cluster list{endpoint}"),
         ("DISK_FULL", ..) => "df".to_owned(),
@@ -184,8 +203,7 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
             "covenant tx list --reason RESOURCE_EXHAUSTED {}{endpoint}",
             option("--participant", name)
         ),
-        // The coordinator knows neither these branches nor their participant's address.
-        ("UNDECIDABLE", ..) => "covenant in-doubt --participant-endpoint URL".to_owned(),
+        ("UNDECIDABLE", ..) => in_doubt::ASK_PARTICIPANT.to_owned(),
         ("IN_DOUBT_TOO_LONG" | "ABORT_UNCONFIRMED", _, name) => {
             format!("covenant in-doubt {}{endpoint}", option("--participant", name))
         }

@@ -1,5 +1,6 @@
 //! Answers a participant that asks for the decision on its branch (section 5). The first match of Q1 to Q7 wins.
 
+use super::undecidable::Cause;
 use super::{AlarmCode, Coordinator, State};
 use crate::{Decision, Lineage, Name, Outcome, ToCoordinator, ToParticipant, Xid};
 
@@ -107,13 +108,12 @@ impl Coordinator {
         known: Option<&Outcome>,
     ) {
         let answer = self.answer(xid, asker, known);
-        // Q5 does not count as undecidable: an operator can decide it here, and the quarantined record already asks for
-        // one.
-        self.note_undecidable(
-            participant,
-            xid,
-            matches!(answer, InquiryAnswer::Unknown(Some(_))),
-        );
+        let cause = match answer {
+            InquiryAnswer::Unknown(Some(_)) => Some(Cause::Lost),
+            InquiryAnswer::Unknown(None) => Some(Cause::Quarantined),
+            InquiryAnswer::Commit | InquiryAnswer::Abort | InquiryAnswer::Pending => None,
+        };
+        self.note_undecidable(participant, xid, cause);
         let message = match answer {
             InquiryAnswer::Commit => ToParticipant::Commit(xid),
             InquiryAnswer::Abort => ToParticipant::Abort(xid),

@@ -42,6 +42,7 @@ pub use operators::Order;
 pub use retention::Archived;
 pub use sessions::{JoinRefusal, ParticipantView, SessionId};
 pub use transaction::State;
+pub use undecidable::UndecidableBranch;
 pub use view::{BranchView, Overview, View};
 
 use crate::agenda::Agenda;

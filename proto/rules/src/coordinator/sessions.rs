@@ -7,7 +7,7 @@ use core::ops::Bound;
 
 use super::holder::Exchange;
 use super::transaction::Branch;
-use super::undecidable::Undecidable;
+use super::undecidable::{Cause, Undecidable};
 use super::{Acknowledged, AlarmCode, Coordinator, Effect, State};
 use crate::{
     Hello, Incarnation, Lineage, Lsn, Millis, Name, Noted, Outcome, Record, Seen, ToCoordinator, UnixMillis,
@@ -437,13 +437,14 @@ impl Coordinator {
                 if xid.lineage != self.lineage && !self.fold.former.contains(&xid.lineage) =>
             {
                 self.alarm(AlarmCode::ForeignLineage, Some(&name), Some(xid));
-                self.note_undecidable(&name, xid, matches!(message, ToCoordinator::Report(..)));
+                let is_report = matches!(message, ToCoordinator::Report(..));
+                self.note_undecidable(&name, xid, is_report.then_some(Cause::ForeignReport));
             }
             ToCoordinator::Vote(xid, vote) => self.vote(session, &name, lineage, xid, vote, known),
             ToCoordinator::Ack(xid) => self.ack(&name, lineage, xid),
             ToCoordinator::LostState(xid) => self.lost_state(&name, lineage, xid),
             ToCoordinator::Report(xid, what) => {
-                self.note_undecidable(&name, xid, false);
+                self.note_undecidable(&name, xid, None);
                 self.report(&name, lineage, xid, what, known);
             }
             ToCoordinator::ForgetAck(xid) => self.forget_acked(&name, lineage, xid),

@@ -11,7 +11,7 @@ use covenant_client::v1::operate_request::Order;
 
 use crate::exit::{Exit, Failure};
 
-pub(crate) use filter::{FilterArgs, State, page};
+pub(crate) use filter::{FilterArgs, State};
 pub(crate) use outcome::{show, unless_interrupted};
 
 #[derive(Subcommand)]

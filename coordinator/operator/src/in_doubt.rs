@@ -1,0 +1,82 @@
+//! Lists what is in doubt as one sequence of pages: first the coordinator's own transactions, then the branches that
+//! participants have reported and its log cannot decide.
+
+use std::time::Duration;
+
+use covenant_client::v1::{ListTransactionsRequest, ListUndecidableRequest, UndecidableBranch};
+use covenant_client::{Client, Error, View};
+use covenant_kit::READ_PATIENCE;
+
+use crate::{search, view};
+
+/// The prefix of a page token once all transactions have been listed.
+const AFTER_TRANSACTIONS: &str = "undecidable-";
+
+/// One page.
+#[derive(Default)]
+pub struct Page {
+    /// The transactions with a branch in doubt.
+    pub transactions: Vec<View>,
+    /// The branches that the log cannot decide.
+    pub undecidable: Vec<UndecidableBranch>,
+    /// The coordinator is too old to list those. It only counts them, in the need UNDECIDABLE.
+    pub is_partial: bool,
+    /// Empty on the last page.
+    pub next_page_token: String,
+}
+
+impl Page {
+    /// Whether it lists nothing.
+    pub fn is_empty(&self) -> bool {
+        self.transactions.is_empty() && self.undecidable.is_empty()
+    }
+}
+
+/// Reads one page. `request` has the filter for transactions in doubt; `budget` is as for [`search::transactions`].
+pub async fn page(
+    client: &Client,
+    request: ListTransactionsRequest,
+    budget: Duration,
+) -> Result<Page, Error> {
+    let mut page = Page::default();
+    let token = request.page_token.strip_prefix(AFTER_TRANSACTIONS);
+    if token.is_none() {
+        let own = search::transactions(client, request.clone(), budget).await?;
+        (page.transactions, page.next_page_token) = (own.transactions, own.next_page_token);
+        if !page.next_page_token.is_empty() {
+            return Ok(page);
+        }
+    }
+    let room = request.page_size.saturating_sub(page.transactions.len() as u32);
+    let asked = ListUndecidableRequest {
+        page_size: room.max(1),
+        page_token: token.unwrap_or_default().to_owned(),
+        participant: request.participant.clone(),
+    };
+    let found = match client.operators().undecidable(&asked, READ_PATIENCE).await {
+        Err(Error::WrongServer { .. }) => {
+            return Ok(Page {
+                is_partial: true,
+                ..page
+            });
+        }
+        found => found?,
+    };
+    if room == 0 && !found.branches.is_empty() {
+        AFTER_TRANSACTIONS.clone_into(&mut page.next_page_token);
+        return Ok(page);
+    }
+    if !found.next_page_token.is_empty() {
+        page.next_page_token = format!("{AFTER_TRANSACTIONS}{}", found.next_page_token);
+    }
+    page.undecidable = found.branches;
+    page.undecidable.retain(|one| may_match(one, &request));
+    Ok(page)
+}
+
+/// A branch whose id is not known may match any filter on ids, so it is kept.
+fn may_match(branch: &UndecidableBranch, filter: &ListTransactionsRequest) -> bool {
+    let id = &branch.transaction_id;
+    let has_id = id.starts_with(&filter.id_prefix) && id.contains(&filter.id_contains);
+    (id.is_empty() || has_id) && view::age_ms(branch.since) >= filter.older_than.as_ref().map(view::millis)
+}

@@ -1,0 +1,115 @@
+//! Finds the action services that sagas wait for in vain, for the status and the metrics. No rule depends on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use covenant_proto::v1::{self, ActionAnswer, ActionOutcome};
+use covenant_rules::Millis;
+use covenant_saga::{MAX_TEXT_BYTES, SagaState};
+use tokio::time::Instant;
+
+use crate::driver::Driver;
+
+/// The most services that the status lists.
+const MAX_LISTED: usize = 1_000;
+
+/// Failures that are further apart belong to different outages. It is twice the longest usual pause between tries.
+const OUTAGE_GAP: Duration = Duration::from_secs(120);
+
+struct Failures {
+    first: Instant,
+    last: Instant,
+    why: String,
+}
+
+/// What was last seen of each service that has joined since the start.
+#[derive(Default)]
+pub(crate) struct Sightings {
+    left: BTreeMap<String, Instant>,
+    failing: BTreeMap<String, Failures>,
+}
+
+impl Sightings {
+    pub(crate) fn left(&mut self, service: &str) {
+        self.left.insert(service.to_owned(), Instant::now());
+    }
+
+    pub(crate) fn answered(&mut self, service: &str, answer: &ActionAnswer) {
+        match answer.outcome() {
+            ActionOutcome::NotDone | ActionOutcome::Unknown => self.failed(service, &answer.reason),
+            _ => drop(self.failing.remove(service)),
+        }
+    }
+
+    pub(crate) fn failed(&mut self, service: &str, why: &str) {
+        let last = Instant::now();
+        let before = self
+            .failing
+            .get(service)
+            .filter(|one| last - one.last < OUTAGE_GAP);
+        let first = before.map_or(last, |one| one.first);
+        let why = why[..why.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " ");
+        self.failing
+            .insert(service.to_owned(), Failures { first, last, why });
+    }
+}
+
+/// A service, and the code of its need if its problem has lasted too long.
+pub(crate) type Service = (v1::ServiceStatus, Option<&'static str>);
+
+/// Every service that ever joined or that a saga waits for: those with a problem first, then by name.
+pub(crate) fn all(driver: &Driver, too_long_ms: Millis) -> Vec<Service> {
+    let mut waiting = driver.sagas.machine.waiting_actions();
+    for name in driver.sagas.barriers.keys() {
+        waiting.entry(name).or_default();
+    }
+    let (seen, replicas) = (&driver.services.sightings, driver.services.replicas());
+    let age_ms = |at: Instant| at.elapsed().as_millis() as u64;
+    let service = |(name, waiting): (&str, u64)| {
+        let replicas = replicas.get(name).copied().unwrap_or(0);
+        let found = match seen.failing.get(name) {
+            _ if waiting == 0 => None,
+            _ if replicas == 0 => {
+                let away_ms = seen.left.get(name).map_or(driver.now(), |at| age_ms(*at));
+                let why = match driver.sagas.barriers.contains_key(name) {
+                    true => "it is not connected; start it",
+                    false => "it has never connected; start it, or check the name in the saga's definition",
+                };
+                Some(("SERVICE_AWAY", away_ms, why.to_owned()))
+            }
+            Some(failures) if failures.last.elapsed() < OUTAGE_GAP => {
+                let why = format!("its actions fail: {}", failures.why);
+                Some(("SERVICE_FAILING", age_ms(failures.first), why))
+            }
+            _ => None,
+        };
+        let need = found
+            .as_ref()
+            .filter(|(_, age_ms, _)| *age_ms > too_long_ms)
+            .map(|(code, ..)| *code);
+        let status = v1::ServiceStatus {
+            name: name.to_owned(),
+            replicas,
+            waiting,
+            problem: found.map(|(.., why)| why).unwrap_or_default(),
+        };
+        (status, need)
+    };
+    let mut all = Vec::from_iter(waiting.into_iter().map(service));
+    all.sort_by_key(|(one, _)| one.problem.is_empty());
+    all
+}
+
+pub(crate) fn summary(driver: &Driver, services: Vec<Service>) -> v1::SagaSummary {
+    let mut summary = v1::SagaSummary::default();
+    for one in driver.sagas.machine.durable_from("") {
+        summary.open += 1;
+        summary.stuck += u64::from(one.state() == SagaState::Stuck);
+    }
+    summary.services = services
+        .into_iter()
+        .take(MAX_LISTED)
+        .map(|(one, _)| one)
+        .collect();
+    summary
+}
