@@ -76,8 +76,10 @@ pub(crate) fn amount(hold: &Value) -> String {
     format!("{sign}{}", amount_text(amount, &cell(&hold["currency"])))
 }
 
-fn money(hold: &Value) -> Piece {
-    Piece::Money(cell(&hold["account"]), amount(hold))
+/// Each account of a list of holds, with its amount.
+pub(crate) fn holds(holds: &Value) -> Line {
+    let money = |hold: &Value| Piece::Money(cell(&hold["account"]), amount(hold));
+    holds.as_array().into_iter().flatten().map(money).collect()
 }
 
 fn value(of: &str, column: &Column, item: &Value) -> Line {
@@ -105,7 +107,7 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
                 .then(|| href("/transaction", &[("id", &id)]));
             return state(of, &cell(&value["state"]), value).and(Piece::Id(id, to.unwrap_or_default()));
         }
-        (_, "holds") => return value.as_array().into_iter().flatten().map(money).collect(),
+        (_, "holds") => return holds(value),
         ("audit", "transaction_id") if cell(&item["order"]).contains("Saga") => id("/saga"),
         ("difference", "transaction_id") if cell(&item["kind"]).starts_with("SAGA_") => id("/saga"),
         (_, "transaction_id") => id("/transaction"),
@@ -116,10 +118,10 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
             Piece::link(&text, href("/participant", &[("name", &text)]))
         }
         ("difference", "kind") => Piece::link(&text, crate::runbook::address(&text)),
-        (_, "data") => Piece::Code(text),
+        (_, "data") | ("branch", "next") => Piece::Code(text),
         (_, "joined" | "connected") if *value == false => Piece::badge("away", "warn"),
         (_, "damage" | "waiting" | "insecure") if *value == true => Piece::badge(&text, "bad"),
-        (_, "dead_letters" | "missed") if *value != 0 => Piece::badge(&text, "bad"),
+        (_, "dead_letters" | "missed" | "undecidable") if *value != 0 => Piece::badge(&text, "bad"),
         _ if TIMES.split(' ').any(|time| time == key) => Piece::Time(text),
         _ => Piece::Text(text),
     })

@@ -190,6 +190,7 @@ pub(crate) fn saga(saga: &v1::Saga) -> Block {
             .rfind(|note| note.kind() != SagaNoteKind::TurnedBack);
         let to = Some(last.map_or(from, |note| note.time_unix_ms));
         let (to, tone, what) = match run.state() {
+            StepState::Stuck if saga.state() == v1::SagaState::Stuck => (None, "bad", "stuck"),
             _ if run.by_hand => (to, "hand", "settled by hand"),
             StepState::Done if undo => (to, "warn", "done"),
             StepState::Done => (to, "good", "done"),
@@ -201,7 +202,6 @@ pub(crate) fn saga(saga: &v1::Saga) -> Block {
             {
                 (to, "warn", "left open")
             }
-            StepState::Stuck => (None, "bad", "stuck"),
             _ => (None, "busy", "under way"),
         };
         Span(

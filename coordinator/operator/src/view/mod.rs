@@ -10,6 +10,7 @@ pub mod lists;
 pub mod saga;
 pub mod status;
 pub mod transaction;
+pub mod work;
 
 use covenant_client::{from_timestamp, unix_now, v1};
 use covenant_codec::ids;

@@ -11,7 +11,7 @@ use covenant_operator::view::event::{EVENTS, LETTERS, event, letter};
 use covenant_operator::view::status::{CONSUMERS, consumer};
 use serde_json::{Value, json};
 
-use super::{PAGE_SIZE, not_found, overview, window};
+use super::{PAGE_SIZE, needs, not_found, window};
 use crate::cells::{self, facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Section, href};
 use crate::orders::buttons;
@@ -191,9 +191,14 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
 
 pub(super) async fn consumers(visit: &Visit) -> Result<Page> {
     let mut status = visit.session.status().await?;
-    status
-        .consumers
-        .sort_by_key(|one| (one.missed == 0, one.dead_letters == 0, one.connected));
+    status.consumers.sort_by_key(|one| {
+        (
+            !one.stalled,
+            one.missed == 0,
+            one.dead_letters == 0,
+            one.connected,
+        )
+    });
     let rows = |reads_feed: bool| {
         let some = status
             .consumers
@@ -209,7 +214,7 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page> {
             };
             let columns = CONSUMERS
                 .iter()
-                .filter(|column| reads_feed || ["name", "dead_letters"].contains(&column.key));
+                .filter(|column| reads_feed || ["name", "dead_letters", "problem"].contains(&column.key));
             row_with(
                 "",
                 &Vec::from_iter(columns.copied()),
@@ -224,11 +229,14 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page> {
     let letters = letters
         .iter()
         .map(|one| row_with("letter", LETTERS, one, letter_buttons(visit, one)));
-    let codes = ["CONSUMER_BEHIND", "EVENTS_EXPIRED", "DEAD_LETTERS"];
+    let codes = [
+        "CONSUMER_BEHIND",
+        "CONSUMER_STALLED",
+        "EVENTS_EXPIRED",
+        "DEAD_LETTERS",
+    ];
     Ok(Page::new("Consumers and relays")
-        .with(overview::needs(visit, &status, |need| {
-            codes.contains(&&*need.code)
-        }))
+        .with(needs::section(visit, &status, |need| codes.contains(&&*need.code)).await)
         .with(
             Section::new("Reading the feed")
                 .table(rows(true), "No consumer or relay reads the feed.")

@@ -1,11 +1,14 @@
 //! Routes requests to the read-only pages, and holds their shared helpers.
 
 mod events;
+mod in_doubt;
+mod needs;
 mod notifications;
 mod overview;
 mod participants;
 mod records;
 mod sagas;
+mod step_input;
 mod transactions;
 
 use std::ops::Range;
@@ -28,7 +31,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page> {
     let mut page = match &*visit.path {
         "/" => overview::page(visit).await,
         "/transactions" => transactions::list(visit).await,
-        "/in-doubt" => transactions::in_doubt(visit).await,
+        "/in-doubt" => in_doubt::page(visit).await,
         "/transaction" => transactions::one(visit).await,
         "/sagas" => sagas::list(visit).await,
         "/saga" => sagas::one(visit).await,

@@ -7,8 +7,8 @@ use covenant_kit::table::column;
 use covenant_operator::view::{self, status};
 use futures_util::future::join_all;
 
-use super::{ask_participants, nothing, participants, transactions};
-use crate::html::{Block, Line, Page, Piece, Row, Section, Tile, capital, cause, href};
+use super::{ask_participants, in_doubt, needs, nothing, participants};
+use crate::html::{Block, Line, Page, Piece, Row, Section, Tile, cause};
 use crate::orders::buttons;
 use crate::session::Visit;
 use crate::{Result, cells, drawing, runbook};
@@ -16,103 +16,26 @@ use crate::{Result, cells, drawing, runbook};
 /// How many transactions in doubt the overview shows.
 const FIRST_FEW: u32 = 5;
 
-/// The page for each command that `covenant status` proposes.
-const NEXT: [(&str, &str); 11] = [
-    ("quarantine", "/quarantine"),
-    ("event", "/consumers"),
-    ("saga", "/sagas?state=stuck"),
-    ("pki", "/certificates"),
-    ("tx list", "/transactions?reason=RESOURCE_EXHAUSTED"),
-    ("tx show", "/transaction"),
-    ("in-doubt --participant-endpoint", "/branches"),
-    ("in-doubt", "/in-doubt"),
-    ("audit", "/audit"),
-    ("heuristic", "/heuristics"),
-    ("participant", "/participant"),
-];
-
-fn need(visit: &Visit, need: &v1::Need) -> Block {
-    let (name, id) = (("participant", &*need.participant), ("id", &*need.transaction_id));
-    let command = status::next_command(need, "");
-    let next = NEXT
-        .iter()
-        .find(|(words, _)| command.starts_with(&format!("covenant {words}")));
-    let look = next
-        .filter(|(_, path)| *path != visit.path)
-        .map(|(_, path)| match *path {
-            "/transaction" => href(path, &[id]),
-            "/participant" => href(path, &[("name", name.1)]),
-            "/in-doubt" | "/branches" => href(path, &[name]),
-            _ => (*path).to_owned(),
-        });
-    let (tone, orders) = match &*need.code {
-        "DRAINED" => ("warn", buttons(visit, "undrain", &[name])),
-        "RETRIES_PAUSED" => ("warn", buttons(visit, "resume", &[id])),
-        "SUSPECT" => ("bad", buttons(visit, "clear-suspect", &[])),
-        "SUSPECT_CLEARED" | "CERTIFICATE_EXPIRING" | "CONSUMER_BEHIND" => ("warn", Line::default()),
-        _ => ("bad", Line::default()),
-    };
-    let title = capital(&need.code.to_lowercase().replace('_', " "));
-    let title = Vec::from_iter(
-        [&*title, name.1, id.1]
-            .into_iter()
-            .filter(|part| !part.is_empty()),
-    );
-    let links = orders.and(Line::from_iter(look.map(|to| Piece::link("Look at it", to))));
-    let text = Line::from(&*need.detail).and(Piece::Note(need.code.clone()));
-    Block::Need(
-        tone,
-        title.join(" · "),
-        text,
-        links.and(runbook::link(&need.code)),
-    )
+/// How many branches are in doubt, including those that only their participants know.
+fn in_doubt(status: &GetStatusResponse) -> u64 {
+    status.in_doubt + status.undecidable.unwrap_or(0)
 }
 
-pub(super) fn needs(
-    visit: &Visit,
-    status: &GetStatusResponse,
-    belongs: impl Fn(&v1::Need) -> bool,
-) -> Section {
-    let mut section = Section::new("Needs a person");
-    section.blocks.extend(
-        status
-            .needs
-            .iter()
-            .filter(|one| belongs(one))
-            .map(|one| need(visit, one)),
-    );
-    section
-        .blocks
-        .sort_by_key(|block| !matches!(block, Block::Need("bad", ..)));
-    match (status.needs.len() as u64, status.total_needs) {
-        (listed, all) if listed < all => {
-            section.text(&format!("Only the first {listed} of all {all} needs were read."))
-        }
-        _ => section,
-    }
-}
-
-pub(super) async fn page(visit: &Visit) -> Result<Page> {
-    let status = match visit.session.status().await {
-        Err(failure) if matches!(failure.exit, Exit::NeverSent | Exit::Unknown) => {
-            return Ok(down(visit, &failure).await);
-        }
-        status => status?,
-    };
-    let held = status.in_doubt + status.unconfirmed_aborts;
+/// The tone and the sentence at the top.
+fn verdict(status: &GetStatusResponse, held: u64) -> (&'static str, String) {
     let count =
         |count: u64, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });
-    let in_doubt = count(status.in_doubt, "branch is in doubt", "branches are in doubt");
+    let doubted = count(in_doubt(status), "branch is in doubt", "branches are in doubt");
     let aborts = count(
         status.unconfirmed_aborts,
         "abort is not confirmed",
         "aborts are not confirmed",
     );
-    let holds = match (status.in_doubt, status.unconfirmed_aborts) {
+    let holds = match (in_doubt(status), status.unconfirmed_aborts) {
         (0, 0) => "no branch is known to be in doubt".to_owned(),
-        (_, 0) => in_doubt,
+        (_, 0) => doubted,
         (0, _) => aborts,
-        _ => format!("{in_doubt}, {aborts}"),
+        _ => format!("{doubted}, {aborts}"),
     };
     let (tone, health) = match status.total_needs {
         0 if status.joined < status.participants => (
@@ -126,16 +49,30 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
             count(needs, "thing needs a person", "things need a person"),
         ),
     };
+    (tone, format!("{health}, and {holds}."))
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page> {
+    let status = match visit.session.status().await {
+        Err(failure) if matches!(failure.exit, Exit::NeverSent | Exit::Unknown) => {
+            return Ok(down(visit, &failure).await);
+        }
+        status => status?,
+    };
+    let held = in_doubt(&status) + status.unconfirmed_aborts;
+    let (tone, sentence) = verdict(&status, held);
     let mut page = Page::new("Overview")
-        .verdict(tone, format!("{health}, and {holds}."))
-        .with(needs(visit, &status, |_| true));
+        .verdict(tone, sentence)
+        .with(needs::section(visit, &status, |_| true).await);
     if held > 0 {
         let section = Section::new(match status.unconfirmed_aborts {
             0 => "Held now",
             _ => "May be held now",
         });
-        let section = match transactions::held(visit, FIRST_FEW).await {
-            Ok((rows, next)) => section.table(rows, nothing(&next, "It has just been released.")),
+        let section = match in_doubt::rows(visit, FIRST_FEW).await {
+            Ok((rows, page)) => {
+                section.table(rows, nothing(&page.next_page_token, "It has just been released."))
+            }
             Err(failure) => section.text(&format!("The list could not be read: {}", cause(&failure))),
         };
         page = page.with(section.links(Piece::link("All that is in doubt", "/in-doubt")));
@@ -205,7 +142,13 @@ async fn down(visit: &Visit, failure: &Failure) -> Page {
         ),
     };
     let why = Line::from(advice).and(Piece::Note(cause(failure)));
-    let need = Block::Need("bad", title.to_owned(), why, runbook::link(alert).into());
+    let need = Block::Need(
+        "bad",
+        title.to_owned(),
+        why,
+        Vec::new(),
+        runbook::link(alert).into(),
+    );
     let page = Page::new("Overview").verdict("bad", format!("{title}, so participants keep what they hold."));
     let held = visit.session.participants.keys().map(async |name| {
         let section = Section::new(&format!("First branches at {name}"));
@@ -230,7 +173,15 @@ fn figures(status: &GetStatusResponse, held: u64) -> Block {
     };
     let oldest = view::age_ms(status.oldest_in_doubt).map(|age| format!("the oldest for {}", age_text(age)));
     let unfinished = status.counts.iter().map(|one| one.count).sum();
-    let tiles = vec![
+    let sagas = status.sagas.as_ref().map(|sagas| {
+        tile(
+            "Sagas",
+            sagas.open,
+            &format!("open, {} of them stuck", sagas.stuck),
+            "/sagas",
+        )
+    });
+    let mut tiles = vec![
         tile(
             "In doubt",
             held,
@@ -257,5 +208,6 @@ fn figures(status: &GetStatusResponse, held: u64) -> Block {
         ),
         tile("By hand", status.heuristics, "still open", "/heuristics"),
     ];
+    tiles.extend(sagas);
     Block::Tiles(tiles)
 }

@@ -1,12 +1,12 @@
 //! Shows participants as the coordinator knows them, and branches as a participant itself has them.
 
-use covenant_client::v1::{BranchState, ListBranchesResponse, LocalBranch};
+use covenant_client::v1::{BranchState, ListBranchesResponse, LocalBranch, Need};
 use covenant_kit::READ_PATIENCE;
 use covenant_operator::view::in_doubt::{AT_PARTICIPANT, at_participant};
-use covenant_operator::view::lists::{DETAILS, PARTICIPANTS, participant};
+use covenant_operator::view::lists::{DETAILS, PARTICIPANTS, SERVICES, participant, services};
 use covenant_operator::{participant_client, search, view};
 
-use super::{PAGE_SIZE, ask_participants, nothing, overview, whole, window};
+use super::{PAGE_SIZE, ask_participants, needs, nothing, whole, window};
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Row, Section, href};
 use crate::orders::{buttons, checked_link};
@@ -34,15 +34,16 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         .iter()
         .map(|one| row("participant", PARTICIPANTS, participant(one)));
     let links = visit.paging(&next).and(runbook::link("PARTICIPANT_AWAY"));
+    let services = Vec::from_iter(services(&status).iter().map(|one| row("service", SERVICES, one)));
+    let belongs = |need: &Need| !need.participant.is_empty() || need.code.starts_with("SERVICE_");
     Ok(Page::new("Participants")
-        .with(overview::needs(visit, &status, |need| {
-            !need.participant.is_empty()
-        }))
+        .with(needs::section(visit, &status, belongs).await)
         .with(
             Section::new("")
                 .table(rows, "No participant has joined yet.")
                 .links(links),
         )
+        .with(Section::new("Services that run the actions of sagas").table(services, ""))
         .with(ask_participants(visit)))
 }
 
@@ -60,6 +61,10 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         (true, true) => (
             "warn",
             "It is joined and drained: no new transaction runs with it.",
+        ),
+        (true, false) if one.undecidable > Some(0) => (
+            "warn",
+            "It is joined and takes work, but holds branches that this coordinator cannot decide.",
         ),
         (true, false) => ("good", "It is joined and takes work."),
     };
@@ -93,7 +98,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .about(&one.name)
         .verdict(tone, sentence)
         .with(Section::new("").links(Line::from_iter(orders)))
-        .with(overview::needs(visit, &status, |need| need.participant == name))
+        .with(needs::section(visit, &status, |need| need.participant == name).await)
         .with(
             Section::new("Details")
                 .with(details)

@@ -7,7 +7,7 @@ use covenant_operator::view::{self, audit, lists, status};
 use covenant_operator::{orders::is_unjudged, states};
 use serde_json::json;
 
-use super::{PAGE_SIZE, ask_participants, overview, per_participant, whole, window};
+use super::{PAGE_SIZE, ask_participants, needs, per_participant, whole, window};
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Section, capital};
 use crate::orders::{buttons, compare_books};
@@ -100,9 +100,12 @@ pub(super) async fn certificates(visit: &Visit) -> Result<Page> {
         .map(|one| row("", CERTIFICATES, one));
     let list = Section::new("In use, the first to expire on top").table(rows, "The coordinator has no TLS.");
     Ok(Page::new("Certificates")
-        .with(overview::needs(visit, &status, |need| {
-            ["CERTIFICATE_EXPIRING", "TLS_FILES"].contains(&&*need.code)
-        }))
+        .with(
+            needs::section(visit, &status, |need| {
+                ["CERTIFICATE_EXPIRING", "TLS_FILES"].contains(&&*need.code)
+            })
+            .await,
+        )
         .with(list.links(runbook::link("CERTIFICATE_EXPIRING")))
         .with(Section::new("Connections").with(facts("", status::SECURITY, &shown))))
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use covenant_client::unix_now;
-use covenant_client::v1::{ListSagasRequest, Saga, SagaState};
+use covenant_client::v1::{ListSagasRequest, Saga, SagaProblem, SagaState, StepState};
 use covenant_kit::table::cell;
 use covenant_kit::{READ_PATIENCE, parse};
 use covenant_operator::states;
@@ -11,7 +11,7 @@ use covenant_operator::view::saga::{self, COLUMNS, HISTORY, OPTIONS, REMEMBERED,
 use futures_util::future::try_join_all;
 use serde_json::json;
 
-use super::{PAGE_SIZE, SEARCH_BUDGET, nothing, search_form};
+use super::{PAGE_SIZE, SEARCH_BUDGET, nothing, search_form, step_input};
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Page, Section};
 use crate::orders::buttons;
@@ -105,9 +105,30 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
         .with(found.links(visit.paging(&next))))
 }
 
+/// A problem of the whole saga stops its open steps too, so they are shown as stuck and not as under way.
+fn mark_halted_steps(saga: &mut Saga) {
+    use SagaProblem::{DefinitionLost, HistoryLost, LatePivot};
+    if !matches!(saga.problem(), HistoryLost | DefinitionLost | LatePivot) {
+        return;
+    }
+    for run in saga
+        .steps
+        .iter_mut()
+        .flat_map(|step| step.forward.iter_mut().chain(&mut step.undo))
+    {
+        if matches!(
+            run.state(),
+            StepState::Running | StepState::Waiting | StepState::Accepted
+        ) {
+            run.set_state(StepState::Stuck);
+        }
+    }
+}
+
 pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let id = visit.query.get("id");
-    let (one, _) = visit.session.client.sagas().get(id, READ_PATIENCE).await?;
+    let (mut one, definition) = visit.session.client.sagas().get(id, READ_PATIENCE).await?;
+    mark_halted_steps(&mut one);
     let shown = saga::object(&one);
     let word = cell(&json!(shown)["state"]);
     let (tone, meaning) = states::explain("saga", &word);
@@ -162,6 +183,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .with(orders)
         .with(remembered)
         .with(Section::new("Steps").table(rows("step", STEPS, "steps"), ""))
+        .with(Section::new("Input").table(step_input::rows(&definition), ""))
         .with(Section::new("Timeline").with(drawing::saga(&one)))
         .with(Section::new("Details").with(facts("saga", &COLUMNS[1..], &shown)))
         .with(Section::new("History").table(rows("note", HISTORY, "history"), "")))

@@ -1,4 +1,4 @@
-//! Searches transactions, lists what is in doubt, and shows one transaction.
+//! Searches transactions, and shows one.
 
 use covenant_client::v1::{
     BranchState, DescribeTransactionResponse, ListTransactionsRequest, StateFilter, TransactionState,
@@ -6,17 +6,16 @@ use covenant_client::v1::{
 use covenant_client::{TransactionPage, View};
 use covenant_kit::READ_PATIENCE;
 use covenant_kit::table::cell;
-use covenant_operator::view::in_doubt::AT_COORDINATOR;
 use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, TIMELINE, WAIT};
 use covenant_operator::{search, states, view};
 use serde_json::{Value, json};
 
 use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, nothing, search_form};
 use crate::cells::{self, row};
-use crate::html::{Field, Line, Page, Piece, Row, Section, href};
+use crate::html::{Field, Line, Page, Piece, Section, href};
 use crate::orders::{buttons, filter};
 use crate::session::Visit;
-use crate::{Result, drawing, runbook};
+use crate::{Result, drawing};
 
 const STATES: &[&str] = &[
     "in-progress",
@@ -27,7 +26,7 @@ const STATES: &[&str] = &[
     "heuristic",
 ];
 
-fn fields() -> Vec<Field> {
+pub(super) fn fields() -> Vec<Field> {
     vec![
         Field::new("q", "Id or part of it"),
         Field::new("participant", "Participant"),
@@ -91,7 +90,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
 }
 
 /// Whom an unfinished transaction waits for, and how it ends if nobody acts.
-fn outlook(one: &View) -> String {
+pub(super) fn outlook(one: &View) -> String {
     let awaited = one.branches.iter().filter(|branch| {
         branch.abort_unconfirmed || matches!(branch.state(), BranchState::Preparing | BranchState::Committing)
     });
@@ -109,50 +108,6 @@ fn outlook(one: &View) -> String {
         }
         _ => format!("Aborted. It may be held until {names} can confirm that."),
     }
-}
-
-/// The branches in doubt, and the token of the next page.
-pub(super) async fn held(visit: &Visit, size: u32) -> Result<(Vec<Row>, String)> {
-    let page = find(visit, StateFilter::InDoubt, size).await?;
-    let rows = search::in_doubt(
-        &visit.session.client,
-        &page.transactions,
-        visit.query.given("participant"),
-    )
-    .await;
-    let rows = rows.iter().map(|branch| {
-        let (mut row, item) = (row("branch", AT_COORDINATOR, branch), json!(branch));
-        let of = page
-            .transactions
-            .iter()
-            .find(|one| item["transaction_id"] == one.transaction_id);
-        row[2].1.pieces.extend(of.map(outlook).map(Piece::Note));
-        row
-    });
-    Ok((rows.collect(), page.next_page_token))
-}
-
-pub(super) async fn in_doubt(visit: &Visit) -> Result<Page> {
-    let (rows, next) = held(visit, PAGE_SIZE).await?;
-    let mut all = Section::new("For all that fit and are committing");
-    if !rows.is_empty() {
-        all = all.links(buttons(
-            visit,
-            "retry pause resume",
-            &["q", "participant", "age"].map(|name| (name, visit.query.get(name).trim())),
-        ));
-    }
-    let found = Section::new("").table(rows, nothing(&next, "Nothing that fits is in doubt."));
-    Ok(Page::new("In doubt")
-        .with(
-            Section::new("").text(
-                "These branches may still hold what they reserved. Waiting is safe: it loses no money.",
-            ),
-        )
-        .with(search_form(visit, fields()))
-        .with(found.links(visit.paging(&next).and(runbook::link("CovenantInDoubt"))))
-        .with(all)
-        .with(ask_participants(visit)))
 }
 
 pub(super) async fn one(visit: &Visit) -> Result<Page> {

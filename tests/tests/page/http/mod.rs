@@ -1,6 +1,7 @@
 //! The page without a browser, as curl sees it.
 
 mod access;
+mod needs;
 mod orders;
 mod views;
 
