@@ -12,6 +12,7 @@ from importlib.resources import files
 from typing import Any, NamedTuple, TypeAlias
 
 from covenant.v1 import action_pb2 as pb
+from covenant.v1 import history_pb2
 
 from covenant_outbox import _database
 from covenant_participant.callbacks import asks_to_stop, describe
@@ -26,8 +27,14 @@ FAILURES = NOT_DONE, UNKNOWN, IMPOSSIBLE = (
     pb.ACTION_OUTCOME_UNKNOWN,
     pb.ACTION_OUTCOME_IMPOSSIBLE,
 )
+_HISTORY_STATES = {
+    DONE: history_pb2.HISTORY_STATE_DONE,
+    REFUSED: history_pb2.HISTORY_STATE_REFUSED,
+    ACCEPTED: history_pb2.HISTORY_STATE_ACCEPTED,
+    CANCELLED: history_pb2.HISTORY_STATE_CANCELLED,
+}
 
-_TEXT = files("covenant").joinpath("barrier.sql").read_text("utf-8").replace("bytea", "blob")
+_TEXT = files("covenant").joinpath("barrier.sql").read_text("utf-8").replace("bytea", "blob").replace(' COLLATE "C"', "")
 SQL = dict(part.split(maxsplit=1) for part in _TEXT.split("-- name: ")[1:])
 
 log = logging.getLogger("covenant_action")
@@ -136,6 +143,21 @@ def deliver(db: sqlite3.Connection, action: pb.Action, act: Act, withdraw: Withd
     if given.outcome in FAILURES:
         log.warning("%s: %s: %s", action.key, pb.ActionOutcome.Name(given.outcome), given.reason)
     return given
+
+
+def history(db: sqlite3.Connection, question: history_pb2.HistoryQuestion) -> list[history_pb2.HistoryRecord]:
+    """The keys that the coordinator asks for, with what became of each. A later undo changes nothing here."""
+    # DEL sorts after every character of a key.
+    rows = run(db, "history", question.prefix, question.prefix + "\x7f", question.after, question.limit)
+    return [
+        history_pb2.HistoryRecord(
+            id=key,
+            state=_HISTORY_STATES.get(outcome, history_pb2.HISTORY_STATE_UNKNOWN),
+            result=detail if outcome == DONE else b"",
+            time_unix_ms=max(time_ms, 0),
+        )
+        for key, outcome, detail, time_ms in rows
+    ]
 
 
 def _decide(db: sqlite3.Connection, action: pb.Action, act: Act, withdraw: Withdraw) -> pb.ActionAnswer:

@@ -10,16 +10,19 @@ import sqlite3
 import threading
 import uuid
 from contextlib import closing
+from pathlib import Path
 
 import grpc
 from covenant.v1 import action_pb2 as pb
 from covenant.v1.action_pb2_grpc import ActionServiceStub
+from covenant.v1.history_pb2 import HistoryQuestion, HistoryRecord
 
 from covenant_participant.callbacks import require_synchronous
 from covenant_participant.credentials import Credentials, SecurityError
 from covenant_participant.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS, Dialer
+from covenant_participant.history import Answerer
 
-from ._barrier import SQL, Act, Row, Withdraw, deliver, log, now_ms, run
+from ._barrier import SQL, Act, Row, Withdraw, deliver, history, log, now_ms, run
 
 _POLL_S = 0.1
 _CALL_TIMEOUT_S = 10
@@ -68,7 +71,7 @@ class Service:
             try:
                 db = sqlite3.connect(self._database, check_same_thread=False)
                 with closing(db), self._dialer.connect(keep_alive_ms) as channel:
-                    self._session(db, ActionServiceStub(channel))
+                    self._session(db, channel)
             except grpc.RpcError as error:
                 why = f"{error.code().name}: {error.details()}"
                 if error.code() in (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED):
@@ -90,7 +93,7 @@ class Service:
         """Makes `run` return soon. Any thread may call it."""
         self._stopped.set()
 
-    def _session(self, db: sqlite3.Connection, stub: ActionServiceStub) -> None:
+    def _session(self, db: sqlite3.Connection, channel: grpc.Channel) -> None:
         db.executescript(SQL["sqlite_settings"] + SQL["tables"])
         with db:
             [(owner, barrier)] = run(db, "identify", self._name, str(uuid.uuid4()))
@@ -98,6 +101,7 @@ class Service:
             raise ValueError(f"this database has the barrier of the service {owner}; give {self._name} one of its own")
         outgoing: queue.SimpleQueue[pb.ServeActionsRequest | None] = queue.SimpleQueue()
         outgoing.put(pb.ServeActionsRequest(hello=pb.ServiceHello(name=owner, barrier=barrier)))
+        stub, answerer = ActionServiceStub(channel), Answerer(owner, channel, self._history)
         frames = stub.ServeActions(iter(outgoing.get, None))
         joined = threading.Event()
         reporter = threading.Thread(target=self._keep_reporting, args=(db, stub, frames, joined), daemon=True)
@@ -108,6 +112,7 @@ class Service:
                     log.info("%s is serving actions", self._name)
                     self._failures = 0
                     joined.set()
+                answerer.ask(frame.questions)
                 for action in frame.actions:
                     if not frames.is_active():
                         break
@@ -116,9 +121,15 @@ class Service:
                     numbered = pb.NumberedActionAnswer(number=action.number, answer=answer)
                     outgoing.put(pb.ServeActionsRequest(answers=[numbered]))
         finally:
+            answerer.close()
             outgoing.put(None)
             frames.cancel()
             reporter.join()
+
+    def _history(self, question: HistoryQuestion) -> list[HistoryRecord]:
+        # A connection of its own sees only what is committed, and does not wait for a handler.
+        with closing(sqlite3.connect(f"{Path(self._database).absolute().as_uri()}?mode=ro", uri=True)) as db:
+            return history(db, question)
 
     def _keep_reporting(
         self, db: sqlite3.Connection, stub: ActionServiceStub, call: grpc.Call, joined: threading.Event

@@ -19,9 +19,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, TypeVar
 
 from covenant.v1 import participant_pb2 as pb
+from covenant.v1.history_pb2 import HistoryQuestion, HistoryRecord
 from covenant.v1.types_pb2 import Event
 
-from . import wire
+from . import history, wire
 from .callbacks import describe, require_synchronous
 from .consulting import Question, Questions
 from .credentials import Credentials
@@ -177,6 +178,10 @@ class Participant:
         if refusal := self._read(lambda: self._machine.forget_refusal(xid)):
             raise Refused(refusal)
 
+    def _history(self, question: HistoryQuestion) -> list[HistoryRecord]:
+        # `in_doubt` returns only when earlier calls are durable, so it also waits for a commit that is being retried.
+        return history.transactions(question, [id for _, id in self.in_doubt()], self._resource)
+
     def _decide(self, xid: Xid, what: Decision, by: Operator | None) -> None:
         answer: Future[Refusal | None] = Future()
         question = Question(what, by, lambda refusal: self._answers.append((answer, refusal)))
@@ -280,7 +285,7 @@ class Participant:
         recovered = self.recovered
         hello = wire.hello(self.name, recovered.lineage, recovered.incarnation, self._connection, self._machine.seen)
         self._session_since = now
-        self._session = Session(self._dialer, hello, self._inputs, self._keep_alive_ms)
+        self._session = Session(self._dialer, hello, self._inputs, self._history, self._keep_alive_ms)
 
     def _from_session(self, what: pb.JoinResponse | str) -> None:
         now = self._now()

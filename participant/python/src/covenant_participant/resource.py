@@ -30,8 +30,9 @@ class Resource(ABC):
     * **Once.** Where another attempt of the same `transaction_id` took effect, `prepare` raises
       `No(DUPLICATE_TRANSACTION)`, for as long as the effect's entry is kept.
 
-    All calls come from one thread, in the order of the coordinator's messages that caused them. While a commit or abort is
-    retried, after an exception or `Busy`, `prepare` waits for it, unless it has failed more than three times.
+    All calls but `committed_ids` come from one thread, in the order of the coordinator's messages that caused them. While a
+    commit or abort is retried, after an exception or `Busy`, `prepare` waits for it, unless it has failed more than three
+    times.
     """
 
     def batch(self) -> AbstractContextManager[object]:
@@ -79,3 +80,14 @@ class Resource(ABC):
     @abstractmethod
     def floor(self, lineage: UUID, floor: Floor, ended: Iterable[Xid]) -> None:
         """Notes that a floor rose; the tombstones in `ended` may now be deleted. Called often, outside a batch."""
+
+    def committed_ids(self, prefix: str, after: str, limit: int) -> Sequence[tuple[str, int]] | None:
+        """Lists the transactions that took effect here, also by hand, each with its time in Unix milliseconds, or 0.
+
+        Return the first `limit` ids that begin with `prefix` and sort after `after`, in the order of their bytes. Ids that
+        contain neither `/do` nor `/undo` may be left out. Another thread calls this; it must see every batch that has ended.
+
+        After a coordinator's log is lost, this tells it how far its sagas had come. With the default, None, an operator
+        must look here by hand.
+        """
+        return None

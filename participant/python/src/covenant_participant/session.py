@@ -9,6 +9,7 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import grpc
@@ -16,6 +17,7 @@ from covenant.v1 import participant_pb2 as pb
 from covenant.v1 import participant_pb2_grpc
 
 from .dialer import KEEP_ALIVE_MS, Dialer
+from .history import Answerer, LookUp
 
 MAX_WAITING_FRAMES = 1_024
 """The maximum number of unsent frames. Beyond it the participant drops the session and joins again."""
@@ -29,10 +31,11 @@ class Session:
         dialer: Dialer,
         hello: pb.Hello,
         inputs: queue.Queue[tuple[Session | None, Any]],
+        look_up: LookUp,
         keep_alive_ms: int = KEEP_ALIVE_MS,
     ) -> None:
         """Begins to dial. `inputs` gets each frame, and finally a string that says why the session ended."""
-        self._inputs = inputs
+        self._inputs, self._name, self._look_up = inputs, hello.name, look_up
         self._channel: grpc.Channel | None = None
         self._closed = False
         self._outgoing: queue.SimpleQueue[pb.JoinRequest | None] = queue.SimpleQueue()
@@ -61,8 +64,7 @@ class Session:
             with dialer.connect(keep_alive_ms) as self._channel:
                 if self._closed:
                     return
-                for frame in participant_pb2_grpc.ParticipantServiceStub(self._channel).Join(self._frames()):
-                    self._inputs.put((self, frame))
+                self._read(self._channel)
             why = "the coordinator ended the session"
         except grpc.RpcError as error:
             why = f"{error.code().name}: {error.details()}" if isinstance(error, grpc.Call) else str(error)
@@ -70,6 +72,12 @@ class Session:
             # The dial failed, or the channel was closed before it was used.
             why = str(error)
         self._inputs.put((self, why))
+
+    def _read(self, channel: grpc.Channel) -> None:
+        with closing(Answerer(self._name, channel, self._look_up)) as answerer:
+            for frame in participant_pb2_grpc.ParticipantServiceStub(channel).Join(self._frames()):
+                self._inputs.put((self, frame))
+                answerer.ask(frame.questions)
 
     def _frames(self) -> Iterator[pb.JoinRequest]:
         while (frame := self._outgoing.get()) is not None:

@@ -78,7 +78,7 @@ class SqliteResource(Resource):
 
     They must change nothing but the database, and never commit: their writes are committed or rolled back together with the
     participant's records. `covenant_effect` keeps the id of every transaction that took effect, to prevent a second effect.
-    Its rows may be deleted once they are older than any retry.
+    Its rows may be deleted once they are older than any retry, and than any saga that you may have to recover.
     """
 
     def __init__(self, path: str | Path) -> None:
@@ -270,6 +270,17 @@ class SqliteResource(Resource):
         query = "SELECT number, hash, item FROM covenant_audit WHERE number >= ? ORDER BY number LIMIT ?"
         with self.reading() as db:
             return db.execute(query, [start, limit]).fetchall()
+
+    def committed_ids(self, prefix: str, after: str, limit: int) -> list[tuple[str, int]]:
+        """The steps of sagas in `covenant_effect`."""
+        # Ids consist of the characters from space to before DEL. A single lower bound lets the index skip earlier pages.
+        query = (
+            "SELECT transaction_id, at FROM covenant_effect WHERE transaction_id >= max(:prefix, :after || ' ') "
+            "AND transaction_id < :prefix || char(127) AND (instr(transaction_id, '/do') OR instr(transaction_id, '/undo')) "
+            "ORDER BY transaction_id LIMIT :limit"
+        )
+        with self.reading() as db:
+            return db.execute(query, {"prefix": prefix, "after": after, "limit": limit}).fetchall()
 
     def forget(self, xid: Xid, by: Operator | None = None) -> None:
         """P19."""
