@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
-use covenant_journal::{Checkpoint, Envelope, Force, HeadRef, Journal, Options, Records};
+use covenant_journal::{ArchiveReader, Checkpoint, Envelope, Force, HeadRef, Journal, Options, Records};
 use covenant_proto::log::v1::{CoordinatorRecordKind, LedgerRecordKind};
 
 use crate::Launch;
@@ -29,6 +29,10 @@ pub struct Log {
     pub records: Vec<Record>,
     /// The items of the archive.
     pub archive: Vec<Vec<u8>>,
+    /// The items of a coordinator's stored feed.
+    pub feed: Vec<Vec<u8>>,
+    /// The items of a coordinator's archive of ended sagas.
+    pub sagas: Vec<Vec<u8>>,
     /// The LSN of the last record.
     pub last_lsn: u64,
     /// The LSN up to which the checkpoint replaces the log.
@@ -57,12 +61,16 @@ impl Log {
                 payload: envelope.payload,
             });
         }
-        let items = opened.archive.scan(opened.archive.start());
+        let items = |reader: &ArchiveReader| -> Result<Vec<Vec<u8>>> {
+            reader.scan(reader.start()).map(|item| Ok(item?.1)).collect()
+        };
         let log = Self {
             records,
             checkpoint_lsn,
             archive_start: opened.archive.start(),
-            archive: items.map(|item| Ok(item?.1)).collect::<Result<_>>()?,
+            archive: items(&opened.archive)?,
+            feed: items(&opened.journal.feed())?,
+            sagas: items(&opened.journal.sagas())?,
             last_lsn: opened.journal.durable_lsn(),
         };
         drop(opened.archive);

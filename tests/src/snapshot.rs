@@ -4,14 +4,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use covenant_client::{Client, View};
 use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
 use covenant_proto::ledger::v1::{
     Account, Entry, Hold, ListAccountsRequest, ListEntriesRequest, ListHoldsRequest,
 };
-use covenant_proto::v1::StateFilter;
+use covenant_proto::v1::{ListSagasRequest, Saga, SagaState, StateFilter};
 use tonic::transport::{Channel, Endpoint};
+
+use crate::wait::wait_until;
 
 const PAGE_SIZE: u32 = 1_000;
 
@@ -20,6 +22,9 @@ const MAX_PAGES: usize = 1_000;
 
 /// How long one call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long sagas may take to end once every process is back. A step may first pause for a minute.
+const SAGAS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A ledger's contents, as its API reports them.
 #[derive(Clone, Debug)]
@@ -148,6 +153,36 @@ pub async fn transactions(client: &Client, state: StateFilter) -> Result<Vec<Vie
     pages(async |page_token: String| {
         let page = client.list(state, PAGE_SIZE, &page_token, CALL_TIMEOUT).await?;
         Ok((page.transactions, page.next_page_token))
+    })
+    .await
+}
+
+/// Every saga that a coordinator lists in one of these states.
+pub async fn sagas(client: &Client, states: &[SagaState]) -> Result<Vec<Saga>> {
+    pages(async |page_token| {
+        let request = ListSagasRequest {
+            states: states.iter().map(|state| (*state).into()).collect(),
+            page_size: PAGE_SIZE,
+            page_token,
+            ..ListSagasRequest::default()
+        };
+        let page = client.sagas().list(&request, CALL_TIMEOUT).await?;
+        Ok((page.sagas, page.next_page_token))
+    })
+    .await
+}
+
+/// Waits until every saga has ended or is STUCK.
+pub async fn wait_for_sagas(client: &Client) -> Result<()> {
+    let moving = [
+        SagaState::Running,
+        SagaState::ForwardOnly,
+        SagaState::Compensating,
+    ];
+    wait_until("every saga to end", SAGAS_TIMEOUT, async || {
+        let open = sagas(client, &moving).await?;
+        ensure!(open.is_empty(), "{} are open: {:?}", open.len(), open[0]);
+        Ok(())
     })
     .await
 }

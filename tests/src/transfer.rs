@@ -14,12 +14,20 @@ use crate::cluster::{LEDGER_A, LEDGER_B};
 pub const CURRENCY: &str = "THB";
 
 /// An account at a ledger.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Place {
     /// The name under which the ledger joined.
     pub ledger: String,
     /// The account there.
     pub account: String,
+}
+
+impl Place {
+    /// This account at this ledger.
+    pub fn new(ledger: &str, account: &str) -> Self {
+        let (ledger, account) = (ledger.to_owned(), account.to_owned());
+        Self { ledger, account }
+    }
 }
 
 /// An amount from one account to another.
@@ -45,15 +53,11 @@ impl Transfer {
     /// A transfer from alice at ledger A to bob at ledger B, created now. Its timeout leaves room for a crash and a
     /// restart.
     pub fn new(id: impl Into<String>, amount: i64) -> Self {
-        let place = |ledger: &str, account: &str| Place {
-            ledger: ledger.to_owned(),
-            account: account.to_owned(),
-        };
         Self {
             id: id.into(),
             created: unix_now(),
-            from: place(LEDGER_A, "alice"),
-            to: place(LEDGER_B, "bob"),
+            from: Place::new(LEDGER_A, "alice"),
+            to: Place::new(LEDGER_B, "bob"),
             amount,
             timeout: Duration::from_secs(15),
             wait: Wait::Decided,

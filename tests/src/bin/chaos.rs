@@ -1,4 +1,4 @@
-//! Runs transfers on real processes while injecting faults chosen by a seed. `--help` lists the flags and exit codes.
+//! Runs transfers and sagas on real processes while injecting faults chosen by a seed. `--help` lists the flags and exit codes.
 //!
 //! The last line of stdout is the verdict; with `-o json` it is the only line.
 
@@ -8,14 +8,22 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::Parser;
+use covenant_tests::chaos::bookings;
 use covenant_tests::chaos::checker::Verdict;
+use covenant_tests::chaos::options::Options;
 use covenant_tests::chaos::plan::Kind;
 use covenant_tests::chaos::private;
-use covenant_tests::chaos::run::{self, Options};
+use covenant_tests::chaos::run;
 use covenant_tests::report::{self, Format};
 use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
+    // A run starts this program once more, as the service of its sagas.
+    if std::env::args().nth(1).as_deref() == Some(bookings::SERVICE) {
+        let served = bookings::run(Parser::parse_from(std::env::args().skip(1)));
+        let served = served.inspect_err(|error| eprintln!("{error:#}"));
+        return ExitCode::from(u8::from(served.is_err()));
+    }
     match carry_out(&Options::parse()) {
         Ok(Verdict::Holds) => ExitCode::SUCCESS,
         Ok(Verdict::Violated) => ExitCode::from(1),

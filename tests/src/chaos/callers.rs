@@ -1,4 +1,4 @@
-//! Generates the load: each caller sends one transaction at a time, and retries its id until it has a final answer.
+//! Generates the load: each caller sends one transaction or saga at a time, and retries its id until it has a final answer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,8 +8,10 @@ use covenant_client::Client;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::dice::Dice;
-use super::history::{ACCOUNTS, Asked, Manner, Move, Said, When};
-use super::run::Options;
+use super::history::{ACCOUNTS, Asked, History, Manner, Move, Said, TOO_MUCH, When, place};
+use super::nodes::Kept;
+use super::options::Options;
+use super::orders::{Order, Stage};
 
 /// The timeout of one call. After it the result is recorded and the call repeated.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -17,17 +19,20 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The maximum number of calls for one id during the load. After that, the id waits until the faults have ended.
 const MAX_CALLS: usize = 8;
 
-/// More than any account ever has.
-const TOO_MUCH: i64 = 1_000_000_000_000;
+/// The share of the ids that are sagas, in percent.
+const SAGA_PERCENT: u64 = 20;
+
+/// The most that a transfer or a saga pays, unless it is meant to be refused.
+const MAX_AMOUNT: u64 = 500;
 
 /// Live counters of the callers' progress.
 #[derive(Default)]
 pub struct Counts {
     /// Ids that were sent.
     pub asked: AtomicU64,
-    /// Ids that committed while faults were injected.
+    /// Ids that committed or completed while faults were injected.
     pub committed: AtomicU64,
-    /// Ids that aborted while faults were injected.
+    /// Ids that aborted or were compensated while faults were injected.
     pub aborted: AtomicU64,
     /// Calls without a final answer.
     pub open: AtomicU64,
@@ -60,29 +65,47 @@ pub async fn call(
     caller: usize,
     client: Client,
     counts: Arc<Counts>,
-) -> Vec<Asked> {
+) -> History {
     let mut dice = Dice::new(load.seed, 1 + caller as u64);
     let pace = Duration::from_secs_f64(load.callers as f64 / load.rate as f64);
     let mut pace = tokio::time::interval(pace);
     pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut history = Vec::new();
+    let mut history = History::default();
     for number in 0_u64.. {
         pace.tick().await;
         if counts.has_ended(until) {
             break;
         }
-        let mut asked = next(&mut dice, &load, format!("c{caller}-{number}"));
         counts.asked.fetch_add(1, Ordering::Relaxed);
-        ask(&client, &mut asked, &mut dice, until, &counts).await;
-        match asked.told() {
-            Some(Said::Committed(_)) => counts.committed.fetch_add(1, Ordering::Relaxed),
-            Some(_) => counts.aborted.fetch_add(1, Ordering::Relaxed),
+        let has_paid = if dice.chance(SAGA_PERCENT) {
+            let mut order = next_order(&mut dice, &load, format!("s{caller}-{number}"));
+            order.place(&client, &mut dice, PATIENCE).await;
+            let stage = order.stage();
+            history.orders.push(order);
+            stage.has_ended().then_some(stage == Stage::Completed)
+        } else {
+            let mut asked = next(&mut dice, &load, format!("c{caller}-{number}"));
+            ask(&client, &mut asked, &mut dice, until, &counts).await;
+            let has_paid = asked.told().map(|said| matches!(said, Said::Committed(_)));
+            history.asked.push(asked);
+            has_paid
+        };
+        match has_paid {
+            Some(true) => counts.committed.fetch_add(1, Ordering::Relaxed),
+            Some(false) => counts.aborted.fetch_add(1, Ordering::Relaxed),
             None => 0,
         };
         counts.over.fetch_add(1, Ordering::Relaxed);
-        history.push(asked);
     }
     history
+}
+
+/// Draws the next saga.
+fn next_order(dice: &mut Dice, load: &Options, id: String) -> Order {
+    let from = dice.below(load.participants);
+    let to = (from + 1 + dice.below(load.participants - 1)) % load.participants;
+    let places = [from, to].map(|ledger| place(ledger, dice.below(ACCOUNTS)));
+    Order::draw(dice, id, places, MAX_AMOUNT, load.kept()[from] == Kept::Sled)
 }
 
 /// Draws the next transaction.
@@ -99,7 +122,7 @@ fn next(dice: &mut Dice, load: &Options, id: String) -> Asked {
     let to = (from + 1 + dice.below(load.participants - 1)) % load.participants;
     let amount = match manner {
         Manner::Overdraft => TOO_MUCH,
-        _ => dice.within(1, 500) as i64,
+        _ => dice.within(1, MAX_AMOUNT) as i64,
     };
     let moved = |dice: &mut Dice, ledger, amount| Move {
         ledger,
@@ -128,22 +151,25 @@ fn next(dice: &mut Dice, load: &Options, id: String) -> Asked {
         .collect();
     let looks_at =
         (!free.is_empty() && (moves.is_empty() || dice.chance(20))).then(|| free[dice.below(free.len())]);
-    Asked::new(id, manner, moves, looks_at)
+    Asked {
+        events: dice.below(3),
+        ledgers_publish: dice.chance(30),
+        ..Asked::new(id, manner, moves, looks_at)
+    }
 }
 
 async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant, counts: &Counts) {
     match asked.manner {
         Manner::Plain | Manner::Overdraft => settle(client, asked, until, counts).await,
         Manner::HangUp => {
-            let transaction = asked.transaction();
             let patience = Duration::from_millis(dice.within(0, 20));
             // The caller hangs up, so any answer is discarded.
-            let _ = tokio::time::timeout(patience, client.execute(&transaction, PATIENCE)).await;
+            let _ = tokio::time::timeout(patience, asked.send(client, PATIENCE)).await;
             settle(client, asked, until, counts).await;
         }
         Manner::Again => {
             settle(client, asked, until, counts).await;
-            let said = Said::of(&client.execute(&asked.transaction(), PATIENCE).await);
+            let said = asked.send(client, PATIENCE).await;
             asked.answered(When::Load, said);
         }
         Manner::Abort => {
@@ -159,7 +185,7 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant
         Manner::OtherContent => {
             settle(client, asked, until, counts).await;
             if asked.told().is_some() {
-                let said = Said::of(&client.execute(&asked.other_content(), PATIENCE).await);
+                let said = asked.send_other_content(client, PATIENCE).await;
                 asked.to_other_content.push(super::history::Answer {
                     when: When::Load,
                     said,
@@ -171,9 +197,8 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant
 
 /// Retries until there is a final answer, `MAX_CALLS` is reached or the load ends.
 async fn settle(client: &Client, asked: &mut Asked, until: Instant, counts: &Counts) {
-    let transaction = asked.transaction();
     for _ in 0..MAX_CALLS {
-        let said = Said::of(&client.execute(&transaction, PATIENCE).await);
+        let said = asked.send(client, PATIENCE).await;
         let is_final = said.is_final();
         asked.answered(When::Load, said);
         if is_final {

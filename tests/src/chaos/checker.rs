@@ -1,17 +1,20 @@
-//! Checks the answers that callers got in a chaos run against the ledgers' final state, claim by claim.
+//! Checks the answers that callers got in a chaos run against the final state, claim by claim.
 //!
 //! It is a pure function, so that tests can feed it falsified histories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use serde::Serialize;
 
 use super::history::{
-    ACCOUNTS, Asked, Ends, Manner, OPENING, Said, When, account_name, ledger_name, xid_text,
+    ACCOUNTS, Asked, Ends, History, Manner, OPENING, Said, When, account_name, ledger_name, place, xid_text,
 };
 use super::nodes::CHECKPOINT_RECORDS;
+use super::orders::{ESCROW, Order, Stage, run_of};
+use super::{feed, order_checks};
 use crate::checks;
+use crate::transfer::Place;
 
 /// The maximum number of violations described per claim. The rest are only counted.
 pub const MAX_TOLD: usize = 10;
@@ -50,8 +53,17 @@ const CLAIMS: &str = "
     overdrafts: an overdraft never commits
     other content: other content under a decided id never gets its outcome
     effects: each committed attempt has its entries exactly once, and there are no other entries (S1, S9, S15)
-    balances: every account has its opening balance plus what committed ids moved
+    balances: every account has its opening balance plus what committed ids and completed sagas moved
     money: all ledgers together add up (S14)
+    saga answers: no later answer about a saga takes back its existence, its direction, its end or a step that was done
+    saga ends: every saga that was sent ends, and one that a participant must refuse is COMPENSATED
+    completed: a COMPLETED saga has paid exactly once, by the transactions that it names
+    compensated: a COMPENSATED saga has paid nothing, and has given back exactly once what it took
+    reservations: a reservation lasts until it is posted, released or expired, and none is left
+    bookings: a COMPLETED saga has booked exactly once; any other has not booked, or has cancelled exactly once
+    events: every event of a committed transaction is in the feed exactly once, and no other is (E1)
+    event order: positions have no gaps, a transaction's events are together, and they follow those decided before
+    events read: what a reader got during the faults is how the feed begins in the end (E4)
     quiet: nothing is in progress, in doubt or held (L1, L2, L3, S8)
     processes: no process panics or ends by itself; each starts again and stops with 0
     faults: every kind of fault on etcd hit something
@@ -89,7 +101,11 @@ impl Check {
     }
 
     /// Checks `holds` on each item.
-    fn all<T: Debug>(name: &'static str, items: impl IntoIterator<Item = T>, holds: fn(&T) -> bool) -> Self {
+    pub(super) fn all<T: Debug>(
+        name: &'static str,
+        items: impl IntoIterator<Item = T>,
+        holds: fn(&T) -> bool,
+    ) -> Self {
         let mut check = Self::new(name);
         for item in items {
             check.look(holds(&item), || format!("{item:?}"));
@@ -127,15 +143,21 @@ impl std::fmt::Display for Check {
 }
 
 /// Checks the claims that apply to every run.
-pub fn check(asked: &[Asked], ledgers: usize, ends: &Ends) -> Vec<Check> {
+pub fn check(history: &History, ledgers: usize, ends: &Ends) -> Vec<Check> {
+    [
+        answers(&history.asked),
+        vec![effects(history, ends), balances(history, ledgers, ends)],
+        order_checks::check(&history.orders, &ends.world, &ends.bookings),
+        feed::check(history, &ends.feed),
+        left_behind(ledgers, ends),
+    ]
+    .concat()
+}
+
+fn answers(asked: &[Asked]) -> Vec<Check> {
     let decided = asked.iter().filter(|one| one.told().is_some());
     let overdrafts = asked.iter().filter(|one| one.manner == Manner::Overdraft);
     let other_content = asked.iter().filter(|one| !one.to_other_content.is_empty());
-    let opened = (ledgers * ACCOUNTS) as i128 * i128::from(OPENING);
-    let money = checks::s14_conservation(&ends.world, opened);
-    let quiet =
-        (!ends.world.ledgers.is_empty()).then(|| (&ends.world.transactions, checks::quiet(&ends.world)));
-    let lives = (0..ends.lives.max(ends.processes.len())).map(|at| ends.processes.get(at));
     vec![
         Check::all("answers", decided, |one| stays_final(one)),
         Check::all(
@@ -156,8 +178,17 @@ pub fn check(asked: &[Asked], ledgers: usize, ends: &Ends) -> Vec<Check> {
             let mut answers = one.to_other_content.iter();
             answers.all(|answer| !answer.said.is_final() || answer.said == fence)
         }),
-        effects(asked, ends),
-        balances(asked, ledgers, ends),
+    ]
+}
+
+/// Checks the claims that need no history.
+pub(super) fn left_behind(ledgers: usize, ends: &Ends) -> Vec<Check> {
+    let opened = (ledgers * ACCOUNTS) as i128 * i128::from(OPENING);
+    let money = checks::s14_conservation(&ends.world, opened);
+    let quiet =
+        (!ends.world.ledgers.is_empty()).then(|| (&ends.world.transactions, checks::quiet(&ends.world)));
+    let lives = (0..ends.lives.max(ends.processes.len())).map(|at| ends.processes.get(at));
+    vec![
         Check::all("money", [money], Result::is_ok),
         Check::all("quiet", quiet, |(open, held)| open.is_empty() && held.is_ok()),
         Check::all("processes", lives, Option::is_none),
@@ -201,7 +232,7 @@ fn expected(one: &Asked, xid: &str) -> Entries {
     entries
 }
 
-fn effects(asked: &[Asked], ends: &Ends) -> Check {
+fn effects(history: &History, ends: &Ends) -> Check {
     let mut check = Check::new("effects");
     let mut found: BTreeMap<&str, Entries> = BTreeMap::new();
     for ledger in &ends.world.ledgers {
@@ -213,7 +244,9 @@ fn effects(asked: &[Asked], ends: &Ends) -> Check {
     }
     // Opening balances have no transaction.
     found.remove("");
-    for one in asked {
+    let sagas = BTreeSet::from_iter(history.orders.iter().map(|order| order.id.as_str()));
+    found.retain(|id, _| run_of(id).is_none_or(|(saga, ..)| !sagas.contains(saga)));
+    for one in &history.asked {
         let mut here = found.remove(one.id.as_str()).unwrap_or_default();
         here.sort_unstable();
         let due = match one.told() {
@@ -230,20 +263,25 @@ fn effects(asked: &[Asked], ends: &Ends) -> Check {
     check
 }
 
-fn balances(asked: &[Asked], ledgers: usize, ends: &Ends) -> Check {
-    let mut check = Check::new("balances");
-    let mut due: BTreeMap<(usize, usize), i64> = (0..ledgers)
-        .flat_map(|ledger| (0..ACCOUNTS).map(move |account| ((ledger, account), OPENING)))
-        .collect();
-    for one in asked {
+fn balances(history: &History, ledgers: usize, ends: &Ends) -> Check {
+    let (mut check, mut due) = (Check::new("balances"), BTreeMap::new());
+    for ledger in 0..ledgers {
+        due.extend((0..ACCOUNTS).map(|account| (place(ledger, account), OPENING)));
+        due.insert(Place::new(&ledger_name(ledger), ESCROW), 0);
+    }
+    for one in &history.asked {
         if let Some(Said::Committed(_)) = one.told() {
             for moved in &one.moves {
-                *due.entry((moved.ledger, moved.account)).or_default() += moved.amount;
+                *due.entry(place(moved.ledger, moved.account)).or_default() += moved.amount;
             }
         }
     }
-    for ((ledger, account), due) in due {
-        let (ledger, account) = (ledger_name(ledger), account_name(account));
+    let is_completed = |order: &&Order| order.stage() == Stage::Completed;
+    for order in history.orders.iter().filter(is_completed) {
+        *due.entry(order.payer.clone()).or_default() -= order.amount;
+        *due.entry(order.payee.clone()).or_default() += order.amount;
+    }
+    for (Place { ledger, account }, due) in due {
         let shown = ends.world.ledgers.iter().find(|view| view.name == ledger);
         let has = shown
             .and_then(|view| view.accounts.iter().find(|one| one.account == account))

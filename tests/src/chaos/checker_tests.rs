@@ -4,11 +4,14 @@ use covenant_client::View;
 use covenant_proto::ledger::v1::{Account, Entry, Hold};
 use covenant_proto::v1::Xid;
 
+use super::bookings::Booking;
 use super::checker::{Check, Verdict, check};
+use super::feed::Published;
 use super::history::{
-    ACCOUNTS, Answer, Asked, Ends, LogSize, Manner, Move, OPENING, Said, When, account_name, ledger_name,
-    xid_text,
+    ACCOUNTS, Answer, Asked, Ends, History, LogSize, Manner, Move, OPENING, Said, When, account_name,
+    ledger_name, place, xid_text,
 };
+use super::orders::{ESCROW, Obstacle, Order, Seen, Stage};
 use crate::snapshot::{LedgerView, Snapshot};
 
 const XID: Xid = Xid {
@@ -34,13 +37,9 @@ fn asked(id: &str, manner: Manner, said: &[Said]) -> Asked {
     let answers = said.iter().map(|said| (When::Load, said)).chain(again);
     let answers = answers.map(|(when, answer)| self::said(when, answer.clone()));
     Asked {
-        id: id.into(),
-        created: 1,
-        manner,
-        moves: vec![moved(0, 0, -100), moved(1, 1, 100)],
-        looks_at: None,
+        events: 2,
         answers: answers.collect(),
-        to_other_content: Vec::new(),
+        ..Asked::new(id.into(), manner, vec![moved(0, 0, -100), moved(1, 1, 100)], None)
     }
 }
 
@@ -67,6 +66,7 @@ fn ledger(index: usize, account: usize, amount: i64) -> LedgerView {
         let has = if one == account { OPENING + amount } else { OPENING };
         with(account_name(one), has)
     }));
+    accounts.push(with(ESCROW.into(), 0));
     let entry = |account: &str, amount: i64| Entry {
         transaction_id: "T1".into(),
         xid: Some(XID),
@@ -85,8 +85,78 @@ fn ledger(index: usize, account: usize, amount: i64) -> LedgerView {
     }
 }
 
-/// T1 moved 100 from the first ledger to the second; T2 was aborted; T3 was an overdraft.
-fn good() -> (Vec<Asked>, Ends) {
+/// An order of 7 that was seen running, and then twice at its end with these transactions done.
+fn order(id: &str, reserves: bool, stage: Stage, done: [&str; 2]) -> Order {
+    let seen = |when, stage, done: &[&str]| Seen {
+        when,
+        time_ns: 0,
+        stage,
+        done: done.iter().map(|run| format!("{id}/{run}")).collect(),
+        turned_back: String::new(),
+    };
+    Order {
+        id: id.into(),
+        created: 1,
+        obstacle: Obstacle::None,
+        reserves,
+        books: true,
+        payer: place(0, 4),
+        payee: place(1, 5),
+        amount: 7,
+        answers: vec![
+            seen(When::Load, Stage::Running, &done[..1]),
+            seen(When::Mended, stage, &done),
+            seen(When::Restarted, stage, &done),
+        ],
+    }
+}
+
+/// S1 reserved, booked and paid.
+pub(crate) fn completed_order() -> Order {
+    order("S1", true, Stage::Completed, ["1/do", "3/do"])
+}
+
+pub(crate) fn published(position: u64, id: &str, subject: &str) -> Published {
+    Published {
+        position,
+        id: id.into(),
+        participant: String::new(),
+        subject: subject.into(),
+    }
+}
+
+fn booking(saga: &str, change: i64) -> Booking {
+    Booking {
+        saga: saga.into(),
+        change,
+        time_ns: 0,
+    }
+}
+
+/// Posts an amount to an account against the ledger's clearing account.
+pub(super) fn post(ends: &mut Ends, id: &str, ledger: usize, account: &str, amount: i64) {
+    let ledger = &mut ends.world.ledgers[ledger];
+    for (account, amount) in [(account, amount), ("@clearing:THB", -amount)] {
+        let found = ledger.accounts.iter_mut().find(|one| one.account == account);
+        found.unwrap().posted += amount;
+        ledger.entries.push(Entry {
+            transaction_id: id.into(),
+            account: account.into(),
+            amount,
+            ..Entry::default()
+        });
+    }
+}
+
+/// Moves 7 from the orders' payer to an account at the second ledger, or back if `sign` is -1.
+pub(super) fn pay(ends: &mut Ends, id: &str, to: &str, sign: i64) {
+    post(ends, id, 0, "a4", -7 * sign);
+    post(ends, id, 1, to, 7 * sign);
+}
+
+/// T1 moved 100 from the first ledger to the second; T2 was aborted; T3 was an overdraft. S1 completed. S2 moved its
+/// money to the escrow, booked, and took both back.
+pub(super) fn good() -> (History, Ends) {
     let mut history = vec![
         asked(
             "T1",
@@ -103,7 +173,27 @@ fn good() -> (Vec<Asked>, Ends) {
     let refused = Said::Refused("OTHER_CONTENT".into());
     history[0].to_other_content.push(said(When::Load, refused));
     let log = |process| measured(process, (1_000_000, 3, 500, 2));
-    let ends = Ends {
+    let events = [
+        "T1/1",
+        "T1/2",
+        "S1/1/do/1",
+        "S2/1/do/1",
+        "S1/3/do/1",
+        "S2/1/undo/2/1",
+    ];
+    let feed = Vec::from_iter((1..).zip(events).map(|(at, id)| published(at, id, &id[..2])));
+    let mut history = History {
+        asked: history,
+        orders: vec![
+            completed_order(),
+            order("S2", false, Stage::Compensated, ["1/do", "1/undo/2"]),
+        ],
+        ..History::default()
+    };
+    history.reader.events = feed[..3].to_vec();
+    let mut ends = Ends {
+        bookings: vec![booking("S1", 1), booking("S2", 1), booking("S2", -1)],
+        feed,
         world: Snapshot {
             transactions: Vec::new(),
             ledgers: vec![ledger(0, 0, -100), ledger(1, 1, 100)],
@@ -113,14 +203,17 @@ fn good() -> (Vec<Asked>, Ends) {
         logs: vec![log("coordinator"), log("ledger-1"), log("ledger-2")],
         lives: 5,
     };
+    pay(&mut ends, "S1/3/do", "a5", 1);
+    pay(&mut ends, "S2/1/do", ESCROW, 1);
+    pay(&mut ends, "S2/1/undo/2", ESCROW, -1);
     (history, ends)
 }
 
-fn violated(history: &[Asked], ends: &Ends) -> Vec<&'static str> {
+fn violated(history: &History, ends: &Ends) -> Vec<&'static str> {
     judged(&check(history, 2, ends), Verdict::Violated)
 }
 
-fn judged(checks: &[Check], as_this: Verdict) -> Vec<&'static str> {
+pub(super) fn judged(checks: &[Check], as_this: Verdict) -> Vec<&'static str> {
     let those = checks.iter().filter(|one| one.verdict() == as_this);
     those.map(|one| one.name).collect()
 }
@@ -138,15 +231,17 @@ fn nothing_to_look_at_is_not_met_and_no_violation() {
     ends.world.ledgers.clear();
     ends.logs.clear();
     ends.lives = 0;
-    let names = judged(&check(&[], 2, &ends), Verdict::NotMet);
-    let expected =
-        "answers, outcomes, own content, overdrafts, other content, effects, quiet, processes, logs";
+    ends.feed.clear();
+    ends.bookings.clear();
+    let names = judged(&check(&History::default(), 2, &ends), Verdict::NotMet);
+    let expected = "answers, outcomes, own content, overdrafts, other content, effects, saga answers, saga ends, completed, \
+        compensated, reservations, bookings, events, event order, events read, quiet, processes, logs";
     assert_eq!(names.join(", "), expected);
 }
 
 /// Asserts that this change to the good history violates exactly `claims`.
 #[track_caller]
-fn breaks(claims: &str, falsify: impl FnOnce(&mut Vec<Asked>, &mut Ends)) {
+fn breaks(claims: &str, falsify: impl FnOnce(&mut History, &mut Ends)) {
     let (mut history, mut ends) = good();
     falsify(&mut history, &mut ends);
     assert_eq!(violated(&history, &ends).join(" "), claims);
@@ -172,21 +267,24 @@ fn answers_that_change_are_found() {
         (1, When::Restarted, refused("SUSPECT"), "answers outcomes"),
     ] {
         breaks(claims, |history, _| {
-            let answer = history[id].answers.iter_mut().rfind(|one| one.when == when);
+            let answer = history.asked[id].answers.iter_mut().rfind(|one| one.when == when);
             answer.expect("it was asked then").said = instead;
         });
     }
-    breaks("answers outcomes", |history, _| drop(history[0].answers.pop()));
-    breaks("outcomes", |history, _| history[1].answers.truncate(1));
+    breaks("answers outcomes", |history, _| {
+        drop(history.asked[0].answers.pop())
+    });
+    breaks("outcomes", |history, _| history.asked[1].answers.truncate(1));
     breaks("overdrafts", |history, _| {
-        history[2] = asked("T3", Manner::Overdraft, &[committed()]);
-        history[2].moves.clear();
+        history.asked[2] = asked("T3", Manner::Overdraft, &[committed()]);
+        history.asked[2].moves.clear();
+        history.asked[2].events = 0;
     });
     breaks("other content", |history, _| {
-        history[0].to_other_content[0].said = committed()
+        history.asked[0].to_other_content[0].said = committed()
     });
     breaks("own content", |history, _| {
-        history[1].answers[0].said = refused("OTHER_CONTENT")
+        history.asked[1].answers[0].said = refused("OTHER_CONTENT")
     });
 }
 
@@ -196,7 +294,7 @@ fn money_that_moved_otherwise_is_found() {
         breaks(claims, |_, ends| change(&mut ends.world.ledgers[1]))
     };
     at_second("effects balances money", &|lost_credit| {
-        lost_credit.entries.clear();
+        lost_credit.entries.drain(..2);
         lost_credit.accounts[0].posted += 100;
         lost_credit.accounts[3].posted -= 100;
     });
@@ -204,14 +302,116 @@ fn money_that_moved_otherwise_is_found() {
     at_second("balances money", &|ledger| ledger.accounts[2].posted += 1);
     at_second("effects", &|ledger| ledger.entries[0].xid = Some(Xid::default()));
     // A second effect, one of an aborted id, and one of an id that nobody sent.
-    for id in ["T1", "T2", "T9"] {
+    for id in ["T1", "T2", "T9", "S9/1/do"] {
         at_second("effects", &|ledger| {
-            ledger.entries.extend_from_within(..1);
-            ledger.entries[2].transaction_id = id.into();
+            ledger.entries.insert(0, ledger.entries[0].clone());
+            ledger.entries[0].transaction_id = id.into();
         });
     }
     at_second("quiet", &|ledger| ledger.holds.push(Hold::default()));
     at_second("quiet", &|ledger| ledger.accounts[3].pending_credit = 5);
+}
+
+#[test]
+fn answers_about_sagas_that_were_not_true_are_found() {
+    // The first saga completed, the second was compensated.
+    for (saga, instead) in [
+        (0, Stage::Compensating),
+        (0, Stage::Compensated),
+        (0, Stage::NotFound),
+        (1, Stage::ForwardOnly),
+        (1, Stage::Completed),
+    ] {
+        breaks("saga answers", |history, _| {
+            history.orders[saga].answers[1].stage = instead
+        });
+    }
+    breaks("saga answers", |history, _| {
+        history.orders[0].answers[0].done[0] += "/2"
+    });
+    breaks("saga ends", |history, _| drop(history.orders[0].answers.pop()));
+    breaks("saga ends", |history, _| {
+        history.orders[0].obstacle = Obstacle::NoPayee
+    });
+    breaks("saga ends", |history, _| {
+        history.orders[1]
+            .answers
+            .iter_mut()
+            .for_each(|seen| seen.stage = Stage::Stuck);
+    });
+}
+
+#[test]
+fn a_saga_that_paid_otherwise_is_found() {
+    let forget = |ends: &mut Ends, id: &str| {
+        for ledger in &mut ends.world.ledgers {
+            ledger.entries.retain(|entry| entry.transaction_id != id);
+        }
+    };
+    breaks("balances completed", |_, ends| pay(ends, "S1/3/do/2", "a5", 1));
+    breaks("balances compensated", |_, ends| pay(ends, "S2/3/do", "a5", 1));
+    breaks("balances compensated", |_, ends| {
+        pay(ends, "S2/1/undo", ESCROW, -1)
+    });
+    breaks("completed", |_, ends| forget(ends, "S1/3/do"));
+    breaks("compensated", |_, ends| forget(ends, "S2/1/undo/2"));
+    // The saga and the ledgers agree that the undo never ran.
+    breaks("compensated", |history, ends| {
+        history.orders[1]
+            .answers
+            .iter_mut()
+            .for_each(|seen| seen.done.truncate(1));
+        forget(ends, "S2/1/undo/2");
+        ends.feed.pop();
+    });
+}
+
+#[test]
+fn reservations_and_bookings_that_are_left_or_lost_are_found() {
+    breaks("reservations", |_, ends| {
+        ends.world.ledgers[0].accounts[6].reserved = 7
+    });
+    breaks("reservations", |history, _| {
+        history.orders[0].answers[0].turned_back = "pay failed: RESERVATION_NOT_FOUND".into();
+    });
+    for lost in 0..3 {
+        breaks("bookings", |_, ends| drop(ends.bookings.remove(lost)));
+    }
+    for (saga, change) in [("S1", 1), ("S1", -1), ("S2", 1), ("S2", -1), ("S9", 1)] {
+        breaks("bookings", |_, ends| ends.bookings.push(booking(saga, change)));
+    }
+}
+
+#[test]
+fn events_that_are_lost_doubled_invented_or_out_of_order_are_found() {
+    breaks("events", |_, ends| drop(ends.feed.pop()));
+    breaks("events", |_, ends| ends.feed[5].subject = "other".into());
+    breaks("events", |history, _| history.asked[0].ledgers_publish = true);
+    for id in ["S2/1/undo/2/1", "T2/1", "S2/3/do/1"] {
+        breaks("events", |_, ends| ends.feed.push(published(7, id, &id[..2])));
+    }
+    breaks("event order", |_, ends| ends.feed[5].position = 7);
+    // A transaction's events apart, and a saga's undo before its step.
+    for (one, other) in [(1, 2), (3, 5)] {
+        breaks("event order", |history, ends| {
+            history.reader.events.truncate(1);
+            ends.feed.swap(one, other);
+            (1..)
+                .zip(&mut ends.feed)
+                .for_each(|(at, event)| event.position = at);
+        });
+    }
+    // T4 was told before T1 was sent, and follows it.
+    breaks("event order", |history, ends| {
+        let mut early = asked("T4", Manner::Plain, &[committed()]);
+        (early.moves, early.events, early.told_ns) = (Vec::new(), 1, Some(1));
+        history.asked.push(early);
+        ends.feed.push(published(7, "T4/1", "T4"));
+    });
+    breaks("events read", |history, _| {
+        history.reader.events[2].id = "T2/1".into()
+    });
+    breaks("events read", |history, _| drop(history.reader.events.remove(1)));
 }
 
 #[test]

@@ -1,18 +1,27 @@
 //! The record of a chaos run: each request with all its answers, and the final state.
 
-use covenant_client::{Outcome, Transaction, UnixMillis, Wait};
+use std::time::Duration;
+
+use covenant_client::{Client, Outcome, Transaction, UnixMillis, Wait};
 use covenant_proto::ledger::v1::{Direction, Operation};
 use covenant_proto::v1::Xid;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use super::bookings::Booking;
+use super::feed::{Published, Reader};
+use super::orders::Order;
+use crate::power::events::now_ns;
 use crate::snapshot::Snapshot;
-use crate::transfer::{assert_branch, branch, leg};
+use crate::transfer::{Place, assert_branch, branch, leg};
 
 /// The number of accounts in each ledger.
 pub const ACCOUNTS: usize = 8;
 
 /// What each account has at the opening, in minor units.
 pub const OPENING: i64 = 5_000;
+
+/// More than any account ever has.
+pub const TOO_MUCH: i64 = 1_000_000_000_000;
 
 /// The deadline of every transaction, in milliseconds.
 const DEADLINE_MS: u64 = 3_000;
@@ -25,6 +34,22 @@ pub fn ledger_name(ledger: usize) -> String {
 /// The name of an account.
 pub fn account_name(account: usize) -> String {
     format!("a{account}")
+}
+
+/// An account at a ledger.
+pub fn place(ledger: usize, account: usize) -> Place {
+    Place::new(&ledger_name(ledger), &account_name(account))
+}
+
+/// All that callers sent and were told.
+#[derive(Clone, Default, Debug, Serialize)]
+pub struct History {
+    /// The transactions.
+    pub asked: Vec<Asked>,
+    /// The sagas.
+    pub orders: Vec<Order>,
+    /// What was read from the feed during the faults.
+    pub reader: Reader,
 }
 
 /// What a caller does besides retrying until it has an answer.
@@ -57,7 +82,7 @@ pub struct Move {
 }
 
 /// The phase of the run in which an answer came.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum When {
     /// While faults were injected.
@@ -122,6 +147,14 @@ pub struct Asked {
     pub moves: Vec<Move>,
     /// The ledger of a read-only branch, if there is one.
     pub looks_at: Option<usize>,
+    /// The number of events that the caller attaches.
+    pub events: usize,
+    /// Whether the ledgers add an event for each account that moves.
+    pub ledgers_publish: bool,
+    /// When it was first sent, on the machine's monotonic clock.
+    pub sent_ns: u64,
+    /// When the first final answer came, on the same clock.
+    pub told_ns: Option<u64>,
     /// The answers in order, without consecutive duplicates.
     pub answers: Vec<Answer>,
     /// Answers to other content under its id.
@@ -129,7 +162,7 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// A request created now, with no answers yet.
+    /// A request created now, without events and with no answers yet.
     pub fn new(id: String, manner: Manner, moves: Vec<Move>, looks_at: Option<usize>) -> Self {
         Self {
             id,
@@ -137,19 +170,29 @@ impl Asked {
             manner,
             moves,
             looks_at,
+            events: 0,
+            ledgers_publish: false,
+            sent_ns: now_ns(),
+            told_ns: None,
             answers: Vec::new(),
             to_other_content: Vec::new(),
         }
     }
 
-    /// The transaction to send.
-    pub fn transaction(&self) -> Transaction {
-        self.with_amounts(1)
+    /// Sends it.
+    pub async fn send(&self, client: &Client, patience: Duration) -> Said {
+        self.send_amounts(1, client, patience).await
     }
 
-    /// A transaction with the same id and different amounts.
-    pub fn other_content(&self) -> Transaction {
-        self.with_amounts(3)
+    /// Sends a transaction with the same id and different amounts.
+    pub async fn send_other_content(&self, client: &Client, patience: Duration) -> Said {
+        self.send_amounts(3, client, patience).await
+    }
+
+    async fn send_amounts(&self, times: i64, client: &Client, patience: Duration) -> Said {
+        let transaction = self.with_amounts(times);
+        let events = vec![crate::relay::event(&self.id, 20); self.events];
+        Said::of(&client.execute_with_events(&transaction, &events, patience).await)
     }
 
     fn with_amounts(&self, times: i64) -> Transaction {
@@ -161,11 +204,9 @@ impl Asked {
                 Direction::Credit
             };
             let leg = leg(&account_name(one.account), direction, one.amount.abs() * times);
-            operations
-                .entry(ledger_name(one.ledger))
-                .or_default()
-                .legs
-                .push(leg);
+            let operation = operations.entry(ledger_name(one.ledger)).or_default();
+            operation.legs.push(leg);
+            operation.emit_events = self.ledgers_publish;
         }
         let branches = operations.into_iter().map(|(name, legs)| branch(&name, legs));
         // The assertion always holds, and differs in other content.
@@ -175,7 +216,7 @@ impl Asked {
             id: self.id.clone(),
             created: self.created,
             branches,
-            timeout: Some(std::time::Duration::from_millis(DEADLINE_MS)),
+            timeout: Some(Duration::from_millis(DEADLINE_MS)),
             wait: Wait::Decided,
             trace: None,
         }
@@ -183,6 +224,9 @@ impl Asked {
 
     /// Records an answer, unless it equals the previous one.
     pub fn answered(&mut self, when: When, said: Said) {
+        if said.is_final() {
+            self.told_ns.get_or_insert_with(now_ns);
+        }
         let answer = Answer { when, said };
         if self.answers.last() != Some(&answer) {
             self.answers.push(answer);
@@ -213,7 +257,7 @@ pub struct LogSize {
     pub process: String,
     /// The disk usage of its files, in bytes.
     pub bytes: u64,
-    /// The number of items that it must keep: outcomes at a coordinator, entries at a ledger.
+    /// The number of items that it must keep: outcomes, sagas and events at a coordinator, entries at a ledger.
     pub kept: u64,
     /// The records that one more start would replay.
     pub replayed: u64,
@@ -226,6 +270,10 @@ pub struct LogSize {
 pub struct Ends {
     /// The ledgers' contents and the coordinator's unfinished transactions.
     pub world: Snapshot,
+    /// What the service did.
+    pub bookings: Vec<Booking>,
+    /// The whole feed.
+    pub feed: Vec<Published>,
     /// Process failures: unexpected exits, panics, failed starts and unclean stops.
     pub processes: Vec<String>,
     /// Processes that were still there after all were stopped.

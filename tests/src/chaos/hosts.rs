@@ -151,6 +151,7 @@ impl Hosts {
         let line = match who {
             Who::Coordinator => Line::Coordinator,
             Who::Participant(number) => Line::Participant(number),
+            Who::Service => Line::Callers(0),
         };
         (address(self.far(line).1), PORT).into()
     }
@@ -160,6 +161,7 @@ impl Hosts {
         match who {
             Who::Coordinator => self.coordinator.inside(),
             Who::Participant(number) => self.participants[number].inside(),
+            Who::Service => self.callers.inside(),
         }
     }
 

@@ -11,13 +11,16 @@ use clap::ValueEnum;
 use covenant_client::Client;
 use tokio::sync::Mutex;
 
+use super::bookings::SERVICE;
 use super::clock::{self, Clock};
 use super::disk::Disk;
 use super::history::{ACCOUNTS, OPENING, account_name, ledger_name};
 use super::lines::Lines;
+use super::options::Options;
+use super::orders::ESCROW;
 use super::plan::{Line, Who};
 use super::replicas::Replicas;
-use super::run::Options;
+use crate::binary::this_program;
 use crate::postgres::{Postgres, SETTINGS};
 use crate::python;
 use crate::transfer::CURRENCY;
@@ -114,6 +117,14 @@ impl Node {
         })
     }
 
+    /// Starts the service, which is this program with another first argument.
+    fn service(directory: &Path, library: &Path, lines: &Lines) -> Result<Self> {
+        let clock = Clock::new(library, &directory.join(format!("{SERVICE}.clock")))?;
+        let launch = Launch::ledger(SERVICE, &directory.join(SERVICE), &lines.url(Line::Callers(0)))?;
+        let launch = launch.program(vec![this_program()?.into(), SERVICE.into()]);
+        Self::new(SERVICE, clock, None, launch, directory)
+    }
+
     /// Saves the stderr of the process that ended and records any failure. Call it before the restart.
     pub fn record_end(&self, life: &mut Life, was_ended_by_us: bool) -> Result<()> {
         let stderr = life.server.process().stderr();
@@ -178,6 +189,8 @@ pub struct Nodes {
     pub coordinators: Vec<Node>,
     /// The participants.
     pub participants: Vec<Node>,
+    /// The service at which sagas book.
+    pub service: Node,
     /// The lines of participants and callers to the coordinator.
     pub lines: Lines,
     /// A client that bypasses the proxies, except on etcd.
@@ -215,6 +228,7 @@ impl Nodes {
             client: Client::new(&urls.unwrap_or(coordinators[0].launch.url()))?,
             coordinators,
             participants: Vec::new(),
+            service: Node::service(directory, &library, &lines)?,
             lines,
         };
         for (ledger, kept) in kept.iter().copied().enumerate() {
@@ -235,6 +249,7 @@ impl Nodes {
             for account in 0..ACCOUNTS {
                 launch = launch.open(&format!("{}={OPENING}:{CURRENCY}", account_name(account)));
             }
+            let launch = launch.open(&format!("{ESCROW}=0:{CURRENCY}"));
             let mut node = Node::new(&name, clock, disk, launch, directory)?;
             (node.kept, node.database) = (kept, database);
             nodes.participants.push(node);
@@ -246,9 +261,12 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// The coordinator, then the participants.
+    /// The coordinator, the participants, then the service.
     pub fn all(&self) -> impl Iterator<Item = &Node> {
-        self.coordinators.iter().chain(&self.participants)
+        self.coordinators
+            .iter()
+            .chain(&self.participants)
+            .chain([&self.service])
     }
 
     /// The node for `who`. On etcd, the coordinator is the first of the three.
@@ -256,6 +274,7 @@ impl Nodes {
         match who {
             Who::Coordinator => &self.coordinators[0],
             Who::Participant(number) => &self.participants[number],
+            Who::Service => &self.service,
         }
     }
 
@@ -292,7 +311,12 @@ impl Nodes {
 
     /// Stops all servers with SIGTERM, participants first. An exit code other than 0 is recorded.
     pub async fn stop_all(&self) -> Result<()> {
-        for node in self.participants.iter().chain(&self.coordinators) {
+        for node in self
+            .participants
+            .iter()
+            .chain([&self.service])
+            .chain(&self.coordinators)
+        {
             let mut life = node.life.lock().await;
             if let Err(error) = life.server.stop_cleanly().await {
                 life.wrong.push(format!("{} did not stop: {error:#}", node.name));

@@ -38,6 +38,8 @@ pub enum Kind {
     KillParticipant,
     /// kill -9 of the database that a participant is kept in.
     KillDatabase,
+    /// kill -9 of the service at which sagas book.
+    KillService,
     /// SIGSTOP, then SIGCONT.
     Pause,
     /// A connection is cut, half-open, slow or refused; or a host is cut off.
@@ -50,10 +52,11 @@ pub enum Kind {
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::KillCoordinator,
         Self::KillParticipant,
         Self::KillDatabase,
+        Self::KillService,
         Self::Pause,
         Self::Cut,
         Self::DiskFull,
@@ -66,6 +69,7 @@ impl Kind {
             Self::KillCoordinator => "kill coordinator",
             Self::KillParticipant => "kill participant",
             Self::KillDatabase => "kill database",
+            Self::KillService => "kill service",
             Self::Pause => "pause",
             Self::Cut => "cut",
             Self::DiskFull => "disk full",
@@ -82,6 +86,8 @@ pub enum Who {
     Coordinator,
     /// The participant of this number, from 0.
     Participant(usize),
+    /// The service at which sagas book. It shares the callers' host and their first line.
+    Service,
 }
 
 /// A connection to the coordinator.
@@ -161,6 +167,7 @@ impl Injected {
     pub fn kind(&self) -> Kind {
         match self {
             Self::Kill { who } if *who == Who::Coordinator => Kind::KillCoordinator,
+            Self::Kill { who } if *who == Who::Service => Kind::KillService,
             Self::Kill { .. } => Kind::KillParticipant,
             Self::KillDatabase { .. } => Kind::KillDatabase,
             Self::Pause { .. } => Kind::Pause,
@@ -278,8 +285,9 @@ fn roll(dice: &mut Dice, kind: Kind, scope: &Scope) -> (Injected, u64) {
             let of = scope.databases[dice.below(scope.databases.len())];
             (Injected::KillDatabase { of }, dice.within(0, 1_500))
         }
+        Kind::KillService => (Injected::Kill { who: Who::Service }, dice.within(0, 1_500)),
         Kind::Pause => {
-            let who = any(dice);
+            let who = if dice.chance(15) { Who::Service } else { any(dice) };
             // Usually shorter than any keep-alive, sometimes longer.
             let longest = if dice.chance(25) { MAX_PAUSE_MS } else { 1_000 };
             (Injected::Pause { who }, dice.within(20, longest))

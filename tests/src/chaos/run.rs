@@ -1,5 +1,4 @@
-//! Defines the options of a chaos run and carries it out: load and faults, recovery, querying every id, and the final
-//! checks.
+//! Carries out a chaos run: load and faults, recovery, querying every id, and the final checks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,8 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clap::builder::RangedU64ValueParser;
-use clap::{Parser, ValueEnum};
 use covenant_client::{Client, View};
 use covenant_proto::v1::StateFilter;
 use futures_util::future::try_join_all;
@@ -17,12 +14,16 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::bookings;
 use super::callers::{self, Counts};
 use super::checker::{self, Verdict};
-use super::history::{Asked, Ends, LogSize, Said, When};
+use super::feed::{self, Reader};
+use super::history::{Asked, Ends, History, LogSize, Said, When};
 use super::inject::inject;
 use super::lines::CALLER_LINES;
 use super::nodes::{ASK_TIMEOUT, Kept, Nodes};
+use super::options::Options;
+use super::orders::{Order, Stage};
 use super::plan::{self, Fault, Kind, Line, Scope};
 use super::summary::{self, Summary};
 use super::take_over::{self, Findings};
@@ -30,8 +31,8 @@ use crate::binary::scratch;
 use crate::cluster::PATIENCE;
 use crate::offline::{Log, disk_bytes};
 use crate::postgres::connect;
-use crate::report::{Format, progress};
-use crate::snapshot::{LedgerReader, Snapshot, transactions};
+use crate::report::progress;
+use crate::snapshot::{LedgerReader, Snapshot, transactions, wait_for_sagas};
 use crate::wait::wait_until;
 
 /// The time allowed for all transactions to finish after the faults have ended (L1, L2, L3).
@@ -40,147 +41,12 @@ pub const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of ids queried concurrently.
 const ASKING: usize = 32;
 
-/// The maximum number of ids in a run, because the lists read at its end are bounded.
-pub const MAX_ASKED: u64 = 900_000;
-
-/// Run transfers through faults and check that no money was lost, created or left held.
-#[derive(Parser, Clone)]
-#[command(after_help = "\
-Without a fault flag all kinds are injected. --disk-full needs root and loop devices; --clock needs a C compiler.
-
-With --namespaces the coordinator, each ledger and the callers are hosts of their own, in network namespaces, and --cut cuts
-hosts from each other: one host from all (unplug), or what one host sends to another is lost and the other's packets arrive
-(lose_up to the coordinator's host, lose_down from it); each for less than TCP repeats, and for longer than the keep-alive
-of a session. A cut met something if the kernel counted packets that it lost. All packets are lost or none, and none comes
-late, twice or in another order. Needs root and iproute2; nothing is left on the machine, however the run ends.
-
-With --etcd three coordinators share three etcd members, and faults come one at a time: the owner is killed, paused past its
-lease, cut from etcd or cut from everybody; etcd's leader is killed; a standby loses its directory. The run goes on until each
-has hit something, and reports the longest time that a ledger held money.
-
-Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
-but a kind of fault or a claim met nothing; 70 not carried through.")]
-pub struct Options {
-    /// The seed for the fault plan and the callers' transactions.
-    #[arg(long, default_value_t = 7)]
-    pub seed: u64,
-    /// How long the load lasts, e.g. 60s or 30m; at least 1s.
-    #[arg(long, default_value = "60s", value_parser = duration)]
-    duration: Duration,
-    /// The number of ledgers.
-    #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(2..=16))]
-    pub participants: usize,
-    /// The storage of each ledger; the list is repeated as needed.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "sled")]
-    ledgers: Vec<Kept>,
-    /// Kill processes: all kinds of them, or those named.
-    #[arg(long, value_enum, value_delimiter = ',', num_args = 0.., require_equals = false)]
-    kill: Option<Vec<Victim>>,
-    /// Stop processes for a while.
-    #[arg(long)]
-    pause: bool,
-    /// Cut connections.
-    #[arg(long)]
-    cut: bool,
-    /// Fill disks.
-    #[arg(long)]
-    disk_full: bool,
-    /// Step wall clocks.
-    #[arg(long)]
-    clock: bool,
-    /// Give each process its own simulated host, and make cuts between hosts.
-    #[arg(long)]
-    pub namespaces: bool,
-    /// Run three coordinators on etcd, and make them take over from each other.
-    #[arg(long, conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces"])]
-    pub etcd: bool,
-    /// The owner's lease.
-    #[arg(long, requires = "etcd", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1_000..=30_000))]
-    pub lease_ms: u64,
-    /// The run fails if money is held for this much longer than the lease.
-    #[arg(long, requires = "etcd", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(..=600_000))]
-    pub margin_ms: u64,
-    /// Test this program instead of building one.
-    #[arg(long, value_name = "PATH")]
-    pub covenant: Option<PathBuf>,
-    /// The number of callers.
-    #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1_000))]
-    pub callers: usize,
-    /// The maximum number of ids per second, over all callers.
-    #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=100_000))]
-    pub rate: u64,
-    /// How to print the report.
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    pub output: Format,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Victim {
-    Coordinator,
-    Participant,
-    Database,
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    match covenant_kit::parse::duration(text)? {
-        whole if whole.subsec_nanos() == 0 && whole <= Duration::from_hours(24) => Ok(whole),
-        _ => Err("give whole seconds from 1s to 1d, such as 60s or 30m".to_owned()),
-    }
-}
-
-impl Options {
-    /// The kinds of faults to inject.
-    pub fn kinds(&self) -> Vec<Kind> {
-        let killed = |victim| {
-            self.kill
-                .as_ref()
-                .is_some_and(|named| named.is_empty() || named.contains(&victim))
-        };
-        let has_database = self.ledgers.contains(&Kept::Postgres);
-        let possible = Kind::ALL
-            .into_iter()
-            .filter(|kind| has_database || *kind != Kind::KillDatabase);
-        let chosen: Vec<Kind> = possible
-            .clone()
-            .filter(|kind| match kind {
-                Kind::KillCoordinator => killed(Victim::Coordinator),
-                Kind::KillParticipant => killed(Victim::Participant),
-                Kind::KillDatabase => killed(Victim::Database),
-                Kind::Pause => self.pause,
-                Kind::Cut => self.cut,
-                Kind::DiskFull => self.disk_full,
-                Kind::Clock => self.clock,
-            })
-            .collect();
-        if chosen.is_empty() && !self.etcd {
-            return possible.collect();
-        }
-        chosen
-    }
-
-    /// The command that repeats the run.
-    fn command() -> String {
-        let words: Vec<String> = std::env::args().skip(1).collect();
-        let profile = if cfg!(debug_assertions) { "" } else { "--release " };
-        format!(
-            "cargo run {profile}-p covenant-tests --bin chaos -- {}",
-            words.join(" ")
-        )
-    }
-}
+/// How many outcomes' worth of disk a saga may take, with its definition, its history and its steps' outcomes.
+const KEPT_PER_SAGA: usize = 8;
 
 /// Carries out a run. If a claim is violated, the directory is kept and named in the report.
 pub async fn run(options: &Options) -> Result<Summary> {
-    let kills_database = options.kill.iter().flatten().any(|who| *who == Victim::Database);
-    ensure!(
-        !kills_database || options.ledgers.contains(&Kept::Postgres),
-        "--kill database needs a ledger that is kept in one: --ledgers sled,postgres"
-    );
-    let most = options.rate.saturating_mul(options.duration.as_secs());
-    ensure!(
-        most <= MAX_ASKED,
-        "--rate times --duration is {most} ids; the bound is {MAX_ASKED}: give a lower --rate"
-    );
+    options.validate()?;
     let directory = scratch()?.keep();
     let summary = carry_through(options, &directory).await;
     let summary =
@@ -194,7 +60,7 @@ pub async fn run(options: &Options) -> Result<Summary> {
 async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     progress("starting");
     let (kinds, participants) = (options.kinds(), options.participants);
-    let kept = Vec::from_iter(options.ledgers.iter().copied().cycle().take(participants));
+    let kept = options.kept();
     let with_disks = kinds.contains(&Kind::DiskFull);
     let nodes = Nodes::start(directory, &kept, with_disks, options).await?;
     let scope = Scope {
@@ -208,11 +74,14 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     };
     let faults = plan::plan(&scope);
     let ((met, on_etcd), mut history) = load_and_inject(options, &nodes, &faults).await?;
-    history.extend(on_etcd.history);
+    history.asked.extend(on_etcd.history);
 
     progress("mending");
     let mended_ms = mend(&nodes).await?;
-    progress(&format!("asking for {} ids", history.len()));
+    progress(&format!(
+        "asking for {} ids",
+        history.asked.len() + history.orders.len()
+    ));
     ask_all(&nodes.client, &mut history, When::Mended).await;
     quiet(&nodes).await?;
     progress("killing and starting everything once more");
@@ -220,7 +89,7 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     quiet(&nodes).await?;
     ask_all(&nodes.client, &mut history, When::Restarted).await;
     progress("looking at what is left");
-    let ends = ends(&nodes, directory, history.len()).await?;
+    let ends = ends(&nodes, directory, &history).await?;
     let mut summary = Summary {
         checks: [checker::check(&history, participants, &ends), on_etcd.checks].concat(),
         kinds: scope.kinds,
@@ -253,10 +122,11 @@ async fn load_and_inject(
     options: &Options,
     nodes: &Nodes,
     faults: &[Fault],
-) -> Result<((Vec<bool>, Findings), Vec<Asked>)> {
+) -> Result<((Vec<bool>, Findings), History)> {
     let (began, counts) = (Instant::now(), Arc::<Counts>::default());
     let clients = (0..CALLER_LINES).map(|line| Client::new(&nodes.lines.url(Line::Callers(line))));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
+    let (mut reader, readers_client) = (Reader::default(), clients[0].clone());
     let (mut callers, until) = (JoinSet::new(), began + options.duration);
     for (caller, client) in (0..options.callers).zip(clients.into_iter().cycle()) {
         let calls = callers::call(options.clone(), until, caller, client, counts.clone());
@@ -276,22 +146,37 @@ async fn load_and_inject(
         }
         anyhow::Ok((injecting.await?, Findings::default()))
     };
-    let mut all = std::pin::pin!(async { Ok((injecting.await?, callers.join_all().await.concat())) });
+    let all = async { anyhow::Ok((injecting.await?, callers.join_all().await)) };
+    let (met, histories) = tokio::select! {
+        ended = all => ended?,
+        never = reader.follow(&readers_client) => never,
+        never = show_progress(&counts, began, options.duration) => never,
+    };
+    let mut history = History {
+        reader,
+        ..History::default()
+    };
+    for one in histories {
+        history.asked.extend(one.asked);
+        history.orders.extend(one.orders);
+    }
+    Ok((met, history))
+}
+
+async fn show_progress(counts: &Counts, began: Instant, duration: Duration) -> ! {
     loop {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let [sent, committed, aborted, open] =
             [&counts.asked, &counts.committed, &counts.aborted, &counts.open].map(load);
-        let (now, end) = (began.elapsed().as_secs(), options.duration.as_secs());
+        let (now, end) = (began.elapsed().as_secs(), duration.as_secs());
         progress(&format!(
             "{now} of {end} s: {sent} sent, {committed} committed, {aborted} aborted, {open} unanswered"
         ));
-        if let Ok(ended) = tokio::time::timeout(Duration::from_secs(1), &mut all).await {
-            return ended;
-        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// Restarts dead servers and waits until all transactions have finished. Returns the milliseconds that took.
+/// Restarts dead servers and waits until all sagas and transactions have finished. Returns the milliseconds that took.
 async fn mend(nodes: &Nodes) -> Result<u64> {
     let began = Instant::now();
     for node in nodes.all() {
@@ -316,8 +201,9 @@ async fn open(client: &Client) -> Result<Vec<View>> {
     Ok(open)
 }
 
-/// Waits until nothing is in progress, in doubt or held.
+/// Waits until no saga runs and nothing is in progress, in doubt or held.
 async fn quiet(nodes: &Nodes) -> Result<()> {
+    wait_for_sagas(&nodes.client).await?;
     wait_until("everything to end", QUIET_TIMEOUT, async || {
         let open = open(&nodes.client).await?;
         ensure!(open.is_empty(), "{} are open: {:?}", open.len(), open[0]);
@@ -336,20 +222,31 @@ async fn quiet(nodes: &Nodes) -> Result<()> {
 }
 
 /// Queries every id, and sends again those without a final outcome.
-async fn ask_all(client: &Client, history: &mut [Asked], when: When) {
+async fn ask_all(client: &Client, history: &mut History, when: When) {
     let ask = async |asked: &mut Asked| {
         let said = Said::of(&client.get(&asked.id, Some(asked.created), PATIENCE).await);
         asked.answered(when, said.clone());
         if !said.is_final() {
-            let said = Said::of(&client.execute(&asked.transaction(), PATIENCE).await);
+            let said = asked.send(client, PATIENCE).await;
             asked.answered(when, said);
         }
     };
-    stream::iter(history).for_each_concurrent(ASKING, ask).await;
+    stream::iter(&mut history.asked)
+        .for_each_concurrent(ASKING, ask)
+        .await;
+    let ask = async |order: &mut Order| {
+        order.look_up(client, when, PATIENCE).await;
+        if order.stage() == Stage::NotFound {
+            order.start(client, when, true, PATIENCE).await;
+        }
+    };
+    stream::iter(&mut history.orders)
+        .for_each_concurrent(ASKING, ask)
+        .await;
 }
 
 /// Reads the final state, stops the servers, and inspects their logs.
-async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
+async fn ends(nodes: &Nodes, directory: &Path, history: &History) -> Result<Ends> {
     let mut world = Snapshot {
         transactions: open(&nodes.client).await?,
         ledgers: Vec::new(),
@@ -359,6 +256,8 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
             .ledgers
             .push(LedgerReader::new(&node.name, &node.launch.url())?.view().await?);
     }
+    let feed = feed::read_all(&nodes.client).await?;
+    let ids = history.asked.len() + KEPT_PER_SAGA * history.orders.len() + feed.len();
     nodes.stop_all().await?;
     let (mut processes, mut lives, mut logs) = (Vec::new(), 0, Vec::new());
     for node in nodes.all() {
@@ -370,8 +269,8 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
             continue;
         }
         let entries = world.ledgers.iter().find(|ledger| ledger.name == node.name);
-        if entries.is_none() && nodes.lines.replicas.is_some() {
-            // A replica does not open as a plain log.
+        if node.name == bookings::SERVICE || (entries.is_none() && nodes.lines.replicas.is_some()) {
+            // The service has no log, and a replica does not open as a plain one.
             continue;
         }
         let role = entries.map_or("coordinator", |_| "ledger");
@@ -390,6 +289,8 @@ async fn ends(nodes: &Nodes, directory: &Path, ids: usize) -> Result<Ends> {
     }
     Ok(Ends {
         world,
+        bookings: bookings::read(&nodes.service.launch.data_dir().join(bookings::DATABASE))?,
+        feed,
         processes,
         leaked: running_in(directory)?,
         logs,

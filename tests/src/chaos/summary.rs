@@ -5,8 +5,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::checker::{Check, Verdict};
-use super::history::{Asked, Said};
+use super::history::{History, Said};
 use super::nodes::Nodes;
+use super::orders::Stage;
 use super::plan::{Fault, Injected, KEEP_ALIVE_MS, Kind};
 
 fn count(counter: &mut Value, counts: bool) {
@@ -44,9 +45,20 @@ pub(super) async fn injected(faults: &[Fault], met: &[bool], nodes: &Nodes) -> R
 }
 
 /// What callers sent and were told.
-pub(super) fn load(history: &[Asked]) -> Value {
-    let mut all = json!({"ids": history.len(), "committed": 0, "aborted": {}});
-    for asked in history {
+pub(super) fn load(history: &History) -> Value {
+    let mut all = json!({"ids": history.asked.len(), "committed": 0, "aborted": {}});
+    all["events_read"] = history.reader.events.len().into();
+    all["sagas"] = json!({"ids": history.orders.len(), "completed": 0, "reserving": 0});
+    for order in &history.orders {
+        let sagas = &mut all["sagas"];
+        count(&mut sagas["completed"], order.stage() == Stage::Completed);
+        count(&mut sagas["reserving"], order.reserves);
+        count(
+            &mut sagas["obstacles"][key(order.obstacle)][key(order.stage())],
+            true,
+        );
+    }
+    for asked in &history.asked {
         count(&mut all["manners"][key(asked.manner)], true);
         match asked.told() {
             Some(Said::Aborted(reason)) => count(&mut all["aborted"][reason], true),
@@ -101,9 +113,12 @@ impl Summary {
     pub fn last_line(&self) -> String {
         let [command, kept] = ["command", "kept"].map(|key| self.figures[key].as_str().unwrap_or_default());
         let [ids, committed] = ["ids", "committed"].map(|key| &self.figures["load"][key]);
+        let [sagas, completed] = ["ids", "completed"].map(|key| &self.figures["load"]["sagas"][key]);
         let [unmet, violated] = [self.unmet(), self.claims(Verdict::Violated)].map(|names| names.join(", "));
         match self.verdict() {
-            Verdict::Holds => format!("Verdict: every check held: {ids} ids, {committed} committed"),
+            Verdict::Holds => format!(
+                "Verdict: every check held: {ids} ids, {committed} committed; {sagas} sagas, {completed} completed"
+            ),
             Verdict::NotMet => format!("Verdict: NOT MET: {unmet}; give it more time: {command}"),
             Verdict::Violated => format!("Verdict: VIOLATED: {violated}; kept in {kept}; again: {command}"),
         }

@@ -19,9 +19,9 @@ use super::checker::Check;
 use super::dice::Dice;
 use super::history::{ACCOUNTS, Asked, Manner, Move, Said, When};
 use super::nodes::{ASK_TIMEOUT, Node, Nodes};
+use super::options::Options;
 use super::plan::Cut;
 use super::replicas::{MEMBERS, Replicas};
-use super::run::Options;
 use crate::etcd;
 use crate::prelude::*;
 use crate::report::progress;
@@ -282,7 +282,7 @@ impl Injector<'_> {
             amount,
         });
         let mut asked = Asked::new(id.clone(), Manner::Plain, moves.into(), None);
-        let said = Said::of(&self.nodes.client.execute(&asked.transaction(), PATIENCE).await);
+        let said = asked.send(&self.nodes.client, PATIENCE).await;
         asked.answered(When::Load, said.clone());
         self.history.push(asked);
         ensure!(matches!(said, Said::Committed(_)), "{id} is {said:?}");

@@ -14,7 +14,9 @@ use covenant_proto::log::v1::{
 };
 use prost::Message;
 
-use crate::checks::{Caller, Told};
+use super::recording::Known;
+use super::stored;
+use crate::checks::Told;
 use crate::cluster::{LEDGER_A, LEDGER_B};
 use crate::offline::Log;
 
@@ -62,23 +64,22 @@ fn decision(id: String, outcome: OutcomeRecord) -> Decision {
 }
 
 impl CoordinatorLog {
-    fn read(data_dir: &Path) -> Result<Self> {
-        let stored = Log::read(data_dir, "coordinator")?;
+    fn of(stored: &Log) -> Result<Self> {
         let mut log = Self {
             last_lsn: stored.last_lsn,
             ..Self::default()
         };
-        for record in stored.records {
+        for record in &stored.records {
             match CoordinatorRecordKind::try_from(record.kind) {
-                Ok(CoordinatorRecordKind::End) => log.ended.extend([record.xid]),
+                Ok(CoordinatorRecordKind::End) => log.ended.extend([record.xid.clone()]),
                 Ok(CoordinatorRecordKind::Commit | CoordinatorRecordKind::Abort) => {
                     let outcome = OutcomeRecord::decode(&record.payload[..])?;
-                    log.add(record.xid, decision(record.id, outcome))?;
+                    log.add(record.xid.clone(), decision(record.id.clone(), outcome))?;
                 }
                 _ => {}
             }
         }
-        for item in stored.archive {
+        for item in &stored.archive {
             let outcome = OutcomeRecord::decode(&item[..])?;
             let xid = outcome.xid.context("an archived outcome has an xid")?;
             let xid = from_xid(xid);
@@ -142,8 +143,9 @@ impl LedgerLog {
 }
 
 /// Opens the three logs of an image and judges them together.
-pub fn check(image: &Path, callers: &[Caller]) -> Result<()> {
-    let coordinator = CoordinatorLog::read(&image.join("c1")).context("the coordinator's log")?;
+pub fn check(image: &Path, known: &Known<'_>) -> Result<()> {
+    let log = Log::read(&image.join("c1"), "coordinator").context("the coordinator's log")?;
+    let coordinator = CoordinatorLog::of(&log)?;
     let ledger =
         |name: &str| LedgerLog::read(&image.join(name)).with_context(|| format!("the log of {name}"));
     let ledgers = BTreeMap::from([
@@ -155,7 +157,7 @@ pub fn check(image: &Path, callers: &[Caller]) -> Result<()> {
     for decision in coordinator.decisions.values() {
         by_id.entry(&decision.id).or_default().push(decision);
     }
-    for caller in callers {
+    for caller in known.callers {
         let known = by_id.get(caller.id.as_str()).map_or(&[][..], Vec::as_slice);
         let commits = known.iter().filter(|decision| decision.committed).count();
         let agrees = match caller.told {
@@ -165,7 +167,8 @@ pub fn check(image: &Path, callers: &[Caller]) -> Result<()> {
         };
         ensure!(agrees, "S11: {caller:?}, and the log has {known:?}");
     }
-    Ok(())
+    let committed = coordinator.decisions.values().filter(|one| one.committed);
+    stored::check(&log, &Vec::from_iter(committed.map(|one| one.id.as_str())), known)
 }
 
 fn agreement(coordinator: &CoordinatorLog, ledgers: &BTreeMap<String, LedgerLog>) -> Result<()> {

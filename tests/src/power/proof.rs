@@ -4,24 +4,19 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use clap::builder::RangedU64ValueParser;
-use covenant_participant::config::DIAL_CAP_MS;
-use covenant_rules::Limits;
 use serde::Serialize;
 use tokio::task::block_in_place;
 
 use super::cut::{Moments, Point, Report, cut_all, point};
 use super::disk_model::Disk;
 use super::events::{Change, Event};
-use super::logs;
 use super::recording::{NODES, Recording};
 use super::shim::{Fdatasync, Shim};
-use crate::Transfer;
-use crate::expect::Fields;
+use super::{logs, recovered};
 use crate::report::{Format, counted, progress};
 
 /// What is recorded and how much of it is checked.
@@ -43,7 +38,7 @@ pub struct Options {
     /// Images of a second power cut during each of these starts.
     #[arg(long, default_value_t = 10)]
     pub points_of_a_start: usize,
-    /// Transfers in the load.
+    /// Transfers in the load; a quarter as many sagas run beside them.
     #[arg(long, default_value_t = 2_000, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     pub transfers: usize,
     /// Callers at a time.
@@ -71,6 +66,8 @@ pub struct Options {
 pub struct Verdict {
     /// Transfers recorded.
     pub transfers: usize,
+    /// Sagas recorded.
+    pub sagas: usize,
     /// Changes and syncs recorded.
     pub events: usize,
     /// How many of the events are completed syncs.
@@ -123,7 +120,7 @@ async fn judge(options: &Options, recording: &Recording) -> Result<Verdict> {
             done.fetch_add(1, Relaxed),
             options.points,
         );
-        logs::check(image, recording.told_by(point.event))
+        logs::check(image, &recording.known_by(point.event))
     };
     let logs = block_in_place(|| cut_all(&empty, &recording.events, points, options.jobs, &check))?;
     let (mut servers, mut again) = (Report::default(), Report::default());
@@ -147,6 +144,7 @@ async fn judge(options: &Options, recording: &Recording) -> Result<Verdict> {
     let processes = recording.events.iter().map(|event| event.process);
     Ok(Verdict {
         transfers: recording.callers.len(),
+        sagas: recording.orders.len(),
         events,
         syncs: recording.events.iter().filter(is_sync).count(),
         processes: processes.collect::<BTreeSet<u32>>().len(),
@@ -170,7 +168,7 @@ pub async fn replay(recording: &Path, number: usize, options: &Options) -> Resul
     let place = crate::binary::scratch()?;
     let image = place.path().join("image");
     point.image(&recording.events, &image)?;
-    logs::check(&image, recording.told_by(point.event)).with_context(|| format!("{point:?}"))?;
+    logs::check(&image, &recording.known_by(point.event)).with_context(|| format!("{point:?}"))?;
     let again = started(&recording, &point, options).await?;
     match again.failures.into_iter().next() {
         Some((_, why)) => bail!("{why}"),
@@ -181,11 +179,11 @@ pub async fn replay(recording: &Path, number: usize, options: &Options) -> Resul
 /// Starts the real servers on an image, checks that they recover and honour every answer, then cuts that start.
 async fn started(recording: &Recording, point: &Point, options: &Options) -> Result<Report> {
     let (base, again) = start(recording, point).await?;
-    let (seed, callers) = (options.seed, recording.told_by(point.event));
+    let (seed, known) = (options.seed, recording.known_by(point.event));
     let nested = Moments::of(&again, []);
     let points = (0..options.points_of_a_start)
         .map(|number| super::cut::point(seed ^ point.number as u64, number, &NODES, &nested, again.len()));
-    let check = |image: &Path, _: &Point| logs::check(image, callers);
+    let check = |image: &Path, _: &Point| logs::check(image, &known);
     let mut report = block_in_place(|| cut_all(&base, &again, points, options.jobs, &check))
         .with_context(|| format!("the start on {point:?}"))?;
     // Report the outer point's number, because that is the one to replay.
@@ -196,37 +194,17 @@ async fn started(recording: &Recording, point: &Point, options: &Options) -> Res
     Ok(report)
 }
 
-/// The time allowed for recovery after a start. A branch in doubt may wait for one dial and one longest retry pause.
-fn end_timeout() -> Duration {
-    Duration::from_millis(DIAL_CAP_MS + Limits::default().retry_cap_ms)
-}
-
 async fn start(recording: &Recording, point: &Point) -> Result<(Disk, Vec<Event>)> {
     let shim = Shim::compile()?;
     let (plan, root) = shim.cluster(Fdatasync::Works)?;
     point.image(&recording.events, &root)?;
     let base = Disk::of(&root)?;
-    let callers = recording.told_by(point.event);
+    let known = recording.known_by(point.event);
     let mut cluster = plan.start().await?;
-    cluster.quiet(end_timeout()).await.context("after the start")?;
-    let all = cluster.check(callers).await?.transactions;
-    let committed = all
-        .iter()
-        .filter(|one| one.outcome() == covenant_proto::v1::Outcome::Committed);
-    let mut expected = Vec::from_iter(committed.map(|one| format!("{}/1", one.transaction_id)));
-    let feed = cluster.json(0, "event tail --from oldest").await?;
-    let mut events = feed.column("events", "id")?;
-    expected.sort();
-    events.sort();
-    ensure!(
-        events == expected,
-        "E4: the feed has {events:?}, not {expected:?}"
-    );
-    cluster.commits(&Transfer::new("after the cut", 1)).await?;
-    cluster.check(callers).await?;
+    recovered::check(&cluster, &known, &recording.database).await?;
     cluster.stop().await?;
     let again = shim.events(&root)?;
     ensure!(!again.is_empty(), "nothing was recorded of the start");
-    logs::check(&root, callers).context("after the servers had stopped")?;
+    logs::check(&root, &known).context("after the servers had stopped")?;
     Ok((base, again))
 }

@@ -1,5 +1,5 @@
 //! Records the file operations of three real servers under load, while they are killed, stopped and restarted. It also
-//! records each caller's answers and their times.
+//! records each caller's answers, the events that a reader got and the service's actions, all with their times.
 //!
 //! A cut while one node is down stands for that node losing power alone.
 
@@ -8,17 +8,21 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use covenant_client::Wait;
-use futures_util::future::try_join_all;
+use anyhow::{Context, Result, bail, ensure};
+use covenant_client::{Client, Wait};
+use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 
 use super::events::{Event, now_ns};
 use super::proof::Options;
 use super::shim::Shim;
 use super::tear;
+use crate::chaos::bookings::{self, Booking};
 use crate::chaos::dice::Dice;
+use crate::chaos::feed::{Published, Reader};
+use crate::chaos::orders::Order;
 use crate::checks::{Caller, Told};
+use crate::snapshot::wait_for_sagas;
 use crate::{Cluster, Transfer, Who, program};
 
 /// The names of the nodes' directories.
@@ -26,6 +30,9 @@ pub const NODES: [&str; 3] = ["c1", crate::cluster::LEDGER_A, crate::cluster::LE
 
 /// The maximum amount of a transfer that is meant to commit.
 const AMOUNT_MAX: usize = 50;
+
+/// A saga is started for every so many transfers.
+const TRANSFERS_PER_SAGA: usize = 4;
 
 /// How long a caller waits for one answer, and how long votes may take.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -46,6 +53,27 @@ pub struct Recording {
     pub callers: Vec<Caller>,
     /// When each was told, on the clock of the events.
     pub told_ns: Vec<u64>,
+    /// The sagas, with what their callers were told.
+    pub orders: Vec<Order>,
+    /// What was read from the feed.
+    reader: Reader,
+    /// The service's database as the load left it.
+    pub database: PathBuf,
+    #[serde(skip)]
+    bookings: Vec<Booking>,
+}
+
+/// What had left the servers before a power cut, and must therefore survive it.
+#[derive(Default)]
+pub struct Known<'a> {
+    /// The answers to transfers.
+    pub callers: &'a [Caller],
+    /// All sagas of the load, each with its answers until the cut.
+    pub orders: Vec<Order>,
+    /// The events that a reader got.
+    pub read: &'a [Published],
+    /// The actions that the service carried out.
+    pub bookings: &'a [Booking],
 }
 
 impl Recording {
@@ -53,12 +81,30 @@ impl Recording {
     pub async fn of(load: &Options, shim: &Shim) -> Result<Self> {
         let (plan, root) = shim.cluster(load.fdatasync)?;
         let mut cluster = plan.start().await?;
-        let (told_ns, callers) = drive(&mut cluster, shim, load).await?.into_iter().unzip();
+        let (client, database) = (
+            cluster.client().clone(),
+            shim.directory().join(bookings::DATABASE),
+        );
+        let (service, mut reader) = (
+            bookings::serve(cluster.coordinator.url(), database.clone()),
+            Reader::default(),
+        );
+        let (answers, orders) = tokio::select! {
+            driven = drive(&mut cluster, shim, load) => driven?,
+            failed = service => bail!("the service ended: {failed:?}"),
+            never = reader.follow(&client) => never,
+        };
+        cluster.stop().await?;
+        let (told_ns, callers) = answers.into_iter().unzip();
         let recording = Self {
             events: shim.events(&root)?,
             root,
             callers,
             told_ns,
+            orders,
+            reader,
+            bookings: bookings::read(&database)?,
+            database,
         };
         nothing_escaped(&recording.events, &recording.root)?;
         let answers = serde_json::to_vec(&recording)?;
@@ -72,14 +118,26 @@ impl Recording {
             .with_context(|| format!("{} is no recording", directory.display()))?;
         let mut recording: Self = serde_json::from_slice(&answers)?;
         recording.events = super::events::read(&directory.join("traces"), &recording.root)?;
+        recording.database = directory.join(bookings::DATABASE);
+        recording.bookings = bookings::read(&recording.database)?;
         Ok(recording)
     }
 
-    /// The answers that callers may have received before a cut after this event.
-    pub fn told_by(&self, event: usize) -> &[Caller] {
+    /// What may have left the servers before a cut after this event.
+    pub fn known_by(&self, event: usize) -> Known<'_> {
         // Until the next event the disk is the same.
         let until = self.events.get(event + 1).map_or(u64::MAX, |next| next.time_ns);
-        &self.callers[..self.told_ns.partition_point(|time| *time < until)]
+        let count = |times_ns: &[u64]| times_ns.partition_point(|time| *time < until);
+        let mut orders = self.orders.clone();
+        for order in &mut orders {
+            order.answers.retain(|seen| seen.time_ns < until);
+        }
+        Known {
+            callers: &self.callers[..count(&self.told_ns)],
+            orders,
+            read: &self.reader.events[..count(&self.reader.times_ns)],
+            bookings: &self.bookings[..self.bookings.partition_point(|one| one.time_ns < until)],
+        }
     }
 }
 
@@ -97,7 +155,11 @@ fn nothing_escaped(events: &[Event], root: &Path) -> Result<()> {
         .context("a change escaped the recording")
 }
 
-async fn drive(cluster: &mut Cluster, shim: &Shim, load: &Options) -> Result<Vec<(u64, Caller)>> {
+async fn drive(
+    cluster: &mut Cluster,
+    shim: &Shim,
+    load: &Options,
+) -> Result<(Vec<(u64, Caller)>, Vec<Order>)> {
     let (next, client) = (AtomicUsize::new(0), cluster.client().clone());
     let calls = try_join_all((0..load.callers).map(async |caller| {
         let (mut dice, mut answers) = (Dice::seeded(load.seed ^ (caller as u64) << 32), Vec::new());
@@ -114,14 +176,38 @@ async fn drive(cluster: &mut Cluster, shim: &Shim, load: &Options) -> Result<Vec
             answers.push((now_ns(), transfer.caller(Told::from(&outcome))));
         }
     }));
-    let (answers, ()) = tokio::try_join!(calls, outages(cluster, shim, load, &next))?;
+    let orders = async { Ok(place_orders(&client, load, &next).await) };
+    let (answers, orders, ()) = tokio::try_join!(calls, orders, outages(cluster, shim, load, &next))?;
+    wait_for_sagas(&client).await?;
     cluster.quiet(END_TIMEOUT).await?;
-    cluster.stop().await?;
     let mut answers = answers.concat();
     answers.sort_by_key(|(time_ns, _)| *time_ns);
     let committed = answers.iter().filter(|(_, one)| one.told == Told::Committed);
     ensure!(committed.count() * 2 > load.transfers);
-    Ok(answers)
+    Ok((answers, orders))
+}
+
+/// Runs the sagas, spread evenly over the transfers. `sent` counts those.
+async fn place_orders(client: &Client, load: &Options, sent: &AtomicUsize) -> Vec<Order> {
+    let next = AtomicUsize::new(0);
+    let orders = join_all((0..load.callers).map(async |_| {
+        let mut orders = Vec::new();
+        loop {
+            let number = next.fetch_add(TRANSFERS_PER_SAGA, Ordering::Relaxed);
+            if number >= load.transfers {
+                return orders;
+            }
+            while sent.load(Ordering::Relaxed) < number {
+                pause(5).await;
+            }
+            let (mut dice, id) = (Dice::new(load.seed, number as u64), format!("S{number}"));
+            let Transfer { from, to, .. } = Transfer::new("", 0);
+            let mut order = Order::draw(&mut dice, id, [from, to], AMOUNT_MAX as u64, true);
+            order.place(client, &mut dice, PATIENCE).await;
+            orders.push(order);
+        }
+    }));
+    orders.await.concat()
 }
 
 fn transfer(number: usize, dice: &mut Dice) -> Transfer {

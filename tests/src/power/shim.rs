@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use super::events::{self, Event};
 use crate::binary::{repository, scratch};
+use crate::chaos::orders::ESCROW;
 use crate::cluster::Plan;
 use crate::program;
 use crate::server::Server;
@@ -89,6 +90,7 @@ impl Shim {
     /// A cluster under the shim, and its root. It writes checkpoints so often that many fall into a short run.
     pub fn cluster(&self, fdatasync: Fdatasync) -> Result<(Plan, PathBuf)> {
         let mut plan = Plan::new()?;
+        plan.ledger_b = plan.ledger_b.open(&format!("{ESCROW}=0:THB"));
         let root = plan.directory().canonicalize()?;
         for launch in [&mut plan.coordinator, &mut plan.ledger_a, &mut plan.ledger_b] {
             *launch = launch.clone().checkpoint_after(200);

@@ -29,9 +29,23 @@ async fn holds(arguments: &str, kinds: &[&str]) -> Result<Value> {
 
 #[tokio::test]
 async fn transfers_survive_kills_pauses_cuts_and_clock_steps() -> Result<()> {
-    let kinds = ["kill_coordinator", "kill_participant", "pause", "cut", "clock"];
+    let kinds = [
+        "kill_coordinator",
+        "kill_participant",
+        "kill_service",
+        "pause",
+        "cut",
+        "clock",
+    ];
     let report = holds("--seed 7 --duration 12s --kill --pause --cut --clock", &kinds).await?;
-    ensure!(report.number("load.left_open_once")? > 0.0);
+    for count in [
+        "left_open_once",
+        "events_read",
+        "sagas.completed",
+        "sagas.reserving",
+    ] {
+        ensure!(report.number(&format!("load.{count}"))? > 0.0, "{count}");
+    }
     Ok(())
 }
 
@@ -51,7 +65,11 @@ async fn transfers_survive_full_disks_as_root() -> Result<()> {
 
 #[tokio::test]
 async fn transfers_survive_hosts_that_are_cut_from_each_other_as_root() -> Result<()> {
-    let report = holds("--namespaces --seed 7 --duration 12s --kill --cut", &["cut"]).await?;
+    let report = holds(
+        "--namespaces --seed 7 --duration 12s --kill coordinator,participant --cut",
+        &["cut"],
+    )
+    .await?;
     let injected = &report["injected"];
     for cut in ["unplug", "lose_up", "lose_down"] {
         let met = |cuts: &str| injected[cuts][cut]["met"].as_u64().unwrap_or_default();
@@ -66,8 +84,7 @@ async fn transfers_survive_hosts_that_are_cut_from_each_other_as_root() -> Resul
 #[tokio::test]
 async fn a_run_that_met_nothing_says_so_and_does_not_pass() -> Result<()> {
     let ran = chaos("--seed 6 --duration 1s --rate 1 --callers 1 --participants 2 --pause").await?;
-    ran.exits(3)?
-        .prints(&["Verdict: NOT MET: pause, overdrafts, other content;"])
+    ran.exits(3)?.prints(&["Verdict: NOT MET: pause, "])
 }
 
 #[tokio::test]
@@ -97,7 +114,7 @@ async fn servers_go_with_a_run_that_is_killed(flags: &str) -> Result<()> {
     let mut run = family.adopt(command).spawn()?;
     wait_until("the load", RUN_TIMEOUT, async || run.says(&[" sent, "]).await).await?;
     let servers = Vec::from_iter(family.running().into_iter().filter(|id| *id != run.id()));
-    assert_eq!(servers.len(), 3);
+    assert_eq!(servers.len(), 4);
     let line = std::fs::read_to_string(format!("/proc/{}/cmdline", servers[0]))?;
     let data = line.split('\0').skip_while(|word| *word != "--data-dir").nth(1);
     let directory = data.map(Path::new).and_then(Path::parent).context("no data")?;

@@ -26,7 +26,7 @@ fn a_run_that_would_check_nothing_is_a_usage_error() {
 async fn what_anybody_was_told_survives_every_loss_of_power_and_one_more_while_starting() -> Result<()> {
     let options = short("--seed 11 --points 100 --starts 2 --points-of-a-start 20");
     let verdict = prove(&options).await?;
-    ensure!(verdict.holds(), "{verdict:?}");
+    ensure!(verdict.holds() && verdict.sagas > 0, "{verdict:?}");
     ensure!(
         verdict.logs.lossy * 2 > options.points && verdict.again.in_a_start > 0,
         "too little was lost to show anything: {verdict:?}"

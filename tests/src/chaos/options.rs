@@ -1,0 +1,163 @@
+//! The command line of a chaos run.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::builder::RangedU64ValueParser;
+use clap::{Parser, ValueEnum};
+
+use super::nodes::Kept;
+use super::plan::Kind;
+use crate::report::Format;
+
+/// The maximum number of ids in a run, because the lists read at its end are bounded.
+const MAX_ASKED: u64 = 900_000;
+
+/// Run transfers, sagas and events through faults, and check that no money or event was lost, doubled or left held.
+#[derive(Parser, Clone)]
+#[command(after_help = "\
+Without a fault flag all kinds are injected. --disk-full needs root and loop devices; --clock needs a C compiler.
+
+With --namespaces the coordinator, each ledger and the callers are hosts of their own, in network namespaces, and --cut cuts
+hosts from each other: one host from all (unplug), or what one host sends to another is lost and the other's packets arrive
+(lose_up to the coordinator's host, lose_down from it); each for less than TCP repeats, and for longer than the keep-alive
+of a session. A cut met something if the kernel counted packets that it lost. All packets are lost or none, and none comes
+late, twice or in another order. Needs root and iproute2; nothing is left on the machine, however the run ends.
+
+With --etcd three coordinators share three etcd members, and faults come one at a time: the owner is killed, paused past its
+lease, cut from etcd or cut from everybody; etcd's leader is killed; a standby loses its directory. The run goes on until each
+has hit something, and reports the longest time that a ledger held money.
+
+Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
+but a kind of fault or a claim met nothing; 70 not carried through.")]
+pub struct Options {
+    /// The seed for the fault plan and the callers' transactions.
+    #[arg(long, default_value_t = 7)]
+    pub seed: u64,
+    /// How long the load lasts, e.g. 60s or 30m; at least 1s.
+    #[arg(long, default_value = "60s", value_parser = duration)]
+    pub duration: Duration,
+    /// The number of ledgers.
+    #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(2..=16))]
+    pub participants: usize,
+    /// The storage of each ledger; the list is repeated as needed.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "sled")]
+    ledgers: Vec<Kept>,
+    /// Kill processes: all kinds of them, or those named.
+    #[arg(long, value_enum, value_delimiter = ',', num_args = 0.., require_equals = false)]
+    kill: Option<Vec<Victim>>,
+    /// Stop processes for a while.
+    #[arg(long)]
+    pause: bool,
+    /// Cut connections.
+    #[arg(long)]
+    cut: bool,
+    /// Fill disks.
+    #[arg(long)]
+    disk_full: bool,
+    /// Step wall clocks.
+    #[arg(long)]
+    clock: bool,
+    /// Give each process its own simulated host, and make cuts between hosts.
+    #[arg(long)]
+    pub namespaces: bool,
+    /// Run three coordinators on etcd, and make them take over from each other.
+    #[arg(long, conflicts_with_all = ["kill", "pause", "cut", "disk_full", "clock", "namespaces"])]
+    pub etcd: bool,
+    /// The owner's lease.
+    #[arg(long, requires = "etcd", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1_000..=30_000))]
+    pub lease_ms: u64,
+    /// The run fails if money is held for this much longer than the lease.
+    #[arg(long, requires = "etcd", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(..=600_000))]
+    pub margin_ms: u64,
+    /// Test this program instead of building one.
+    #[arg(long, value_name = "PATH")]
+    pub covenant: Option<PathBuf>,
+    /// The number of callers.
+    #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1_000))]
+    pub callers: usize,
+    /// The maximum number of ids per second, over all callers.
+    #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub rate: u64,
+    /// How to print the report.
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Victim {
+    Coordinator,
+    Participant,
+    Database,
+    Service,
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    match covenant_kit::parse::duration(text)? {
+        whole if whole.subsec_nanos() == 0 && whole <= Duration::from_hours(24) => Ok(whole),
+        _ => Err("give whole seconds from 1s to 1d, such as 60s or 30m".to_owned()),
+    }
+}
+
+impl Options {
+    /// Refuses flags that do not fit together.
+    pub(super) fn validate(&self) -> Result<()> {
+        let kills_database = self.kill.iter().flatten().any(|who| *who == Victim::Database);
+        ensure!(
+            !kills_database || self.ledgers.contains(&Kept::Postgres),
+            "--kill database needs a ledger that is kept in one: --ledgers sled,postgres"
+        );
+        let most = self.rate.saturating_mul(self.duration.as_secs());
+        ensure!(
+            most <= MAX_ASKED,
+            "--rate times --duration is {most} ids; the bound is {MAX_ASKED}: give a lower --rate"
+        );
+        Ok(())
+    }
+
+    /// The storage of each ledger.
+    pub fn kept(&self) -> Vec<Kept> {
+        Vec::from_iter(self.ledgers.iter().copied().cycle().take(self.participants))
+    }
+
+    /// The kinds of faults to inject.
+    pub fn kinds(&self) -> Vec<Kind> {
+        let killed = |victim| {
+            self.kill
+                .as_ref()
+                .is_some_and(|named| named.is_empty() || named.contains(&victim))
+        };
+        let has_database = self.ledgers.contains(&Kept::Postgres);
+        let possible = Kind::ALL
+            .into_iter()
+            .filter(|kind| has_database || *kind != Kind::KillDatabase);
+        let chosen: Vec<Kind> = possible
+            .clone()
+            .filter(|kind| match kind {
+                Kind::KillCoordinator => killed(Victim::Coordinator),
+                Kind::KillParticipant => killed(Victim::Participant),
+                Kind::KillDatabase => killed(Victim::Database),
+                Kind::KillService => killed(Victim::Service),
+                Kind::Pause => self.pause,
+                Kind::Cut => self.cut,
+                Kind::DiskFull => self.disk_full,
+                Kind::Clock => self.clock,
+            })
+            .collect();
+        if chosen.is_empty() && !self.etcd {
+            return possible.collect();
+        }
+        chosen
+    }
+
+    /// The command that repeats the run.
+    pub(super) fn command() -> String {
+        let words: Vec<String> = std::env::args().skip(1).collect();
+        let profile = if cfg!(debug_assertions) { "" } else { "--release " };
+        format!(
+            "cargo run {profile}-p covenant-tests --bin chaos -- {}",
+            words.join(" ")
+        )
+    }
+}
