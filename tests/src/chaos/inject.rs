@@ -7,10 +7,14 @@ use tokio::time::Instant;
 
 use super::callers::Counts;
 use super::nodes::{Node, Nodes, kill_database};
-use super::plan::{Fault, Injected};
+use super::plan::{Cut, Fault, Injected};
 
 /// The delay before restarting a process that a full disk ended, as a supervisor would wait.
 const STARVED_PAUSE: Duration = Duration::from_millis(100);
+
+/// How much longer than planned a cut between hosts waits for a packet to lose. An idle session pings every 2 s.
+const PACKET_TIMEOUT: Duration = Duration::from_secs(3);
+const PACKET_PAUSE: Duration = Duration::from_millis(100);
 
 /// Injects one fault and ends it. Returns whether it hit anything: a running process while calls were in progress, a
 /// connection in use, packets between hosts, a failed write, or a reading of the clock.
@@ -46,9 +50,18 @@ pub(super) async fn inject(nodes: &Nodes, counts: &Counts, fault: Fault) -> Resu
             Ok(ran && counts.under_way_since(over) > 0)
         }
         Injected::Cut { line, cut } => {
+            let _turn = nodes.lines.turn(line).await;
             let before = nodes.lines.met(line, cut)?;
             nodes.lines.set(line, cut, true)?;
             tokio::time::sleep(lasts).await;
+            // A line is idle while all callers wait for the end of another fault.
+            let until = Instant::now() + PACKET_TIMEOUT;
+            while Cut::OF_HOSTS.contains(&cut)
+                && nodes.lines.met(line, cut)? == before
+                && Instant::now() < until
+            {
+                tokio::time::sleep(PACKET_PAUSE).await;
+            }
             nodes.lines.set(line, cut, false)?;
             Ok(nodes.lines.met(line, cut)? > before)
         }

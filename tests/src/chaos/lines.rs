@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Result;
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::hosts::Hosts;
 use super::plan::{Cut, Line, Who};
@@ -20,6 +21,7 @@ pub const CALLER_LINES: usize = 2;
 pub struct Lines {
     hosts: Option<Hosts>,
     proxies: BTreeMap<Line, Proxy>,
+    turns: BTreeMap<Line, Mutex<()>>,
     /// On etcd, the proxies belong to the coordinators instead.
     pub replicas: Option<Replicas>,
 }
@@ -33,12 +35,15 @@ impl Lines {
         to: SocketAddr,
     ) -> Result<Self> {
         let mut lines = Self::default();
+        let callers = (0..CALLER_LINES).map(Line::Callers);
+        let all = callers.chain((0..participants).map(Line::Participant));
+        let cuttable = all.clone().chain([Line::Coordinator]);
+        lines.turns = cuttable.map(|line| (line, Mutex::new(()))).collect();
         if as_hosts {
             lines.hosts = Some(Hosts::join(directory, participants)?);
             return Ok(lines);
         }
-        let callers = (0..CALLER_LINES).map(Line::Callers);
-        for line in callers.chain((0..participants).map(Line::Participant)) {
+        for line in all {
             lines.proxies.insert(line, Proxy::start(to).await?);
         }
         Ok(lines)
@@ -61,6 +66,11 @@ impl Lines {
             Some(hosts) => format!("http://{}", hosts.address(Who::Coordinator)),
             None => self.proxies[&line].url(),
         }
+    }
+
+    /// Waits until no other fault uses this line.
+    pub async fn turn(&self, line: Line) -> MutexGuard<'_, ()> {
+        self.turns[&line].lock().await
     }
 
     /// Begins or ends a cut.
