@@ -1,6 +1,6 @@
 //! Reads the feed of events, and keeps a consumer's position and dead letters (PROTOCOL.md, section 12).
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use covenant_proto::v1::event_service_client::EventServiceClient;
 use covenant_proto::v1::{
@@ -23,6 +23,23 @@ pub struct Subscription {
     stream: Streaming<SubscribeResponse>,
 }
 
+/// One process that reads as a named consumer, across its subscriptions.
+#[derive(Debug)]
+pub struct Reader {
+    /// When it started, in microseconds since 1970. This also tells it from other readers.
+    started: u64,
+    has_subscribed: bool,
+}
+
+impl Default for Reader {
+    fn default() -> Self {
+        Self {
+            started: UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64,
+            has_subscribed: false,
+        }
+    }
+}
+
 impl Feed {
     /// Opens a stream, which ends any earlier subscription with the same consumer name.
     pub async fn subscribe(
@@ -30,11 +47,39 @@ impl Feed {
         request: &SubscribeRequest,
         patience: Duration,
     ) -> Result<Subscription, Error> {
+        self.open(request, None, patience).await
+    }
+
+    /// Like [`Feed::subscribe`] the first time. Later calls are refused with `CONSUMER_TAKEN_OVER` while a newer reader
+    /// has the name, so a reader that was frozen or disconnected does not end its successor.
+    pub async fn subscribe_as(
+        &self,
+        reader: &mut Reader,
+        request: &SubscribeRequest,
+        patience: Duration,
+    ) -> Result<Subscription, Error> {
+        let key = match reader.has_subscribed {
+            false => "covenant-new-reader",
+            true => "covenant-returning-reader",
+        };
+        let subscription = self.open(request, Some((key, reader.started)), patience).await?;
+        reader.has_subscribed = true;
+        Ok(subscription)
+    }
+
+    async fn open(
+        &self,
+        request: &SubscribeRequest,
+        header: Option<(&'static str, u64)>,
+        patience: Duration,
+    ) -> Result<Subscription, Error> {
         // The request has no deadline: the stream lasts as long as it is read.
         let call = async |to, _| {
-            EventServiceClient::new(to)
-                .subscribe(self.link.request(request.clone()))
-                .await
+            let mut request = self.link.request(request.clone());
+            if let Some((key, value)) = header {
+                request.metadata_mut().insert(key, value.into());
+            }
+            EventServiceClient::new(to).subscribe(request).await
         };
         Ok(Subscription {
             stream: self.link.ask(patience, call).await?.into_inner(),

@@ -53,7 +53,7 @@ pub use covenant_net::{Credentials, Files, Role};
 pub use covenant_proto::v1;
 pub use covenant_proto::v1::{Event, TraceContext};
 pub use error::{Error, Refusal, RefusalKind};
-pub use feed::{Feed, Subscription};
+pub use feed::{Feed, Reader, Subscription};
 pub use link::{Link, Retry, bounded};
 pub use operators::Operators;
 pub use outcome::{Outcome, Unknown, Why};

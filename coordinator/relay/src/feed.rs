@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use covenant_client::{Feed, Subscription};
+use covenant_client::{Feed, Reader, Subscription};
 use covenant_proto::v1::{AcknowledgeRequest, EventFilter, SubscribeRequest};
 use futures_util::FutureExt;
 use tokio::time::{sleep, timeout};
@@ -20,6 +20,7 @@ const PROBE: Duration = Duration::from_secs(1);
 /// The feed as a source. It subscribes again by itself after a restart of the coordinator or a reset.
 pub struct FeedSource {
     feed: Feed,
+    reader: Reader,
     request: SubscribeRequest,
     stream: Option<Subscription>,
     /// Why the stream ended. It is reported once the events read before are done.
@@ -41,6 +42,7 @@ impl FeedSource {
         };
         Self {
             feed,
+            reader: Reader::default(),
             request,
             stream: None,
             end: None,
@@ -87,7 +89,11 @@ impl Source for FeedSource {
         let mut stream = match (self.end.take(), self.stream.take()) {
             (Some(end), _) => return Err(end.into()),
             (None, Some(stream)) => stream,
-            (None, None) => self.feed.subscribe(&self.request, PATIENCE).await?,
+            (None, None) => {
+                self.feed
+                    .subscribe_as(&mut self.reader, &self.request, PATIENCE)
+                    .await?
+            }
         };
         let mut arrived = Some(Ok(stream.next().await?));
         while let Some(Ok(frame)) = arrived {

@@ -125,19 +125,50 @@ impl Consumers {
     }
 }
 
-/// Each consumer's newest subscription, and the channel that ends its stream. It can acknowledge after a hang-up.
+/// What a subscriber says about itself. The default stands for one that says nothing.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Reader {
+    /// When its process started, by its own clock.
+    pub(crate) started: u64,
+    /// Whether it has had a subscription before.
+    pub(crate) is_returning: bool,
+}
+
+fn taken_over(name: &str) -> Status {
+    let why = format!("a newer subscriber reads as {name}; give each reader a name of its own");
+    refusal::new(Code::Aborted, "CONSUMER_TAKEN_OVER", why)
+}
+
+/// Each consumer's newest subscription, its reader, and the channel that ends its stream. It can acknowledge after a
+/// hang-up.
 #[derive(Default)]
-pub(crate) struct Subscribers(HashMap<String, (u64, oneshot::Sender<Status>)>);
+pub(crate) struct Subscribers(HashMap<String, (u64, Reader, oneshot::Sender<Status>)>);
 
 impl Subscribers {
-    pub(crate) fn take_over(&mut self, name: &str, subscription: u64, end: oneshot::Sender<Status>) {
-        let why = format!("a newer subscriber reads as {name}; give each reader a name of its own");
-        self.end(name, refusal::new(Code::Aborted, "CONSUMER_TAKEN_OVER", why));
-        self.0.insert(name.to_owned(), (subscription, end));
+    /// Gives the name to `reader`, unless that is returning and has a successor that is connected.
+    pub(crate) fn take_over(
+        &mut self,
+        name: &str,
+        subscription: u64,
+        reader: Reader,
+        end: oneshot::Sender<Status>,
+    ) -> Result<(), Status> {
+        if let Some((_, present, stream)) = self.0.get(name)
+            && reader.is_returning
+            && !stream.is_closed()
+            && present.started != reader.started
+            // Clocks decide only if both are returning, as after a restart of the coordinator.
+            && (!present.is_returning || present.started > reader.started)
+        {
+            return Err(taken_over(name));
+        }
+        self.end(name, taken_over(name));
+        self.0.insert(name.to_owned(), (subscription, reader, end));
+        Ok(())
     }
 
     pub(crate) fn end(&mut self, name: &str, why: Status) {
-        if let Some((_, end)) = self.0.remove(name) {
+        if let Some((.., end)) = self.0.remove(name) {
             // The subscriber may have hung up.
             let _ = end.send(why);
         }
@@ -147,7 +178,7 @@ impl Subscribers {
         if self
             .0
             .get(name)
-            .is_some_and(|(newest, _)| *newest == subscription)
+            .is_some_and(|(newest, ..)| *newest == subscription)
         {
             return Ok(());
         }
@@ -158,6 +189,6 @@ impl Subscribers {
     }
 
     pub(super) fn is_connected(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|(_, end)| !end.is_closed())
+        self.0.get(name).is_some_and(|(.., end)| !end.is_closed())
     }
 }

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::clock::timestamp;
 use crate::config;
-pub(crate) use consumers::{Consumer, Consumers, MAX_CONSUMERS, Subscribers, id_of};
+pub(crate) use consumers::{Consumer, Consumers, MAX_CONSUMERS, Reader, Subscribers, id_of};
 use health::Health;
 pub(crate) use store::{MAX_GRACE, Store};
 pub(crate) use undecided::{Undecided, encode};

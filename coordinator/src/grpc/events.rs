@@ -62,8 +62,9 @@ impl EventService for EventApi {
         let full = |_| refusal::exhausted("MAX_SUBSCRIPTIONS", MAX_SUBSCRIPTIONS, "too many read the feed");
         let place = Arc::clone(&self.streams).try_acquire_owned().map_err(full)?;
         let handle = self.handle.clone();
-        self.durably(request, |driver, request| {
-            subscription::open(driver, request, handle, place)
+        let reader = subscription::reader(request.metadata())?;
+        self.durably(request, move |driver, request| {
+            subscription::open(driver, request, reader, handle, place)
         })
         .await
     }

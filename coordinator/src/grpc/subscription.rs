@@ -6,11 +6,12 @@ use covenant_proto::v1::{Event, EventFilter, FeedPlace, SubscribeRequest, Subscr
 use futures_util::future::{Fuse, FutureExt};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::convert::{created, optional_name};
 use crate::driver::{Driver, Handle};
-use crate::feed::Store;
+use crate::feed::{Reader, Store};
 use crate::refusal::{self, invalid};
 
 /// How long expiry waits for a reader that begins at the oldest event.
@@ -41,9 +42,29 @@ pub(super) fn position(store: &Store, place: FeedPlace) -> Result<u64, Status> {
     })
 }
 
+/// Reads the header with which a subscriber identifies its process.
+pub(super) fn reader(headers: &MetadataMap) -> Result<Reader, Status> {
+    for (key, is_returning) in [
+        ("covenant-new-reader", false),
+        ("covenant-returning-reader", true),
+    ] {
+        if let Some(value) = headers.get(key) {
+            let started = value.to_str().ok().and_then(|text| text.parse().ok());
+            let why = || format!("it is {value:?}; give the reader's start in microseconds since 1970");
+            let started = started.ok_or_else(|| invalid(key, why()))?;
+            return Ok(Reader {
+                started,
+                is_returning,
+            });
+        }
+    }
+    Ok(Reader::default())
+}
+
 pub(super) fn open(
     driver: &mut Driver,
     request: SubscribeRequest,
+    reader: Reader,
     handle: Handle,
     place: OwnedSemaphorePermit,
 ) -> Result<Frames, Status> {
@@ -73,7 +94,7 @@ pub(super) fn open(
             driver.feed.consumers.admit(name, &[])?;
             driver.change_consumer(name, Change::Position(position), None);
         }
-        driver.feed.subscribers.take_over(name, number, end);
+        driver.feed.subscribers.take_over(name, number, reader, end)?;
     }
     if position > 0 && position == driver.feed.store.start() {
         driver.feed.store.give_grace(HEAD_START);

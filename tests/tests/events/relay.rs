@@ -311,6 +311,41 @@ async fn a_relay_outlives_a_restart_and_a_reset_and_ends_when_taken_over() -> Re
 }
 
 #[tokio::test]
+async fn a_relay_that_thaws_ends_and_its_successor_goes_on() -> Result<()> {
+    // After a restart the coordinator has forgotten who was first, and either relay may return first.
+    for (restarts, old_is_first) in [(false, false), (true, false), (true, true)] {
+        let (mut cluster, hook) = start("a", "").await?;
+        let is_connected = async |cluster: &Cluster, is: bool| {
+            let expected = format!("consumers.0.connected={is}");
+            cluster.shows(0, "event consumer list", &expected).await.map(drop)
+        };
+        let mut old = relay(&cluster, &hook, "")?;
+        is_at(&cluster, 1).await?;
+        old.pause()?;
+        is_connected(&cluster, false).await?;
+        let mut new = relay(&cluster, &hook, "")?;
+        publish(&cluster, "U", &[event("a", 0)]).await?;
+        is_at(&cluster, 2).await?;
+        if restarts {
+            new.pause()?;
+            cluster.coordinator.kill_and_restart().await?;
+            if old_is_first { &old } else { &new }.go_on()?;
+            is_connected(&cluster, true).await?;
+            new.go_on()?;
+        }
+        old.go_on()?;
+        old.finished(PATIENCE)
+            .await?
+            .exits(6)?
+            .says(&["CONSUMER_TAKEN_OVER"])?;
+        publish(&cluster, "V", &[event("a", 0)]).await?;
+        is_at(&cluster, 3).await?;
+        ensure!(!new.has_ended()?);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn stdout_acknowledges_only_what_it_wrote_and_a_gap_ends_the_relay() -> Result<()> {
     let cluster = Plan::new()?.set("events.max_bytes", 105_000).start().await?;
     let readme = std::fs::read_to_string(repository().join("coordinator/relay/README.md"))?;
