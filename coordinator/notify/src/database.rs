@@ -6,18 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use covenant_client::UnixMillis;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_outbox::{postgres, sqlite};
-use covenant_postgres::Connector;
+use covenant_postgres::{ANSWER_TIMEOUT_MS, Check, Connector, LOCK_TIMEOUT_MS, Purpose, SessionLock};
 use rusqlite::OpenFlags;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
 /// The consumer name in the inbox. It is fixed, so that changing `--consumer` or the source repeats no notification.
 pub(crate) const INBOX: &str = "covenant-notify";
-
-/// The longest wait for PostgreSQL's answer. A frozen server enforces no time-out of its own.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
 
 const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS covenant_notifications (
@@ -65,9 +61,27 @@ impl From<Error> for Failure {
         let exit = match &error {
             Error::InUse => Exit::WrongState,
             Error::Postgres(error) if error.is_away() => Exit::NeverSent,
+            Error::Postgres(
+                covenant_postgres::Error::Setting { .. } | covenant_postgres::Error::Unsuitable(_),
+            ) => Exit::WrongState,
             _ => Exit::Usage,
         };
         Self::new(exit, "NOTIFICATION_DATABASE", error.to_string())
+    }
+}
+
+/// What the one process that sends keeps across its connections to PostgreSQL.
+pub(crate) struct Sending {
+    check: Check,
+    lock: SessionLock,
+}
+
+impl Sending {
+    pub(crate) fn new() -> Self {
+        Self {
+            check: Check::new(Purpose::Notifications),
+            lock: SessionLock::default(),
+        }
     }
 }
 
@@ -82,11 +96,11 @@ pub(crate) enum Database {
 
 impl Database {
     /// Connects. The sender also locks out other senders, and creates what is missing.
-    pub(crate) fn open(address: &str, is_sender: bool) -> Result<Self, Error> {
+    pub(crate) fn open(address: &str, sending: Option<&Sending>) -> Result<Self, Error> {
         match address.split_once("://") {
-            Some(("postgres" | "postgresql", _)) => wait(Self::open_postgres(address, is_sender)),
+            Some(("postgres" | "postgresql", _)) => wait(Self::open_postgres(address, sending)),
             None if !address.contains('=') => {
-                Self::open_sqlite(address.trim_start_matches("sqlite:"), is_sender)
+                Self::open_sqlite(address.trim_start_matches("sqlite:"), sending.is_some())
             }
             _ => Err(Error::Address),
         }
@@ -116,22 +130,35 @@ impl Database {
         })
     }
 
-    async fn open_postgres(url: &str, is_sender: bool) -> Result<Self, Error> {
-        let db = Connector::new(url)?.connect().await?;
-        let durable = "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
-        db.batch_execute(durable).await?;
-        if is_sender {
-            // Messages are claimed on this same connection, so a process that has lost the lock claims none.
-            let lock =
-                "SELECT pg_advisory_lock(hashtext('covenant_notifications'), hashtext(current_schema()))";
-            db.batch_execute(lock).await.map_err(|error| match error.code() {
-                Some(&SqlState::LOCK_NOT_AVAILABLE) => Error::InUse,
-                _ => error.into(),
-            })?;
-            postgres::create_tables(&db).await?;
+    async fn open_postgres(url: &str, sending: Option<&Sending>) -> Result<Self, Error> {
+        let connector = Connector::new(url)?;
+        let Some(Sending { check, lock }) = sending else {
+            return Ok(Self::Postgres(connector.connect().await?));
+        };
+        let db = check.connect(&connector).await?;
+        // Messages are claimed on this same connection, so a process that has lost the lock claims none.
+        let keys = "hashtext('covenant_notifications'), hashtext(current_schema())";
+        if !lock
+            .take(&db, keys, Duration::from_millis(LOCK_TIMEOUT_MS))
+            .await?
+        {
+            return Err(Error::InUse);
+        }
+        // CREATE INDEX IF NOT EXISTS would demand the table's owner, which a later login need not be.
+        let exists = "SELECT to_regclass('covenant_notifications') IS NOT NULL";
+        postgres::create_tables(&db).await?;
+        if !db.query_typed_one(exists, &[]).await?.get::<_, bool>(0) {
             db.batch_execute(&TABLES.replace("{serial}", "bigserial")).await?;
         }
         Ok(Self::Postgres(db))
+    }
+
+    /// Fails if the database has been set up in an unsafe way since the last check.
+    pub(crate) fn check(&self, sending: Option<&Sending>) -> Result<(), Error> {
+        match (self, sending) {
+            (Self::Postgres(db), Some(sending)) => wait(async { Ok(sending.check.repeat(db).await?) }),
+            _ => Ok(()),
+        }
     }
 
     /// Runs a statement. `values` is an array of texts and integers; `T` has the columns in their order.
@@ -187,8 +214,8 @@ pub(crate) fn system_time(time: UnixMillis) -> SystemTime {
 }
 
 fn wait<T>(answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let answer = tokio::runtime::Handle::current().block_on(tokio::time::timeout(ANSWER_TIMEOUT, answer));
-    answer.map_err(|_| covenant_postgres::Error::Silent)?
+    let answer = async { Ok::<_, covenant_postgres::Error>(answer.await) };
+    tokio::runtime::Handle::current().block_on(covenant_postgres::sql::within(ANSWER_TIMEOUT_MS, answer))?
 }
 
 fn query_sqlite(db: &rusqlite::Connection, sql: &str, values: &Value) -> Result<Value, Error> {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use crate::database::{Database, Error, INBOX};
+use crate::database::{Database, Error, INBOX, Sending};
 use crate::identity::stored_as;
 use crate::message::{Received, one_line};
 
@@ -105,7 +105,7 @@ pub(crate) type Unfinished = (State, String, u64, UnixMillis);
 /// The database of notifications. After an error it connects again.
 pub struct Store {
     address: Arc<str>,
-    is_sender: bool,
+    sending: Option<Arc<Sending>>,
     connection: Arc<Mutex<Option<Database>>>,
 }
 
@@ -115,14 +115,14 @@ impl Store {
     pub fn new(address: &str) -> Self {
         Self {
             address: address.into(),
-            is_sender: false,
+            sending: None,
             connection: Arc::default(),
         }
     }
 
     pub(crate) fn for_sender(address: &str) -> Self {
         Self {
-            is_sender: true,
+            sending: Some(Arc::new(Sending::new())),
             ..Self::new(address)
         }
     }
@@ -132,11 +132,12 @@ impl Store {
         work: impl FnOnce(&Database) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let mut connection = Arc::clone(&self.connection).lock_owned().await;
-        let (address, is_sender) = (Arc::clone(&self.address), self.is_sender);
+        let (address, sending) = (Arc::clone(&self.address), self.sending.clone());
         let task = tokio::task::spawn_blocking(move || {
             let db = connection
                 .take()
-                .map_or_else(|| Database::open(&address, is_sender), Ok)?;
+                .map_or_else(|| Database::open(&address, sending.as_deref()), Ok)?;
+            db.check(sending.as_deref())?;
             work(&db).inspect(|_| *connection = Some(db))
         });
         task.await.expect("database work does not panic")

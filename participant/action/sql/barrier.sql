@@ -58,12 +58,6 @@ PRAGMA synchronous = FULL;
 PRAGMA fullfsync = ON;
 PRAGMA foreign_keys = ON;
 
--- name: postgres_settings
-SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off';
-
--- name: postgres_state
-SELECT current_setting('fsync') = 'on', to_regclass('covenant_barrier_id') IS NOT NULL;
-
 -- name: history
 -- The keys from $1 to below $2 that sort after $3. On SQLite the COLLATE clauses are removed, because it compares bytes anyway.
 SELECT key, outcome, CAST(detail AS bytea), time_ms FROM covenant_barrier

@@ -1,7 +1,8 @@
 //! Serves actions on PostgreSQL, several at a time.
 
-use covenant_postgres::{Connection, Connector};
+use covenant_postgres::{ANSWER_TIMEOUT_MS, Check, Connection, Connector, Purpose};
 use covenant_proto::v1::{ActionAnswer, ActionOutcome};
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::Mutex;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
@@ -11,6 +12,9 @@ use crate::barrier::{self, Database, Report, Row, Value, answer, statement};
 use crate::history::{Bounds, Columns};
 use crate::session::{self, Store};
 use crate::{Action, Answer, Error, Failure};
+
+/// How long one delivery may take with all of the handler's statements, in milliseconds. Its answer is then UNKNOWN.
+const DELIVERY_TIMEOUT_MS: u64 = 300_000;
 
 /// A service's actions. The methods must not block the thread, nor commit or roll back `tx`.
 pub trait Handler: Send + Sync + 'static {
@@ -30,6 +34,7 @@ pub trait Handler: Send + Sync + 'static {
 pub async fn serve(name: &str, coordinator: &str, url: &str, handler: impl Handler) -> Result<(), Error> {
     let service = Service {
         connector: Connector::new(url)?,
+        check: Check::new(Purpose::Actions),
         idle: Mutex::default(),
         joined_as: Mutex::default(),
         handler,
@@ -54,7 +59,9 @@ pub async fn complete(tx: &Client, key: &str, answer: Answer) -> Result<bool, Er
 }
 
 impl Database for Client {
-    const BEGIN: &'static str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+    /// It sets `synchronous_commit` itself, because a pooler in transaction mode keeps no settings of a session.
+    const BEGIN: &'static str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
+        SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') <> 'remote_apply'";
 
     async fn batch(&self, sql: &str) -> Result<(), Error> {
         Ok(self.batch_execute(sql).await?)
@@ -88,6 +95,7 @@ fn typed<'a>(value: &'a Value<'_>) -> (&'a (dyn ToSql + Sync), Type) {
 
 struct Service<H> {
     connector: Connector,
+    check: Check,
     /// The pool. A connection returns to it only after its transaction has ended; dropping one earlier rolls back.
     idle: Mutex<Vec<Connection>>,
     /// The name and the barrier that the coordinator was told.
@@ -97,13 +105,15 @@ struct Service<H> {
 
 impl<H> Service<H> {
     async fn connection(&self) -> Result<Connection, Error> {
-        while let Some(db) = self.idle.lock().await.pop() {
-            if !db.is_closed() {
-                return Ok(db);
-            }
+        let reused = {
+            let mut idle = self.idle.lock().await;
+            std::iter::from_fn(|| idle.pop()).find(|db| !db.is_closed())
+        };
+        if let Some(db) = reused {
+            self.check.repeat(&db).await?;
+            return Ok(db);
         }
-        let db = self.connector.connect().await?;
-        self.watched(db.batch(statement("postgres_settings"))).await??;
+        let db = Box::pin(self.check.connect(&self.connector)).await?;
         // The address may now lead to a different database, which lacks this session's barrier rows.
         let joined_as = self.joined_as.lock().await.clone();
         if let Some((name, barrier)) = joined_as {
@@ -117,35 +127,46 @@ impl<H> Service<H> {
         Ok(db)
     }
 
-    /// Gives up the work if the server freezes.
-    async fn watched<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
-        tokio::select! {
-            value = work => Ok(value),
-            error = self.connector.fall_silent() => Err(error.into()),
-        }
+    /// Gives up the work if the server or the session freezes.
+    fn watched<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T, Error>> {
+        self.watched_for(ANSWER_TIMEOUT_MS, work)
+    }
+
+    fn watched_for<T>(
+        &self,
+        limit_ms: u64,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        // Boxed, because the future of a handler is large, and each layer around it would hold another copy.
+        let work = Box::pin(work).map(Ok::<_, covenant_postgres::Error>);
+        self.connector.watch(limit_ms, work).err_into()
     }
 }
 
 async fn identify(db: &Client, name: &str, id: &str) -> Result<(String, String), Error> {
-    let state = db.query_one(statement("postgres_state"), &[]).await?;
-    let (syncs, has_tables): (bool, bool) = (state.get(0), state.get(1));
-    if !syncs {
-        return Err(Error::Invalid(
-            "PostgreSQL has fsync = off and could lose the barrier; set it to on".into(),
-        ));
-    }
+    let exists = "SELECT to_regclass('covenant_barrier_id') IS NOT NULL";
+    let has_tables: bool = db.query_typed_one(exists, &[]).await?.get(0);
+    db.batch(<Client as Database>::BEGIN).await?;
     if !has_tables {
-        // One batch is one transaction, so processes that start together take turns.
+        // Processes that start together take turns.
         let lock = "SELECT pg_advisory_xact_lock(hashtext('covenant_barrier'))";
         db.batch(&format!("{lock}; {}", statement("tables"))).await?;
     }
-    let stored = db.query_one(statement("identify"), &[&name, &id]).await?;
+    let values = [Value::Text(name), Value::Text(id)];
+    let values = values.each_ref().map(typed);
+    let stored = db.query_typed_one(statement("identify"), &values).await?;
+    db.batch("COMMIT").await?;
     Ok((stored.get(0), stored.get(1)))
 }
 
 impl<H: Handler> Store for Service<H> {
     async fn identify(&self, name: String, id: String) -> Result<(String, String), Error> {
-        let db = self.connection().await?;
+        let joined_as = self.joined_as.lock().await.clone();
+        let db = match (self.connection().await, joined_as) {
+            // A service that has run stays up when the check fails, and gives the finding in its answers.
+            (Err(Error::Connect(error)), Some(stored)) if !error.is_away() => return Ok(stored),
+            (db, _) => db?,
+        };
         let stored = self.watched(identify(&db, &name, &id)).await??;
         *self.joined_as.lock().await = Some(stored.clone());
         Ok(stored)
@@ -159,7 +180,8 @@ impl<H: Handler> Store for Service<H> {
         let tx: &Client = &db;
         let act = async { self.handler.act(tx, &action).await };
         let withdraw = async { self.handler.withdraw(tx, &action).await };
-        let given = self.watched(barrier::deliver(tx, &action, act, withdraw)).await;
+        let delivery = barrier::deliver(tx, &action, act, withdraw);
+        let given = self.watched_for(DELIVERY_TIMEOUT_MS, delivery).await;
         let given = given.unwrap_or_else(|error| answer(ActionOutcome::Unknown, &error.to_string()));
         // After a failure the server may have become a standby: a new connection finds the primary.
         if !barrier::is_failure(&given) {

@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crate::error::OPERATION_FAILED;
 use crate::promises::Promises;
-use crate::sql::{announced, decision, execute, query, signed, xid as stored_xid};
+use crate::sql::{FLUSH, announced, decision, execute, query, signed, xid as stored_xid};
 use crate::{Announced, Answer, Error, Work, audit, gid};
 
 /// Begins a transaction whose commit is not forced.
@@ -76,7 +76,11 @@ impl<W: Work> Branches<W> {
         let refused = match self.announce(connection, branch).await? {
             Announcement::Refused(vote) => return Ok(vote),
             Announcement::Made => None,
-            Announcement::Found if self.is_promised(connection, branch.xid).await? => return Ok(Vote::Yes),
+            Announcement::Found if self.is_promised(connection, branch.xid).await? => {
+                // A branch is listed as prepared while its first call still waits for a synchronous standby.
+                connection.batch_execute(FLUSH).await?;
+                return Ok(Vote::Yes);
+            }
             Announcement::Found => duplicate(connection, &branch.transaction_id).await?,
         };
         let vote = match refused {
@@ -183,9 +187,15 @@ impl<W: Work> Branches<W> {
             Decision::Commit => "COMMIT",
             Decision::Abort => "ROLLBACK",
         };
-        let ended = connection
-            .batch_execute(&format!("{how} PREPARED '{name}'"))
-            .await;
+        let end = format!("{how} PREPARED '{name}'");
+        let mut ended = connection.batch_execute(&end).await;
+        if ended.as_ref().err().and_then(|error| error.code()) == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+            // An earlier login prepared it. A member of that role may end it, but only after assuming the role.
+            let assume = "SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = $1";
+            query(connection, assume, &[&name]).await?;
+            ended = connection.batch_execute(&end).await;
+            connection.batch_execute("RESET ROLE").await?;
+        }
         match ended.map_err(Error::from) {
             Err(error) if error.is(&SqlState::UNDEFINED_OBJECT) => Ok(false),
             ended => ended.map(|()| true),

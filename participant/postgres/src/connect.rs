@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_postgres::config::{Host, LoadBalanceHosts};
 use tokio_postgres::{Config, SimpleQueryMessage};
 
+use crate::sql::within;
 use crate::tls::Tls;
 use crate::{Connection, Error};
 
@@ -17,6 +18,9 @@ pub const LOCK_TIMEOUT_MS: u64 = 1_000;
 
 /// How long one statement may take, in milliseconds. It equals the maximum deadline of a transaction.
 pub const STATEMENT_TIMEOUT_MS: u64 = 60_000;
+
+/// How long the client waits for an answer, in milliseconds. A frozen session enforces no timeout of its own.
+pub const ANSWER_TIMEOUT_MS: u64 = STATEMENT_TIMEOUT_MS + SILENCE_MS;
 
 /// How long a start waits for a server that is down, silent or read-only, in milliseconds.
 pub const START_WAIT_MS: u64 = 25_000;
@@ -47,7 +51,7 @@ const SESSION_SETTINGS: [(&str, u64); 8] = [
 ];
 
 /// Opens single connections with the passwords, TLS, fail-over and session time-outs of a participant.
-pub struct Connector(Hosts);
+pub struct Connector(pub(crate) Hosts);
 
 impl Connector {
     /// Parses an address, without connecting.
@@ -65,13 +69,13 @@ impl Connector {
         &self.0.all[0]
     }
 
-    /// Tries each host once.
+    /// Tries each host once. [`Check::connect`](crate::Check::connect) also checks the database.
     ///
     /// # Errors
     /// [`Error::is_away`] tells whether a later attempt may succeed.
     pub async fn connect(&self) -> Result<Connection, Error> {
         let connection = self.0.connect().await?;
-        bounded(configure(&connection)).await?;
+        bounded(configure(&connection, true)).await?;
         Ok(connection)
     }
 
@@ -79,6 +83,21 @@ impl Connector {
     /// on a frozen server.
     pub async fn fall_silent(&self) -> Error {
         self.0.fall_silent().await
+    }
+
+    /// Gives up `work` after `limit_ms`, or sooner if the whole server freezes. Drop its connection then.
+    ///
+    /// # Errors
+    /// [`Error::Unanswered`], [`Error::Silent`], or the error of `work`.
+    pub async fn watch<T, E: Into<Error>>(
+        &self,
+        limit_ms: u64,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            result = within(limit_ms, work) => result,
+            silent = self.fall_silent() => Err(silent),
+        }
     }
 }
 
@@ -205,12 +224,20 @@ async fn log_in(config: &Config, tls: &Tls) -> Result<Connection, Error> {
     Ok(connection)
 }
 
-/// Sets [`SESSION_SETTINGS`], except those that the address sets or that this version of the server lacks.
-pub(crate) async fn configure(connection: &Connection) -> Result<(), Error> {
-    let values = SESSION_SETTINGS.map(|(name, value)| format!("('{name}', '{value}')"));
+/// Sets [`SESSION_SETTINGS`] and the isolation level, except what the address sets or this version of the server lacks.
+///
+/// Commits always wait for the disk and the synchronous standbys. That is set even if it is the default, which a reload
+/// could change under the session.
+pub(crate) async fn configure(connection: &Connection, keeps_isolation: bool) -> Result<(), Error> {
+    let mut values = Vec::from(SESSION_SETTINGS.map(|(name, value)| format!("('{name}', '{value}')")));
+    if !keeps_isolation {
+        values.push("('default_transaction_isolation', 'read committed')".into());
+    }
     let set = format!(
         "SELECT set_config(name, wanted, false) FROM (VALUES {}) AS w (name, wanted) \
-         JOIN pg_settings USING (name) WHERE source <> 'client'",
+         JOIN pg_settings USING (name) WHERE source <> 'client'; \
+         SELECT set_config('synchronous_commit', \
+         CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, false)",
         values.join(", ")
     );
     Ok(connection.batch_execute(&set).await?)

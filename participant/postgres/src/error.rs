@@ -6,7 +6,7 @@ use covenant_rules::participant::RESOURCE_EXHAUSTED;
 use covenant_rules::{Name, NoReason, Xid};
 use tokio_postgres::error::{Severity, SqlState};
 
-use crate::CONNECT_TIMEOUT_MS;
+use crate::{CONNECT_TIMEOUT_MS, Finding};
 
 /// The code of a NO caused by another transaction in the database. The same operation may succeed in a new transaction.
 pub const CONFLICT: &str = "CONFLICT";
@@ -42,9 +42,28 @@ pub enum Error {
         "PostgreSQL did not answer within {CONNECT_TIMEOUT_MS} ms: the server or its pooler hangs or is overloaded"
     )]
     Silent,
+    /// One session does not answer. The result of its statement is unknown.
+    #[error(
+        "PostgreSQL did not answer a statement within {limit_ms} ms: it is slow, its session hangs, or a commit waits for a synchronous standby; look at pg_stat_activity and pg_stat_replication"
+    )]
+    Unanswered {
+        /// How long the client waited.
+        limit_ms: u64,
+    },
+    /// A session that this process gave up still holds its lock.
+    #[error(
+        "an earlier session of this process hangs in PostgreSQL and keeps its lock; end the server's process {pid}: SELECT pg_terminate_backend({pid})"
+    )]
+    Abandoned {
+        /// The process at the server.
+        pid: String,
+    },
+    /// The tables are set up in a way that would break a promise.
+    #[error("PostgreSQL: {}", Vec::from_iter(.0.iter().map(Finding::to_string)).join(". Also, "))]
+    Unsuitable(Vec<Finding>),
     /// No host of the address accepts writes.
     #[error(
-        "PostgreSQL is read-only (a standby, or default_transaction_read_only is on); promote it, or name the primary too: postgresql://USER@HOST1,HOST2/DATABASE"
+        "PostgreSQL is read-only (a standby, or default_transaction_read_only is on); promote it, or name the primary too: postgresql://USER@HOST1,HOST2/DATABASE. If it is the primary: ALTER ROLE USER SET default_transaction_read_only = off"
     )]
     ReadOnly,
     /// The address now leads to a database that has no record of this process's incarnation.
@@ -119,9 +138,9 @@ pub enum Error {
         /// The newest format that this version knows.
         known: usize,
     },
-    /// A branch in doubt was prepared by another user, and only that one or a superuser may end it.
+    /// A branch in doubt was prepared by a role that this login cannot assume.
     #[error(
-        "the branch {xid} was prepared by the user {owner}, and only that user or a superuser may end it; connect as {owner}"
+        "the branch {xid} was prepared by the user {owner}, and only that role, its members or a superuser may end it; connect as {owner}, or run: GRANT {owner} TO THIS_LOGIN. Before logins are rotated, let each work as their common role: ALTER ROLE LOGIN SET role = COMMON_ROLE"
     )]
     Owner {
         /// The attempt.
@@ -190,15 +209,6 @@ pub(crate) fn is_away(error: &tokio_postgres::Error) -> bool {
 }
 
 impl Error {
-    pub(crate) fn setting(setting: &'static str, found: &str, why: &'static str, needed: &str) -> Self {
-        Self::Setting {
-            setting,
-            found: found.to_owned(),
-            why,
-            needed: needed.to_owned(),
-        }
-    }
-
     pub(crate) fn stored(what: &'static str, found: String) -> Self {
         Self::Stored { what, found }
     }
@@ -209,6 +219,7 @@ impl Error {
         match self {
             Self::Database(error) => is_away(error),
             Self::Pool(_) | Self::Silent | Self::ReadOnly => true,
+            Self::Unanswered { .. } | Self::Abandoned { .. } => true,
             _ => false,
         }
     }

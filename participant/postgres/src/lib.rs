@@ -31,9 +31,8 @@
 //! # The server
 //!
 //! `max_prepared_transactions` is 0 by default. Set it to the maximum number of transactions in doubt at a time; beyond
-//! it branches are refused. `fsync` and `synchronous_commit` must not be off. A start checks all three. One database is
-//! one participant. PostgreSQL 13 to 18 are supported, directly or through PgBouncer in session mode;
-//! `participant/README.md` covers passwords, fail-over and backups.
+//! it branches are refused. One database is one participant. [`Check`] refuses an unsuitable one, at the start and while
+//! running; `DATABASE.md` lists what it requires. `participant/README.md` covers passwords, fail-over and backups.
 //!
 //! A branch in doubt keeps its locks, holds VACUUM back, and survives restarts until its coordinator decides. Never end
 //! one by hand with `COMMIT PREPARED` or `ROLLBACK PREPARED`; use `covenant branch resolve`, which asks the coordinator
@@ -60,12 +59,14 @@
 
 mod audit;
 mod branches;
+mod check;
 mod connect;
 mod endings;
 mod error;
 mod floors;
 mod gid;
 mod history;
+mod lock;
 mod password;
 mod pool;
 mod promises;
@@ -77,12 +78,15 @@ mod start;
 mod tls;
 mod work;
 
+pub use check::{CHECK_EVERY_MS, Check, Finding, Purpose};
 pub use connect::{
-    CONNECT_TIMEOUT_MS, Connector, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS, STATEMENT_TIMEOUT_MS,
+    ANSWER_TIMEOUT_MS, CONNECT_TIMEOUT_MS, Connector, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS,
+    STATEMENT_TIMEOUT_MS,
 };
 pub use endings::EARLIER_CALLS_MS;
 pub use error::{CONFLICT, Error, OPERATION_FAILED};
 pub use floors::FLOOR_ROWS;
+pub use lock::SessionLock;
 pub use pool::{Lent, START_LOCK_MS};
 pub use resource::{ANSWER_MS, CONNECTIONS, Options, Postgres};
 pub use schema::Schema;

@@ -15,14 +15,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connect::{Hosts, RETRY_PAUSE, bounded, check_writable, configure, value};
 use crate::schema::COVENANT;
-use crate::sql::signed;
-use crate::{CONNECT_TIMEOUT_MS, Connection, Error, SILENCE_MS};
+use crate::sql::{batch, signed, within};
+use crate::{CONNECT_TIMEOUT_MS, Check, Connection, Error, SILENCE_MS};
 
 /// How long a start waits for the previous process's sessions, in milliseconds. Those of a lost host time out sooner.
 pub const START_LOCK_MS: u64 = SILENCE_MS + 5_000;
 
 /// The pause between two attempts to take the lock.
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// One in this many connections is reserved for calls other than prepare, so that commits and aborts find one.
 const ENDING_PART: usize = 4;
@@ -34,24 +34,11 @@ pub(crate) const FEWEST: usize = 2;
 const LOCK: &str = "1668249198, 1";
 
 /// Makes this connection the only session of the participant.
-pub(crate) async fn lock_exclusively(hosts: &Hosts, connection: &Connection) -> Result<(), Error> {
-    // Refuse a pooler in transaction mode: it shares sessions between clients, so the lock would exclude nobody.
-    let session = "SELECT pg_backend_pid()";
-    let other = hosts.connect().await?;
-    let own = value(connection, session).await?;
-    if own != value(connection, session).await? || own == value(&other, session).await? {
-        let why = "the pooler shares sessions between clients, so a second process could not be kept out";
-        return Err(Error::setting(
-            "pool_mode",
-            "transaction",
-            why,
-            "session, or connect to the server itself",
-        ));
-    }
-    configure(connection).await?;
+pub(crate) async fn lock_exclusively(connection: &Connection) -> Result<(), Error> {
     // Poll, because waiting in the lock's queue would block new sessions of a process that is still running.
     let until = Instant::now() + Duration::from_millis(START_LOCK_MS);
-    while value(connection, &format!("SELECT pg_try_advisory_lock({LOCK})")).await? != "t" {
+    let take = format!("SELECT pg_try_advisory_lock({LOCK})");
+    while within(SILENCE_MS, value(connection, &take)).await? != "t" {
         if Instant::now() >= until {
             let schema = COVENANT.name;
             return Err(Error::InUse { schema });
@@ -64,7 +51,7 @@ pub(crate) async fn lock_exclusively(hosts: &Hosts, connection: &Connection) -> 
 /// Turns the exclusive lock into a shared one, which lets the other sessions of this process in.
 pub(crate) async fn share_lock(connection: &Connection) -> Result<(), Error> {
     let share = format!("SELECT pg_advisory_lock_shared({LOCK}); SELECT pg_advisory_unlock({LOCK})");
-    Ok(connection.batch_execute(&share).await?)
+    batch(connection, &share).await
 }
 
 #[derive(Clone, Default)]
@@ -78,6 +65,7 @@ impl Idle {
 
 pub(crate) struct Pool {
     hosts: Hosts,
+    check: Check,
     start: Incarnation,
     idle: Idle,
     /// A permit for each connection.
@@ -89,9 +77,16 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    pub(crate) fn new(hosts: Hosts, size: usize, start: Incarnation, keeper: Connection) -> Self {
+    pub(crate) fn new(
+        hosts: Hosts,
+        check: Check,
+        size: usize,
+        start: Incarnation,
+        keeper: Connection,
+    ) -> Self {
         Self {
             hosts,
+            check,
             start,
             idle: Idle::default(),
             all: Arc::new(Semaphore::new(size)),
@@ -126,7 +121,7 @@ impl Pool {
         }
     }
 
-    /// A connection for one call.
+    /// A connection for one call. There is none while the check refuses the database.
     pub(crate) async fn lend(&self) -> Result<Lent, Error> {
         let free = Arc::clone(&self.all).acquire_owned();
         let Ok(Ok(_permit)) = timeout(Duration::from_millis(CONNECT_TIMEOUT_MS), free).await else {
@@ -138,17 +133,25 @@ impl Pool {
             // Boxed, or every call's future would be as large as a login's.
             None => Box::pin(self.open()).await?,
         };
-        Ok(Lent {
+        let lent = Lent {
             connection,
             idle: self.idle.clone(),
             _permit,
-        })
+        };
+        match self.check.repeat(&lent).await {
+            Ok(()) => Ok(lent),
+            Err(error) if error.is_away() => Err(error),
+            Err(error) => {
+                lent.give_back();
+                Err(error)
+            }
+        }
     }
 
     async fn open(&self) -> Result<Connection, Error> {
         let connection = self.hosts.connect().await?;
         let row = bounded(async {
-            configure(&connection).await?;
+            configure(&connection, self.check.purpose.keeps_isolation()).await?;
             value(&connection, &format!("SELECT pg_advisory_lock_shared({LOCK})")).await?;
             let newest = "SELECT counter, bits FROM covenant.incarnation ORDER BY counter DESC LIMIT 1";
             Ok(connection.query_opt(newest, &[]).await?)

@@ -17,8 +17,10 @@ use crate::connect::{Hosts, check_writable};
 use crate::endings::Endings;
 use crate::floors::{FLOOR_ROWS, Floors, delete_below};
 use crate::pool::{self, Lent, Pool};
-use crate::sql::{decision, lineage, millis, position, query, transaction_id, unsigned, xid as stored_xid};
-use crate::{Error, Work, audit, start};
+use crate::sql::{
+    batch, decision, lineage, millis, position, query, transaction_id, unsigned, within, xid as stored_xid,
+};
+use crate::{ANSWER_TIMEOUT_MS, Check, Error, Work, audit, start};
 
 /// The default size of the pool. A connection runs one step of one branch at a time.
 pub const CONNECTIONS: usize = 16;
@@ -70,15 +72,17 @@ impl<W: Work> Postgres<W> {
     /// Creates its tables in the schema `covenant`, and finishes what an earlier process left unfinished.
     ///
     /// # Errors
-    /// [`Error::Setting`] for an unsuitable server; [`Error::InUse`], [`Error::OtherName`], [`Error::NewerSchema`],
+    /// [`Error::Setting`] or [`Error::Unsuitable`] for what [`Check`] refuses;
+    /// [`Error::InUse`], [`Error::OtherName`], [`Error::NewerSchema`],
     /// [`Error::Owner`], [`Error::Stray`]; any database error. [`Error::Address`] and [`Error::NotAllowed`] come at
     /// once, but a server that does not answer is waited for.
     pub async fn open(url: &str, name: &Name, work: W, mut options: Options) -> Result<Self, Error> {
         options.connections = options.connections.max(pool::FEWEST);
         let hosts = Hosts::parse(url)?;
         let connection = hosts.wait_for_server().await?;
+        let check = Check::with_pool(W::PURPOSE, options.connections);
         let started = tokio::select! {
-            started = start::start(&hosts, &connection, name, work, &options) => started?,
+            started = start::start(&hosts, &check, &connection, name, work, &options) => started?,
             error = hosts.fall_silent() => return Err(error),
         };
         Ok(Self(Arc::new(Inner {
@@ -87,7 +91,7 @@ impl<W: Work> Postgres<W> {
                 incarnation: started.incarnation,
             },
             branches: started.branches,
-            pool: Pool::new(hosts, options.connections, started.incarnation, connection),
+            pool: Pool::new(hosts, check, options.connections, started.incarnation, connection),
             endings: Endings::new(),
             floors: Floors::new(started.rows, options.floor_rows),
         })))
@@ -114,12 +118,12 @@ impl<W: Work> Postgres<W> {
     /// Borrows a connection, for reads and for transactions that are not branches.
     ///
     /// # Errors
-    /// [`Error::Pool`], or why no new connection could be opened.
+    /// [`Error::Pool`], what [`Check`] refuses, or why no new connection could be opened.
     pub async fn lend(&self) -> Result<Lent, Error> {
         self.0.pool.lend().await
     }
 
-    /// Checks that the database answers, accepts writes, and lets this participant read its tables.
+    /// Checks that the database answers, accepts writes, passes its [`Check`], and lets this participant read its tables.
     ///
     /// # Errors
     /// The reason if it does not, within [`ANSWER_MS`].
@@ -149,7 +153,7 @@ impl<W: Work> Postgres<W> {
         // A prepare may wait for a lock that only a commit or an abort frees, so it must leave them a connection.
         let _turn = self.0.pool.preparing.acquire().await;
         let connection = self.lend().await?;
-        let vote = self.0.branches.prepare(&connection, branch).await?;
+        let vote = within(ANSWER_TIMEOUT_MS, self.0.branches.prepare(&connection, branch)).await?;
         connection.give_back();
         Ok(vote)
     }
@@ -158,7 +162,7 @@ impl<W: Work> Postgres<W> {
     async fn end(&self, xid: Xid, what: Decision) -> Result<Decision, Error> {
         self.0.endings.begin(xid);
         let connection = self.lend().await?;
-        let found = self.0.branches.end(&connection, xid, what).await?;
+        let found = within(ANSWER_TIMEOUT_MS, self.0.branches.end(&connection, xid, what)).await?;
         connection.give_back();
         self.0.endings.end(xid);
         if found == Decision::Commit {
@@ -172,10 +176,10 @@ impl<W: Work> Postgres<W> {
         let insert = "INSERT INTO covenant.heuristic (xid, transaction_id, committed, who, why) \
                       SELECT xid, transaction_id, $2, $3, $4 FROM covenant.announced WHERE xid = $1 \
                       ON CONFLICT DO NOTHING RETURNING transaction_id";
-        connection.batch_execute(audit::BEGIN).await?;
+        batch(&connection, audit::BEGIN).await?;
         self.0.branches.announce_again(&connection, xid).await?;
         audit::keep(&connection, insert, xid, what, by).await?;
-        connection.batch_execute(COMMIT).await?;
+        batch(&connection, COMMIT).await?;
         let known = "SELECT committed FROM covenant.heuristic WHERE xid = $1";
         let bytes = xid.to_bytes();
         // An earlier call may have found that somebody else had ended the branch.
@@ -196,7 +200,7 @@ impl<W: Work> Postgres<W> {
         let connection = self.lend().await?;
         let forget = "UPDATE covenant.heuristic SET forgotten = true WHERE xid = $1 AND NOT forgotten \
                       RETURNING transaction_id, committed";
-        connection.batch_execute(audit::BEGIN).await?;
+        batch(&connection, audit::BEGIN).await?;
         let forgotten = query(&connection, forget, &[&&xid.to_bytes()[..]]).await?;
         if let (Some(row), Some(by)) = (forgotten.first(), by) {
             let what = decision(row.get(1));
@@ -204,7 +208,7 @@ impl<W: Work> Postgres<W> {
             let order = forgotten_by_hand(now, by, &transaction_id(row.get(0))?, xid, what);
             audit::link(&connection, &order).await?;
         }
-        connection.batch_execute(COMMIT).await?;
+        batch(&connection, COMMIT).await?;
         for row in forgotten {
             let whose = transaction_id(row.get(0))?;
             self.0.branches.pass(CrashPoint::PForgottenForced, &whose);
@@ -340,7 +344,7 @@ impl<W: Work> Resource for Postgres<W> {
         tokio::spawn(async move {
             let deleting = async {
                 let connection = participant.lend().await?;
-                delete_below(&connection, floors).await?;
+                within(ANSWER_TIMEOUT_MS, delete_below(&connection, floors)).await?;
                 connection.give_back();
                 Ok::<_, Error>(())
             };

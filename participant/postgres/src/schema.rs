@@ -3,6 +3,7 @@
 use deadpool_postgres::ClientWrapper as Connection;
 
 use crate::Error;
+use crate::sql::{batch, query};
 
 /// A database schema and its migrations. Its *format* is the number of steps applied so far.
 #[derive(Clone, Copy, Debug)]
@@ -24,9 +25,9 @@ impl Schema {
             "BEGIN; SET LOCAL client_min_messages TO warning; CREATE SCHEMA IF NOT EXISTS {name}; \
              CREATE TABLE IF NOT EXISTS {name}.format (steps integer NOT NULL)"
         );
-        connection.batch_execute(&start).await?;
+        batch(connection, &start).await?;
         let found = format!("SELECT coalesce(max(steps), 0) FROM {name}.format");
-        let found: i32 = connection.query_one(&found, &[]).await?.get(0);
+        let found: i32 = query(connection, &found, &[]).await?[0].get(0);
         let taken = usize::try_from(found).unwrap_or(usize::MAX);
         if taken > steps.len() {
             connection.batch_execute("ROLLBACK").await?;
@@ -40,11 +41,12 @@ impl Schema {
         for step in &steps[taken..] {
             connection.batch_execute(step).await?;
         }
-        let end = format!(
-            "DELETE FROM {name}.format; INSERT INTO {name}.format VALUES ({}); COMMIT",
-            steps.len()
-        );
-        Ok(connection.batch_execute(&end).await?)
+        if taken < steps.len() {
+            // Earlier rows stay: the table has no key, so PostgreSQL refuses a DELETE once it is in a publication.
+            let note = format!("INSERT INTO {name}.format VALUES ({})", steps.len());
+            batch(connection, &note).await?;
+        }
+        batch(connection, "COMMIT").await
     }
 }
 

@@ -1,41 +1,75 @@
-//! Runs cached statements and converts column values.
+//! Runs statements with a timeout, and converts column values.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use covenant_participant::Branch;
 use covenant_rules::{Decision, Lineage, Lsn, Noted, Trace, TraceContext, TransactionId, UnixMillis, Xid};
 use deadpool_postgres::ClientWrapper as Connection;
+use futures_util::FutureExt;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 use uuid::Uuid;
 
-use crate::{Announced, Error};
+use crate::{ANSWER_TIMEOUT_MS, Announced, Error};
+
+/// Makes every commit that was visible before it durable, on the synchronous standbys too. The WAL is flushed in order,
+/// and the empty message gives this transaction something to flush.
+pub const FLUSH: &str = "SELECT FROM pg_logical_emit_message(true, 'covenant', '')";
+
+/// Waits `limit_ms` for statements. After a timeout their result is unknown, and their connection must be dropped.
+///
+/// # Errors
+/// [`Error::Unanswered`], or the error of `work`.
+pub fn within<T, E: Into<Error>>(
+    limit_ms: u64,
+    work: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, Error>> {
+    // Not an async function, whose future would hold `work` twice.
+    tokio::time::timeout(Duration::from_millis(limit_ms), work).map(move |answered| match answered {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(Error::Unanswered { limit_ms }),
+    })
+}
+
+/// Runs statements without parameters.
+///
+/// # Errors
+/// If one fails, or they take longer than [`ANSWER_TIMEOUT_MS`].
+pub async fn batch(connection: &Connection, statements: &str) -> Result<(), Error> {
+    within(ANSWER_TIMEOUT_MS, connection.batch_execute(statements)).await
+}
 
 /// Runs a statement, cached on the connection, and returns its rows.
 ///
 /// # Errors
-/// If the statement fails.
+/// If the statement fails, or takes longer than [`ANSWER_TIMEOUT_MS`].
 pub async fn query(
     connection: &Connection,
     statement: &str,
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<Vec<Row>, Error> {
-    let statement = connection.prepare_cached(statement).await?;
-    Ok(connection.query(&statement, parameters).await?)
+    let run = async {
+        let statement = connection.prepare_cached(statement).await?;
+        connection.query(&statement, parameters).await
+    };
+    within(ANSWER_TIMEOUT_MS, run).await
 }
 
 /// Runs a statement, cached on the connection, and returns the number of rows changed.
 ///
 /// # Errors
-/// If the statement fails.
+/// If the statement fails, or takes longer than [`ANSWER_TIMEOUT_MS`].
 pub async fn execute(
     connection: &Connection,
     statement: &str,
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<u64, Error> {
-    let statement = connection.prepare_cached(statement).await?;
-    Ok(connection.execute(&statement, parameters).await?)
+    let run = async {
+        let statement = connection.prepare_cached(statement).await?;
+        connection.execute(&statement, parameters).await
+    };
+    within(ANSWER_TIMEOUT_MS, run).await
 }
 
 /// Reads an xid that [`Xid::to_bytes`] wrote.

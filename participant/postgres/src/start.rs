@@ -6,10 +6,10 @@ use deadpool_postgres::ClientWrapper as Connection;
 use uuid::Uuid;
 
 use crate::branches::Branches;
-use crate::connect::{Hosts, value};
+use crate::connect::Hosts;
 use crate::schema::COVENANT;
 use crate::sql::{decision, query, unsigned, xid};
-use crate::{Error, Options, Work, pool, rights};
+use crate::{Check, Error, Options, Work, pool, rights};
 
 /// The result of a start.
 pub(crate) struct Started<W> {
@@ -22,13 +22,14 @@ pub(crate) struct Started<W> {
 
 pub(crate) async fn start<W: Work>(
     hosts: &Hosts,
+    check: &Check,
     connection: &Connection,
     name: &Name,
     work: W,
     options: &Options,
 ) -> Result<Started<W>, Error> {
-    pool::lock_exclusively(hosts, connection).await?;
-    check_settings(connection, options.connections).await?;
+    Box::pin(check.admit(hosts, connection)).await?;
+    pool::lock_exclusively(connection).await?;
     if options.crash.hit(CrashPoint::PStartSynced, None) {
         crash(CrashPoint::PStartSynced);
     }
@@ -56,46 +57,13 @@ async fn migrate(connection: &Connection, work: &impl Work) -> Result<(), Error>
     work.migrate(connection).await
 }
 
-/// Refuses a server that is too old, does not force its commits, or allows too few prepared transactions.
-async fn check_settings(connection: &Connection, connections: usize) -> Result<(), Error> {
-    let version = value(connection, "SHOW server_version_num").await?;
-    if version.parse().unwrap_or(0) < 130_000 {
-        let (why, needed) = ("it is too old", "130000 or more, by an upgrade to 13 or later");
-        return Err(Error::setting("server_version_num", &version, why, needed));
-    }
-    // Any other value of synchronous_commit waits at least for the server's own disk.
-    for (setting, needed) in [
-        ("fsync", "on, and reload the server"),
-        (
-            "synchronous_commit",
-            "on, for this user, this database or the server",
-        ),
-    ] {
-        if value(connection, &format!("SHOW {setting}")).await? == "off" {
-            let why = "a crash or a power cut could take back what was promised";
-            return Err(Error::setting(setting, "off", why, needed));
-        }
-    }
-    let found = value(connection, "SHOW max_prepared_transactions").await?;
-    if found.parse().unwrap_or(0) < connections {
-        let needed = format!(
-            "at least {connections}, better to the most transactions that may be in doubt at a time, and restart the server"
-        );
-        let why = "each branch in doubt takes one";
-        return Err(Error::setting("max_prepared_transactions", &found, why, &needed));
-    }
-    Ok(())
-}
-
 /// Returns the lineage and checks the name. The first start stores both.
 async fn identify(connection: &Connection, asked: &Name) -> Result<Lineage, Error> {
-    let rows = connection
-        .query("SELECT lineage, name FROM covenant.participant", &[])
-        .await?;
+    let rows = query(connection, "SELECT lineage, name FROM covenant.participant", &[]).await?;
     let Some(row) = rows.first() else {
         let lineage = Uuid::new_v4();
         let insert = "INSERT INTO covenant.participant (lineage, name) VALUES ($1, $2)";
-        connection.execute(insert, &[&lineage, &asked.as_str()]).await?;
+        query(connection, insert, &[&lineage, &asked.as_str()]).await?;
         return Ok(Lineage(lineage.as_u128()));
     };
     let found: String = row.get(1);
@@ -111,19 +79,21 @@ async fn begin(connection: &Connection) -> Result<Incarnation, Error> {
     let bits = getrandom::u64().map_err(Error::Random)?;
     let insert = "INSERT INTO covenant.incarnation (counter, bits) \
                   SELECT coalesce(max(counter), 0) + 1, $1 FROM covenant.incarnation RETURNING counter";
-    let row = connection.query_one(insert, &[&bits.cast_signed()]).await?;
+    let row = query(connection, insert, &[&bits.cast_signed()]).await?.remove(0);
     Ok(Incarnation {
         counter: unsigned(row.get(0)),
         bits,
     })
 }
 
-/// Fails if a prepared transaction of this participant has no announcement or belongs to another user.
+/// Fails if a prepared transaction of this participant has no announcement or belongs to a role that this login cannot
+/// assume.
 async fn check_prepared(connection: &Connection, prefix: &str) -> Result<(), Error> {
-    let strangers = "SELECT p.gid, p.owner::text, a.xid FROM pg_prepared_xacts p \
+    let strangers = "SELECT p.gid, coalesce(quote_ident(p.owner), '(dropped)'), a.xid FROM pg_prepared_xacts p \
                      LEFT JOIN covenant.announced a ON p.gid = $1 || encode(a.xid, 'hex') \
-                     WHERE p.database = current_database() AND starts_with(p.gid, $1) AND (a.xid IS NULL OR NOT \
-                     (p.owner = current_user OR (SELECT rolsuper FROM pg_roles WHERE rolname = current_user)))";
+                     WHERE p.database = current_database() AND starts_with(p.gid, $1) AND (a.xid IS NULL OR \
+                     ((SELECT rolsuper FROM pg_roles WHERE rolname = current_user) OR pg_has_role(session_user, p.owner, \
+                     CASE WHEN current_setting('server_version_num')::int4 < 160000 THEN 'MEMBER' ELSE 'SET' END)) IS NOT TRUE)";
     let rows = query(connection, strangers, &[&prefix]).await?;
     let Some(row) = rows.first() else {
         return Ok(());

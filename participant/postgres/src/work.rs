@@ -6,7 +6,7 @@ use covenant_participant::{Branch, Event};
 use covenant_rules::{NoReason, UnixMillis};
 pub use deadpool_postgres::ClientWrapper as Connection;
 
-use crate::Error;
+use crate::{Error, Purpose};
 
 /// The result of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,6 +42,9 @@ pub struct Announced {
 /// `perform` instead of updating shared ones, reserve what is scarce in [`hold`](Work::hold), and apply or free it in
 /// [`release`](Work::release).
 pub trait Work: Send + Sync + 'static {
+    /// Which tables are checked, and at which isolation level the operations run. Only the demo ledger changes it.
+    const PURPOSE: Purpose = Purpose::Participant;
+
     /// Creates or migrates the program's tables. Called once at every start, before anything else, outside a
     /// transaction.
     ///

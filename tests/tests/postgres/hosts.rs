@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use covenant_participant::Resource;
-use covenant_postgres::{CONFLICT, Error, START_WAIT_MS};
+use covenant_postgres::{CONFLICT, Check, Connector, Error, Purpose, START_WAIT_MS};
 use covenant_tests::postgres::{Postgres, SETTINGS, connect};
 use covenant_tests::prelude::*;
 use covenant_tests::process::signal;
@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use socket2::{SockFilter, SockRef};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::check::{Idle, refuses_everywhere};
 use super::shop::*;
 use super::starts::refuses;
 
@@ -45,6 +46,18 @@ async fn pgbouncer_works_in_session_mode_and_is_refused_in_transaction_mode() ->
     ensure!(shop.count("shop.sale").await? == 1 && shop.prepared().await? == 0);
 
     refuses(&url("shared"), 6, &["pool_mode", "set it to session"]).await?;
+    refuses_everywhere(&url("shared"), "pool_mode = transaction").await?;
+    shop.wait_for_count("pg_locks WHERE locktype = 'advisory'", 0)
+        .await?;
+    // Actions hold no lock of a session, so they only get a warning.
+    let (check, shared) = (Check::new(Purpose::Actions), Connector::new(&url("shared"))?);
+    ensure!(check.findings(&shared).await?[0].code == "pool_mode");
+    let (to, (nobody, _unused)) = (url("shared"), free_port()?);
+    let nobody = format!("http://{nobody}");
+    tokio::select! {
+        ended = covenant_action::postgres::serve("idle", &nobody, &to, Idle) => bail!("{ended:?}"),
+        created = shop.wait_for_count("covenant_barrier_id", 1) => created?,
+    }
     refuses(
         &url("session").replace("secret", "wrong"),
         5,

@@ -9,11 +9,13 @@
 )]
 
 mod by_hand;
+mod check;
 mod contract;
 mod cuts;
 mod hosts;
 mod ledger;
 mod processes;
+mod relays;
 mod server;
 mod shop;
 mod starts;

@@ -18,9 +18,14 @@ async fn a_server_that_would_lose_or_not_prepare_is_refused_with_what_to_set() -
     shop.server().stop();
     shop.server().start_with(&["max_prepared_transactions=20"])?;
     shop.run("ALTER ROLE ALL SET synchronous_commit TO off").await?;
-    refuses(&shop.url, 6, &["synchronous_commit = off"]).await?;
-    shop.run("ALTER ROLE ALL SET synchronous_commit TO local").await?;
-    prepares(&shop.start().await?, 1..=1, SALE).await
+    let participant = shop.start().await?;
+    let waits = participant
+        .lend()
+        .await?
+        .query_one("SHOW synchronous_commit", &[])
+        .await?;
+    ensure!(waits.get::<_, &str>(0) == "on");
+    prepares(&participant, 1..=1, SALE).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

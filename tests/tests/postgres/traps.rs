@@ -2,10 +2,11 @@
 
 use anyhow::Result;
 use covenant_participant::Resource;
-use covenant_postgres::{CONFLICT, Error, LOCK_TIMEOUT_MS, OPERATION_FAILED};
+use covenant_postgres::{CONFLICT, Error, LOCK_TIMEOUT_MS, OPERATION_FAILED, Purpose};
 use covenant_rules::Vote;
 use covenant_rules::participant::RESOURCE_EXHAUSTED;
 
+use super::check::fixes;
 use super::shop::*;
 
 #[tokio::test]
@@ -134,26 +135,35 @@ async fn prepared_transactions_of_others_and_of_other_databases_are_left_alone()
 }
 
 #[tokio::test]
-async fn a_branch_that_another_user_prepared_stops_the_start_and_names_that_user() -> Result<()> {
+async fn a_branch_of_an_earlier_login_is_finished_by_a_member_and_else_stops_the_start() -> Result<()> {
     let shop = Shop::open().await?;
-    let (anne, bert) = (format!("anne_{}", shop.name), format!("bert_{}", shop.name));
+    let [app, anne, bert] = ["app", "anne", "bert"].map(|role| format!("{role}_{}", shop.name));
     let url = |user: &str| shop.server.server.url_as(user, &shop.name);
-    // Bert may do all that Anne may, and yet not end what she prepared.
     shop.run(&format!(
-            "CREATE ROLE {anne} LOGIN; CREATE ROLE {bert} LOGIN IN ROLE {anne}; ALTER DATABASE {} OWNER TO {anne}",
-            shop.name
-        ))
-        .await?;
-    let participant = shop.start_at(&url(&anne)).await?;
-    assert_eq!(participant.prepare(branch(1, SALE)).await?, Vote::Yes);
-    drop(participant);
+        "CREATE ROLE {app}; CREATE ROLE {anne} LOGIN IN ROLE {app}; CREATE ROLE {bert} LOGIN IN ROLE {app}; \
+         ALTER DATABASE {} OWNER TO {app}",
+        shop.name
+    ))
+    .await?;
+    drop(shop.start_at(&url(&anne)).await?);
+    shop.run(&format!("REASSIGN OWNED BY {anne} TO {app}")).await?;
+    prepares(&shop.start_at(&url(&anne)).await?, 1..=1, SALE).await?;
     let refused = shop.start_at(&url(&bert)).await.err();
     assert!(
         matches!(&refused, Some(Error::Owner { owner, .. }) if *owner == anne),
         "{refused:?}"
     );
-    let participant = shop.start_at(&url(&anne)).await?;
-    participant.abort(xid(1)).await?;
+    let (bert_url, anne_url) = (url(&bert), url(&anne));
+    fixes(&shop, &bert_url, Purpose::Participant, "login_role branch_owner").await?;
+    let participant = shop.start_at(&bert_url).await?;
+    participant.commit(xid(1)).await?;
+
+    // With that advice followed, a branch belongs to the common role, and the next login needs no grant.
+    prepares(&participant, 2..=2, SALE).await?;
+    drop(participant);
+    fixes(&shop, &anne_url, Purpose::Participant, "login_role").await?;
+    shop.start_at(&anne_url).await?.commit(xid(2)).await?;
+    assert_eq!(shop.count("shop.sale").await?, 2);
     Ok(())
 }
 

@@ -401,6 +401,7 @@ fn postgres_failure(error: &covenant_postgres::Error) -> Failure {
         | Pg::OtherName { .. } => Failure::usage("POSTGRES", message),
         Pg::NotAllowed { .. } => Failure::new(Exit::NotAllowed, "POSTGRES", message),
         Pg::Setting { .. }
+        | Pg::Unsuitable(_)
         | Pg::InUse { .. }
         | Pg::NewerSchema { .. }
         | Pg::Owner { .. }

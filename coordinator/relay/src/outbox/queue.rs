@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use covenant_postgres::Purpose;
 use covenant_proto::events::MAX_EVENTS_BYTES;
 use covenant_proto::v1::{CommittedEvent, Event};
 use prost::Message;
@@ -23,6 +24,9 @@ const MAX_PASSED_ROWS: usize = 10_000;
 const MAX_TIME_MS: i64 = 253_400_000_000_000;
 
 /// A locked row is returned too, so that later rows of its subject wait for it.
+///
+/// `FOR UPDATE` also keeps events of commits that may yet be lost from being published. Locking a row writes to the WAL, so
+/// this statement's own commit waits until the disk and the synchronous standbys have every commit that it saw.
 const READ_POSTGRES: &str = "
     SELECT seq, id, time_ms, substr(event, 1, $3::int8::int4),
         EXISTS (SELECT FROM covenant_outbox WHERE seq = head.seq FOR UPDATE SKIP LOCKED)
@@ -32,19 +36,28 @@ const READ_SQLITE: &str = "
     SELECT seq, CAST(id AS BLOB), iif(typeof(time_ms) = 'integer', time_ms, -1),
         coalesce(substr(CAST(event AS BLOB), 1, ?3), x'')
     FROM covenant_outbox WHERE seq NOT IN (SELECT value FROM json_each(?1)) ORDER BY seq LIMIT ?2";
+/// The id is compared too, because after a restore or a fail-over a number may belong to another event.
+const DELIVERED_POSTGRES: &str = "FROM covenant_outbox WHERE seq = ANY($1) AND (seq, id) IN (SELECT * FROM unnest($1::int8[], $2::text[]))";
+const DELIVERED_SQLITE: &str = "FROM covenant_outbox WHERE seq IN (SELECT value FROM json_each(?1))";
+const LOCK_KEY: &str = "'covenant_outbox'::regclass::oid::int4";
 const COUNT: &str = "SELECT count(*) FROM (SELECT 1 FROM covenant_outbox LIMIT 100000) AS waiting";
 
 /// The outbox table of a service's database.
 pub struct QueueSource {
     table: Table,
     uri: String,
-    /// Number and subject of each row of the last batch.
-    batch: Vec<(i64, String)>,
+    /// The key and the subject of each row of the last batch.
+    batch: Vec<(Key, String)>,
+    /// Rows that are delivered and not yet deleted. Nothing is read until they are gone, or they would be repeated.
+    delivered: Vec<Key>,
     /// Skipped, undelivered rows. They are read again at the end of the table, or once there are `MAX_PASSED_ROWS`.
     passed: Vec<(i64, String)>,
     at_end: bool,
     backlog: Backlog,
 }
+
+/// A row's number and id.
+type Key = (i64, String);
 
 enum Table {
     Postgres(Box<Session>),
@@ -57,7 +70,7 @@ impl QueueSource {
     /// # Errors
     /// If the address does not parse.
     pub fn postgres(url: &str) -> Result<Self, Error> {
-        let session = Session::new(url)?;
+        let session = Session::new(url, Purpose::Outbox)?;
         Ok(Self::new(uri(&session.database), Table::Postgres(session.into())))
     }
 
@@ -75,6 +88,7 @@ impl QueueSource {
             table,
             uri,
             batch: Vec::new(),
+            delivered: Vec::new(),
             passed: Vec::new(),
             at_end: false,
             backlog: Backlog::default(),
@@ -82,18 +96,22 @@ impl QueueSource {
     }
 
     /// The oldest rows that were not skipped, each with whether it is unlocked. `None` while standing by.
-    async fn read(&mut self) -> Result<Option<Vec<(i64, Entry, bool)>>, Error> {
+    async fn read(&mut self) -> Result<Option<Vec<(Key, Entry, bool)>>, Error> {
         let passed: Vec<i64> = self.passed.iter().map(|(seq, _)| *seq).collect();
         let (rows, bytes) = (BATCH_EVENTS as i64, MAX_EVENTS_BYTES as i64 + 1);
         match &mut self.table {
             Table::Postgres(session) => {
-                if !session.lock("'covenant_outbox'::regclass::oid::int4").await? {
+                if !session.lock(LOCK_KEY).await? {
                     return Ok(None);
                 }
                 let rows = session.query(READ_POSTGRES, &[&passed, &rows, &bytes]).await?;
                 let read = rows.iter().map(|row| {
-                    let seq = row.get(0);
-                    (seq, entry(seq, row.get(1), row.get(2), row.get(3)), row.get(4))
+                    let (seq, id) = (row.get(0), row.get::<_, &str>(1));
+                    (
+                        (seq, id.to_owned()),
+                        entry(seq, id, row.get(2), row.get(3)),
+                        row.get(4),
+                    )
                 });
                 Ok(Some(read.collect()))
             }
@@ -101,11 +119,9 @@ impl QueueSource {
             Table::Sqlite(database) => {
                 let read = |row: &rusqlite::Row| {
                     let (seq, id, time_ms, raw): (_, Vec<u8>, _, Vec<u8>) = row.try_into()?;
-                    Ok((
-                        seq,
-                        entry(seq, &String::from_utf8_lossy(&id), time_ms, &raw),
-                        true,
-                    ))
+                    let id = String::from_utf8_lossy(&id).into_owned();
+                    let entry = entry(seq, &id, time_ms, &raw);
+                    Ok(((seq, id), entry, true))
                 };
                 let values = (format!("{passed:?}"), rows, bytes);
                 database
@@ -114,6 +130,43 @@ impl QueueSource {
                     .map(Some)
             }
         }
+    }
+
+    async fn delete_delivered(&mut self) -> Result<(), Error> {
+        if self.delivered.is_empty() {
+            return Ok(());
+        }
+        let (numbers, ids): (Vec<_>, Vec<_>) = self.delivered.iter().cloned().unzip();
+        let left: i64 = match &mut self.table {
+            Table::Postgres(session) => {
+                if !session.has_lock {
+                    session.lock(LOCK_KEY).await?;
+                }
+                session
+                    .query(&format!("DELETE {DELIVERED_POSTGRES}"), &[&numbers, &ids])
+                    .await?;
+                let count = format!("SELECT count(*) {DELIVERED_POSTGRES}");
+                session.query(&count, &[&numbers, &ids]).await?[0].get(0)
+            }
+            Table::Sqlite(database) => {
+                let delete = move |db: &rusqlite::Connection| {
+                    let numbers = [format!("{numbers:?}")];
+                    db.execute(&format!("DELETE {DELIVERED_SQLITE}"), numbers.clone())?;
+                    db.query_row(&format!("SELECT count(*) {DELIVERED_SQLITE}"), numbers, |row| {
+                        row.get(0)
+                    })
+                };
+                database.with(delete).await?
+            }
+        };
+        if left > 0 {
+            return Err(Error::Again(format!(
+                "DELETE leaves {left} delivered rows in covenant_outbox, so the relay waits instead of repeating them; \
+                 drop the trigger, rule or row-level security policy that keeps them"
+            )));
+        }
+        self.delivered.clear();
+        Ok(())
     }
 
     async fn measure(&mut self) -> Result<(), Error> {
@@ -158,6 +211,7 @@ impl Source for QueueSource {
     }
 
     async fn next(&mut self) -> Result<Batch, Error> {
+        self.delete_delivered().await?;
         if self.at_end {
             self.passed.clear();
             if self.batch.is_empty() {
@@ -174,7 +228,7 @@ impl Source for QueueSource {
         self.at_end = rows.len() < BATCH_EVENTS || self.passed.len() >= MAX_PASSED_ROWS;
         self.batch.clear();
         let mut waiting: HashSet<_> = self.passed.iter().map(|(_, subject)| subject.clone()).collect();
-        for (seq, entry, is_unlocked) in rows {
+        for (key, entry, is_unlocked) in rows {
             let subject = entry
                 .event
                 .event
@@ -182,37 +236,24 @@ impl Source for QueueSource {
                 .map_or("", |event| &event.subject)
                 .to_owned();
             if is_unlocked && !waiting.contains(&subject) {
-                self.batch.push((seq, subject));
+                self.batch.push((key, subject));
                 entry.add_to(&mut batch);
             } else {
                 waiting.insert(subject.clone());
-                self.passed.push((seq, subject));
+                self.passed.push((key.0, subject));
             }
         }
         Ok(batch)
     }
 
     async fn done(&mut self, finished: &[bool]) -> Result<(), Error> {
-        let mut gone = Vec::new();
-        for (row, is_finished) in self.batch.iter().zip(finished) {
+        for ((key, subject), is_finished) in self.batch.iter().zip(finished) {
             match is_finished {
-                true => gone.push(row.0),
-                false => self.passed.push(row.clone()),
+                true => self.delivered.push(key.clone()),
+                false => self.passed.push((key.0, subject.clone())),
             }
         }
-        match &mut self.table {
-            _ if gone.is_empty() => Ok(()),
-            Table::Postgres(session) => {
-                let delete = "DELETE FROM covenant_outbox WHERE seq = ANY($1)";
-                session.query(delete, &[&gone]).await.map(drop)
-            }
-            Table::Sqlite(database) => {
-                let delete = "DELETE FROM covenant_outbox WHERE seq IN (SELECT value FROM json_each(?1))";
-                database
-                    .with(move |db| db.execute(delete, [format!("{gone:?}")]).map(drop))
-                    .await
-            }
-        }
+        self.delete_delivered().await
     }
 
     /// Also keeps the metric current while the sink is down.

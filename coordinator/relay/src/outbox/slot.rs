@@ -5,6 +5,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use covenant_postgres::{Purpose, sql};
 use covenant_proto::v1::CommittedEvent;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -21,10 +22,10 @@ const PEEK_ROWS: usize = 8_192;
 /// PostgreSQL counts time from the year 2000.
 const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
 
-/// Also turns off the timeouts: creating a slot waits for open transactions, and a read decodes all retained WAL.
+/// Also turns off the server's timeouts: creating a slot waits for open transactions, and a read decodes all retained WAL.
 const SURVEY: &str = "
-    SELECT current_setting('server_version_num')::int4 / 10000 AS version, current_setting('wal_level') AS level,
-        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::text) AS has_slot,
+    SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::text
+            AND (confirmed_flush_lsn IS NOT NULL OR slot_type = 'physical')) AS has_slot,
         EXISTS (SELECT FROM pg_publication WHERE pubname = 'covenant_' || $1) AS has_publication,
         EXISTS (SELECT FROM pg_publication WHERE pubname = 'covenant_' || $1
             AND obj_description(oid, 'pg_publication') IS NOT NULL) AS has_existed,
@@ -66,7 +67,7 @@ impl SlotSource {
             )));
         }
         Ok(Self {
-            session: Session::new(url)?,
+            session: Session::new(url, Purpose::Slot)?,
             slot: slot.into(),
             is_set_up: false,
             pending: Vec::new(),
@@ -80,13 +81,6 @@ impl SlotSource {
         let (session, slot) = (&mut self.session, &self.slot);
         let found = session.query(SURVEY, &[slot]).await?.remove(0);
         let has = |what| found.get::<_, bool>(what);
-        let (version, level): (i32, &str) = (found.get("version"), found.get("level"));
-        if version < 14 || level != "logical" {
-            return Err(unusable(format!(
-                "this is PostgreSQL {version} with wal_level = {level}; a slot needs 14 or later with \
-                 wal_level = logical. The outbox table needs neither"
-            )));
-        }
         if has("has_existed") {
             return Ok(());
         }
@@ -156,6 +150,10 @@ impl SlotSource {
             .iter()
             .filter_map(|row| decode(row.get(0), row.get(1), &prefix, &mut committed));
         self.pending = entries.collect();
+        if !self.pending.is_empty() {
+            // A slot shows a commit as soon as this server's disk has it, but a fail-over could still take it back.
+            self.session.query(sql::FLUSH, &[]).await?;
+        }
         self.read_to = rows.last().map(|row| row.get(0));
         self.pause = Duration::ZERO;
         if rows.len() < PEEK_ROWS {

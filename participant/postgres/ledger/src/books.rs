@@ -22,6 +22,8 @@ pub(crate) fn taken(branch: &Branch) -> Result<Movements, Error> {
 }
 
 impl Work for Bookkeeping {
+    const PURPOSE: covenant_postgres::Purpose = covenant_postgres::Purpose::Ledger;
+
     async fn migrate(&self, connection: &Connection) -> Result<(), Error> {
         LEDGER.migrate(connection).await
     }

@@ -57,8 +57,7 @@ fn failed(error: PgError) -> Error {
 }
 
 async fn run(connection: &Lent, statement: &str) -> Result<(), Error> {
-    let run = connection.batch_execute(statement).await;
-    run.map_err(|error| failed(error.into()))
+    sql::batch(connection, statement).await.map_err(failed)
 }
 
 async fn query(

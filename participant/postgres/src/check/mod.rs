@@ -1,0 +1,165 @@
+//! Checks that a database can keep Covenant's promises. Ledger, relay, notification service and actions all use it.
+//!
+//! What a session can set for itself is no finding: `connect.rs` sets it. DATABASE.md describes both.
+
+mod finding;
+mod purpose;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+pub use finding::Finding;
+use futures_util::future::try_join;
+pub use purpose::Purpose;
+use tokio::time::Instant;
+use tokio_postgres::types::{ToSql, Type};
+
+use crate::connect::{Hosts, bounded, configure, value};
+use crate::sql::within;
+use crate::{CONNECTIONS, Connection, Connector, Error, SILENCE_MS};
+
+/// How long the result of a check that passed is used, in milliseconds.
+pub const CHECK_EVERY_MS: u64 = 1_000;
+
+/// How often two clients compare their sessions. A busy pooler may hand out the same ones by chance.
+const POOLER_ROUNDS: usize = 3;
+
+/// The check of one database for one purpose.
+pub struct Check {
+    pub(crate) purpose: Purpose,
+    /// The number of prepared transactions that a participant needs.
+    prepared: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` before the first check, and after one that failed.
+    passed: Option<Instant>,
+    /// The warnings of the last check, so that each is logged once.
+    warnings: Vec<Finding>,
+    pooler: Option<Finding>,
+}
+
+impl Check {
+    /// A check that has not run yet.
+    #[must_use]
+    pub fn new(purpose: Purpose) -> Self {
+        Self::with_pool(purpose, CONNECTIONS)
+    }
+
+    pub(crate) fn with_pool(purpose: Purpose, prepared: usize) -> Self {
+        Self {
+            purpose,
+            prepared,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Connects, and lists all problems. It changes nothing in the database.
+    ///
+    /// # Errors
+    /// If the server cannot be reached or refuses the login.
+    pub async fn findings(&self, connector: &Connector) -> Result<Vec<Finding>, Error> {
+        let connection = match connector.0.connect().await {
+            Err(Error::ReadOnly) => return Ok(vec![Finding::read_only()]),
+            connected => connected?,
+        };
+        self.find_pooler(&connector.0, &connection).await?;
+        self.find(&connection).await
+    }
+
+    /// Opens a connection with Covenant's session settings, and checks the database on it.
+    ///
+    /// # Errors
+    /// As [`Connector::connect`] and [`Check::repeat`].
+    pub async fn connect(&self, connector: &Connector) -> Result<Connection, Error> {
+        let connection = connector.0.connect().await?;
+        Box::pin(self.admit(&connector.0, &connection)).await?;
+        Ok(connection)
+    }
+
+    /// Checks again, unless the last check passed less than [`CHECK_EVERY_MS`] ago. Call it before each piece of work,
+    /// outside a transaction.
+    ///
+    /// # Errors
+    /// [`Error::Setting`], [`Error::NotAllowed`] or [`Error::Unsuitable`] for what is refused, or a database error.
+    pub async fn repeat(&self, connection: &Connection) -> Result<(), Error> {
+        if let Some(passed) = &mut self.state().passed {
+            if passed.elapsed() < Duration::from_millis(CHECK_EVERY_MS) {
+                return Ok(());
+            }
+            // Other callers go on meanwhile, instead of all checking at once.
+            *passed = Instant::now();
+        }
+        // Boxed, so that the future of every call stays small.
+        Box::pin(self.enforce(connection)).await
+    }
+
+    /// Configures a new connection and checks the database.
+    pub(crate) async fn admit(&self, hosts: &Hosts, connection: &Connection) -> Result<(), Error> {
+        // Settings on a shared session would reach the pooler's other clients.
+        if !self.find_pooler(hosts, connection).await? {
+            bounded(configure(connection, self.purpose.keeps_isolation())).await?;
+        }
+        self.enforce(connection).await
+    }
+
+    async fn enforce(&self, connection: &Connection) -> Result<(), Error> {
+        let found = self.find(connection).await;
+        let mut state = self.state();
+        state.passed = None;
+        let found = found?;
+        let warnings = Vec::from_iter(found.iter().filter(|one| !one.refused).cloned());
+        for new in warnings.iter().filter(|one| !state.warnings.contains(one)) {
+            tracing::warn!("PostgreSQL: {new}");
+        }
+        state.warnings = warnings;
+        finding::refusal(found)?;
+        state.passed = Some(Instant::now());
+        Ok(())
+    }
+
+    /// The statements have types and no names, so they work through any pooler.
+    async fn find(&self, connection: &Connection) -> Result<Vec<Finding>, Error> {
+        let purpose = self.purpose;
+        let (tables, commands): (Vec<_>, Vec<_>) = purpose.tables().into_iter().unzip();
+        let (prepares, flushes) = (purpose.prepares(), purpose.flushes());
+        let values: [(&(dyn ToSql + Sync), Type); 4] = [
+            (&tables, Type::TEXT_ARRAY),
+            (&commands, Type::TEXT_ARRAY),
+            (&prepares, Type::BOOL),
+            (&flushes, Type::BOOL),
+        ];
+        let both = try_join(
+            connection.query_typed_one(finding::SETTINGS, &[]),
+            connection.query_typed(include_str!("catalog.sql"), &values),
+        );
+        let (settings, catalog) = within(SILENCE_MS, both).await?;
+        let mut found = Vec::from_iter(self.state().pooler.clone());
+        found.extend(finding::of_settings(&settings, purpose, self.prepared));
+        found.extend(catalog.iter().map(Finding::of_catalog));
+        Ok(found)
+    }
+
+    /// Notes and returns whether a pooler shares sessions between its clients.
+    async fn find_pooler(&self, hosts: &Hosts, connection: &Connection) -> Result<bool, Error> {
+        let session = async |of| bounded(value(of, "SELECT pg_backend_pid()")).await;
+        let own = session(connection).await?;
+        // A server or pooler that has no session for a second client shares none.
+        let other = hosts.connect().await.ok();
+        let mut is_shared = false;
+        for _ in 0..POOLER_ROUNDS {
+            if let Some(other) = &other {
+                is_shared |= session(other).await? == own;
+            }
+            is_shared |= session(connection).await? != own;
+        }
+        self.state().pooler = is_shared.then(|| Finding::pooler(self.purpose));
+        Ok(is_shared)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
