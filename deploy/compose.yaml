@@ -3,9 +3,8 @@ name: covenant
 
 x-covenant: &covenant
   image: covenant:0.1.0
-  build:
-    context: ..
-    dockerfile: deploy/Containerfile
+  # The coordinator's service builds the image for all. An image of this name in a registry would be a stranger's.
+  pull_policy: never
   # The kernel keeps SIGABRT from process 1, and abort(), by which a process ends when a force failed, would have to
   # end by a fault instead.
   init: true
@@ -40,6 +39,10 @@ x-credentials: &credentials
 services:
   coordinator:
     <<: *covenant
+    # Only one service may build a tag: builds that export the same one at once fail.
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
     command: ["serve", "--name", "c1", "--data-dir", "/data/c1", "--listen", "0.0.0.0:7400", "--default-metrics-listen", "0.0.0.0:7401"]
     environment: { COVENANT_TLS_DIR: /tls, PROBE_PORT: "7401" }
     volumes:
@@ -49,6 +52,7 @@ services:
 
   ledger-a:
     <<: *covenant
+    depends_on: [coordinator]
     command:
       - ledger
       - --name=ledger-a
@@ -65,6 +69,7 @@ services:
 
   ledger-b:
     <<: *covenant
+    depends_on: [coordinator]
     command:
       - ledger
       - --name=ledger-b
