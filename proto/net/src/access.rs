@@ -34,22 +34,31 @@ impl Access {
     pub(crate) fn read(&mut self, text: &str) -> Result<(), String> {
         // The line is not quoted: somebody may have pasted the token itself.
         let add = |(at, line)| {
-            let added = self.add(line).and(check_not_joined(line));
+            let added = self.add_joined(line).and(self.add(line));
             added.map_err(|why| format!("line {}: {why}", at + 1))
         };
         text.lines().enumerate().map(add).fold(Ok(()), Result::and)
+    }
+
+    /// A joined revocation counts at once, because a leaked key must not wait for somebody to read the error.
+    fn add_joined(&mut self, line: &str) -> Result<(), String> {
+        let Some(serial) = joined_serial(line) else {
+            return Ok(());
+        };
+        self.revoked.insert(serial);
+        Err(
+            "a revocation is joined to it; put `revoked SERIAL` on a line of its own, or reword the comment"
+                .to_owned(),
+        )
     }
 
     fn add(&mut self, line: &str) -> Result<(), String> {
         let ends = |rest: &[&str]| rest.first().is_none_or(|word| word.starts_with('#'));
         match &line.split_whitespace().collect::<Vec<_>>()[..] {
             rest if ends(rest) => {}
-            ["revoked", serial, rest @ ..] if ends(rest) => {
-                let serial = serial.replace([':', '-'], "").to_ascii_lowercase();
-                if !is_hex(&serial) {
-                    return Err("give the serial number in hex".to_owned());
-                }
-                self.revoked.insert(serial.trim_start_matches('0').to_owned());
+            ["revoked", word, rest @ ..] if ends(rest) => {
+                self.revoked
+                    .insert(serial(word).ok_or("give the serial number in hex")?);
             }
             ["token", hash, role, name, expires, rest @ ..] if ends(rest) => {
                 if hash.len() != 64 || !is_hex(hash) {
@@ -100,15 +109,26 @@ fn is_hex(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Detects a revocation that `echo >>` appended to a comment, because the file had no final newline.
-fn check_not_joined(line: &str) -> Result<(), String> {
-    let is_joined = |pair: &[&str]| {
-        let before = pair[0].strip_suffix("revoked").unwrap_or_default();
-        let ends_comment = before.ends_with(|last: char| last.is_alphanumeric() || ".)!".contains(last));
-        ends_comment && before != "un" && is_hex(&pair[1].replace([':', '-'], ""))
-    };
-    if Vec::from_iter(line.split_whitespace()).windows(2).any(is_joined) {
-        return Err("a revocation is joined to it; put `revoked SERIAL` on a line of its own".to_owned());
-    }
-    Ok(())
+/// The serial number in a word that may have separators, as [`crate::Certificate`] writes it.
+fn serial(word: &str) -> Option<String> {
+    let digits = word.replace([':', '-'], "").to_ascii_lowercase();
+    is_hex(&digits).then(|| digits.trim_start_matches('0').to_owned())
+}
+
+/// Finds a revocation that `echo >>` appended to another line, because the file had no final newline.
+fn joined_serial(line: &str) -> Option<String> {
+    let uncommented = line.strip_prefix('#').unwrap_or(line);
+    let words = Vec::from_iter(uncommented.split_whitespace());
+    words.windows(2).enumerate().find_map(|(at, pair)| {
+        let before = pair[0].strip_suffix("revoked")?;
+        // The line's own revocation, or one that is commented out.
+        let begins_line = at == 0 && before.is_empty();
+        let ends_line = words.get(at + 2).is_none_or(|next| next.starts_with('#'));
+        let is_prose = before == "un" || is_date(pair[1]);
+        serial(pair[1]).filter(|_| ends_line && !begins_line && !is_prose)
+    })
+}
+
+fn is_date(word: &str) -> bool {
+    word.split('-').map(str::len).eq([4, 2, 2]) && word.parse::<jiff::civil::Date>().is_ok()
 }

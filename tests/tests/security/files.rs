@@ -186,3 +186,37 @@ async fn files_work_however_they_were_saved_or_the_start_names_the_cause() -> Re
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_revocation_that_is_appended_to_a_comment_is_in_force_and_reported() -> Result<()> {
+    let authority = Authority::new("ours", 99)?;
+    let own = authority.issue("coordinator/c1")?;
+    let prose = "# revoked 10\n#revoked 11\n# vera's key was revoked 2026-01-05\n# we revoked 12 of them\n";
+    fs::write(own.join("access"), prose)?;
+    let server = authority.coordinator(&own)?.start().await?;
+    let comments = [
+        "# leavers ",
+        "# leavers:",
+        "#####",
+        "# a\u{a0}",
+        "revoked 7 # ",
+        "revoked 7",
+    ];
+    for (serial, comment) in (0x10_u64..).zip(comments) {
+        let viewer = authority.issue_with("viewer/v", |it| it.serial_number = Some(serial.into()))?;
+        let list = || server.covenant("tx list").tls(&viewer);
+        list().exits(0).await?;
+        fs::write(
+            own.join("access"),
+            format!("{prose}{comment}revoked {serial:x}\n"),
+        )?;
+        eventually(async || list().await?.says(&["CERTIFICATE_REVOKED"]))
+            .await
+            .context(comment)?;
+        server
+            .exits(1, "status")
+            .await?
+            .prints(&["line 5: a revocation is joined"])?;
+    }
+    Ok(())
+}
