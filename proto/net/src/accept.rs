@@ -275,7 +275,8 @@ fn explain(error: &io::Error) -> Option<Denied> {
 }
 
 pub(crate) fn failed_handshake(error: &rustls::Error) -> Denied {
-    let way = "check the port; both sides need TLS 1.2 or 1.3, and the key of their own certificate";
+    let way = "check the port; both sides need TLS 1.2 or 1.3, and the key of their own certificate, which must be P-256, \
+               P-384, Ed25519 or RSA";
     let error = in_words(error);
     Denied::new("TLS_HANDSHAKE", format!("the TLS handshake failed: {error}"), way)
 }

@@ -9,8 +9,8 @@ use tonic::metadata::AsciiMetadataValue;
 use crate::access::Access;
 use crate::files::{Stamp, bearer};
 use crate::limits::RELOAD_PERIOD;
-use crate::verify::{Authorities, Own};
-use crate::{Certificate, Denied, Files, FilesError, Peer, Role, lock, token_hash};
+use crate::verify::{Authorities, Own, Wanted};
+use crate::{Certificate, Denied, Files, FilesError, Peer, Role, lock, token_hash, unsupported};
 
 /// After this many periods, files that could not be used are read again although they have not changed.
 const RETRY_PERIODS: u64 = 10;
@@ -77,9 +77,26 @@ impl Trust {
     }
 
     /// The same for a server's certificate, which needs neither a role nor the usage clientAuth.
-    pub(crate) fn refusal_as_server(&self, own: &Own) -> Option<&'static str> {
+    fn refusal_as_server(&self, own: &Own) -> Option<&'static str> {
         let is_for_clients = |code: &&str| ["NO_ROLE", "CERTIFICATE_INVALID"].contains(code);
         self.refusal_as_client(own).filter(|code| !is_for_clients(code))
+    }
+
+    /// Why a client with the same files would refuse this process as a server, whichever of its hosts it dials.
+    pub(crate) fn denial_as_server(&self) -> Option<Denied> {
+        let wanted = Wanted {
+            host: std::net::IpAddr::from([127, 0, 0, 1]).into(),
+            role: None,
+        };
+        let denied = self.verify(&self.own.as_ref()?.chain, Some(&wanted)).err()?;
+        match denied.code {
+            // The check stops at the host, before it looks at revocations and at the authority's dates.
+            "WRONG_HOST" => {
+                let denied = self.verify(&self.own.as_ref()?.chain, None).err()?;
+                matches!(denied.code, "CERTIFICATE_EXPIRED" | "CERTIFICATE_REVOKED").then_some(denied)
+            }
+            _ => Some(denied),
+        }
     }
 
     /// Why peers that still accept `old` would refuse the new certificate, if they would.
@@ -191,7 +208,7 @@ impl Credentials {
         // Peers may trust an authority that this process does not.
         trust
             .refusal_as_server(trust.own.as_ref()?)
-            .filter(|code| *code != "UNKNOWN_AUTHORITY")
+            .filter(|code| !["UNKNOWN_AUTHORITY", unsupported::CODE].contains(code))
     }
 
     pub(crate) fn authorization(&self) -> Option<AsciiMetadataValue> {

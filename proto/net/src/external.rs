@@ -18,6 +18,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 use tonic::transport::Channel;
 use x509_parser::certificate::X509Certificate;
 
+use crate::unsupported;
 use crate::verify::PROVIDER;
 
 /// How long a channel waits for a connection and its handshake.
@@ -149,7 +150,15 @@ impl ServerCertVerifier for Verifier {
                 chain,
                 now,
                 self.algorithms.all,
-            )?;
+            )
+            .map_err(|error| {
+                let chain = [std::slice::from_ref(der), chain].concat();
+                let denied = unsupported::explain(&error, "the server's certificate", &chain, trusted);
+                denied.map_or(error, |denied| {
+                    let text = Box::<dyn std::error::Error + Send + Sync>::from(denied.to_string());
+                    CertificateError::Other(rustls::OtherError(text.into())).into()
+                })
+            })?;
         }
         let common_name = fields
             .subject()

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::credentials::Trust;
 use crate::denied::MAX_LINES;
-use crate::{Certificate, Credentials, Denied, Files, FilesError, Visitor, lock, roles};
+use crate::{Certificate, Credentials, Denied, Files, FilesError, Visitor, lock, roles, unsupported};
 
 /// The access control that all ports of a server share. The default has no TLS and trusts every peer.
 ///
@@ -75,7 +75,8 @@ impl Gate {
     /// Makes a gate. With a certificate it serves only authenticated peers, unless `insecure` also allows clear text.
     ///
     /// # Errors
-    /// If the credentials have an authority and no certificate: TLS was meant, and cannot be served.
+    /// If the credentials have an authority and no certificate: TLS was meant, and cannot be served. Also if
+    /// the certificate's chain uses a feature that is not supported.
     pub fn new(credentials: Credentials, insecure: bool) -> Result<Self, FilesError> {
         can_serve(&credentials.trust(), insecure)?;
         if let Some(own) = credentials.certificate() {
@@ -85,11 +86,8 @@ impl Gate {
                 );
             }
             let trust = credentials.trust();
-            if let Some(code) = trust.own.as_ref().and_then(|own| trust.refusal_as_server(own)) {
-                tracing::warn!(
-                    "peers with the same ca.crt refuse this server with {code}; {}",
-                    own.expiry()
-                );
+            if let Some(denied) = trust.denial_as_server() {
+                tracing::warn!("peers with the same ca.crt refuse this server with {denied}");
             }
             if !trust.access.has_file {
                 tracing::warn!(
@@ -266,7 +264,11 @@ fn can_serve(trust: &Trust, insecure: bool) -> Result<(), FilesError> {
                    `covenant pki issue ROLE NAME --host HOST`";
         return Err(FilesError(why.to_owned()));
     }
-    Ok(())
+    // Unlike a wrong date or a missing authority, neither waiting nor a peer's own files would mend this.
+    match trust.denial_as_server() {
+        Some(denied) if denied.code == unsupported::CODE && !insecure => Err(FilesError(denied.to_string())),
+        _ => Ok(()),
+    }
 }
 
 impl<S> tower::Layer<S> for Gate {

@@ -23,6 +23,7 @@ pub mod limits;
 pub mod roles;
 mod search;
 mod secret;
+mod unsupported;
 mod verify;
 mod visitor;
 

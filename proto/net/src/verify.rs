@@ -16,7 +16,7 @@ use rustls::{
 };
 
 use crate::credentials::Trust;
-use crate::{Certificate, Denied, Role, time_text};
+use crate::{Certificate, Denied, Role, time_text, unsupported};
 
 /// The crypto provider. Every configuration names it, so that nothing depends on the process's default.
 #[allow(
@@ -143,7 +143,10 @@ impl Trust {
                 .verify_client_cert(first, rest, UnixTime::now())
                 .map(drop),
         };
-        check(authorities).map_err(|error| explain(&error, &it, &shown))?;
+        check(authorities).map_err(|error| {
+            unsupported::explain(&error, &it, chain, &authorities.roots)
+                .unwrap_or_else(|| explain(&error, &it, &shown))
+        })?;
         if let Some(authority) = parsed.iter().find_map(|one| authorities.expired(&one.issuer)) {
             let cause = format!(
                 "{it} is from an authority that has expired: {}",
@@ -190,6 +193,16 @@ pub(crate) fn in_words(error: &Error) -> String {
         text if text.contains("UnsupportedCertVersion") => {
             "the certificate is X.509 version 1, which has no roles or hosts; it must be version 3".into()
         }
+        text if text.contains("NameConstraintViolation") => {
+            "the name constraints of one of its authorities do not allow all of its names".into()
+        }
+        text if text.contains("PathLenConstraintViolated") => {
+            "one of its authorities allows fewer intermediates below it than there are (path length)".into()
+        }
+        text if text.contains("EndEntityUsedAsCa") => "one of its issuers lacks CA:TRUE".into(),
+        text if text.contains("extended key usage") => {
+            format!("{text} (this holds for the certificate and for each intermediate)")
+        }
         text => text,
     }
 }
@@ -234,7 +247,7 @@ fn explain(error: &Error, it: &str, shown: &Certificate) -> Denied {
                     "{it} is from an authority that the other side does not trust ({})",
                     shown.issuer
                 ),
-                "give both sides the same ca.crt, and certificates from it (`covenant pki renew`)",
+                "give both sides the same ca.crt, and certificates from it (`covenant pki renew`); tls.crt must include intermediates",
             )
         }
         Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, .. }) => Denied::new(

@@ -1,5 +1,6 @@
 //! TLS, identities and roles, on real processes.
 
+mod authorities;
 mod bounds;
 mod common;
 mod external;
