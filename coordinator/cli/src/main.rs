@@ -9,6 +9,7 @@ mod consumer;
 mod init;
 mod logging;
 mod order;
+mod renew;
 mod server_kind;
 mod servers;
 mod settings;

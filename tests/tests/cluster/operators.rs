@@ -61,10 +61,12 @@ async fn an_operator_hands_over_once_and_sees_the_cluster_also_without_an_owner(
 }
 
 #[tokio::test]
-async fn with_tls_an_operator_lists_and_hands_over_while_a_tail_follows_the_feed() -> Result<()> {
+async fn with_tls_an_operator_lists_and_hands_over_while_a_tail_and_a_watch_go_on() -> Result<()> {
     let etcd = Etcd::start(1, "").await?;
     let cluster = Plan::new()?.with_tls()?.on_etcd(&etcd, 2)?.start().await?;
     let tail = cluster.covenant("event tail -f -o jsonl").spawn()?;
+    let mut watch = cluster.covenant("tx watch after -o jsonl").spawn()?;
+    contains(&watch.first_line(PATIENCE).await?, &["NOT_FOUND"])?;
     for (printed, id) in [(1, "before"), (2, "after")] {
         if id == "after" {
             cluster.complete().await?;
@@ -74,5 +76,9 @@ async fn with_tls_an_operator_lists_and_hands_over_while_a_tail_follows_the_feed
         eventually(async || contains(&tail.stdout().concat(), &[id])).await?;
         ensure!(tail.stdout().len() == printed, "{:?}", tail.stdout());
     }
+    watch.says(&["is being renewed"]).await?;
+    eventually(async || contains(&watch.stdout().concat(), &["\"outcome\":\"COMMITTED\""])).await?;
+    watch.interrupt()?;
+    watch.finished(PATIENCE).await?.exits(0)?;
     cluster.json(0, "cluster list").await?.has("term=2")
 }

@@ -71,7 +71,7 @@ async fn every_kind_of_client_works_with_a_token_until_it_is_revoked() -> Result
     cluster.pki().run("revoke operator ci")?;
     streams[0].exited(PATIENCE).await?;
     streams[0]
-        .says(&["UNANSWERED", "server closed", "revoked"])
+        .says(&["UNANSWERED", "TOKEN_REFUSED", "revoked"])
         .await?;
     streams[2].says(&["TOKEN_REFUSED"]).await?;
     eventually(async || contains(&page(&metrics, &kept, "").await?.text, &["TOKEN_REFUSED"])).await?;

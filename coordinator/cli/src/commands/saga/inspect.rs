@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
+use covenant_client::Sagas;
 use covenant_client::v1::{ListSagasRequest, Saga, SagaState};
-use covenant_client::{Error, Sagas};
 use covenant_operator::search;
 
 use super::view::{self, COLUMNS};
@@ -13,12 +13,8 @@ use crate::args::{self, EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::unless_stopped;
 use crate::output::{Output, Reader, Table, say};
+use crate::renew;
 use crate::servers::Stop;
-
-/// How long a watch waits for a coordinator that went away.
-const RECONNECT_PATIENCE: Duration = Duration::from_secs(600);
-/// Keeps a watch from spinning while a coordinator that is stopping ends each stream at once.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
 pub(crate) struct GetArgs {
@@ -139,17 +135,9 @@ pub(super) async fn follow<T>(
     mut has_answered: bool,
     mut each: impl FnMut(Saga) -> Option<T>,
 ) -> Result<T, Failure> {
-    // A running saga must not look as if it was never sent.
-    let lost = |error: Error| {
-        Failure::new(
-            Exit::Unknown,
-            "UNANSWERED",
-            format!("the watch could not be renewed: {error}"),
-        )
-    };
     loop {
         let mut watch = if has_answered {
-            sagas.watch(id, RECONNECT_PATIENCE).await.map_err(lost)?
+            sagas.watch(id, renew::PATIENCE).await.map_err(renew::failed)?
         } else {
             sagas.watch(id, READ_PATIENCE).await?
         };
@@ -159,7 +147,6 @@ pub(super) async fn follow<T>(
                 return Ok(end);
             }
         }
-        say("the watch was cut and is being renewed; changes in between are not shown");
-        tokio::time::sleep(RECONNECT_PAUSE).await;
+        renew::after_cut().await;
     }
 }

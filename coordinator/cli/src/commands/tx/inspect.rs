@@ -1,17 +1,18 @@
 //! `covenant tx get`, `show`, `list` and `watch`: the verbs that only read.
 
 use clap::builder::NonEmptyStringValueParser;
-use covenant_client::{Outcome, UnixMillis};
+use covenant_client::{Error, Outcome, UnixMillis};
 
 use super::filter::{self, FilterArgs, State};
 use super::outcome;
 use crate::args::{EndpointArgs, PageArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
+use crate::order::unless_stopped;
 use crate::output::{Output, Reader, Table, say};
-use crate::parse;
 use crate::servers::Stop;
 use crate::view::in_doubt::{held, holds_text};
 use crate::view::transaction::{self, COLUMNS, WIDTHS};
+use crate::{parse, renew};
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -143,7 +144,8 @@ pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
 #[derive(clap::Args)]
 #[command(after_help = "\
 One line for each change; json and jsonl are both one compact object per line. With an ID its present state comes first.
-The watch ends with 0 when it is interrupted, and with 7 when the coordinator goes away.
+After a restart or a take-over of the coordinator the watch goes on, and says that changes in between are not shown. It ends
+with 0 when it is interrupted, and with 7 when no coordinator has answered for ten minutes.
 
 Examples:
   covenant tx watch
@@ -159,24 +161,30 @@ pub(crate) struct WatchArgs {
 }
 
 pub(super) async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
-    let stop = Stop::on_signal()?;
-    let client = args.endpoint.client()?;
-    let mut watch = client.watch(args.id.as_deref(), READ_PATIENCE).await?;
-    let mut is_first = true;
+    let ended = unless_stopped(Stop::on_signal()?, follow(&args)).await;
+    ended.unwrap_or(Ok(Exit::Done))
+}
+
+async fn follow(args: &WatchArgs) -> Result<Exit, Failure> {
+    let (client, id) = (args.endpoint.client()?, args.id.as_deref());
+    let (mut watch, mut is_first) = (client.watch(id, READ_PATIENCE).await?, true);
     loop {
-        let change = tokio::select! {
-            change = watch.next() => change?,
-            () = stop.clone().wait() => return Ok(Exit::Done),
-        };
-        let Some(change) = change else {
-            say("the coordinator ended the watch");
-            return Ok(Exit::Unknown);
+        let change = match watch.next().await {
+            Ok(Some(change)) => change,
+            // A reader that is too slow would only fall behind again.
+            Err(Error::Refused(refusal)) if refusal.reason == "WATCH_LAGGED" => {
+                return Err(Error::Refused(refusal).into());
+            }
+            Ok(None) | Err(_) => {
+                renew::after_cut().await;
+                watch = client.watch(id, renew::PATIENCE).await.map_err(renew::failed)?;
+                continue;
+            }
         };
         let shown = transaction::object(&change);
         let table = |wide| Table::of(COLUMNS, [&shown], wide).at_least(&WIDTHS);
-        if args.output.item(&shown, is_first, table)? == Reader::Gone {
+        if args.output.item(&shown, std::mem::take(&mut is_first), table)? == Reader::Gone {
             return Ok(Exit::Done);
         }
-        is_first = false;
     }
 }
