@@ -107,6 +107,31 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
     ] {
         report.gauge(name, help, value as f64);
     }
+    etcd(report, member, &cluster);
+}
+
+fn etcd(report: &mut Report, member: &covenant_cluster::Member, cluster: &covenant_proto::v1::ClusterView) {
+    let full = member.tenure().and_then(|tenure| tenure.why_full());
+    report.check("etcd_has_room", full.map_or(Ok(()), Err));
+    for (name, help, value) in [
+        (
+            "covenant_etcd_database_bytes",
+            "The database file of etcd's fullest member; 0 if etcd does not report it.",
+            cluster.database_bytes,
+        ),
+        (
+            "covenant_etcd_database_used_bytes",
+            "The part of that file that is in use.",
+            cluster.database_used_bytes,
+        ),
+        (
+            "covenant_etcd_quota_bytes",
+            "When the file reaches this size, etcd refuses all writes; 0 if there is no quota or no size.",
+            cluster.quota_bytes,
+        ),
+    ] {
+        report.gauge(name, help, value as f64);
+    }
 }
 
 fn measure(mut report: Report, phase: Phase, driver: &mut Driver) -> Report {

@@ -42,6 +42,8 @@ const CODES: &[&str] = &[
     "TLS_FILES",
     "NO_STANDBY",
     "ETCD_FULL",
+    "ETCD_FILLING",
+    "ETCD_NOT_COMPACTED",
 ];
 
 pub(crate) struct Need {
@@ -152,8 +154,13 @@ impl Needs {
             for expiry in tenure.member().expiring_certificates() {
                 add("CERTIFICATE_EXPIRING", &format!("{expiry} (a standby); renew it"));
             }
-            if tenure.is_full() {
-                add("ETCD_FULL", crate::refusal::ETCD_FULL_TEXT);
+            let full = tenure.why_full().map(|why| ("ETCD_FULL", why));
+            let others = tenure.member().etcd_problems().into_iter();
+            for (code, why) in full
+                .into_iter()
+                .chain(others.filter(|(code, _)| *code != "ETCD_FULL"))
+            {
+                add(code, &why);
             }
         }
         if driver.room.is_full() {

@@ -16,9 +16,6 @@ use crate::clock::timestamp;
 
 const DOMAIN: &str = "covenant";
 
-pub(crate) const ETCD_FULL_TEXT: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than etcd.copies coordinators have \
-    it on their disks; nothing new is run. Start a standby, or lower etcd.copies";
-
 pub(crate) fn new(code: Code, reason: &str, message: impl Display) -> Status {
     with_values(code, reason, message, &[])
 }

@@ -339,6 +339,9 @@ tests:
       - { series: 'covenant_cluster_term{job="covenant", instance="c1"}', values: "0x5 50x14 55 56x18" }
       - { series: 'covenant_etcd_kept_bytes{job="covenant", instance="c1"}', values: "50x20 70x19" }
       - { series: 'covenant_etcd_max_kept_bytes{job="covenant", instance="c1"}', values: "100x40" }
+      - { series: 'covenant_etcd_database_bytes{job="covenant", instance="c1"}', values: "50x20 80x19" }
+      - { series: 'covenant_etcd_quota_bytes{job="covenant", instance="c1"}', values: "0x5 100x34" }
+      - { series: 'covenant_needs{job="covenant", instance="c1", code="ETCD_NOT_COMPACTED"}', values: "0x20 1x19" }
       - { series: 'covenant_ready{job="covenant", instance="c2", check="follows_log"}', values: "1x40" }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 20m }
@@ -361,6 +364,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, job: covenant }
             exp_annotations: { summary: "The log on etcd is at 70% of the size at which new work is refused" }
+      - { alertname: CovenantEtcdNearQuota, eval_time: 3m }
+      - alertname: CovenantEtcdNearQuota
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: c1, job: covenant }
+            exp_annotations: { summary: "The database of etcd is at 80% of its quota, at which it refuses all writes" }
+      - { alertname: CovenantEtcdNotCompacted, eval_time: 20m }
+      - alertname: CovenantEtcdNotCompacted
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: c1, job: covenant, code: ETCD_NOT_COMPACTED }
+            exp_annotations: { summary: "c1 may not compact the history of etcd, which grows until etcd is full" }
       - { alertname: CovenantTakeOvers, eval_time: 21m }
       - alertname: CovenantTakeOvers
         eval_time: 22m

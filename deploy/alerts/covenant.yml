@@ -226,6 +226,18 @@ groups:
         annotations:
           summary: "The log on etcd is at {{ $value | humanizePercentage }} of the size at which new work is refused"
 
+      - alert: CovenantEtcdNearQuota
+        expr: covenant_etcd_database_bytes / (covenant_etcd_quota_bytes > 0) > 0.7 and covenant_cluster_owner == 1
+        labels: { severity: page }
+        annotations:
+          summary: "The database of etcd is at {{ $value | humanizePercentage }} of its quota, at which it refuses all writes"
+
+      - alert: CovenantEtcdNotCompacted
+        expr: covenant_needs{code="ETCD_NOT_COMPACTED"} > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} may not compact the history of etcd, which grows until etcd is full"
+
       - alert: CovenantTakeOvers
         expr: max by (job) (covenant_cluster_term) - max by (job) (covenant_cluster_term offset 15m > 0) > 5
         labels: { severity: warning }

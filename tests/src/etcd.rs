@@ -85,6 +85,23 @@ impl Etcd {
         program("etcdctl --endpoints").arg(urls.join(",")).words(line)
     }
 
+    /// The revision of the last write.
+    pub async fn revision(&self) -> Result<u64> {
+        self.metric("etcd_debugging_mvcc_current_revision").await
+    }
+
+    /// A metric of the first member. Reading it needs no user.
+    pub async fn metric(&self, name: &str) -> Result<u64> {
+        let metrics = page(&self.members[0].ports[2].0.to_string(), "/metrics").await?;
+        let found = metrics
+            .text
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Ok(found
+            .with_context(|| format!("etcd has no metric {name}"))?
+            .parse::<f64>()? as u64)
+    }
+
     /// A running member's process, for example to pause it.
     pub fn process(&self, member: usize) -> Result<&Process> {
         self.members[member].process.as_ref().context("it was killed")

@@ -209,12 +209,20 @@ impl Copier {
     /// Waits as a standby does (H3): an owner that has not released the log may serve until its lease ends.
     fn wait_for_lease(&self, seen: &State) -> Result<(), Error> {
         let holder = seen.owner.as_ref().filter(|owner| owner.released_to.is_none());
-        let until = Instant::now() + Duration::from_millis(holder.map_or(0, |owner| owner.lease_ms));
+        let lease = Duration::from_millis(holder.map_or(0, |owner| owner.lease_ms));
+        let until = Instant::now() + lease;
+        let mut silence = None;
         while Instant::now() < until {
             std::thread::sleep(POLL_PERIOD);
-            if self.wait(self.log.read(None))?.owner_revision != seen.owner_revision {
+            let state = self.wait(self.log.read(None))?;
+            if state.owner_revision != seen.owner_revision {
                 return Err(Error::InUse);
             }
+            silence = self.wait(self.log.pulse_silence(&state))?;
+        }
+        // A pulse shows only whole seconds.
+        if silence.is_some_and(|silence| silence.as_secs() < lease.as_secs()) {
+            return Err(Error::InUse);
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use covenant_net::{Credentials, Dialer, Files};
 use covenant_proto::codec::WholeMessages;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::uri::PathAndQuery;
 use prost::Message;
@@ -15,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use crate::settings::given;
-use crate::wire::{Compaction, LoggedIn, Login, Transacted, Transaction};
+use crate::wire::{Compaction, LoggedIn, Login, Size, Transacted, Transaction};
 use crate::{Error, Settings, lock};
 
 /// After this long without an answer, the next member is asked too. A request that etcd lost in an election hangs for seconds.
@@ -25,6 +26,7 @@ const HEDGE_AFTER: Duration = Duration::from_millis(300);
 const HEDGE_BYTES: usize = 32 << 10;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// etcd closes a connection that pings more often than every five seconds.
@@ -54,9 +56,18 @@ pub(crate) struct Etcd {
 struct Server {
     uri: http::Uri,
     channel: Channel,
-    token: Mutex<Option<AsciiMetadataValue>>,
+    session: Mutex<Session>,
     /// Lets one call at a time sign in, because etcd's password hash is slow on purpose.
     signing_in: tokio::sync::Mutex<()>,
+}
+
+/// How the configured user is known to one member.
+#[derive(Clone, PartialEq)]
+enum Session {
+    New,
+    /// etcd has authentication turned off, and gives no token.
+    Open,
+    Token(AsciiMetadataValue),
 }
 
 pub(crate) fn channel(uri: http::Uri, dialer: Dialer) -> Channel {
@@ -84,7 +95,7 @@ impl Etcd {
             Ok(Server {
                 uri,
                 channel,
-                token: Mutex::default(),
+                session: Mutex::new(Session::New),
                 signing_in: Default::default(),
             })
         };
@@ -116,7 +127,31 @@ impl Etcd {
             .await
     }
 
-    async fn call<Q: Message + Clone + 'static, A: Message + Default + 'static>(
+    /// Whether this user may compact; `None` if etcd did not say. It asks for a revision that does not exist, so it
+    /// compacts nothing.
+    pub(crate) async fn may_compact(&self) -> Option<bool> {
+        let said = self.compact(i64::MAX).await.err()?.to_string();
+        if said.contains("future revision") {
+            return Some(true);
+        }
+        said.contains("permission denied").then_some(false)
+    }
+
+    /// The size of each member's database. Each member has its own file, and the fullest stops the whole cluster.
+    pub(crate) async fn sizes(&self) -> Vec<Result<Size, Status>> {
+        let calls = self.members.iter().map(|member| {
+            let call = self.signed_in(member, "/etcdserverpb.Maintenance/Status", &());
+            tokio::time::timeout(SIZE_TIMEOUT, call)
+        });
+        let late = |_| Err(Status::deadline_exceeded("no answer"));
+        let answers = join_all(Vec::from_iter(calls)).await;
+        answers
+            .into_iter()
+            .map(|answer| answer.unwrap_or_else(late))
+            .collect()
+    }
+
+    pub(crate) async fn call<Q: Message + Clone + 'static, A: Message + Default + 'static>(
         &self,
         path: &'static str,
         request: &Q,
@@ -179,39 +214,68 @@ impl Etcd {
         path: &'static str,
         request: &Q,
     ) -> Result<A, Status> {
-        let token = lock(&member.token).clone();
+        let session = lock(&member.session).clone();
         let Some((name, file)) = &self.login else {
             return member.unary(path, request.clone(), None).await;
         };
-        if token.is_some() {
-            match member.unary(path, request.clone(), token.clone()).await {
-                // The token has expired, or etcd's users have changed.
-                Err(status)
-                    if status.code() == Code::Unauthenticated || status.message().contains("revision") => {}
+        if session != Session::New {
+            match member.unary(path, request.clone(), session.token()).await {
+                Err(status) if session.is_ended_by(&status) => {}
                 answer => return answer,
             }
         }
         let signing_in = member.signing_in.lock().await;
-        if *lock(&member.token) == token {
+        if *lock(&member.session) == session {
             let password = password(file).map_err(|why| Status::unauthenticated(why.to_string()))?;
             let login = Login {
                 name: name.clone(),
                 password,
             };
-            let answer: LoggedIn = member
-                .unary("/etcdserverpb.Auth/Authenticate", login, None)
-                .await?;
-            let mut token = answer.token.parse::<AsciiMetadataValue>().ok();
-            token.iter_mut().for_each(|token| token.set_sensitive(true));
-            *lock(&member.token) = token;
+            let new = member.sign_in(login).await?;
+            *lock(&member.session) = new;
         }
         drop(signing_in);
-        let token = lock(&member.token).clone();
+        let token = lock(&member.session).token();
         member.unary(path, request.clone(), token).await
     }
 }
 
+impl Session {
+    fn token(&self) -> Option<AsciiMetadataValue> {
+        match self {
+            Self::Token(token) => Some(token.clone()),
+            Self::New | Self::Open => None,
+        }
+    }
+
+    /// Whether signing in again may get past this refusal.
+    fn is_ended_by(&self, status: &Status) -> bool {
+        let (code, text) = (status.code(), status.message());
+        match self {
+            // Authentication was turned on. With a client certificate, etcd takes its common name for the user.
+            Self::New | Self::Open => code == Code::PermissionDenied || text.contains("user name"),
+            // The token has expired, or etcd's users have changed.
+            Self::Token(_) => {
+                code == Code::Unauthenticated || (text.contains("revision") && text.contains("is old"))
+            }
+        }
+    }
+}
+
 impl Server {
+    async fn sign_in(&self, login: Login) -> Result<Session, Status> {
+        let answer: LoggedIn = match self.unary("/etcdserverpb.Auth/Authenticate", login, None).await {
+            Err(status) if status.message().contains("authentication is not enabled") => {
+                return Ok(Session::Open);
+            }
+            answer => answer?,
+        };
+        let unusable = |_| Status::unauthenticated("etcd's token is not ASCII");
+        let mut token: AsciiMetadataValue = answer.token.parse().map_err(unusable)?;
+        token.set_sensitive(true);
+        Ok(Session::Token(token))
+    }
+
     async fn unary<Q: Message + 'static, A: Message + Default + 'static>(
         &self,
         path: &'static str,

@@ -3,16 +3,19 @@
 //! etcd is the commit point and holds the recent batches. History would not fit there, so each [`Member`] applies the
 //! committed batches to a [`Replica`] on its own disk. The owner has a [`Tenure`], which is the journal's `Image`.
 //!
-//! It uses plain transactions, not etcd's leases or watches: a lease is extended whenever etcd elects a leader, and a
-//! watch breaks at a compaction.
+//! Ownership rests on plain transactions, not on etcd's leases or watches: a lease is extended whenever etcd elects a
+//! leader, and a watch breaks at a compaction. Leases serve only as the heartbeat of an idle cluster.
 
+mod announce;
 mod copy;
 mod error;
 mod etcd;
 mod log;
 mod member;
+mod pulse;
 mod replica;
 mod settings;
+mod space;
 mod standby;
 mod tenure;
 mod upkeep;

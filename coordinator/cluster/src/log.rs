@@ -5,11 +5,14 @@
 //! | `state:head` | the end of the log, a [`Mark`] |
 //! | `state:start` | the format, and the offset below which batches were deleted |
 //! | `state:owner` | an [`Owner`] |
+//! | `state:idle` | nothing; while this key is newer than the owner's, the owner's heartbeat is its [`Pulse`] |
 //! | `state:closed` | why nobody may serve again; usually absent |
 //! | `member:ADDRESS` | a [`Presence`] |
 //! | `batch:OFFSET` | an `ImageChanges` |
 //!
 //! Each transaction ends by reading the state. Only that shows what happened: a repeated success fails its compare.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -18,6 +21,7 @@ use sha2::{Digest, Sha256};
 
 use crate::copy::UNFINISHED;
 use crate::etcd::Etcd;
+use crate::pulse::Pulse;
 use crate::wire::{Compare, KeyValue, Operation, Transaction};
 use crate::{Error, Settings};
 
@@ -76,7 +80,7 @@ pub(crate) struct Owner {
 }
 
 /// The status that a member announces.
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Presence {
     pub(crate) name: String,
     pub(crate) address: String,
@@ -91,6 +95,12 @@ pub(crate) struct Presence {
     /// A sentence about its certificate's expiry, if that is soon.
     #[serde(default)]
     pub(crate) expiry: Option<String>,
+    /// False for a version that would take an idle coordinator for a dead one.
+    #[serde(default)]
+    pub(crate) reads_pulses: bool,
+    /// It rewrites this key only when something changes, and renews the [`Pulse`] of its process instead.
+    #[serde(default)]
+    pub(crate) is_idle: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -108,8 +118,9 @@ pub(crate) struct State {
     pub(crate) start: u64,
     pub(crate) owner: Option<Owner>,
     pub(crate) owner_revision: i64,
+    pub(crate) idle_revision: i64,
     pub(crate) closed: Option<String>,
-    /// The members, each with the revision of its key. Only [`Log::read`] and [`Log::renew`] fill this.
+    /// The members, each with the revision of its key. Only [`Log::read`] and heartbeats fill this.
     pub(crate) members: Vec<(Presence, i64)>,
     /// Only [`Log::read`] fills it.
     pub(crate) batches: Vec<Bytes>,
@@ -118,6 +129,16 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn is_owned_by(&self, owner: &Owner) -> bool {
         self.owner.as_ref() == Some(owner) && self.closed.is_none()
+    }
+
+    /// The owner's pulse, if it renews that instead of its key.
+    pub(crate) fn owner_pulse(&self) -> Option<Pulse> {
+        let is_idle =
+            |owner: &&Owner| self.idle_revision > self.owner_revision && owner.released_to.is_none();
+        self.owner
+            .as_ref()
+            .filter(is_idle)
+            .map(|owner| Pulse::of(owner.token))
     }
 
     pub(crate) fn end(&self) -> u64 {
@@ -248,6 +269,35 @@ impl Log {
         .await
     }
 
+    /// H5: says that the owner's pulse is its heartbeat, until it rewrites its key.
+    pub(crate) async fn go_idle(&self, owner: &Owner) -> Result<State, Error> {
+        self.as_owner(
+            owner,
+            Vec::new(),
+            vec![self.put("state:idle", &()), self.all("member")],
+        )
+        .await
+    }
+
+    /// The least time for which an idle owner has not renewed its pulse; `None` if it has none.
+    pub(crate) async fn pulse_silence(&self, state: &State) -> Result<Option<Duration>, Error> {
+        match state.owner_pulse() {
+            Some(pulse) => pulse.silence(&self.etcd).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Runs a write that the owner can do without. If etcd is at its quota, it reads the state instead.
+    pub(crate) async fn unless_full(
+        &self,
+        write: impl Future<Output = Result<State, Error>>,
+    ) -> Result<State, Error> {
+        match write.await {
+            Err(Error::Quota) => self.read(None).await,
+            answer => answer,
+        }
+    }
+
     /// H7: deletes the batches that begin in this range.
     pub(crate) async fn trim(&self, owner: &Owner, from: u64, to: u64) -> Result<State, Error> {
         let start = |offset| Start {
@@ -371,6 +421,7 @@ impl Log {
                 b"state:owner" => {
                     (state.owner, state.owner_revision) = (Some(parse(&found)?), found.mod_revision)
                 }
+                b"state:idle" => state.idle_revision = found.mod_revision,
                 b"state:closed" => state.closed = Some(parse(&found)?),
                 b"state:start" => match parse(&found)? {
                     Start {

@@ -1,18 +1,19 @@
-//! Represents this coordinator in its cluster: announces its status, and reports what it knows of the other members.
+//! Represents this coordinator in its cluster: its status, and what it knows of the other members.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use covenant_net::{Certificate, Credentials};
+use covenant_net::Credentials;
 use covenant_proto::v1::{ClusterMember, ClusterView, MemberRole};
 
 use crate::log::{Log, Owner, Presence};
 use crate::settings::given;
-use crate::view::{ANNOUNCE_PERIOD, AWAY_AFTER, Seen, View};
-use crate::{Error, Replica, Settings, Tenure, lock};
+use crate::space::{self, Space};
+use crate::view::View;
+use crate::{Error, Replica, Settings, Tenure, announce, lock};
 
 /// How long a member that stops waits for etcd.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,6 +35,7 @@ pub(crate) enum Task {
     Log,
     Announce,
     CheckAddress,
+    Space,
 }
 
 /// One coordinator of a cluster.
@@ -46,6 +48,7 @@ pub struct Member {
     pub replica: Replica,
     pub(crate) view: Mutex<View>,
     pub(crate) presence: Mutex<Presence>,
+    pub(crate) space: Mutex<Space>,
     /// Wakes the task that announces it.
     pub(crate) changed: tokio::sync::Notify,
     /// Its latest attempt to take the log: the token, and the tenure if it succeeded.
@@ -74,6 +77,7 @@ impl Member {
             process: crate::random()?,
             address: address.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            reads_pulses: true,
             ..Presence::default()
         };
         let (log, replica) = (Log::new(settings)?, replica()?);
@@ -86,13 +90,16 @@ impl Member {
             credentials: about.credentials,
             view: Mutex::default(),
             presence: presence.into(),
+            space: Mutex::default(),
             changed: tokio::sync::Notify::new(),
             attempt: Mutex::default(),
             problems: Mutex::default(),
             has_left: AtomicBool::new(false),
             limits_fit: AtomicBool::new(false),
         });
-        member.log.etcd.runtime.spawn(announce(Arc::downgrade(&member)));
+        let runtime = member.log.etcd.runtime;
+        runtime.spawn(announce::run(Arc::downgrade(&member)));
+        runtime.spawn(space::watch(Arc::downgrade(&member)));
         Ok(member)
     }
 
@@ -112,7 +119,7 @@ impl Member {
 
     /// The cluster, as this member last saw it.
     pub fn cluster(&self) -> ClusterView {
-        let view = lock(&self.view);
+        let (space, view) = (self.space(), lock(&self.view));
         ClusterView {
             log: self.settings.url.clone(),
             term: view.state.owner.as_ref().map_or(0, |owner| owner.term),
@@ -124,7 +131,19 @@ impl Member {
                 .map(|(code, why)| format!("{code}: {why}"))
                 .unwrap_or_default(),
             answered_by: self.address.clone(),
+            database_bytes: space.bytes,
+            database_used_bytes: space.used_bytes,
+            quota_bytes: space.quota_bytes,
         }
+    }
+
+    pub(crate) fn space(&self) -> Space {
+        *lock(&self.space)
+    }
+
+    /// The code and message of each problem with etcd's size or its compaction.
+    pub fn etcd_problems(&self) -> Vec<(&'static str, String)> {
+        self.space().problems()
     }
 
     /// The other members that can take over, the least behind first.
@@ -169,7 +188,7 @@ impl Member {
         hangs.then_some(("DATA_DIRECTORY", "a write to its disk hangs; look at the disk"))
     }
 
-    fn own_problem(&self) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn own_problem(&self) -> Option<(&'static str, &'static str)> {
         let full = || {
             self.replica
                 .is_full()
@@ -240,49 +259,4 @@ fn address(settings: &Settings, about: &About) -> Result<String, Error> {
         )));
     }
     Ok(address.trim_end_matches('/').to_owned())
-}
-
-async fn announce(member: Weak<Member>) {
-    let mut clashed: Option<Instant> = None;
-    while let Some(member) = member
-        .upgrade()
-        .filter(|member| !member.has_left.load(Ordering::Acquire))
-    {
-        // Write nothing until etcd is known to hold this log.
-        if lock(&member.view).state.head.is_some() {
-            let presence = Presence {
-                durable: member.replica.durable().filter(|_| !member.replica.is_gone()),
-                can_take_over: member.progress().0 && member.own_problem().is_none(),
-                expiry: member
-                    .credentials
-                    .certificate()
-                    .filter(Certificate::expires_soon)
-                    .map(|own| own.expiry()),
-                ..lock(&member.presence).clone()
-            };
-            let is_other = |seen: &Seen| seen.is_live() && seen.presence.process != presence.process;
-            if lock(&member.view)
-                .members
-                .get(&member.address)
-                .is_some_and(is_other)
-            {
-                clashed = Some(Instant::now());
-            }
-            let clash = |_| {
-                Error::Settings(format!(
-                    "another coordinator advertises {} too; give each its own --advertise",
-                    member.address
-                ))
-            };
-            member.note(
-                Task::CheckAddress,
-                clashed.filter(|at| at.elapsed() < AWAY_AFTER).map(clash).as_ref(),
-            );
-            member.note(
-                Task::Announce,
-                member.log.announce(&presence).await.err().as_ref(),
-            );
-        }
-        let _ = tokio::time::timeout(ANNOUNCE_PERIOD, member.changed.notified()).await;
-    }
 }

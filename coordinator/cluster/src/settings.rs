@@ -23,8 +23,10 @@ pub struct Settings {
     pub keep_bytes: u64,
     /// How many coordinators must have a batch on their disks before it is deleted from etcd.
     pub copies: usize,
-    /// Whether the owner compacts etcd's history. That affects every user of the etcd cluster.
+    /// Whether the owner compacts etcd's history. That affects every user of the etcd cluster, and needs the role root.
     pub compact: bool,
+    /// etcd's `--quota-backend-bytes`, for releases before 3.6, which do not report it; 0 if it is not known.
+    pub quota_bytes: u64,
     /// The user, if etcd has authentication.
     pub user: String,
     /// A file with that user's password.
@@ -43,6 +45,7 @@ impl Default for Settings {
             keep_bytes: 64 << 20,
             copies: 2,
             compact: true,
+            quota_bytes: 0,
             user: OFF.into(),
             password_file: OFF.into(),
             tls_dir: OFF.into(),

@@ -94,7 +94,8 @@ impl Member {
                 .wait(self.log.create(Mark::beginning(crate::random()?)))
                 .map(|_| None);
         };
-        lock(&self.view).update(&state);
+        let pulse_silence = self.wait(self.log.pulse_silence(&state))?;
+        lock(&self.view).update(&state, pulse_silence);
         let Some(mark) = mark.filter(|mark| mark.offset >= state.start) else {
             self.set_progress(false, head.offset);
             follower.reset();
@@ -190,7 +191,7 @@ impl Member {
         let silence = lock(&self.view).owner_silence();
         // An unfit member can still deliver decisions, so it takes the log if no other member does within two leases.
         if self.replica.is_full() || self.credentials.lapse().is_some() {
-            return silence > 2 * Duration::from_millis(owner.lease_ms);
+            return silence >= 2 * Duration::from_millis(owner.lease_ms);
         }
         match &owner.released_to {
             Some(successor) => {
@@ -198,7 +199,7 @@ impl Member {
             }
             // No need to wait for the lease if the token is this member's own: it knows that it has stopped serving.
             None => {
-                Some(owner.token) == lock(&self.attempt).0 || silence > Duration::from_millis(owner.lease_ms)
+                Some(owner.token) == lock(&self.attempt).0 || silence >= Duration::from_millis(owner.lease_ms)
             }
         }
     }
@@ -222,10 +223,8 @@ impl Member {
             from = seen.owner.as_ref().map(|last| &last.address),
             "this coordinator owns the log"
         );
-        lock(&self.view).update(&State {
-            members: seen.members.clone(),
-            ..state
-        });
+        let members = seen.members.clone();
+        lock(&self.view).update(&State { members, ..state }, None);
         self.set_progress(true, 0);
         let tenure = Tenure::begin(self, owner, end, sent);
         lock(&self.attempt).1 = Arc::downgrade(&tenure);

@@ -20,6 +20,9 @@ const MAX_PENDING_BYTES: usize = 512 * 1024;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+const TOO_FEW_COPIES: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than etcd.copies coordinators have \
+    it on their disks; nothing new is run. Start a standby, or lower etcd.copies";
+
 /// One period of owning the log. Once it has ended, it never resumes.
 ///
 /// As an `Image`, it shows a change only after `sync`: the replica must not get what etcd may never commit.
@@ -109,9 +112,23 @@ impl Tenure {
         &self.member
     }
 
-    /// Whether etcd holds so much of the log that new work must wait.
+    /// Whether new work must wait, because etcd holds too much of the log or is close to its quota.
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Why new work must wait, and how to end that; `None` unless [`Tenure::is_full`].
+    pub fn why_full(&self) -> Option<String> {
+        self.is_full().then(|| {
+            let space = self.member.space();
+            if lock(&self.member.view).kept_bytes() > self.member.settings.max_kept_bytes()
+                && !space.is_full()
+            {
+                return TOO_FEW_COPIES.to_owned();
+            }
+            let gone = || "etcd was full a moment ago; try again".to_owned();
+            space.size_problem().map_or_else(gone, |(_, why)| why)
+        })
     }
 
     /// Releases the log, so that no standby waits for the lease. `successor` is an address, or empty for any member.
@@ -150,6 +167,7 @@ impl Tenure {
         transaction: impl Fn() -> F,
     ) -> Option<State> {
         let known = self.member.replica.mark().map_or(0, |mark| mark.offset);
+        let began = Instant::now();
         let answered = async {
             loop {
                 let answer = transaction().await;
@@ -158,6 +176,10 @@ impl Tenure {
                     // Small heartbeats may still succeed, so the owner would otherwise keep a log that it cannot write.
                     self.member.limits_fit.store(false, Ordering::Relaxed);
                     self.end("etcd refuses its writes");
+                }
+                // Heartbeats go on without writing, but nothing can be decided behind a batch that etcd has no room for.
+                if matches!(answer, Err(Error::Quota)) && began.elapsed() > self.member.settings.lease() {
+                    self.end("etcd has no room for its batch");
                 }
                 match answer {
                     Ok(state) => return state,

@@ -4,8 +4,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use crate::log::{Owner, State};
+use crate::pulse::Pulse;
 use crate::view::{ANNOUNCE_PERIOD, View};
-use crate::{Settings, Tenure, lock};
+use crate::{Error, Member, Settings, Tenure, lock};
 
 /// The maximum amount of log that one transaction deletes, because etcd does nothing else meanwhile.
 const MAX_TRIM_BYTES: u64 = 4 << 20;
@@ -14,6 +16,9 @@ const TIDY_PERIOD: Duration = Duration::from_millis(100);
 
 /// The time between compactions of etcd's history, unless `keep_bytes` are written sooner.
 const COMPACT_PERIOD: Duration = Duration::from_secs(300);
+
+/// The same while etcd is short of space.
+const URGENT_COMPACT_PERIOD: Duration = Duration::from_secs(2);
 
 /// A member that has been silent for this long is taken off the list. It comes back by starting.
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
@@ -38,18 +43,33 @@ async fn renew(tenure: Weak<Tenure>) -> Option<()> {
         let tried = std::sync::Mutex::new(sent);
         let renew = || {
             *lock(&tried) = Instant::now();
-            member.log.renew(owner, owner)
+            member.log.unless_full(heartbeat(&member, owner))
         };
         let state = tenure.insist(renew).await?;
         tenure.extend(*lock(&tried));
-        lock(&member.view).update(&state);
-        tenure.is_full.store(
-            lock(&member.view).kept_bytes() > member.settings.max_kept_bytes(),
-            Ordering::Relaxed,
-        );
+        lock(&member.view).update(&state, Some(Duration::ZERO));
+        let keeps_too_much = lock(&member.view).kept_bytes() > member.settings.max_kept_bytes();
+        tenure
+            .is_full
+            .store(keeps_too_much || member.space().is_full(), Ordering::Relaxed);
         drop(tenure);
         tokio::time::sleep_until((sent + (member.settings.lease() / 10).min(ANNOUNCE_PERIOD)).into()).await;
     }
+}
+
+/// H5: rewrites the owner's key, or renews its pulse while the cluster is idle.
+async fn heartbeat(member: &Member, owner: &Owner) -> Result<State, Error> {
+    let (log, pulse) = (&member.log, Pulse::of(owner.token));
+    // etcd counts the space that a compaction has freed only at a later write.
+    let is_idle = lock(&member.view).is_idle() && !member.space().is_full();
+    if !is_idle || !pulse.beat(&log.etcd, member.settings.lease() / 10).await {
+        return log.renew(owner, owner).await;
+    }
+    let state = log.read(None).await?;
+    if state.owner_pulse() == Some(pulse) {
+        return Ok(state);
+    }
+    log.go_idle(owner).await
 }
 
 async fn tidy(tenure: Weak<Tenure>) -> Option<()> {
@@ -61,10 +81,7 @@ async fn tidy(tenure: Weak<Tenure>) -> Option<()> {
         let (member, log, settings) = (&tenure.member, &tenure.member.log, &tenure.member.settings);
         let (state, needless, gone) = {
             let view = lock(&member.view);
-            let gone = view
-                .members
-                .values()
-                .find(|seen| seen.since.elapsed() > FORGET_AFTER);
+            let gone = view.members.values().find(|seen| seen.silence() > FORGET_AFTER);
             (
                 view.state.clone(),
                 needless_below(&view, settings),
@@ -74,19 +91,35 @@ async fn tidy(tenure: Weak<Tenure>) -> Option<()> {
         start = state.start.max(start);
         if needless > start {
             let to = needless.min(start + MAX_TRIM_BYTES);
-            start = tenure.insist(|| log.trim(&tenure.owner, start, to)).await?.start;
+            start = tenure
+                .insist(|| log.unless_full(log.trim(&tenure.owner, start, to)))
+                .await?
+                .start;
         }
         if let Some(address) = gone {
             tenure.insist(|| log.forget(&address)).await?;
         }
         let (revision, end, at) = *planned.get_or_insert((state.revision, state.end(), Instant::now()));
-        if settings.compact && (state.end() > end + settings.keep_bytes || at.elapsed() > COMPACT_PERIOD) {
+        let period = match member.space().is_short() {
+            true => URGENT_COMPACT_PERIOD,
+            false => COMPACT_PERIOD,
+        };
+        if settings.compact && (state.end() > end + settings.keep_bytes || at.elapsed() > period) {
             planned = None;
-            let failed = log.etcd.compact(revision).await.err();
-            if let Some(error) = failed.filter(|error| !error.to_string().contains("has been compacted")) {
-                tracing::warn!(
-                    "etcd's history was not compacted; let etcd do that, and set etcd.compact = false: {error}"
-                );
+            // A missing right is reported as ETCD_NOT_COMPACTED.
+            let is_known = |error: &Error| {
+                ["has been compacted", "permission denied"]
+                    .iter()
+                    .any(|text| error.to_string().contains(text))
+            };
+            if let Some(error) = log
+                .etcd
+                .compact(revision)
+                .await
+                .err()
+                .filter(|error| !is_known(error))
+            {
+                tracing::warn!("etcd's history was not compacted: {error}");
             }
         }
     }

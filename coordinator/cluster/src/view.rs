@@ -13,17 +13,32 @@ pub(crate) const ANNOUNCE_PERIOD: Duration = Duration::from_millis(500);
 /// A member that has been silent for longer is away.
 pub(crate) const AWAY_AFTER: Duration = Duration::from_secs(3);
 
+/// When the log has not grown for this long, heartbeats become pulses.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+
 pub(crate) struct Seen {
     pub(crate) presence: Presence,
     revision: i64,
-    pub(crate) since: Instant,
+    since: Instant,
+    /// The latest time at which an idle member may have renewed its pulse.
+    pub(crate) pulsed: Option<Instant>,
     /// False for a key that has not changed since the first read: its member may be dead.
     has_changed: bool,
 }
 
 impl Seen {
     pub(crate) fn is_live(&self) -> bool {
+        (self.has_changed || self.pulsed.is_some()) && self.silence() < AWAY_AFTER
+    }
+
+    /// Whether its key was rewritten just now. A recent pulse could also be that of a process that has just ended.
+    pub(crate) fn is_written(&self) -> bool {
         self.has_changed && self.since.elapsed() < AWAY_AFTER
+    }
+
+    pub(crate) fn silence(&self) -> Duration {
+        let written = Some(self.since).filter(|_| self.has_changed);
+        written.max(self.pulsed).unwrap_or(self.since).elapsed()
     }
 }
 
@@ -31,17 +46,28 @@ impl Seen {
 pub(crate) struct View {
     /// The last state read, without its members and batches.
     pub(crate) state: State,
+    updated: Option<Instant>,
     owner_since: Option<Instant>,
+    /// The latest time at which the owner may have renewed its pulse.
+    owner_pulsed: Option<Instant>,
+    end_since: Option<Instant>,
     pub(crate) members: BTreeMap<String, Seen>,
 }
 
 impl View {
-    pub(crate) fn update(&mut self, state: &State) {
-        let (now, has_looked) = (Instant::now(), self.owner_since.is_some());
-        if !has_looked
-            || (state.owner_revision, &state.owner) != (self.state.owner_revision, &self.state.owner)
-        {
+    /// Takes in a state, and the silence of the owner's pulse if that is known.
+    pub(crate) fn update(&mut self, state: &State, pulse_silence: Option<Duration>) {
+        let now = Instant::now();
+        let has_looked = self.updated.replace(now).is_some();
+        let revisions = |state: &State| (state.owner_revision, state.idle_revision);
+        if !has_looked || revisions(state) != revisions(&self.state) || state.owner != self.state.owner {
             self.owner_since = Some(now);
+        }
+        if let Some(silence) = pulse_silence {
+            self.owner_pulsed = now.checked_sub(silence);
+        }
+        if state.head != self.state.head {
+            self.end_since = Some(now);
         }
         let mut before = std::mem::take(&mut self.members);
         for (presence, revision) in state.members.iter().cloned() {
@@ -54,6 +80,7 @@ impl View {
                     presence,
                     revision,
                     since: now,
+                    pulsed: None,
                     has_changed: has_looked,
                 }),
             );
@@ -65,14 +92,30 @@ impl View {
         };
     }
 
+    fn owner_heard(&self) -> Option<Instant> {
+        self.owner_since.max(self.owner_pulsed)
+    }
+
+    /// How long the owner had been silent at the last update. The time since then does not count: a pulse leaves the
+    /// owner's key unchanged, so etcd would not refuse a take-over that rests on an old read.
     pub(crate) fn owner_silence(&self) -> Duration {
-        self.owner_since.map_or(Duration::ZERO, |since| since.elapsed())
+        let times = self.updated.zip(self.owner_heard());
+        times.map_or(Duration::ZERO, |(updated, heard)| {
+            updated.saturating_duration_since(heard)
+        })
+    }
+
+    /// Whether pulses may replace writes: the log does not grow, and every listed member reads them.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.end_since.is_some_and(|since| since.elapsed() > IDLE_AFTER)
+            && self.members.values().all(|seen| seen.presence.reads_pulses)
     }
 
     /// The owner, unless it has released the log or its lease has ended.
     pub(crate) fn owner(&self) -> Option<&Owner> {
         let holds = |owner: &&Owner| {
-            owner.released_to.is_none() && self.owner_silence() < Duration::from_millis(owner.lease_ms)
+            let lease = Duration::from_millis(owner.lease_ms);
+            owner.released_to.is_none() && self.owner_heard().is_none_or(|heard| heard.elapsed() < lease)
         };
         self.state.owner.as_ref().filter(holds)
     }

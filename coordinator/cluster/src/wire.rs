@@ -1,6 +1,6 @@
 //! The fields of etcd's API that we use (package `etcdserverpb`, versions 3.4 and later).
 //!
-//! The crate etcd-client needs protoc and chooses members and TLS in its own way, which is not worth it for three
+//! The crate etcd-client needs protoc and chooses members and TLS in its own way, which is not worth it for a few
 //! calls.
 
 use bytes::Bytes;
@@ -111,6 +111,43 @@ pub(crate) struct Login {
 pub(crate) struct LoggedIn {
     #[prost(string, tag = "2")]
     pub(crate) token: String,
+}
+
+/// The answer to Maintenance.Status.
+#[derive(Clone, prost::Message)]
+pub(crate) struct Size {
+    #[prost(uint64, tag = "3")]
+    pub(crate) bytes: u64,
+    /// Includes the alarms of all members.
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) errors: Vec<String>,
+    #[prost(uint64, tag = "9")]
+    pub(crate) used_bytes: u64,
+    /// 0 before etcd 3.6.
+    #[prost(int64, tag = "12")]
+    pub(crate) quota_bytes: i64,
+}
+
+#[derive(Clone, prost::Message)]
+pub(crate) struct Grant {
+    #[prost(int64, tag = "1")]
+    pub(crate) seconds: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) id: i64,
+}
+
+/// The request of LeaseKeepAlive and LeaseTimeToLive.
+#[derive(Clone, prost::Message)]
+pub(crate) struct LeaseId {
+    #[prost(int64, tag = "1")]
+    pub(crate) id: i64,
+}
+
+/// Their answer. For a lease that does not exist, the first gives 0 and the second -1.
+#[derive(Clone, prost::Message)]
+pub(crate) struct Remaining {
+    #[prost(int64, tag = "3")]
+    pub(crate) seconds: i64,
 }
 
 impl Compare {

@@ -58,10 +58,12 @@ impl Driver {
     }
 
     pub(crate) fn check_takes_work(&self) -> Result<(), Status> {
-        if self.stop_at.is_some() {
-            return Err(refusal::stopping());
-        }
+        self.check_not_stopping()?;
         self.check_room()
+    }
+
+    pub(crate) fn check_not_stopping(&self) -> Result<(), Status> {
+        self.stop_at.map_or(Ok(()), |_| Err(refusal::stopping()))
     }
 
     /// Refuses new records while the log is behind or the disk is full.
@@ -71,12 +73,8 @@ impl Driver {
             let what = "the log does not keep up";
             return Err(refusal::exhausted("MAX_BACKLOG_BYTES", bound, what));
         }
-        if self.tenure.as_ref().is_some_and(|tenure| tenure.is_full()) {
-            return Err(refusal::new(
-                tonic::Code::ResourceExhausted,
-                "ETCD_FULL",
-                refusal::ETCD_FULL_TEXT,
-            ));
+        if let Some(why) = self.tenure.as_ref().and_then(|tenure| tenure.why_full()) {
+            return Err(refusal::new(tonic::Code::ResourceExhausted, "ETCD_FULL", why));
         }
         if self.room.is_full() {
             return Err(refusal::disk_full(self.room.path()));

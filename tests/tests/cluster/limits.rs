@@ -33,12 +33,7 @@ async fn fill(cluster: &Cluster, prefix: &str, count: usize) -> Result<()> {
 }
 
 async fn compact(etcd: &Etcd) -> Result<()> {
-    let revision = etcd
-        .ctl("get x -w json")
-        .exits(0)
-        .await?
-        .json()?
-        .number("header.revision")?;
+    let revision = etcd.revision().await?;
     etcd.ctl(&format!("compact --physical {revision}"))
         .exits(0)
         .await
@@ -118,10 +113,7 @@ async fn work_goes_on_after_a_quota_alarm_and_a_compaction_by_somebody_else() ->
             .says(&["space exceeded"])
     };
     eventually(put).await?;
-    cluster
-        .coordinator
-        .says(&["ETCD_FULL", "alarm disarm", "DEPOSED"])
-        .await?;
+    cluster.coordinator.says(&["ETCD_FULL", "alarm disarm"]).await?;
     etcd.ctl("del ballast").exits(0).await?;
     compact(&etcd).await?;
     for line in ["defrag", "alarm disarm"] {

@@ -13,7 +13,7 @@ use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
 use crate::output::{Output, Table, say};
-use crate::view::status::{MEMBERS, cluster};
+use crate::view::status::{ETCD, MEMBERS, cluster};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -60,6 +60,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         vec![
             Table::of(MEMBERS, shown.list("members"), wide),
             Table::of(&summary, [&shown], wide),
+            Table::of(ETCD, [&shown], wide),
         ]
     })?;
     let has_owner = seen.members.iter().any(|one| one.role() == MemberRole::Owner);

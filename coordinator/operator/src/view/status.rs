@@ -69,8 +69,16 @@ pub const MEMBERS: &[Column] = &[
     column("VERSION", "version"),
 ];
 
+/// The columns of the size of etcd's database.
+pub const ETCD: &[Column] = &[
+    column("ETCD-BYTES", "database_bytes").right(),
+    column("ETCD-USED-BYTES", "database_used_bytes").right(),
+    column("ETCD-QUOTA-BYTES", "quota_bytes").right(),
+];
+
 /// The coordinators of a log on etcd.
 pub fn cluster(one: &v1::ClusterView) -> Object {
+    let known = |bytes: u64| (bytes > 0).then_some(bytes);
     let member = |one: &v1::ClusterMember| {
         Object::default()
             .with("name", &one.name)
@@ -87,6 +95,9 @@ pub fn cluster(one: &v1::ClusterView) -> Object {
         .with("max_kept_bytes", one.max_kept_bytes)
         .with("problem", text(&one.problem))
         .with("answered_by", &one.answered_by)
+        .with("database_bytes", known(one.database_bytes))
+        .with("database_used_bytes", known(one.database_used_bytes))
+        .with("quota_bytes", known(one.quota_bytes))
 }
 
 /// The columns of [`security`].
@@ -160,6 +171,7 @@ pub fn of(one: &v1::GetStatusResponse, endpoint: &str) -> (Object, Vec<Table>) {
     }
     if let Some(found) = &one.cluster {
         tables.push(Table::of(MEMBERS, cluster(found).list("members"), false));
+        tables.push(Table::of(ETCD, [cluster(found)], false));
     }
     for (columns, key) in [
         (CONSUMERS, "consumers"),
@@ -194,7 +206,9 @@ pub fn next_command(need: &v1::Need, endpoint: &str) -> String {
         ("SAGA_STUCK", ..) => format!("covenant saga list --state stuck{endpoint}"),
         ("SERVICE_AWAY" | "SERVICE_FAILING", ..) => format!("covenant participant list --services{endpoint}"),
         ("DEAD_LETTERS", ..) => format!("covenant event dead list{endpoint}"),
-        ("NO_STANDBY" | "ETCD_FULL", ..) => format!("covenant cluster list{endpoint}"),
+        ("NO_STANDBY" | "ETCD_FULL" | "ETCD_FILLING" | "ETCD_NOT_COMPACTED", ..) => {
+            format!("covenant cluster list{endpoint}")
+        }
         ("DISK_FULL", ..) => "df".to_owned(),
         ("CERTIFICATE_EXPIRING", ..) => "covenant pki list".to_owned(),
         ("TLS_FILES", ..) => "ls -lL FILE".to_owned(),
