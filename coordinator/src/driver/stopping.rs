@@ -49,9 +49,7 @@ impl Driver {
     }
 
     pub(crate) fn hand_over(&mut self, address: String, audit: Vec<u8>) -> Result<(), Status> {
-        if self.stop_at.is_some() {
-            return Err(crate::refusal::stopping());
-        }
+        self.check_not_stopping()?;
         self.successor = Some((address, Some(audit)));
         self.begin_stop();
         Ok(())

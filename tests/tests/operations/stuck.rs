@@ -3,8 +3,9 @@
 
 use std::time::Instant;
 
-use covenant_client::Branch;
-use covenant_proto::v1::VoteKind;
+use covenant_client::{Branch, Refusal};
+use covenant_proto::v1::action_service_client::ActionServiceClient;
+use covenant_proto::v1::{ExecuteOnePhaseRequest, VoteKind};
 use covenant_tests::prelude::*;
 use covenant_tests::rogue::{Rogue, hello, message, vote};
 
@@ -241,6 +242,22 @@ async fn a_stop_waits_for_a_participant_that_comes_back() -> Result<()> {
     cluster.ledger_b.restart().await?;
     cluster.coordinator.process().finished(PATIENCE).await?.exits(0)?;
     ensure!(cluster.bob().await? == 5);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stopping_coordinator_refuses_a_one_phase_commit() -> Result<()> {
+    let cluster = stopping(600_000).await?;
+    cluster.coordinator.says(&["waiting up to 600s"]).await?;
+    let request = ExecuteOnePhaseRequest {
+        transaction_id: "one".into(),
+        participant: "shop".into(),
+        ..Default::default()
+    };
+    let mut client = ActionServiceClient::new(cluster.coordinator.launch().channel().await?);
+    let answer = tokio::time::timeout(PATIENCE, client.execute_one_phase(request)).await?;
+    let refusal = answer.err().and_then(|status| Refusal::from_status(&status));
+    ensure!(refusal.context("it was not refused")?.reason == "DRAINING");
     Ok(())
 }
 
