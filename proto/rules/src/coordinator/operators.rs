@@ -12,6 +12,12 @@ use crate::orders::{
 };
 use crate::{AbortReason, Control, Decision, Lineage, Name, Operator, Outcome, Record, Wait, Xid};
 
+const LOSS_BEING_RECORDED: Denial = Denial {
+    code: "NEW_LOSS",
+    why: "a participant has just shown that more of the log was lost",
+    instead: "look at the status again, and then decide again",
+};
+
 /// An operator's order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Order {
@@ -76,7 +82,12 @@ impl Coordinator {
     /// # Errors
     /// The reason for the refusal, and what to do instead.
     pub fn may(&self, order: &Order) -> Result<(), Denial> {
-        judge(self.case(order))
+        judge(self.case(order))?;
+        // The order's record would follow that SUSPECT record, and clear a loss that no operator has seen.
+        if *order == Order::ClearSuspect && self.suspecting {
+            return Err(LOSS_BEING_RECORDED);
+        }
+        Ok(())
     }
 
     /// Pairs the order with the current state of its subject.
@@ -85,11 +96,7 @@ impl Coordinator {
         match order {
             Order::Forget { xid, participant } => Case::Forget(self.heuristic_at(*xid, participant)),
             Order::Decide { xid, known, .. } => Case::Decide(self.record_at(*xid, known.as_deref())),
-            Order::ClearSuspect => Case::ClearSuspect(if self.is_suspect() {
-                LogAt::Suspect
-            } else {
-                LogAt::Whole
-            }),
+            Order::ClearSuspect => Case::ClearSuspect(self.log_at()),
             Order::Control(Control::Abort(xid)) => Case::Abort(self.transaction_at(*xid)),
             Order::Control(Control::Retry(xid)) => Case::Retry(self.transaction_at(*xid)),
             Order::Control(Control::Pause(xid)) => Case::Pause(self.transaction_at(*xid)),
@@ -189,6 +196,17 @@ impl Coordinator {
         }
         let drained = names.find(|name| self.fold.drained.contains_key(&Some((*name).clone())));
         drained.map(|name| Refusal::Drained(Some(name.clone())))
+    }
+
+    fn log_at(&self) -> LogAt {
+        // A second order behind one that is being forced has nothing left to clear, unless a new loss lies between them.
+        let mut pending = self.pending.iter();
+        let is_cleared = pending.any(|(_, record)| matches!(record, Record::SuspectCleared { .. }));
+        if self.suspecting || (self.is_suspect() && !is_cleared) {
+            LogAt::Suspect
+        } else {
+            LogAt::Whole
+        }
     }
 
     fn transaction_at(&self, xid: Xid) -> TransactionAt {

@@ -164,6 +164,23 @@ fn clearing_suspect_takes_work_again_and_the_same_loss_makes_it_suspect_no_more(
 }
 
 #[test]
+fn clearing_suspect_does_not_clear_a_second_loss_that_is_being_forced() {
+    let mut bench = Bench::new("a b");
+    bench.play(
+        "join b knowing 1000; force
+         join a knowing 2000 ~> append! SUSPECT a 2000
+         order clear ~> Denied(NEW_LOSS)
+         force
+         order clear => append! SUSPECT_CLEARED
+         order clear ~> Denied(NOT_SUSPECT)
+         join b knowing 3000 ~> append! SUSPECT b 3000  # it follows the order in the log, so it stays
+         order clear ~> Denied(NEW_LOSS)
+         force",
+    );
+    assert!(bench.machine.is_suspect());
+}
+
+#[test]
 fn an_attempt_behind_a_quarantined_record_is_decided_once() {
     let mut bench = second_start(vec![damaged(Some(xid(1, 1)), None)]);
     bench.play("a: INQUIRE 1/1 => a < UNKNOWN 1/1");
