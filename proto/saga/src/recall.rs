@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use covenant_proto::v1::{
-    HistoryRecord, HistoryState, SagaNoteKind as Note, SagaOrder, SagaProblem, StepState, StepWork,
+    HistoryRecord, HistoryState, SagaNoteKind as Note, SagaOrder, SagaProblem, SagaStep, StepKind, StepState,
+    StepWork,
 };
 
 use crate::definition::stages;
@@ -37,7 +38,7 @@ pub fn recipients(work: &StepWork) -> impl Iterator<Item = &str> {
 }
 
 /// Checks that a record is of a step that these steps send to whoever remembers it.
-pub fn check_record(steps: &[covenant_proto::v1::SagaStep], record: &HistoryRecord) -> Result<Key, Refusal> {
+pub fn check_record(steps: &[SagaStep], record: &HistoryRecord) -> Result<Key, Refusal> {
     let fitting = Key::parse(&record.id).filter(|key| {
         let step = steps.get((key.step as usize).wrapping_sub(1));
         let work = step.and_then(|step| if key.undo { &step.undo } else { &step.forward }.as_ref());
@@ -85,12 +86,17 @@ impl Saga {
             next.rule_out(&known, turns_back && !was_turned_back);
         }
         if turns_back && !next.has_turned_back() {
+            next.note_final_actions();
             next.may_turn_back()?;
             next.turn_back("by an operator's command");
         }
+        let last_known = known.keys().map(|(_, step)| *step).max().unwrap_or(0);
         match next.has_turned_back() {
-            false => next.stop_at_gaps(&known),
-            true if !was_turned_back => next.fence_actions(),
+            false => {
+                next.stop_at_gaps(&known, last_known);
+                next.fence_actions(0);
+            }
+            true if !was_turned_back => next.fence_actions(last_known),
             true => {}
         }
         let way = if next.has_turned_back() { "back" } else { "forward" };
@@ -180,15 +186,45 @@ impl Saga {
         }
     }
 
-    /// The former coordinator may have sent any unfinished action. Marking it uncertain cancels it at its barrier before
-    /// the earlier steps are undone.
-    fn fence_actions(&mut self) {
-        for step in 1..=self.steps().len() as u32 {
-            let defined = &self.steps()[step as usize - 1];
-            let is_action = defined.forward.iter().any(|work| work.action.is_some());
-            if !is_action || defined.kind() == covenant_proto::v1::StepKind::MustSucceed {
-                continue;
+    /// The former coordinator may have sent the actions of the first unfinished stage. They are marked as uncertain, so
+    /// that the saga never gives one up without cancelling it at its barrier. Stages up to step `last_known` were all sent.
+    fn fence_actions(&mut self, last_known: u32) {
+        for stage in stages(self.steps()) {
+            let state = |step| self.find(step, false).map(|at| self.run(at).state());
+            let has_failed = stage.clone().any(|step| state(step) == Some(StepState::Failed));
+            let is_finished = stage
+                .clone()
+                .all(|step| matches!(state(step), Some(StepState::Done | StepState::Skipped)));
+            // An undo is sent only once all later stages have their outcomes.
+            let has_undo = stage.clone().any(|step| self.find(step, true).is_some());
+            let is_last = has_failed || has_undo || (!is_finished && stage.end > last_known);
+            stage.for_each(|step| self.fence(step));
+            if is_last {
+                return;
             }
+        }
+    }
+
+    /// An action that must succeed counts as begun once the steps before it are done, because it may be on its way.
+    fn note_final_actions(&mut self) {
+        let is_done = |step| {
+            self.find(step, false)
+                .is_some_and(|at| self.run(at).state() == StepState::Done)
+        };
+        let next = stages(self.steps())
+            .into_iter()
+            .find(|stage| !stage.clone().all(is_done));
+        for step in next.into_iter().flatten() {
+            if self.steps()[step as usize - 1].kind() == StepKind::MustSucceed {
+                self.fence(step);
+            }
+        }
+    }
+
+    fn fence(&mut self, step: u32) {
+        let defined = &self.steps()[step as usize - 1];
+        let is_action = defined.forward.iter().any(|work| work.action.is_some());
+        if is_action && (defined.kind() != StepKind::MustSucceed || !self.has_turned_back()) {
             let at = self.find_or_add(step, false);
             if matches!(self.run(at).state(), StepState::Unspecified | StepState::Waiting) {
                 self.edit(at).uncertain = true;
@@ -199,11 +235,10 @@ impl Saga {
     }
 
     /// A step that nobody remembers, before one that ran, was read-only, settled by hand, or lost at its participant.
-    fn stop_at_gaps(&mut self, known: &Known<'_>) {
-        let last = known.keys().map(|(_, step)| *step).max().unwrap_or(0);
+    fn stop_at_gaps(&mut self, known: &Known<'_>, last_known: u32) {
         let earlier = stages(self.steps())
             .into_iter()
-            .filter(|stage| stage.clone().all(|step| step < last));
+            .filter(|stage| stage.end <= last_known);
         for step in earlier
             .flatten()
             .filter(|step| !known.contains_key(&(false, *step)))

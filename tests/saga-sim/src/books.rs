@@ -63,7 +63,7 @@ impl Books {
             require(self.has(step, false), "a step that never ran was undone")?;
             let may_undo = self
                 .pivot(steps)
-                .is_none_or(|n| self.skipped.contains(&(n, false)));
+                .is_none_or(|n| self.skipped.contains(&(n, false)) || self.pivot_repaired);
             require(may_undo, "a step was undone after the pivot")?;
             let may_wait = |n| stage(n) <= stage(step) || self.late.contains(&n);
             return require(

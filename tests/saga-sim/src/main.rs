@@ -1,10 +1,11 @@
 //! Runs the real machine of sagas in a simulated world with faults, and checks PROTOCOL.md, section 13.
 //!
-//! A transaction is just its decision in the log here; `covenant-sim` checks two-phase commit. Damaged and restored logs, results
+//! A transaction is just its decision in the log here; `covenant-sim` checks two-phase commit. Damaged records, results
 //! and retention are not simulated.
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod books;
+mod loss;
 mod moves;
 mod plans;
 mod search;
@@ -23,7 +24,7 @@ const SHAPES: [&str; 5] = ["Utt Utt Pt", "Uta Uat", "Uaa Pa", "Uaa Utt+", "Pt Ma
 /// From so many seeds on, each of the situations must have happened: otherwise the checks prove little.
 const ENOUGH_SEEDS: u64 = 1_000;
 const SITUATIONS: &str = "COMPLETED,COMPENSATED,STUCK,by hand,cancelled,commit recovered,completion before answer,\
-    earned retry,late delivery barred,late success undone,log cut,new id,opened again";
+    earned retry,late delivery barred,late success undone,log cut,new id,opened again,recovered,restored,retry refused";
 
 /// Simulates sagas with crashes, repeats and late messages. Exits with 1 if a promise is broken.
 #[derive(Parser)]

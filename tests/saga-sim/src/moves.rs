@@ -34,6 +34,9 @@ pub(crate) enum Move {
     Checkpoint,
     /// The log is declared suspect, although it lacks nothing.
     Suspect,
+    Backup,
+    /// The log is lost, and replaced by the last backup or an empty one.
+    Restore,
     Cancel(SagaId),
     /// About a stuck run, or the whole saga.
     Order(SagaId, Option<Key>, SagaOrder),
@@ -69,6 +72,7 @@ impl World<'_> {
         }
         let unsent = (0..state.completions.len()).filter(|at| !state.completions[*at].is_sent);
         moves.extend(unsent.map(Move::Complete));
+        moves.extend(state.books.keys().filter_map(|id| self.resumption(id)));
         moves
     }
 
@@ -79,10 +83,19 @@ impl World<'_> {
             Move::Tick,
             Move::Checkpoint,
             Move::Suspect,
+            Move::Backup,
             Move::Crash(0, 100_000_000),
         ];
         moves.extend((0..=state.tail.len()).map(|kept| Move::Crash(kept, 0)));
         moves.extend((1..state.tail.len()).map(Move::Flush));
+        // No participant remembers work that was done by hand, so the log must not lose it.
+        moves.extend(
+            state
+                .books
+                .values()
+                .all(|books| !books.by_hand)
+                .then_some(Move::Restore),
+        );
         moves.extend((0..state.completions.len()).map(Move::Complete));
         for at in 0..state.strays.len() {
             moves.extend([DONE, REFUSED, Answer::Accepted].map(|wish| Move::Stray(at, wish, true)));
@@ -184,6 +197,8 @@ impl World<'_> {
             }
             Move::Checkpoint => self.checkpoint(),
             Move::Suspect => self.step(Event::HistoryLost)?,
+            Move::Backup => self.back_up(),
+            Move::Restore => self.restore()?,
             Move::Cancel(id) => self.ask(CANCEL, id, Ask::Cancel(String::new()))?,
             Move::Order(id, key, what) => self.order(id, key, what)?,
         }
@@ -203,6 +218,10 @@ impl World<'_> {
             } else {
                 self.act(&call, known, wish)
             };
+        }
+        if self.state.losses.decisions.contains(&call.key) && (known == Some(DONE) || call.must_not_run) {
+            // The coordinator has no record: a participant refuses the repeat of a commit, and a question gets UNKNOWN.
+            return Ok(Answer::Unknown("the log does not show it".into()));
         }
         self.sometimes(call.must_not_run && known == Some(DONE), "commit recovered");
         let known = known.or(call.must_not_run.then_some(Answer::Interrupted));
@@ -277,6 +296,19 @@ impl World<'_> {
                 self.take_effect(key)?;
             }
         }
+        let memory = self.memory(&id);
+        let is_undoing = memory
+            .iter()
+            .flat_map(|one| &one.records)
+            .any(|one| one.id.contains("undo"));
+        let is_forward = self
+            .machine
+            .latest(&id)
+            .is_some_and(|one| progress(one).turned_back.is_empty());
+        self.sometimes(
+            what == SagaOrder::Retry && is_undoing && is_forward,
+            "retry refused",
+        );
         let step = key.map(|key| key.step.to_string()).unwrap_or_default();
         self.ask(
             ORDER,
@@ -284,6 +316,7 @@ impl World<'_> {
             Ask::Order(Order {
                 what,
                 step,
+                memory,
                 ..Order::default()
             }),
         )?;

@@ -22,7 +22,7 @@ pub(crate) fn simulate(
     let (mut faults, rarity, is_slow) = (rng.u8(..40), rng.u8(2..8), rng.bool());
     let weight = |one: &Move| match one {
         Move::Stray(..) | Move::Finish(..) | Move::Complete(_) if is_slow => 0.02,
-        Move::Suspect | Move::Cancel(_) => 0.2,
+        Move::Suspect | Move::Restore | Move::Cancel(_) => 0.2,
         Move::Order(..) | Move::Serve(_, covenant_saga::Answer::Accepted) => 6.0,
         _ => 1.0,
     };

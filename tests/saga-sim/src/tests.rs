@@ -30,6 +30,12 @@ fn the_model_keeps_every_promise() {
 }
 
 #[test]
+fn g14_a_saga_that_goes_on_without_asking_its_participants_breaks_a_promise() {
+    let report = run("--plant no-recall").unwrap_err();
+    assert!(report.contains("Restore, "), "{report}");
+}
+
+#[test]
 fn planted_bugs_are_found_and_the_printed_command_repeats_them() {
     for (flags, finding) in [
         ("no-barrier", "an effect happened twice"),

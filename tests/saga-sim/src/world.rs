@@ -25,6 +25,7 @@ pub(crate) enum Plant {
     WrongOrder,
     LateSuccessIgnored,
     NoRetryBudget,
+    NoRecall,
 }
 
 #[derive(Clone, Hash)]
@@ -59,10 +60,10 @@ pub(crate) struct State {
     pub(crate) tail: VecDeque<Entry>,
     durable: u64,
     /// Durable records that the machine has not yet reported as changes.
-    unreported: VecDeque<(SagaRecord, bool)>,
+    pub(crate) unreported: VecDeque<(SagaRecord, bool)>,
     /// The last durable record of each saga, and whether it was forced.
     pub(crate) shown: BTreeMap<SagaId, (SagaRecord, bool)>,
-    archive: BTreeMap<SagaId, SagaRecord>,
+    pub(crate) archive: BTreeMap<SagaId, SagaRecord>,
     /// The rows of the barriers, and the durable decisions of transactions.
     pub(crate) outcomes: BTreeMap<Key, Answer>,
     pub(crate) calls: Vec<Flight>,
@@ -76,6 +77,7 @@ pub(crate) struct State {
     retries: BTreeSet<Key>,
     unanswered: usize,
     pub(crate) books: BTreeMap<SagaId, Books>,
+    pub(crate) losses: crate::loss::Losses,
 }
 
 #[derive(Clone, Default)]
@@ -84,7 +86,7 @@ pub(crate) struct World<'a> {
     pub(crate) plant: Option<Plant>,
     pub(crate) machine: Machine,
     /// The last checkpoint and the durable log after it, as the next start reads them.
-    disk: Replay,
+    pub(crate) disk: Replay,
     pub(crate) state: State,
     pub(crate) seen: BTreeSet<&'static str>,
 }
@@ -171,8 +173,10 @@ impl<'a> World<'a> {
             Effect::Reply(request, reply) => {
                 self.state.unanswered -= 1;
                 let Ok(record) = reply else {
+                    // A restored log does not know the actions that were sent after its backup.
+                    let is_unknown = self.state.losses.happened && request != START;
                     return require(
-                        matches!(request, CANCEL | ORDER),
+                        matches!(request, CANCEL | ORDER) || is_unknown,
                         "a start or completion was refused",
                     );
                 };
@@ -208,11 +212,14 @@ impl<'a> World<'a> {
         }
         let key = call.key;
         if let Some(attempt) = key.attempt.checked_sub(1) {
-            let before = self.state.outcomes.get(&Key {
+            let before = Key {
                 attempt,
                 ..key.clone()
-            });
-            let is_spent = !matches!(before, None | Some(Answer::Done(_) | Answer::Accepted));
+            };
+            let is_spent = match self.state.outcomes.get(&before) {
+                None => self.state.losses.decisions.contains(&before),
+                Some(outcome) => !matches!(outcome, Answer::Done(_) | Answer::Accepted),
+            };
             require(
                 is_spent,
                 "a new id was used while the one before could take effect",
