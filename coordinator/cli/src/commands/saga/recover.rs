@@ -56,7 +56,7 @@ impl Args {
                 .map_err(|why| wrong(format!("the name of {path} is no saga's id: {why}; or give --id")))?;
             let request = RecoverSagaRequest {
                 saga_id: id.clone(),
-                definition: Some(file::read(path)?),
+                definition: Some(file::read(path)?.definition),
                 actor: order.confirm.actor(),
                 reason: order.reason.clone(),
                 validate_only: true,
