@@ -301,6 +301,9 @@ impl Config {
         within!(etcd.lease_ms, 1_000, 600_000);
         within!(etcd.keep_bytes, 64 << 10, 512 << 20);
         within!(etcd.copies, 1, 9);
+        if self.etcd.quota_bytes > 0 {
+            within!(etcd.quota_bytes, 1 << 20, 1 << 40);
+        }
         if self.etcd.is_on() && self.etcd.place().is_none() {
             // The text before an @ may contain a password.
             let shown = self.etcd.url.rsplit('@').next().unwrap_or_default();
