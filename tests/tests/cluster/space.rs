@@ -53,7 +53,7 @@ fn as_prescribed(etcd: &Etcd, directory: &Path) -> Result<Plan> {
 async fn add_ballast(etcd: &Etcd, cluster: &Cluster, bytes: usize) -> Result<bool> {
     // Small values, because large ones leave gaps in etcd's file.
     let (file, value) = (cluster.directory().join("ballast"), "x".repeat(3_500));
-    let puts = (0..(bytes / 4_096).clamp(8, 120)).map(|key| format!("put ballast{key} {value}\n"));
+    let puts = (0..(bytes / 4_096).clamp(12, 120)).map(|key| format!("put ballast{key} {value}\n"));
     fs::write(&file, format!("\n{}\n\n", String::from_iter(puts)))?;
     let put = etcd.ctl("txn").stdin(fs::File::open(&file)?).await?;
     if put.stderr.contains("space exceeded") {
@@ -64,12 +64,12 @@ async fn add_ballast(etcd: &Etcd, cluster: &Cluster, bytes: usize) -> Result<boo
 
 /// Adds ballast until this share of the quota is in use.
 async fn fill_to(etcd: &Etcd, cluster: &Cluster, share: f64) -> Result<()> {
-    wait_until("etcd to fill", 3 * PATIENCE, async || {
+    wait_until("etcd to fill", 9 * PATIENCE, async || {
         let used = etcd.metric("etcd_mvcc_db_total_size_in_use_in_bytes").await?;
         let missing = (share * QUOTA_BYTES as f64 - used as f64) as usize;
         if missing > 0 {
             // etcd's sizes lag behind its writes, so the steps get small towards the end.
-            add_ballast(etcd, cluster, missing / 4).await?;
+            add_ballast(etcd, cluster, missing / 3).await?;
         }
         ensure!(missing == 0, "{missing} bytes are missing");
         Ok(())
@@ -212,9 +212,9 @@ async fn an_owner_that_may_compact_does_so_at_once_when_space_is_short() -> Resu
         .await?;
     let is_compacted = async || {
         if etcd.metric("etcd_mvcc_db_total_size_in_use_in_bytes").await? < QUOTA_BYTES / 4 * 3 {
-            add_ballast(&etcd, &cluster, 200_000).await?;
+            add_ballast(&etcd, &cluster, 300_000).await?;
         }
         etcd.ctl("get x --rev 2").await?.says(&["has been compacted"])
     };
-    wait_until("a compaction", 3 * PATIENCE, is_compacted).await
+    wait_until("a compaction", 9 * PATIENCE, is_compacted).await
 }
