@@ -157,16 +157,17 @@ fn parse(payloads: Payloads<'_>) -> Result<SagaDefinition, String> {
 fn explain(error: &serde_saphyr::Error, text: &str) -> String {
     let why = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
     let index = error.location().and_then(|at| at.line().checked_sub(1));
-    match index.and_then(|index| text.lines().nth(index as usize)) {
-        Some(line) if line.contains(" //") || line.contains(" /*") => {
-            format!(
-                "{why}: {:?}; neither JSON nor YAML has // or /* comments",
-                format!("{line:.200}")
-            )
+    let Some(line) = index.and_then(|index| text.lines().nth(index as usize)) else {
+        return why;
+    };
+    let hint = match crate::parse::visible(&line.replace('\t', " ")) {
+        Err(invisible) => format!("; {invisible}"),
+        Ok(line) if line.contains(" //") || line.contains(" /*") => {
+            "; neither JSON nor YAML has // or /* comments".into()
         }
-        Some(line) => format!("{why}: {:?}", format!("{line:.200}")),
-        None => why,
-    }
+        Ok(_) => String::new(),
+    };
+    format!("{why}: {:?}{hint}", format!("{line:.200}"))
 }
 
 impl Step {
