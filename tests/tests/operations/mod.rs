@@ -6,6 +6,7 @@ mod by_hand;
 mod damaged_logs;
 mod demo;
 mod full_disk;
+mod inputs;
 mod log;
 mod operators;
 mod readme;

@@ -69,8 +69,15 @@ async fn a_wrong_file_is_refused_with_its_line_and_the_cause() -> Result<()> {
         pivot: true, undo: {action: s} => would never run
         undo: {action: s, uses: [pay]} => the result of
         undo: {action: s, text: a, json: 1} => only one of
-        undo: {action: s, json: 123456789012345678901234} => lose digits
-        undo: {action: s, json: {phone: 0812}} => lose digits
+        undo: {action: s, json: {phone: 0812}} => `phone` in line 6 is 0812
+        undo: {action: s, json: {phone: +6681}} => not a number in JSON
+        undo: {action: s, json: [0x1F]} => not a number in JSON
+        undo: {action: s, json: {amount: 1,000}} => key without a value
+        undo: {action: s, json: {amount:5}} => space after each colon
+        undo: {action: s, json: {1: a, '1': b}} => duplicate
+        undo: {action: s, json: {a: 5 /* baht */}} => comment
+        undo: {action: s, text: !urgent order} => tag
+        undo: none, deadline: '3,600s' => thousands
         owner:\u{a0}me => \\u{a0}
         undo: {transfer: {from: a/x, to: a/y, amount: 1.50}} => minor units
         undo: {post: {from: a/x, to: a/y, amount: 1}} => `reservation`";
@@ -78,8 +85,62 @@ async fn a_wrong_file_is_refused_with_its_line_and_the_cause() -> Result<()> {
         let file = format!("{PAY}  - {{name: b, do: {{action: s}}, {keys}}}");
         check(file, 2).await?.says(&["SAGA_FILE", "line 6", cause])?;
     }
+    let step = "steps:\n- name: a\n  pivot: true\n  do:\n    action: s\n    ";
+    let json = r#"{"steps": [{"name": "a", "pivot": true, "do": {"action": "s", "json": {"a": "#;
+    for (file, cause) in [
+        (format!("{step}text: Room #12"), "# begins a comment"),
+        (
+            format!("{step}json:\n      colour: #fff\n      a: 1"),
+            "# begins a comment",
+        ),
+        (format!("{json}\"x\", // note\n\"b\": 1}}}}}}]}}"), "comment"),
+        (format!("{json}[1\n2]}}}}}}]}}"), "not JSON"),
+        (format!("{json}NaN}}}}}}]}}"), "not JSON"),
+    ] {
+        check(&file, 2).await?.says(&["line ", cause]).context(file)?;
+    }
     check(b"name: caf\xe9", 2).await?.says(&["save it as UTF-8"])?;
     check("", 2).await?.says(&["empty"])
+}
+
+#[tokio::test]
+async fn a_payload_is_sent_and_shown_as_it_is_written() -> Result<()> {
+    let fields =
+        r#""a":10.00,"b":[1.10,1e3,-0],"c":123456789012345678901234,"d":0.12345678901234567890,"é":null"#;
+    let mut file = format!(
+        "# é\n{PAY}  - {{name: b, owner: &o me, backoff: &t 1s, undo: none, do: &w {{action: s, json: {{url: http://x/y, {fields}}}}}}} # a note\n"
+    );
+    for number in 0..21 {
+        file += &format!(
+            "  - {{name: s{number}, owner: *o, backoff: *t, timeout: *t, do: {{<<: *w}}, undo: *w}}\n"
+        );
+    }
+    let sent = format!("{{{}}}", fields.replace(r#""é""#, r#""url":"http://x/y","é""#));
+    let shown = check(&file, 0).await?.json()?;
+    assert_eq!(shown.text("payloads.0.shown")?, "debit alice 100 THB");
+    for at in [4, 45, 46] {
+        assert_eq!(shown.text(&format!("payloads.{at}.shown"))?, sent);
+    }
+    let steps = SagaDefinition::decode(&*BASE64_STANDARD.decode(shown.text("definition_base64")?)?)?.steps;
+    assert_eq!(steps[1].forward.clone().unwrap().action.unwrap().operation, sent);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_saga_that_an_earlier_version_started_from_the_same_file_is_the_same_saga() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let step = |payload: &str| format!("name: call, undo: none, do: {{action: away, {payload}}}");
+    // These are the bytes that earlier versions made of `{z: 1, price: 10.50}`.
+    for (payload, code) in [
+        (r#"text: '{"price":10.5,"z":1}'"#, 7),
+        ("json: {z: 1, price: 10.50}", 7),
+        ("json: {z: 1, price: 10.60}", 1),
+    ] {
+        start(&cluster, &step(payload), "--id A --wait --timeout 1ms")?
+            .exits(code)
+            .await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
