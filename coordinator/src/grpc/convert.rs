@@ -186,6 +186,7 @@ fn unknown(cause: UnknownCause) -> &'static str {
 
 fn branch(view: &BranchView, unconfirmed: &[Name]) -> v1::BranchStatus {
     v1::BranchStatus {
+        operation: Default::default(),
         participant: view.participant.as_str().to_owned(),
         state: branch_state(view.state).into(),
         reason: view.reason.as_ref().map(words::no_reason),

@@ -171,6 +171,7 @@ mod tests {
         };
         let lineage = Lineage(u128::MAX);
         let branch = BranchView {
+            operation: Default::default(),
             participant: name.clone(),
             state: BranchState::HeuristicAbort,
             reason: Some(reason.clone()),

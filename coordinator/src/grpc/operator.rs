@@ -6,7 +6,7 @@ use covenant_proto::v1::operator_service_server::OperatorService;
 use covenant_proto::v1::*;
 use tonic::{Request, Response, Status};
 
-use super::{Rpc, convert, operator_views as views, orders, page};
+use super::{Rpc, operator_views as views, orders, page};
 use crate::driver::{Driver, Handle, Phase};
 use crate::refusal;
 
@@ -53,7 +53,7 @@ impl OperatorService for OperatorApi {
         request: Request<FindTransactionsRequest>,
     ) -> Rpc<FindTransactionsResponse> {
         let found = self.on_loop(request, views::find).await?;
-        let transactions = found.iter().map(convert::transaction).collect();
+        let transactions = found.iter().map(views::with_operations).collect();
         Ok(page::answer(FindTransactionsResponse { transactions }))
     }
 

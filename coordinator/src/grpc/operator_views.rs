@@ -204,6 +204,17 @@ pub(super) fn find(driver: &mut Driver, request: v1::FindTransactionsRequest) ->
     ids.iter().map(get).collect()
 }
 
+/// A transaction with the operations that its COMMIT has kept. Callers never get them, because they may be another's.
+pub(super) fn with_operations(reported: &Reported) -> v1::Transaction {
+    let mut shown = convert::transaction(reported);
+    if shown.outcome() == v1::Outcome::Committed {
+        for (shown, branch) in shown.branches.iter_mut().zip(&reported.view.branches) {
+            shown.operation = branch.operation.0.as_deref().unwrap_or_default().to_vec().into();
+        }
+    }
+    shown
+}
+
 pub(super) fn describe(
     driver: &mut Driver,
     request: v1::DescribeTransactionRequest,

@@ -8,7 +8,8 @@ use std::borrow::Cow;
 use covenant_proto::log::v1::{self as stored, AbortCause};
 use covenant_proto::v1;
 use covenant_rules::{
-    AbortReason, BranchRecord, Fingerprint, Heuristic, Lineage, NoReason, Outcome, TransactionId, Vote, Xid,
+    AbortReason, BranchRecord, Fingerprint, Heuristic, Lineage, NoReason, Noted, Outcome, TransactionId,
+    Vote, Xid,
 };
 
 use crate::error::required;
@@ -18,7 +19,7 @@ use crate::record::read;
 use crate::{Error, ids, trace, words};
 
 /// A self-contained outcome for the archive: 132 bytes for two branches with names of 8 bytes and an id of 4, of
-/// which 72 are random (lineages, incarnation, fingerprint).
+/// which 72 are random (lineages, incarnation, fingerprint). The operations that a COMMIT keeps come on top.
 #[must_use]
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
     let mut bytes = buffer_for(outcome);
@@ -130,8 +131,9 @@ pub(crate) fn payload(outcome: &Outcome) -> Vec<u8> {
 /// Room for an outcome without a reason or a trace.
 fn buffer_for(outcome: &Outcome) -> Vec<u8> {
     const FIXED_BYTES: usize = 96;
-    const BRANCH_BYTES: usize = 27;
-    let branch = |branch: &BranchRecord| BRANCH_BYTES + branch.participant.as_str().len();
+    const BRANCH_BYTES: usize = 31;
+    let branch =
+        |branch: &BranchRecord| BRANCH_BYTES + branch.participant.as_str().len() + operation(branch).len();
     let branches: usize = outcome.branches.iter().map(branch).sum();
     Vec::with_capacity(FIXED_BYTES + outcome.transaction_id.as_str().len() + branches)
 }
@@ -169,6 +171,11 @@ fn put_branch(bytes: &mut Vec<u8>, branch: &BranchRecord) {
         }
     }
     put_heuristic(bytes, 7, branch.forgotten);
+    put_bytes(bytes, 8, operation(branch));
+}
+
+fn operation(branch: &BranchRecord) -> &[u8] {
+    branch.operation.0.as_deref().unwrap_or_default()
 }
 
 fn put_reason(bytes: &mut Vec<u8>, reason: &AbortReason) {
@@ -271,6 +278,7 @@ fn from_branch(branch: &stored::StoredBranch) -> Result<BranchRecord, Error> {
         participant: ids::name("StoredBranch.participant", &branch.participant)?,
         lineage: pair("StoredBranch.lineage", branch.lineage_high, branch.lineage_low)?.map(Lineage),
         vote,
+        operation: Noted((!branch.operation.is_empty()).then(|| branch.operation[..].into())),
         forgotten: match branch.forgotten {
             0 => None,
             value => words::from_heuristic("StoredBranch.forgotten", value)?,

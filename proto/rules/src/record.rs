@@ -4,8 +4,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::{
-    AbortReason, Decision, Fingerprint, Floor, Heuristic, Incarnation, Lineage, Name, RetentionLimits, Trace,
-    TransactionId, UnixMillis, Vote, Xid,
+    AbortReason, Decision, Fingerprint, Floor, Heuristic, Incarnation, Lineage, Name, Noted, RetentionLimits,
+    Trace, TransactionId, UnixMillis, Vote, Xid,
 };
 
 /// Who decided something by hand, and why.
@@ -62,6 +62,9 @@ pub struct BranchRecord {
     pub vote: Option<Vote>,
     /// The branch's heuristic, once it is forgotten; never `Mixed`.
     pub forgotten: Option<Heuristic>,
+    /// The operation of a committed branch, if it is short. A participant that was restored from a backup is corrected
+    /// from it.
+    pub operation: Noted<Option<Arc<[u8]>>>,
 }
 
 /// A decided attempt: the content of COMMIT and ABORT records and of retained outcomes.

@@ -213,6 +213,7 @@ pub(super) fn usual_outcome() -> Outcome {
         lineage: Some(Lineage(lineage)),
         vote: Some(Vote::Yes),
         forgotten: None,
+        operation: Default::default(),
     };
     Outcome {
         xid: Xid {

@@ -151,7 +151,7 @@ prop_compose! {
         vote in option::of(vote()),
         forgotten in option::of(prop_oneof![done_by_hand(), Just(Heuristic::Hazard)]),
     ) -> BranchRecord {
-        BranchRecord { participant, lineage, vote, forgotten }
+        BranchRecord { participant, lineage, vote, forgotten, operation: Default::default() }
     }
 }
 

@@ -38,8 +38,11 @@ pub enum State {
     Aborted,
 }
 
-/// The longest operation that is kept after its vote: about the size of a [`Branch`], so the bounds on branches cover it.
-const MAX_SHOWN_BYTES: usize = 256;
+/// The longest operation that is kept after its vote. It is so small that the bounds on branches cover it.
+const MAX_SHOWN_BYTES: usize = 512;
+
+/// A COMMIT with more branches keeps no operations, so that they add at most 4 KiB to an outcome.
+const MAX_KEEPING_BRANCHES: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Branch {
@@ -59,12 +62,13 @@ pub(super) struct Branch {
 }
 
 impl Branch {
-    fn record(&self) -> BranchRecord {
+    fn record(&self, keeps_operation: bool) -> BranchRecord {
         BranchRecord {
             participant: self.participant.clone(),
             lineage: self.lineage,
             vote: self.vote.clone(),
             forgotten: None,
+            operation: Noted(self.shown.0.as_ref().filter(|_| keeps_operation).cloned()),
         }
     }
 
@@ -151,7 +155,7 @@ impl Transaction {
         let branch = |record: &BranchRecord| Branch {
             participant: record.participant.clone(),
             operation: None,
-            shown: Noted(None),
+            shown: record.operation.clone(),
             lineage: record.lineage,
             vote: record.vote.clone(),
             resolved: resolved(&record.participant),
@@ -176,6 +180,8 @@ impl Transaction {
     }
 
     pub(super) fn outcome(&self, xid: Xid) -> Outcome {
+        let keeps_operations = self.aborted.is_none() && self.branches.len() <= MAX_KEEPING_BRANCHES;
+        let record = |branch: &Branch| branch.record(keeps_operations);
         Outcome {
             xid,
             transaction_id: self.transaction_id.clone(),
@@ -183,7 +189,7 @@ impl Transaction {
             created: self.created,
             decided: self.decided,
             aborted: self.aborted.clone(),
-            branches: self.branches.iter().map(Branch::record).collect(),
+            branches: self.branches.iter().map(record).collect(),
             heuristic: None,
             trace: self.trace.clone(),
         }

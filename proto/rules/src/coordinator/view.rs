@@ -26,6 +26,8 @@ pub struct BranchView {
     pub heuristic: Option<Heuristic>,
     /// Whether the heuristic differs from the decision; `None` without a heuristic, or while that is not known.
     pub damage: Option<bool>,
+    /// Its operation, if that is short and still kept.
+    pub operation: Noted<Option<alloc::sync::Arc<[u8]>>>,
 }
 
 impl BranchView {
@@ -119,8 +121,8 @@ pub struct Overview {
 }
 
 impl Coordinator {
-    /// The operation of a branch that voted or was aborted, while its transaction runs. `None` for one of more than 256
-    /// bytes, and after a restart: operations are not stored.
+    /// The operation of a branch that voted or was aborted, while its transaction runs. `None` for one of more than 512
+    /// bytes, and after a restart unless its COMMIT has it.
     #[must_use]
     pub fn operation(&self, xid: Xid, participant: &Name) -> Option<alloc::sync::Arc<[u8]>> {
         let mut branches = self.transactions.get(&xid)?.branches.iter();
@@ -248,7 +250,7 @@ impl Coordinator {
             let branch = Branch {
                 participant: record.participant.clone(),
                 operation: None,
-                shown: crate::Noted(None),
+                shown: record.operation.clone(),
                 lineage: record.lineage,
                 vote: record.vote.clone(),
                 resolved: true,
@@ -323,6 +325,7 @@ impl Coordinator {
             (None, None) => (ordinary(branch, state), None, None),
         };
         BranchView {
+            operation: branch.shown.clone(),
             participant: branch.participant.clone(),
             state: branch_state,
             reason: no_reason(branch.vote.as_ref()),
