@@ -1,15 +1,17 @@
 //! The trait through which [`LedgerService`](crate::LedgerService) reaches a ledger, on a journal or in a database.
 
+use std::ops::Bound;
+
 use covenant_codec::AuditLink;
 use covenant_proto::ledger::v1 as proto;
 use covenant_rules::{TransactionId, Xid};
 
 use crate::account::{Account, AccountName, Currency, OpenSpec};
-use crate::effect::EffectPage;
+use crate::effect::{EffectPage, Operations};
 use crate::entry::Entry;
 use crate::error::Error;
 use crate::read::{Hold, HoldPlace};
-use crate::service::show_account;
+use crate::service::{show_account, timestamp};
 use crate::store::Ledger;
 
 /// Counters of writes to a ledger's log. They only rise while its process runs.
@@ -106,6 +108,35 @@ pub trait Backend: Clone + Send + Sync + 'static {
         attempts: Vec<(Xid, TransactionId)>,
     ) -> impl Future<Output = Result<EffectPage, Error>> + Send;
 
+    /// Calls [`Self::effects_of`] or, without attempts, [`Self::effects`], and adds the operations that the ledger has
+    /// kept. The default adds none.
+    fn effects_with_operations(
+        &self,
+        attempts: Vec<(Xid, TransactionId)>,
+        from: Option<Vec<u8>>,
+        limit: usize,
+    ) -> impl Future<Output = Result<(EffectPage, Operations), Error>> + Send {
+        async move {
+            let page = if attempts.is_empty() {
+                self.effects(from, limit).await?
+            } else {
+                self.effects_of(attempts).await?
+            };
+            Ok((page, Operations::new()))
+        }
+    }
+
+    /// Lists up to `limit` open reservations after the account and name `after`, of the transactions whose id begins
+    /// with `id_prefix`. The default has none.
+    fn reservations(
+        &self,
+        _id_prefix: String,
+        _after: Option<(AccountName, String)>,
+        _limit: usize,
+    ) -> impl Future<Output = Result<Vec<proto::Reservation>, Error>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+
     /// Lists up to `limit` operators' orders, starting at number `from`.
     fn audit(&self, from: u64, limit: usize) -> impl Future<Output = Result<Vec<AuditLink>, Error>> + Send;
 
@@ -194,6 +225,58 @@ impl Backend for Ledger {
 
     async fn effects_of(&self, attempts: Vec<(Xid, TransactionId)>) -> Result<EffectPage, Error> {
         self.read(move |ledger| ledger.effects_of(&attempts)).await
+    }
+
+    async fn effects_with_operations(
+        &self,
+        attempts: Vec<(Xid, TransactionId)>,
+        from: Option<Vec<u8>>,
+        limit: usize,
+    ) -> Result<(EffectPage, Operations), Error> {
+        let read = move |ledger: &Self| {
+            let mut operations = Operations::new();
+            let page = if attempts.is_empty() {
+                ledger.read_effects(from.as_deref(), limit, &mut operations)?
+            } else {
+                ledger.find_effects(&attempts, &mut operations)?
+            };
+            Ok((page, operations))
+        };
+        self.read(read).await
+    }
+
+    async fn reservations(
+        &self,
+        id_prefix: String,
+        after: Option<(AccountName, String)>,
+        limit: usize,
+    ) -> Result<Vec<proto::Reservation>, Error> {
+        self.expire().await?;
+        let read = move |ledger: &Self| {
+            let state = &ledger.inner.folded()?.state;
+            let from = after.map_or(Bound::Unbounded, |(account, name)| {
+                Bound::Excluded((account, name.into()))
+            });
+            let behind = state
+                .reservations
+                .committed
+                .range::<crate::reservations::Key, _>((from, Bound::Unbounded));
+            let shown = behind.filter_map(|(key @ (account, name), one)| {
+                let id = one.made_by.as_ref().map_or("", TransactionId::as_str);
+                let id = Some(id).filter(|id| id.starts_with(&id_prefix))?;
+                Some(proto::Reservation {
+                    account: account.to_string(),
+                    name: name.to_string(),
+                    amount: one.amount,
+                    currency: state.books.get(account.as_str())?.currency.to_string(),
+                    expires_at: Some(timestamp(one.expires_at)),
+                    transaction_id: id.to_owned(),
+                    in_use: state.reservations.is_locked(key),
+                })
+            });
+            Ok(shown.take(limit).collect())
+        };
+        self.read(read).await
     }
 
     async fn audit(&self, from: u64, limit: usize) -> Result<Vec<AuditLink>, Error> {

@@ -2,10 +2,12 @@
 //!
 //! An effect is one entry with all its lines. Only durable entries are listed, and entries never change.
 
+use std::collections::BTreeMap;
+
 use covenant_rules::{TransactionId, UnixMillis, Xid};
 
 use crate::branch::Branch;
-use crate::entry::{Entry, Line};
+use crate::entry::Line;
 use crate::error::Error;
 use crate::folded::Folded;
 use crate::operation::Movement;
@@ -41,12 +43,24 @@ pub struct EffectPage {
     pub next: Option<Vec<u8>>,
 }
 
+/// The encoded operations of some effects, by attempt. They tell of reservations, and have the note of a correction.
+pub type Operations = BTreeMap<Xid, Vec<u8>>;
+
 impl Ledger {
     /// Lists up to `limit` effects, newest first, starting at the cursor `from` or at the newest.
     ///
     /// # Errors
     /// [`Error::NoSuchPage`]; [`Error::Journal`] and [`Error::Entry`] if the archive is damaged.
     pub fn effects(&self, from: Option<&[u8]>, limit: usize) -> Result<EffectPage, Error> {
+        self.read_effects(from, limit, &mut Operations::new())
+    }
+
+    pub(crate) fn read_effects(
+        &self,
+        from: Option<&[u8]>,
+        limit: usize,
+        operations: &mut Operations,
+    ) -> Result<EffectPage, Error> {
         let folded = self.inner.folded()?;
         let mut below = match from {
             Some(place) => u64::from_be_bytes(place.try_into().map_err(|_| Error::NoSuchPage)?),
@@ -59,7 +73,7 @@ impl Ledger {
                 break;
             }
             below -= 1;
-            effects.extend(effect(&folded, below)?);
+            effects.extend(effect(&folded, below, operations)?);
         }
         let next = (below > 0).then(|| below.to_be_bytes().to_vec());
         Ok(EffectPage {
@@ -75,6 +89,14 @@ impl Ledger {
     /// # Errors
     /// [`Error::Journal`] and [`Error::Entry`] if the archive is damaged.
     pub fn effects_of(&self, attempts: &[(Xid, TransactionId)]) -> Result<EffectPage, Error> {
+        self.find_effects(attempts, &mut Operations::new())
+    }
+
+    pub(crate) fn find_effects(
+        &self,
+        attempts: &[(Xid, TransactionId)],
+        operations: &mut Operations,
+    ) -> Result<EffectPage, Error> {
         // Only the live state has the index. The entries come from the folded state, so they are durable.
         let indexes = self.inner.change(|live| {
             let of = |(_, id): &(Xid, TransactionId)| live.candidates(id);
@@ -84,13 +106,14 @@ impl Ledger {
         let mut page = EffectPage::default();
         for ((xid, transaction_id), indexes) in attempts.iter().zip(indexes) {
             for index in indexes {
-                let effect = effect(&folded, index)?;
+                let effect = effect(&folded, index, operations)?;
                 page.effects
                     .extend(effect.filter(|effect| effect.transaction_id == *transaction_id));
             }
             if let Some(by_hand) = folded.state.branches.get(xid).and_then(Branch::by_hand)
                 && let Ok((movements, _)) = crate::claim::decode(&by_hand.withheld)
             {
+                operations.insert(*xid, by_hand.withheld.to_vec());
                 page.withheld.push(Effect {
                     xid: *xid,
                     transaction_id: transaction_id.clone(),
@@ -104,16 +127,16 @@ impl Ledger {
 }
 
 /// Reads entry `index` as an effect; `None` for an opening or an entry that is not durable yet.
-fn effect(folded: &Folded, index: u64) -> Result<Option<Effect>, Error> {
-    let Some(Entry {
-        cause: Some((xid, transaction_id)),
-        lines,
-        prepared_at,
-        ..
-    }) = folded.entry(index)?
-    else {
+fn effect(folded: &Folded, index: u64, operations: &mut Operations) -> Result<Option<Effect>, Error> {
+    let Some((entry, operation)) = folded.entry(index)? else {
         return Ok(None);
     };
+    let Some((xid, transaction_id)) = entry.cause else {
+        return Ok(None);
+    };
+    if !operation.is_empty() {
+        operations.insert(xid, operation);
+    }
     let movement = |line: Line| {
         let known = folded.state.books.get(line.account.as_str());
         let currency = known
@@ -128,7 +151,11 @@ fn effect(folded: &Folded, index: u64) -> Result<Option<Effect>, Error> {
     Ok(Some(Effect {
         xid,
         transaction_id,
-        movements: lines.into_iter().map(movement).collect::<Result<_, Error>>()?,
-        prepared_at,
+        movements: entry
+            .lines
+            .into_iter()
+            .map(movement)
+            .collect::<Result<_, Error>>()?,
+        prepared_at: entry.prepared_at,
     }))
 }

@@ -83,10 +83,17 @@ impl ItemWriter {
         item[start - 1] = length as u8;
     }
 
-    pub(crate) fn finish(self, prepared_at: UnixMillis, committed_at: UnixMillis) -> Vec<u8> {
+    /// `operation` is empty unless it tells more than the lines.
+    pub(crate) fn finish(
+        self,
+        prepared_at: UnixMillis,
+        committed_at: UnixMillis,
+        operation: &[u8],
+    ) -> Vec<u8> {
         let Self(mut item) = self;
         put_number(&mut item, 4, prepared_at);
         put_number(&mut item, 5, committed_at);
+        put_bytes(&mut item, 6, operation);
         item
     }
 }
@@ -94,6 +101,11 @@ impl ItemWriter {
 impl Entry {
     /// Reads an archive item.
     pub(crate) fn decode(item: &[u8]) -> Result<Self, String> {
+        Ok(Self::decode_with_operation(item)?.0)
+    }
+
+    /// Also returns the operation, which is empty unless the item has kept it.
+    pub(crate) fn decode_with_operation(item: &[u8]) -> Result<(Self, Vec<u8>), String> {
         let entry = proto::LedgerEntry::decode(item).map_err(|error| error.to_string())?;
         let cause = if entry.transaction_id.is_empty() {
             None
@@ -113,12 +125,13 @@ impl Entry {
                 previous: line.previous,
             })
         };
-        Ok(Self {
+        let decoded = Self {
             cause,
             lines: entry.lines.into_iter().map(line).collect::<Result<_, String>>()?,
             prepared_at: entry.prepared_at_ms,
             committed_at: entry.committed_at_ms,
-        })
+        };
+        Ok((decoded, entry.operation))
     }
 
     /// Decodes only the transaction id (empty for an opening), which is all that start-up needs to build the index.

@@ -73,7 +73,8 @@ impl Folded {
         }
     }
 
-    pub(crate) fn entry(&self, index: u64) -> Result<Option<Entry>, Error> {
+    /// Reads an entry and, if it has kept one, its operation.
+    pub(crate) fn entry(&self, index: u64) -> Result<Option<(Entry, Vec<u8>)>, Error> {
         let item = match index.checked_sub(self.first) {
             Some(at) => self
                 .waiting
@@ -81,7 +82,7 @@ impl Folded {
                 .cloned(),
             None => self.archive.get(index)?,
         };
-        let entry = item.map(|item| Entry::decode(&item)).transpose();
+        let entry = item.map(|item| Entry::decode_with_operation(&item)).transpose();
         entry.map_err(|why| Error::Entry { index, why })
     }
 
@@ -105,7 +106,7 @@ impl Folded {
                 account: account.clone(),
                 index,
             };
-            let entry = self.entry(index)?.ok_or_else(no_such_place)?;
+            let (entry, _) = self.entry(index)?.ok_or_else(no_such_place)?;
             next = entry.line(account.as_str()).ok_or_else(no_such_place)?.previous;
             entries.push(entry);
         }

@@ -70,7 +70,7 @@ impl Steps {
         while self.read < end {
             let (folded, stop) = (inner.folded()?, end.min(self.read + ENTRIES_AT_ONCE));
             for index in self.read..stop {
-                if let Some(entry) = folded.entry(index)?
+                if let Some((entry, _)) = folded.entry(index)?
                     && let Some(id) = entry.cause.as_ref().map(|(_, id)| id.as_str())
                     && (id.contains("/do") || id.contains("/undo"))
                 {

@@ -50,7 +50,7 @@ pub use backend::{Backend, EntryPage, Figures};
 pub use books::{Books, CloseRefusal, MAX_ACCOUNTS, OpenRefusal, Posted};
 pub use branch::PreparedBranch;
 pub use covenant_codec::AuditLink;
-pub use effect::{Effect, EffectPage, MAX_ATTEMPTS};
+pub use effect::{Effect, EffectPage, MAX_ATTEMPTS, Operations};
 pub use entry::{Entry, Line};
 pub use error::Error;
 pub use operation::{Assertion, Direction, Leg, MAX_ASSERTIONS, MAX_LEGS, Movement, Movements, Operation};

@@ -55,6 +55,12 @@ pub(crate) fn read_account(token: &str) -> Option<AccountName> {
     AccountName::any(token).ok()
 }
 
+/// Parses the previous page's last reservation: `account/name`.
+pub(crate) fn read_reservation(token: &str) -> Option<(AccountName, String)> {
+    let (account, name) = token.split_once('/')?;
+    Some((read_account(account)?, name.to_owned()))
+}
+
 /// Parses the number of the page's first entry.
 pub(crate) fn read_entry(token: &str) -> Option<u64> {
     token.parse().ok()

@@ -71,7 +71,7 @@ impl Record {
                 version: *version,
             }
             .encode(buffer),
-            Self::Reservation(key, reservation) => stored_reservation(key, *reservation).encode(buffer),
+            Self::Reservation(key, reservation) => stored_reservation(key, reservation).encode(buffer),
             &Self::Expired(until_ms) => proto::LedgerExpired { until_ms }.encode(buffer),
             &Self::Position(lineage, lsn) => proto::LedgerPosition {
                 lineage_high: high(lineage),
@@ -154,12 +154,17 @@ impl Record {
     }
 }
 
-fn stored_reservation((account, name): &Key, reservation: Reservation) -> proto::LedgerReservation {
+fn stored_reservation((account, name): &Key, reservation: &Reservation) -> proto::LedgerReservation {
     proto::LedgerReservation {
         account: account.to_string(),
         name: name.to_string(),
         amount: reservation.amount,
         expires_at_ms: reservation.expires_at,
+        transaction_id: reservation
+            .made_by
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
     }
 }
 
@@ -168,6 +173,7 @@ fn read_reservation(stored: proto::LedgerReservation) -> Result<Record, String> 
     let reservation = Reservation {
         amount: stored.amount,
         expires_at: stored.expires_at_ms,
+        made_by: TransactionId::new(&stored.transaction_id).ok(),
     };
     Ok(Record::Reservation((account, stored.name.into()), reservation))
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use covenant_rules::participant::RESOURCE_EXHAUSTED;
-use covenant_rules::{NoReason, UnixMillis};
+use covenant_rules::{NoReason, TransactionId, UnixMillis};
 
 use crate::account::AccountName;
 use crate::books::Books;
@@ -20,10 +20,12 @@ pub const MAX_RESERVATIONS: usize = 100_000;
 /// The account and the name of a reservation.
 pub(crate) type Key = (AccountName, Arc<str>);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Reservation {
     pub(crate) amount: i64,
     pub(crate) expires_at: UnixMillis,
+    /// The transaction that made it; `None` if it comes from an older release's checkpoint.
+    pub(crate) made_by: Option<TransactionId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -43,6 +45,11 @@ pub(crate) struct Reservations {
 impl Reservations {
     pub(crate) fn reserved(&self, account: &AccountName) -> i64 {
         self.reserved.get(account).copied().unwrap_or(0)
+    }
+
+    /// Whether a prepared branch names this reservation.
+    pub(crate) fn is_locked(&self, key: &Key) -> bool {
+        self.locked.contains(key)
     }
 
     pub(crate) fn has_pins(&self) -> bool {
@@ -158,12 +165,22 @@ impl Reservations {
     }
 
     /// Carries out a held claim, after the movements of its branch were posted.
-    pub(crate) fn commit(&mut self, books: &mut Books, claim: &Claim, prepared_at: UnixMillis) {
+    pub(crate) fn commit(
+        &mut self,
+        books: &mut Books,
+        claim: &Claim,
+        id: &TransactionId,
+        prepared_at: UnixMillis,
+    ) {
         self.abort(books, claim);
         match claim.kind {
             ClaimKind::Reserve { lasts_ms } => {
-                let (amount, expires_at) = (claim.amount, prepared_at.saturating_add(lasts_ms));
-                self.insert(books, key(claim), Reservation { amount, expires_at });
+                let reservation = Reservation {
+                    amount: claim.amount,
+                    expires_at: prepared_at.saturating_add(lasts_ms),
+                    made_by: Some(id.clone()),
+                };
+                self.insert(books, key(claim), reservation);
             }
             ClaimKind::Post | ClaimKind::Release => self.remove(books, key(claim)),
             ClaimKind::Version(_) => {}

@@ -1,4 +1,4 @@
-//! Serves `covenant.ledger.v1.LedgerService`: opens and closes accounts, and shows only durable data.
+//! Serves `covenant.ledger.v1.LedgerService` and `ReservationService`: opens and closes accounts, and shows only durable data.
 //!
 //! A caller that disconnects undoes nothing: what was appended stays.
 
@@ -7,8 +7,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use covenant_codec::{AuditLink, ids};
 use covenant_proto::ledger::v1 as proto;
 use covenant_proto::ledger::v1::ledger_service_server::LedgerService as Service;
+use covenant_proto::ledger::v1::reservation_service_server::ReservationService;
 use covenant_proto::v1::{BranchState, LogFigures};
 use covenant_rules::{TransactionId, Xid};
+use prost::Message;
 use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
 
@@ -28,7 +30,7 @@ pub struct LedgerService<L = Ledger> {
 }
 
 impl<L: Backend> LedgerService<L> {
-    /// The service of this ledger, to be put into a `LedgerServiceServer`.
+    /// The service of this ledger, to be put into a `LedgerServiceServer` and a `ReservationServiceServer`.
     #[must_use]
     pub fn new(ledger: L) -> Self {
         Self { ledger }
@@ -139,16 +141,18 @@ impl<L: Backend> Service for LedgerService<L> {
     ) -> Reply<proto::ListEffectsResponse> {
         let request = request.into_inner();
         let attempts = attempts(request.attempts)?;
-        let page = if attempts.is_empty() {
+        let (from, size) = if attempts.is_empty() {
             let size = page::size(request.page_size)?;
-            let from = page::place(&request.page_token, page::read_hex)?;
-            self.ledger.effects(from, size).await?
+            (page::place(&request.page_token, page::read_hex)?, size)
         } else {
-            self.ledger.effects_of(attempts).await?
+            (None, 0)
         };
+        let (page, operations) = self.ledger.effects_with_operations(attempts, from, size).await?;
+        let show =
+            |effect: &Effect| show_effect(effect, operations.get(&effect.xid).map_or(&[], Vec::as_slice));
         Ok(Response::new(proto::ListEffectsResponse {
-            effects: page.effects.iter().map(show_effect).collect(),
-            withheld: page.withheld.iter().map(show_effect).collect(),
+            effects: page.effects.iter().map(show).collect(),
+            withheld: page.withheld.iter().map(show).collect(),
             next_page_token: page.next.as_deref().map(page::write_hex).unwrap_or_default(),
         }))
     }
@@ -179,6 +183,31 @@ impl<L: Backend> Service for LedgerService<L> {
     }
 }
 
+#[tonic::async_trait]
+impl<L: Backend> ReservationService for LedgerService<L> {
+    async fn list_reservations(
+        &self,
+        request: Request<proto::ListReservationsRequest>,
+    ) -> Reply<proto::ListReservationsResponse> {
+        let request = request.into_inner();
+        let size = page::size(request.page_size)?;
+        let after = page::place(&request.page_token, page::read_reservation)?;
+        // Fetch one extra to learn whether there is a next page.
+        let mut reservations = self
+            .ledger
+            .reservations(request.id_prefix, after, size + 1)
+            .await?;
+        let more = reservations.len() > size;
+        reservations.truncate(size);
+        let last = reservations.last().filter(|_| more);
+        let next_page_token = last.map(|last| format!("{}/{}", last.account, last.name));
+        Ok(Response::new(proto::ListReservationsResponse {
+            reservations,
+            next_page_token: next_page_token.unwrap_or_default(),
+        }))
+    }
+}
+
 fn attempts(asked: Vec<proto::Attempt>) -> Result<Vec<(Xid, TransactionId)>, PageError> {
     if asked.len() > MAX_ATTEMPTS {
         return Err(PageError::Attempts(asked.len()));
@@ -191,7 +220,10 @@ fn attempts(asked: Vec<proto::Attempt>) -> Result<Vec<(Xid, TransactionId)>, Pag
     asked.into_iter().map(attempt).collect()
 }
 
-fn show_effect(effect: &Effect) -> proto::Effect {
+fn show_effect(effect: &Effect, operation: &[u8]) -> proto::Effect {
+    use proto::Direction::{Post, Release, Reserve};
+    let mut legs = proto::Operation::decode(operation).unwrap_or_default().legs;
+    legs.retain(|leg| matches!(leg.direction(), Reserve | Post | Release));
     let movement = |one: &Movement| proto::Movement {
         account: one.account.to_string(),
         currency: one.currency.to_string(),
@@ -202,6 +234,8 @@ fn show_effect(effect: &Effect) -> proto::Effect {
         transaction_id: effect.transaction_id.to_string(),
         movements: effect.movements.iter().map(movement).collect(),
         prepared_at: Some(timestamp(effect.prepared_at)),
+        reservation_legs: legs,
+        note: proto::CorrectionNote::decode(operation).unwrap_or_default().note,
     }
 }
 
@@ -258,6 +292,6 @@ fn show_hold(hold: &Hold) -> proto::Hold {
     }
 }
 
-fn timestamp(unix_ms: u64) -> Timestamp {
+pub(crate) fn timestamp(unix_ms: u64) -> Timestamp {
     (UNIX_EPOCH + Duration::from_millis(unix_ms)).into()
 }

@@ -22,6 +22,9 @@ use crate::payload::{Header, Salvage};
 use crate::record::{Prepared, QUARANTINE_PIECE_BYTES, Quarantined, Record};
 use crate::reservations::Reservations;
 
+/// How the id of a correction begins. Its entry keeps the operation, which has the operator's note.
+const CORRECTION: &str = "correction:";
+
 /// Where a record comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Source {
@@ -121,7 +124,7 @@ impl State {
                     return Err(format!("the reservation {name} does not fit {account}"));
                 }
                 self.reservations
-                    .insert(&mut self.books, key.clone(), *reservation);
+                    .insert(&mut self.books, key.clone(), reservation.clone());
             }
             Record::Expired(until) => self.reservations.expire(&mut self.books, *until),
             Record::Position(lineage, lsn) => self.see(*lineage, *lsn),
@@ -188,7 +191,7 @@ impl State {
             .into_iter()
             .chain(self.incarnations.iter().copied().map(Record::Incarnation))
             .chain(self.books.after(None).map(account))
-            .chain(reservations.map(|(key, one)| Record::Reservation(key.clone(), *one)))
+            .chain(reservations.map(|(key, one)| Record::Reservation(key.clone(), one.clone())))
             .chain(self.positions.iter().map(position))
             .chain(self.floors.iter().map(floor))
             .chain(self.branches.iter().flat_map(|(xid, branch)| branch.records(xid)))
@@ -303,11 +306,13 @@ impl State {
             });
         for claim in &prepared.claims {
             self.reservations
-                .commit(&mut self.books, claim, prepared.prepared_at);
+                .commit(&mut self.books, claim, transaction_id, prepared.prepared_at);
         }
+        let tells_more = !prepared.claims.is_empty() || transaction_id.as_str().starts_with(CORRECTION);
+        let operation = if tells_more { &*prepared.operation } else { &[] };
         item.map(|item| NewEntry {
             cause: Some((xid, transaction_id.clone())),
-            item: item.finish(prepared.prepared_at, committed_at),
+            item: item.finish(prepared.prepared_at, committed_at, operation),
         })
     }
 
@@ -366,7 +371,7 @@ impl State {
         }
         NewEntry {
             cause: None,
-            item: item.finish(at, at),
+            item: item.finish(at, at, &[]),
         }
     }
 }

@@ -78,6 +78,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/covenant.ledger.v1.LedgerService/ListEffects", VIEW),
     ("/covenant.ledger.v1.LedgerService/ListAudit", VIEW),
     ("/covenant.ledger.v1.LedgerService/GetFigures", MONITOR),
+    ("/covenant.ledger.v1.ReservationService/ListReservations", VIEW),
     (
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         Role::ALL,

@@ -43,7 +43,9 @@ fn expected(path: &str) -> &'static [Role] {
         | "WatchSagas" | "GetAccount" | "ListAccounts" | "ListEntries" | "ListUndecidable" => {
             &[Caller, Viewer, Operator]
         }
-        "DescribeTransaction" | "FindTransactions" | "ListParticipants" => &[Viewer, Operator],
+        "DescribeTransaction" | "FindTransactions" | "ListParticipants" | "ListReservations" => {
+            &[Viewer, Operator]
+        }
         "ListHeuristics" | "ListQuarantined" | "ListAudit" | "ListBranches" | "ListHolds" | "ListEffects" => {
             &[Viewer, Operator]
         }

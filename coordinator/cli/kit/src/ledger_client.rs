@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use covenant_client::{Error, Link, MAX_RESPONSE_BYTES, bounded};
 use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
+use covenant_proto::ledger::v1::reservation_service_client::ReservationServiceClient;
 use covenant_proto::ledger::v1::{
-    Account, Attempt, Entry, GetFiguresRequest, GetFiguresResponse, Hold, ListAccountsRequest,
-    ListAuditRequest, ListEffectsRequest, ListEffectsResponse, ListEntriesRequest, ListEntriesResponse,
-    ListHoldsRequest, ListHoldsResponse, OpenAccountRequest,
+    Account, Attempt, Entry, GetAccountRequest, GetFiguresRequest, GetFiguresResponse, Hold,
+    ListAccountsRequest, ListAuditRequest, ListEffectsRequest, ListEffectsResponse, ListEntriesRequest,
+    ListEntriesResponse, ListHoldsRequest, ListHoldsResponse, ListReservationsRequest,
+    ListReservationsResponse, OpenAccountRequest, Reservation,
 };
 use covenant_proto::v1::{AuditEntry, LogFigures};
 use tonic::transport::Channel;
@@ -43,6 +45,43 @@ pub async fn accounts(link: &Link, include_system: bool) -> Result<Listed<Accoun
         Ok((page.accounts, page.next_page_token))
     })
     .await
+}
+
+/// One account.
+pub async fn account(link: &Link, account: &str) -> Result<Account, Error> {
+    let request = GetAccountRequest {
+        account: account.to_owned(),
+    };
+    let found = ask(link, READ_PATIENCE, Service::get_account, request).await?;
+    Ok(found.account.unwrap_or_default())
+}
+
+/// All open reservations, sorted by account and name. A ledger has fewer than the pages that are read.
+pub async fn reservations(link: &Link) -> Result<Vec<Reservation>, Error> {
+    let listed = all(async |page_token| {
+        let page = reservations_page(link, "", PAGE_SIZE, page_token).await?;
+        Ok((page.reservations, page.next_page_token))
+    });
+    Ok(listed.await?.items)
+}
+
+/// One page of the open reservations that were made by transactions whose id begins with `id_prefix`.
+pub async fn reservations_page(
+    link: &Link,
+    id_prefix: &str,
+    page_size: u32,
+    page_token: String,
+) -> Result<ListReservationsResponse, Error> {
+    let request = ListReservationsRequest {
+        id_prefix: id_prefix.to_owned(),
+        page_size,
+        page_token,
+    };
+    let call = async |channel, until| {
+        let mut service = ReservationServiceClient::new(channel);
+        service.list_reservations(bounded(request.clone(), until)).await
+    };
+    Ok(link.ask(READ_PATIENCE, call).await?.into_inner())
 }
 
 /// All holds of prepared branches, oldest first.

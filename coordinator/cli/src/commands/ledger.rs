@@ -15,6 +15,7 @@ use covenant_participant::{AdminService, Config, Handle, JoinState, Monitor, Par
 use covenant_postgres::START_WAIT_MS;
 use covenant_postgres_ledger::PostgresLedger;
 use covenant_proto::ledger::v1::ledger_service_server::LedgerServiceServer;
+use covenant_proto::ledger::v1::reservation_service_server::ReservationServiceServer;
 use covenant_proto::v1::participant_admin_service_server::ParticipantAdminServiceServer;
 use covenant_rules::Name;
 use covenant_trace::{Exporter, OFF};
@@ -292,6 +293,9 @@ async fn serve(start: Start, opened: Opened<impl Served>) -> Result<(), Failure>
         .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .add_service(backups.service())
+        .add_service(ReservationServiceServer::new(LedgerService::new(
+            opened.ledger.clone(),
+        )))
         .add_service(LedgerServiceServer::new(LedgerService::new(opened.ledger)))
         .add_service(ParticipantAdminServiceServer::new(admin))
         .serve_with_incoming_shutdown(start.gate.incoming(start.listener), start.stop.clone().wait());

@@ -111,7 +111,7 @@ fn item(entry: &Entry) -> Vec<u8> {
     for line in &entry.lines {
         item.line(&line.account, line.amount, line.balance_after, line.previous);
     }
-    item.finish(entry.prepared_at, entry.committed_at)
+    item.finish(entry.prepared_at, entry.committed_at, &[])
 }
 
 proptest! {
