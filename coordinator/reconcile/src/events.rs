@@ -18,16 +18,20 @@ use covenant_kit::progress::Progress;
 use covenant_notify::{CHANNELS, EVENT_TYPE, Notification, State, Store};
 use prost_types::Timestamp;
 
-use crate::difference::{Difference, is_correction};
-use crate::ledgers::{Ledger, PAGE_SIZE};
-use crate::scan::{EventCounts, MAX_DIFFERENCES, Report, known};
+use crate::difference::Difference;
+use crate::id::is_correction;
+use crate::ledgers::{Ledger, PAGE_SIZE, known};
+use crate::legs;
+use crate::report::{EventCounts, MAX_DIFFERENCES, Report};
+use crate::steps::StepId;
 
 /// The most transfers of one run. Each takes about 100 bytes of memory.
 const MAX_TRANSFERS: usize = 10_000_000;
 
 /// What to compare.
 pub struct EventScope<'a> {
-    /// A transaction is a transfer if it changed something at one of these ledgers or, if there are none, anywhere.
+    /// A transaction is a transfer if it moved money at one of these ledgers or, if there are none, anywhere. A saga's step
+    /// is one only if it has the event.
     pub ledgers: &'a [Ledger],
     /// The database of `covenant notify`, if it is to be compared too.
     pub notifications: Option<&'a str>,
@@ -162,15 +166,30 @@ impl<'a> Comparison<'a> {
         };
         let moves_money = |branch: &BranchStatus| {
             let is_ledger = ledgers.is_empty() || ledgers.iter().any(|one| one.name == branch.participant);
-            is_ledger && branch.state() != BranchState::ReadOnly
+            let only_reserves =
+                legs::of_operation(&branch.operation).is_some_and(|legs| legs::movements(&legs).is_empty());
+            is_ledger && branch.state() != BranchState::ReadOnly && !only_reserves
         };
         loop {
             let page = client.search(&request, READ_PATIENCE).await?;
-            for view in &page.transactions {
+            let is_asked = |view: &View| {
+                millis(view.decided) >= self.since
+                    && !is_correction(&view.transaction_id)
+                    && view.branches.iter().any(moves_money)
+            };
+            let asked = page.transactions.into_iter().filter(is_asked);
+            let (mut transfers, silent): (Vec<View>, Vec<View>) =
+                asked.partition(|view| self.seen.contains_key(&view.transaction_id));
+            // A saga's step has the events that its definition gives it, which may be none.
+            let silent = silent
+                .into_iter()
+                .map(|view| view.transaction_id)
+                .filter(|id| StepId::of(id).is_none());
+            let silent = known(&client.operators(), silent).await?.into_iter();
+            // Only a look-up by id has the operations.
+            transfers.extend(silent.filter(|view| view.branches.iter().any(moves_money)));
+            for view in &transfers {
                 let (id, time) = (&view.transaction_id, millis(view.decided));
-                if time < self.since || is_correction(id) || !view.branches.iter().any(moves_money) {
-                    continue;
-                }
                 self.counts.transfers += 1;
                 if !self.seen.contains_key(id) && self.is_overdue(time, kept_since) {
                     self.found(

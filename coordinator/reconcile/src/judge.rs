@@ -46,10 +46,7 @@ pub(crate) fn effect(effect: &Effect, ledger: &str, home: Option<Lineage>, known
         _ if is_same => return Verdict::NotDecided,
         _ => {}
     }
-    let is_foreign = effect
-        .xid
-        .zip(home)
-        .is_some_and(|(xid, home)| (xid.lineage_high, xid.lineage_low) != (home.high, home.low));
+    let is_foreign = is_foreign(effect.xid, home);
     if is_foreign && outcome == Outcome::Aborted {
         return Verdict::Contradicted;
     }
@@ -64,6 +61,12 @@ pub(crate) fn effect(effect: &Effect, ledger: &str, home: Option<Lineage>, known
     } else {
         Verdict::NotDecided
     }
+}
+
+/// Whether an attempt belongs to another log than this coordinator's.
+pub(crate) fn is_foreign(xid: Option<covenant_client::v1::Xid>, home: Option<Lineage>) -> bool {
+    xid.zip(home)
+        .is_some_and(|(xid, home)| (xid.lineage_high, xid.lineage_low) != (home.high, home.low))
 }
 
 /// Whether the outcome of a transaction that ran after `since` may have expired.

@@ -3,16 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use covenant_client::{Error, Link, UnixMillis, from_timestamp};
+use covenant_client::{Error, Link, Operators, UnixMillis, View, from_timestamp};
 use covenant_codec::ids;
-use covenant_kit::ledger_client;
 use covenant_kit::progress::Progress;
+use covenant_kit::{READ_PATIENCE, ledger_client};
 use covenant_proto::ledger::v1::{Attempt, Effect, Movement};
 use covenant_rules::Xid;
 
 use crate::correction::MAX_CORRECTIONS;
-use crate::difference::{ALL_LEDGERS, Difference, correction, innermost, is_correction};
+use crate::difference::Difference;
+use crate::id::{ALL_LEDGERS, correction, innermost, is_correction};
 use crate::judge::{self, CLOCKS_MS};
+use crate::legs::effect_legs;
 
 pub(crate) const PAGE_SIZE: u32 = 1_000;
 
@@ -25,6 +27,18 @@ pub struct Ledger {
     pub name: String,
     /// The connection to the ledger's own address.
     pub link: Link,
+}
+
+/// Looks up these ids at the coordinator.
+pub(crate) async fn known(
+    operators: &Operators,
+    ids: impl Iterator<Item = String>,
+) -> Result<Vec<View>, Error> {
+    let mut known = Vec::new();
+    for ids in Vec::from_iter(ids).chunks(LOOKED_UP) {
+        known.extend(operators.find(ids.to_vec(), READ_PATIENCE).await?);
+    }
+    Ok(known)
 }
 
 /// Effects by ledger index and transaction id. A ledger applies each transaction once, whichever attempt it was (P2).
@@ -152,58 +166,82 @@ pub(crate) async fn one_sided(
     }
     let mut halves = Vec::new();
     for effect in lost {
-        let Some(xid) = effect.xid.map(ids::from_xid) else {
-            continue;
-        };
-        let (all, part) = (0..ledgers.len(), |of| (of, effect.transaction_id.clone()));
-        let did: Vec<usize> = all
-            .clone()
-            .filter(|of| done.effects.contains_key(&part(*of)))
-            .collect();
-        let mut moved: Vec<Movement> = did
-            .iter()
-            .flat_map(|of| done.effects[&part(*of)].movements.iter().cloned())
-            .collect();
-        // Report each transaction once, at the first ledger that applied it.
-        if held.contains(&xid) || did.first() != Some(&at) || judge::net_amounts(&moved).is_empty() {
-            continue;
-        }
-        moved.extend(booked.of(&effect.transaction_id, ledgers));
-        if judge::net_amounts(&moved).is_empty() {
-            continue;
-        }
-        let (id, names) = (&effect.transaction_id, |of: &usize| &*ledgers[*of].name);
-        // A ledger does not lack the effect if another attempt applied it there.
-        let lacking = Vec::from_iter(all.filter(|of| !did.contains(of)));
-        let withheld = lacking
-            .iter()
-            .filter_map(|&of| Some((of, done.withheld.get(&part(of))?)));
-        let missing = withheld.map(|(of, withheld)| {
-            let one = Difference::missing(names(&of), (id, effect.xid), Some(withheld), &moved, false);
-            one.since(effect.prepared_at.as_ref())
-        });
-        let missing: Vec<Difference> = missing.collect();
-        if missing.is_empty() {
-            let names: Vec<&str> = did.iter().map(names).collect();
-            let mut half = Difference::half(id, effect.xid, &names, &moved);
-            if let ([only], true) = (&lacking[..], is_since(effect, booked.since)) {
-                half = half.lacking_at(&ledgers[*only].name, &moved);
-            }
-            halves.push(booked.after(half).since(effect.prepared_at.as_ref()));
-        }
-        halves.extend(missing);
+        let found = unmatched(ledgers, at, effect, &done, &held, booked).into_iter();
+        halves.extend(found.map(|one| one.since(effect.prepared_at.as_ref())));
     }
     Ok(halves)
 }
 
-/// The attempts for which any ledger holds something.
-async fn held(ledgers: &[Ledger]) -> Result<BTreeSet<Xid>, Error> {
+/// What the other ledgers lack of one effect of the ledger `at`.
+fn unmatched(
+    ledgers: &[Ledger],
+    at: usize,
+    effect: &Effect,
+    done: &Done,
+    held: &BTreeSet<(Xid, String)>,
+    booked: &Corrections,
+) -> Vec<Difference> {
+    let (id, name) = (&effect.transaction_id, |of: &usize| &*ledgers[*of].name);
+    // A ledger does not lack the effect if another attempt applied it there.
+    let (did, lacking): (Vec<usize>, Vec<usize>) =
+        (0..ledgers.len()).partition(|of| done.effects.contains_key(&(*of, id.clone())));
+    // Report each transaction once, at the first ledger that applied it.
+    let Some(xid) = effect.xid.map(ids::from_xid).filter(|_| did.first() == Some(&at)) else {
+        return Vec::new();
+    };
+    let waiting = lacking
+        .iter()
+        .filter(|of| held.contains(&(xid, name(of).to_owned())));
+    let waiting =
+        waiting.map(|of| Difference::half_done(name(of), ledgers[*of].link.endpoint(), name(&at), effect));
+    let waiting: Vec<Difference> = waiting.collect();
+    if !waiting.is_empty() {
+        return waiting;
+    }
+    let movements = did
+        .iter()
+        .flat_map(|of| done.effects[&(*of, id.clone())].movements.iter().cloned());
+    let mut moved: Vec<Movement> = movements.collect();
+    let is_balanced = judge::net_amounts(&moved).is_empty();
+    let corrected = booked.of(id, ledgers);
+    let is_corrected = !corrected.is_empty();
+    moved.extend(corrected);
+    let withheld = lacking
+        .iter()
+        .filter_map(|of| Some((of, done.withheld.get(&(*of, id.clone()))?)));
+    let missing = withheld.map(|(of, withheld)| {
+        Difference::missing(
+            name(of),
+            (id, effect.xid),
+            Some(effect_legs(withheld)),
+            &[],
+            false,
+        )
+    });
+    let missing: Vec<Difference> = missing.collect();
+    // A withheld branch may move nothing between the ledgers, and is missing all the same.
+    if is_balanced || judge::net_amounts(&moved).is_empty() {
+        return if is_corrected { Vec::new() } else { missing };
+    }
+    if !missing.is_empty() {
+        return missing;
+    }
+    let mut half = Difference::half(id, effect.xid, &Vec::from_iter(did.iter().map(name)), &moved);
+    if let ([only], true) = (&lacking[..], is_since(effect, booked.since)) {
+        half = half.lacking_at(name(only), &moved);
+    }
+    vec![booked.after(half)]
+}
+
+/// The prepared branches at these ledgers, each as its attempt and the ledger's name.
+pub(crate) async fn held(ledgers: &[Ledger]) -> Result<BTreeSet<(Xid, String)>, Error> {
     let mut held = BTreeSet::new();
     for ledger in ledgers {
         let mut token = String::new();
         loop {
             let page = ledger_client::holds_page(&ledger.link, PAGE_SIZE, token).await?;
-            held.extend(page.holds.iter().filter_map(|hold| hold.xid).map(ids::from_xid));
+            let attempts = page.holds.iter().filter_map(|hold| hold.xid);
+            held.extend(attempts.map(|xid| (ids::from_xid(xid), ledger.name.clone())));
             token = page.next_page_token;
             if token.is_empty() {
                 break;

@@ -1,17 +1,30 @@
 //! Compares ledgers, sagas, events and notifications with their coordinator's decisions: the library behind `covenant reconcile`.
 //!
-//! It only reads, and may run under load. Each difference at a ledger comes with the commands that settle it.
+//! A comparison only reads, and may run under load. Each difference at a ledger comes with the commands that settle it, and
+//! [`book`] sends all those corrections that are known in full.
 
+mod apply;
+mod booking;
+mod committed;
 mod correction;
 mod difference;
 mod events;
+mod id;
 mod judge;
 mod ledgers;
+mod legs;
+mod report;
+mod reservations;
 mod sagas;
 mod scan;
+mod steps;
 
+pub use apply::{Correction, MAX_NOTE_BYTES, Total, book, close_heuristics, correction_transaction};
 pub use difference::Difference;
 pub use events::{EventScope, reconcile_events};
+pub use id::is_correction;
 pub use ledgers::Ledger;
+pub use legs::{effect_legs, leg_text, parse_leg};
+pub use report::{DIFFERENCES, Report};
 pub use sagas::reconcile_sagas;
-pub use scan::{DIFFERENCES, Report, reconcile};
+pub use scan::{reconcile, reconcile_uncut};

@@ -1,120 +1,33 @@
-//! Pages through the ledgers and the coordinator and collects the differences. It keeps one page of each in memory.
+//! Pages through the ledgers and the coordinator and collects the differences. It keeps one page of each in memory,
+//! and the open reservations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use covenant_client::v1::{self, ListTransactionsRequest, Outcome};
+use covenant_client::v1::{self, HeuristicStatus, ListTransactionsRequest, Outcome};
 use covenant_client::{Client, Error, Operators, UnixMillis, View, from_timestamp, unix_now};
 use covenant_codec::ids;
 use covenant_kit::READ_PATIENCE;
 use covenant_kit::ledger_client;
 use covenant_kit::progress::Progress;
-use covenant_kit::table::{Column, Table, column};
-use covenant_proto::ledger::v1::{Attempt, Hold};
+use covenant_proto::ledger::v1::{Effect, Hold};
 use covenant_rules::Xid;
-use serde::Serialize;
 
+use crate::committed::Committed;
 use crate::correction::{self, Remedy};
-use crate::difference::{Difference, is_correction};
-use crate::judge::{self, CLOCKS_MS, Owed, Verdict};
-use crate::ledgers::{Corrections, Done, LOOKED_UP, Ledger, PAGE_SIZE, is_since, one_sided};
+use crate::difference::Difference;
+use crate::id::is_correction;
+use crate::judge::{self, CLOCKS_MS, Verdict};
+pub(crate) use crate::ledgers::known;
+use crate::ledgers::{Corrections, Ledger, PAGE_SIZE, held, is_since, one_sided};
+pub(crate) use crate::report::{MAX_DIFFERENCES, Report};
+use crate::reservations::Reservations;
+use crate::steps;
 
-/// The maximum number of differences reported. Nobody would settle more one by one.
-pub(crate) const MAX_DIFFERENCES: usize = 1_000;
+/// The maximum number of differences that one comparison keeps: those whose corrections must run first.
+const MAX_FOUND: usize = 100_000;
 
 /// A hold is checked from this age on, when its deadline has passed and its participant has been told.
 const OLD_HOLD_MS: u64 = 2 * CLOCKS_MS;
-
-/// The columns of a [`Difference`].
-pub const DIFFERENCES: &[Column] = &[
-    column("DIFFERENCE", "kind"),
-    column("TRANSACTION", "transaction_id"),
-    column("PARTICIPANT", "participant"),
-    column("DETAIL", "detail"),
-];
-
-/// The result of a reconciliation.
-#[derive(Default, Serialize)]
-pub struct Report {
-    /// Empty if the books agree with the decisions.
-    pub differences: Vec<Difference>,
-    /// Whether the comparison stopped early because it found too many differences.
-    pub is_cut: bool,
-    /// Committed transactions that were looked for at the ledgers.
-    transactions: u64,
-    /// Effects at ledgers whose decision was looked for.
-    effects: u64,
-    /// Old holds at ledgers whose transaction was looked for.
-    holds: u64,
-    /// The number of effects whose decision is lost or not made yet.
-    pub untold: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) events: Option<EventCounts>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) sagas: Option<SagaCounts>,
-}
-
-/// What the comparison of sagas has seen; [`Report::tables`] describes each count.
-#[derive(Default, Serialize)]
-pub(crate) struct SagaCounts {
-    pub(crate) sagas: u64,
-    pub(crate) by_hand: u64,
-    pub(crate) steps: u64,
-    pub(crate) not_comparable: u64,
-}
-
-/// What the comparison of events has seen; [`Report::tables`] describes each count.
-#[derive(Default, Serialize)]
-pub(crate) struct EventCounts {
-    pub(crate) transfers: u64,
-    pub(crate) events: u64,
-    pub(crate) notifications: u64,
-    pub(crate) no_recipient: u64,
-    pub(crate) by_hand: u64,
-    pub(crate) possibly_repeated: u64,
-    pub(crate) under_way: u64,
-    pub(crate) not_comparable: u64,
-}
-
-impl Report {
-    /// The report as tables: the differences, then the counts.
-    pub fn tables(&self) -> Vec<Table> {
-        let mut table = Table::new(&["COMPARED", "COUNT"]).right(&[1]);
-        let mut counts = vec![
-            ("committed transactions", self.transactions),
-            ("effects at ledgers", self.effects),
-            ("old holds at ledgers", self.holds),
-            ("effects without a known decision", self.untold),
-        ];
-        if let Some(events) = &self.events {
-            counts.retain(|(_, count)| *count > 0);
-            counts.extend([
-                ("committed transfers", events.transfers),
-                ("events", events.events),
-                ("notifications", events.notifications),
-                ("notifications without address or channel", events.no_recipient),
-                ("notifications resent or settled by hand", events.by_hand),
-                (
-                    "notifications that may have arrived twice",
-                    events.possibly_repeated,
-                ),
-                ("not judged: within the grace period", events.under_way),
-                ("not judged: past retention, or lost", events.not_comparable),
-            ]);
-        }
-        if let Some(sagas) = &self.sagas {
-            counts.extend([
-                ("sagas", sagas.sagas),
-                ("sagas settled by hand", sagas.by_hand),
-                ("transactions of sagas", sagas.steps),
-                ("not judged: steps past retention, or lost", sagas.not_comparable),
-            ]);
-        }
-        for (what, count) in counts {
-            table.row(vec![what.to_owned(), count.to_string()]);
-        }
-        vec![Table::of(DIFFERENCES, &self.differences, false), table]
-    }
-}
 
 struct Scan<'a> {
     client: Client,
@@ -125,8 +38,14 @@ struct Scan<'a> {
     /// The coordinator's lineage. It cannot know what other lineages decided.
     home: Option<v1::Lineage>,
     /// Branches that were decided by hand or lost and are not forgotten; at most the coordinator's `max_heuristics`.
-    /// The value says whether the coordinator could judge it against a decision.
-    damage: BTreeMap<(Xid, String), bool>,
+    damage: BTreeMap<(Xid, String), HeuristicStatus>,
+    /// Those of them that were compared with their decision.
+    compared: BTreeSet<(Xid, String)>,
+    /// The branches that were prepared when the scan began.
+    held: BTreeSet<(Xid, String)>,
+    reservations: Reservations,
+    /// The differences that no correction has settled.
+    unsettled: Vec<(Difference, Remedy)>,
     /// The ids of the corrections found at the ledgers. People make them, so they are few.
     corrected: BTreeSet<String>,
     booked: Corrections,
@@ -142,20 +61,36 @@ pub async fn reconcile(
     endpoint: String,
     since: Option<UnixMillis>,
 ) -> Result<Report, Error> {
+    let mut report = reconcile_uncut(client, ledgers, endpoint, since).await?;
+    report.cut();
+    Ok(report)
+}
+
+/// Like [`reconcile`], but it keeps up to 100,000 differences, for corrections that are booked together.
+pub async fn reconcile_uncut(
+    client: Client,
+    ledgers: &[Ledger],
+    endpoint: String,
+    since: Option<UnixMillis>,
+) -> Result<Report, Error> {
     let operators = client.operators();
     let home = operators.status(READ_PATIENCE, READ_PATIENCE).await?.lineage;
     let heuristics = operators.all_heuristics(READ_PATIENCE).await?.into_iter();
     let damage = heuristics.filter(|one| one.damage != Some(false));
-    let damage =
-        damage.filter_map(|one| Some(((ids::from_xid(one.xid?), one.participant), one.damage.is_some())));
+    let damage = damage.filter_map(|one| Some(((ids::from_xid(one.xid?), one.participant.clone()), one)));
+    let damage = damage.collect();
     let booked = Corrections::read(ledgers, since).await?;
     let mut scan = Scan {
+        held: held(ledgers).await?,
+        reservations: Reservations::read(&client, ledgers).await?,
         client,
         operators,
         ledgers,
         endpoint,
         home,
-        damage: damage.collect(),
+        damage,
+        compared: BTreeSet::new(),
+        unsettled: Vec::new(),
         corrected: booked.movements.keys().cloned().collect(),
         booked,
         report: Report::default(),
@@ -171,21 +106,7 @@ pub async fn reconcile(
         scan.holds(ledger).await?;
     }
     scan.transactions().await?;
-    // A debit may need the money that a credit brings.
-    scan.report.differences.sort_by_key(Difference::is_debit);
-    Ok(scan.report)
-}
-
-/// Looks up these ids at the coordinator.
-pub(crate) async fn known(
-    operators: &Operators,
-    ids: impl Iterator<Item = String>,
-) -> Result<Vec<View>, Error> {
-    let mut known = Vec::new();
-    for ids in Vec::from_iter(ids).chunks(LOOKED_UP) {
-        known.extend(operators.find(ids.to_vec(), READ_PATIENCE).await?);
-    }
-    Ok(known)
+    scan.finish().await
 }
 
 impl Scan<'_> {
@@ -200,19 +121,47 @@ impl Scan<'_> {
         known(&self.operators, ids.cloned()).await
     }
 
-    /// Adds the unsettled differences to the report, each with its remedy.
-    async fn add(&mut self, mut found: Vec<Difference>) -> Result<(), Error> {
-        // All corrections after `booked.since` were read from the ledgers, so expiry cannot hide one of them.
-        for one in found
-            .iter_mut()
-            .filter(|one| self.booked.since.is_some_and(|since| since <= one.since))
-        {
-            one.since = UnixMillis::MAX;
+    /// Keeps the differences that still need a correction, each with its remedy.
+    async fn add(&mut self, found: Vec<Difference>) -> Result<(), Error> {
+        let mut open = Vec::new();
+        for mut one in found {
+            // All corrections after `booked.since` were read from the ledgers, so expiry cannot hide one of them.
+            if self.booked.since.is_some_and(|since| since <= one.since) {
+                one.since = UnixMillis::MAX;
+            }
+            if self.reservations.prune(&self.client, &mut one).await? {
+                open.push(one);
+            }
         }
         let known = async |ids: Vec<String>| self.known(ids.iter()).await;
-        let unsettled = correction::unsettled(found, &self.corrected, known).await?;
-        for (mut one, way) in unsettled {
-            let participant = one.participant.clone().unwrap_or_default();
+        let unsettled = correction::unsettled(open, &self.corrected, known).await?;
+        self.unsettled.extend(unsettled);
+        if self.unsettled.len() > MAX_FOUND {
+            self.unsettled.sort_by_cached_key(|(one, _)| one.turn());
+            self.unsettled.truncate(MAX_FOUND);
+            self.report.is_cut = true;
+        }
+        Ok(())
+    }
+
+    /// Fits the corrections to the open reservations, puts them in order, and writes their commands.
+    async fn finish(mut self) -> Result<Report, Error> {
+        self.unsettled.sort_by_key(|(one, _)| one.moment);
+        self.unsettled.retain_mut(|(one, _)| self.reservations.claim(one));
+        // After a cut, a difference that was left out may be about a reservation or a heuristic.
+        if self.report.is_cut {
+            self.compared.clear();
+        } else {
+            for ledger in self.ledgers {
+                let left = self
+                    .reservations
+                    .left(&self.client, ledger, self.home, self.booked.since);
+                self.add(left.await?).await?;
+            }
+        }
+        self.unsettled.sort_by_cached_key(|(one, _)| one.turn());
+        for (mut one, way) in std::mem::take(&mut self.unsettled) {
+            let participant = one.ledger().unwrap_or_default().to_owned();
             match way {
                 Remedy::Correct(id) => one.settle_by(id, &self.endpoint),
                 Remedy::Look(id) => {
@@ -226,25 +175,53 @@ impl Scan<'_> {
             }
             self.report.differences.push(one);
         }
-        if self.report.differences.len() > MAX_DIFFERENCES {
-            self.report.differences.truncate(MAX_DIFFERENCES);
-            self.report.is_cut = true;
+        let open = self.report.differences.iter().filter_map(|one| one.attempt);
+        let open: BTreeSet<Xid> = open.map(ids::from_xid).collect();
+        self.compared.retain(|(xid, _)| !open.contains(xid));
+        let settled = self
+            .compared
+            .iter()
+            .filter_map(|branch| self.damage.remove(branch));
+        self.report.settled_heuristics = settled.filter(|one| !one.forgetting).collect();
+        Ok(self.report)
+    }
+
+    /// Notes that a branch was compared with its decision, in case it has a heuristic.
+    fn compare(&mut self, xid: Option<v1::Xid>, ledger: &str) {
+        let branch = xid.map(|xid| (ids::from_xid(xid), ledger.to_owned()));
+        self.compared
+            .extend(branch.filter(|branch| self.damage.contains_key(branch)));
+    }
+
+    /// Compares effects without a decision between the ledgers. A missing side of a saga's step comes from its definition.
+    async fn halves(&self, at: usize, lost: &[&Effect]) -> Result<Vec<Difference>, Error> {
+        let mut halves = one_sided(self.ledgers, at, lost, &self.booked).await?;
+        for half in &mut halves {
+            if let Some(ledger) = half.ledger().filter(|_| half.wanted.is_none())
+                && let Some(legs) =
+                    steps::defined_legs(&self.client, &half.transaction_id, ledger, true).await?
+            {
+                half.fill(legs);
+            }
         }
-        Ok(())
+        Ok(halves)
     }
 
     /// Checks that each effect at a ledger was decided, and adds the others to `found`.
     async fn effects(&mut self, at: usize, found: &mut Vec<Difference>) -> Result<(), Error> {
-        let mut token = String::new();
+        let (ledgers, mut token) = (self.ledgers, String::new());
         while !self.report.is_cut {
-            let ledger = &self.ledgers[at];
+            let ledger = &ledgers[at];
             let page = ledger_client::effects_page(&ledger.link, Vec::new(), PAGE_SIZE, token).await?;
             let ids = page.effects.iter().map(|effect| &effect.transaction_id);
             self.corrected.extend(ids.filter(|id| is_correction(id)).cloned());
-            let known = self.known(page.effects.iter().map(|effect| &effect.transaction_id));
+            let known = self
+                .known(page.effects.iter().map(|effect| &effect.transaction_id))
+                .await?;
             let (mut lost, mut told) = (Vec::new(), 0);
-            for (effect, known) in page.effects.iter().zip(known.await?) {
+            for (effect, known) in page.effects.iter().zip(known) {
                 let is_judged = self.damage(effect.xid, &ledger.name);
+                self.reservations.see_effect(&ledger.name, effect, &known);
                 match judge::effect(effect, &ledger.name, self.home, &known) {
                     Verdict::Expired if is_judged.is_none() && is_since(effect, self.booked.since) => {
                         lost.push(effect)
@@ -258,7 +235,11 @@ impl Scan<'_> {
                     Verdict::Lost => lost.push(effect),
                     Verdict::Contradicted => found.push(Difference::contradicted(&ledger.name, effect)),
                     Verdict::Expired | Verdict::NotDecided => {
-                        found.push(Difference::not_decided(&ledger.name, effect))
+                        let releases = self.reservations.releases(&ledger.name, effect);
+                        found.push(Difference::not_decided(&ledger.name, effect, releases));
+                        if is_judged == Some(true) {
+                            self.compare(effect.xid, &ledger.name);
+                        }
                     }
                 }
                 told += 1;
@@ -266,8 +247,8 @@ impl Scan<'_> {
             self.report.effects += told;
             self.show();
             self.report.untold += lost.len() as u64;
-            found.extend(one_sided(self.ledgers, at, &lost, &self.booked).await?);
-            if found.len() > MAX_DIFFERENCES {
+            found.extend(self.halves(at, &lost).await?);
+            if found.len() > MAX_FOUND {
                 self.add(std::mem::take(found)).await?;
             }
             token = page.next_page_token;
@@ -279,18 +260,25 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Checks that each old hold at a ledger belongs to a running or committed transaction.
+    /// Checks that each old hold at a ledger belongs to a running or committed transaction. A hold of another log's
+    /// transaction need not be old: this coordinator never ends it, unless it has the COMMIT.
     async fn holds(&mut self, ledger: &Ledger) -> Result<(), Error> {
-        if !self.is_steady(ledger).await? {
-            return Ok(());
-        }
+        let is_steady = self.is_steady(ledger).await?;
+        let half_done = self.unsettled.iter().filter(|(one, _)| one.is_waiting);
+        let half_done: BTreeSet<Xid> = half_done
+            .filter_map(|(one, _)| one.attempt.map(ids::from_xid))
+            .collect();
         let mut token = String::new();
         let mut last = None;
         while !self.report.is_cut {
             let page = ledger_client::holds_page(&ledger.link, PAGE_SIZE, token).await?;
             let is_old = |hold: &&Hold| {
                 let since = hold.since.as_ref().and_then(from_timestamp);
-                since.is_some_and(|since| since + OLD_HOLD_MS < unix_now())
+                let is_old = is_steady && since.is_some_and(|since| since + OLD_HOLD_MS < unix_now());
+                let is_listed = hold
+                    .xid
+                    .is_some_and(|xid| half_done.contains(&ids::from_xid(xid)));
+                (is_old || judge::is_foreign(hold.xid, self.home)) && !is_listed
             };
             let mut holds: Vec<&Hold> = page.holds.iter().filter(is_old).collect();
             // One branch may hold several accounts.
@@ -330,88 +318,39 @@ impl Scan<'_> {
             page_size: PAGE_SIZE,
             ..ListTransactionsRequest::default()
         };
-        while !self.report.is_cut {
+        // A cut does not end this scan, because the corrections that must run first may be the last to be found.
+        loop {
             let page = self.client.search(&request, READ_PATIENCE).await?;
             let is_committed = |view: &&View| view.outcome() == Outcome::Committed;
-            let committed: Vec<&View> = page.transactions.iter().filter(is_committed).collect();
-            let done = self.done(&committed).await?;
-            let of = |view: &&View| {
-                let found = self.differences(view, &done).into_iter();
-                let found = found.map(|one| one.since(view.decided.as_ref()));
-                found.collect::<Vec<_>>()
-            };
-            let found = committed.iter().flat_map(of).collect();
-            self.report.transactions += committed.len() as u64;
+            let views: Vec<&View> = page.transactions.iter().filter(is_committed).collect();
+            let committed = Committed::read(&self.client, self.ledgers, &views).await?;
+            let mut found = Vec::new();
+            for view in &views {
+                for (ledger, legs) in committed.missing(view) {
+                    self.reservations
+                        .see_missing(ledger, view, legs.unwrap_or_default());
+                }
+                for (ledger, _) in committed
+                    .owed(view)
+                    .filter(|_| view.heuristic() != v1::Heuristic::None)
+                {
+                    self.compare(view.xid, ledger);
+                }
+                found.extend(committed.differences(view, &self.booked, &self.held));
+            }
+            self.report.transactions += views.len() as u64;
             self.show();
             self.add(found).await?;
             request.page_token = page.next_page_token;
             if request.page_token.is_empty() {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
     }
 
-    /// Fetches the effects of these transactions, and those withheld by an abort by hand.
-    async fn done(&self, committed: &[&View]) -> Result<Done, Error> {
-        let mut done = Done::default();
-        for (at, ledger) in self.ledgers.iter().enumerate() {
-            let is_owed = |view: &&&View| {
-                let mut branches = view.branches.iter();
-                branches.any(|one| one.participant == ledger.name && judge::owed(one) == Owed::Effect)
-            };
-            let attempt = |view: &&View| Attempt {
-                xid: view.xid,
-                transaction_id: view.transaction_id.clone(),
-            };
-            let attempts: Vec<Attempt> = committed.iter().filter(is_owed).map(attempt).collect();
-            done.look_up(self.ledgers, at, &attempts).await?;
-        }
-        Ok(done)
-    }
-
-    fn differences(&self, view: &View, done: &Done) -> Vec<Difference> {
-        let (mut moved, mut missing, mut parts, mut is_whole) = (Vec::new(), Vec::new(), 0, true);
-        for branch in &view.branches {
-            let at = self.ledgers.iter().position(|one| one.name == branch.participant);
-            match (judge::owed(branch), at) {
-                (Owed::Nothing, _) => {}
-                (Owed::Effect, Some(at)) => {
-                    let part = (at, view.transaction_id.clone());
-                    match done.effects.get(&part) {
-                        Some(effect) => moved.extend(effect.movements.iter().cloned()),
-                        None => missing.push((&self.ledgers[at].name, done.withheld.get(&part))),
-                    }
-                    parts += 1;
-                }
-                (Owed::NotYet, _) | (Owed::Effect, None) => is_whole = false,
-            }
-        }
-        let id = &view.transaction_id;
-        // Operators edit corrections by hand, so an amount may be wrong.
-        if let ([(ledger, _)], true) = (&missing[..], is_whole && parts > 1)
-            && let booked @ [_, ..] = &self.booked.of(id, self.ledgers)[..]
-        {
-            moved.extend_from_slice(booked);
-            let rest = Difference::amounts(id, view.xid, &moved).lacking_at(ledger, &moved);
-            return Vec::from_iter((!judge::net_amounts(&moved).is_empty()).then(|| self.booked.after(rest)));
-        }
-        if !missing.is_empty() {
-            let missing = missing.into_iter().map(|(ledger, withheld)| {
-                Difference::missing(ledger, (id, view.xid), withheld, &moved, is_whole)
-            });
-            return missing.collect();
-        }
-        // A single ledger's other side may be external, and a correction offsets another transaction.
-        if is_whole && parts > 1 && !is_correction(id) && !judge::net_amounts(&moved).is_empty() {
-            return vec![Difference::amounts(id, view.xid, &moved)];
-        }
-        Vec::new()
-    }
-
+    /// `Some` for a branch that was decided by hand or lost: whether the coordinator could judge it against a decision.
     fn damage(&self, xid: Option<v1::Xid>, ledger: &str) -> Option<bool> {
-        self.damage
-            .get(&(ids::from_xid(xid?), ledger.to_owned()))
-            .copied()
+        let found = self.damage.get(&(ids::from_xid(xid?), ledger.to_owned()));
+        found.map(|one| one.damage.is_some())
     }
 }

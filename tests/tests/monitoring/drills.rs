@@ -206,7 +206,7 @@ async fn a_correction_of_the_wrong_amount_leaves_the_rest_open() -> Result<()> {
     ] {
         let found = follow(&cluster, section, 1).await?.exits(1)?;
         found.says(&[proposed])?;
-        let line = found.next()?.replace("ACCOUNT", "bob").replace(proposed, typed);
+        let line = found.next()?.replace(proposed, typed);
         shell(line + " --wait completed").exits(0).await?;
     }
     ensure!(cluster.bob().await? == 100);

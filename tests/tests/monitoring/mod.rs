@@ -6,7 +6,7 @@ mod dashboard;
 mod drills;
 mod outage;
 mod pages;
-mod runbook;
+pub(crate) mod runbook;
 mod traces;
 
 use covenant_tests::prelude::*;

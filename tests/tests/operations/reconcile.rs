@@ -60,8 +60,10 @@ async fn half_a_transfer_is_found_although_the_coordinator_lost_its_record() -> 
         .exits(0, "coordinator clear-suspect --reason copied --yes")
         .await?;
     cluster.ledger_b.restart().await?;
-    // As long as it waits for its decision, it is no difference.
-    cluster.reconcile().await?.exits(0)?;
+    // No decision will come, and no correction may run while the branch can still commit.
+    let found = cluster.reconcile().await?.exits(1)?.json()?;
+    ensure!(found.column("differences", "kind")? == ["HALF_DONE"], "{found}");
+    found.has("differences.0.participant=ledger-b differences.0.correction=null")?;
     cluster.ledger_b.exits(0, ABORT_T).await?;
     let found = cluster.reconcile().await?.exits(1)?.json()?;
     let one = &found["differences"][0];

@@ -7,5 +7,6 @@ mod lost;
 mod orders;
 mod played;
 mod reservations;
+mod restored;
 mod steps;
 mod waiting;

@@ -10,7 +10,9 @@ pub(crate) mod completion;
 pub(crate) mod config;
 pub(crate) mod conformance;
 pub(crate) mod coordinator;
+pub(crate) mod correct;
 pub(crate) mod demo;
+pub(crate) mod effects;
 pub(crate) mod entries;
 pub(crate) mod event;
 pub(crate) mod explain;
@@ -27,6 +29,7 @@ pub(crate) mod pki;
 pub(crate) mod quarantine;
 pub(crate) mod reconcile;
 pub(crate) mod relay;
+pub(crate) mod reservations;
 pub(crate) mod restore;
 pub(crate) mod saga;
 pub(crate) mod serve;
@@ -110,8 +113,10 @@ pub(crate) enum Command {
     /// List notifications, and resend or settle them by hand.
     #[command(subcommand, arg_required_else_help = true)]
     Notification(notification::Verb),
-    /// Compare ledgers, events and notifications with what their coordinator decided.
+    /// Compare ledgers, events and notifications with what their coordinator decided, and correct the books.
     Reconcile(reconcile::Args),
+    /// Book one correction at one ledger, as `reconcile` proposes it.
+    Correct(correct::Args),
     /// Look at the log of a server that has stopped, check it, or move it to etcd and back.
     #[command(subcommand, arg_required_else_help = true)]
     Log(log::Verb),
@@ -132,6 +137,10 @@ pub(crate) enum Command {
     Accounts(accounts::Args),
     /// Show the entries of an account, newest first.
     Entries(entries::Args),
+    /// Show what transactions did at a ledger, newest first.
+    Effects(effects::Args),
+    /// Show the open reservations of a ledger.
+    Reservations(reservations::Args),
     /// Look at the coordinator's configuration.
     #[command(subcommand, arg_required_else_help = true)]
     Config(config::Verb),
@@ -202,6 +211,7 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Notify(args) => notify::run(*args).await,
         Command::Notification(verb) => notification::run(verb).await,
         Command::Reconcile(args) => reconcile::run(args).await,
+        Command::Correct(args) => correct::run(args).await,
         Command::Log(verb) => log::run(verb).await,
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::restore(args).await,
@@ -212,6 +222,8 @@ pub(crate) async fn run(command: Command, output: Output) -> Exit {
         Command::Cluster(verb) => cluster::run(verb).await,
         Command::Accounts(args) => accounts::run(args).await,
         Command::Entries(args) => entries::run(args).await,
+        Command::Effects(args) => effects::run(args).await,
+        Command::Reservations(args) => reservations::run(args).await,
         Command::Config(verb) => config::run(verb),
         Command::Pki(args) => pki::run(&args),
         Command::Completion(args) => completion::run(args, Cli::command()),

@@ -220,7 +220,7 @@ fn again(args: &Args, id: &str, created: UnixMillis) -> String {
     command
 }
 
-fn exit(outcome: &Outcome) -> Exit {
+pub(super) fn exit(outcome: &Outcome) -> Exit {
     match outcome {
         Outcome::Committed(_) => Exit::Done,
         Outcome::Aborted(_) => Exit::Negative,

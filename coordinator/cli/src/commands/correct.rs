@@ -1,0 +1,69 @@
+//! `covenant correct`: books one correction that a transfer cannot express.
+
+use std::time::Duration;
+
+use covenant_proto::ledger::v1::Leg;
+use covenant_reconcile::{correction_transaction, is_correction, parse_leg};
+
+use super::{transfer, tx};
+use crate::args::EndpointArgs;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::parse;
+use crate::servers::Stop;
+
+/// How long the command waits for the outcome.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+`covenant reconcile` prints this command for a correction that involves a reservation or more than two accounts, and
+`reconcile --apply` books them all. The ledger books the other side of the legs to @clearing. A leg is one of:
+
+  debit ACCOUNT AMOUNT CURRENCY
+  credit ACCOUNT AMOUNT CURRENCY
+  post ACCOUNT AMOUNT CURRENCY RESERVATION               debits the amount out of the reservation, and frees the rest
+  release ACCOUNT CURRENCY RESERVATION                   frees the reservation, if it is still there
+  reserve ACCOUNT AMOUNT CURRENCY RESERVATION DURATION
+
+Exit codes: 0 COMMITTED; 1 ABORTED, or the id has other content; 2 an argument was refused; 4 surely never sent; 7 UNKNOWN (run
+the same command again).
+
+Examples:
+  covenant correct --participant ledger-a --leg 'post alice 1000 THB order-7' --id correction:ledger-a:order-7/3/do")]
+pub(crate) struct Args {
+    /// The ledger's name.
+    #[arg(long, value_name = "NAME")]
+    participant: String,
+    /// One leg, in quotes; repeat it for each.
+    #[arg(long = "leg", value_name = "LEG", required = true, value_parser = parse_leg)]
+    legs: Vec<Leg>,
+    /// The id that `covenant reconcile` gives. Each id is booked only once.
+    #[arg(long, value_name = "ID", value_parser = correction_id)]
+    id: String,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+fn correction_id(text: &str) -> Result<String, String> {
+    let id = Some(parse::transaction_id(text)?).filter(|id| is_correction(id));
+    id.ok_or_else(|| "give the id that `covenant reconcile` proposes; it begins with correction:".to_owned())
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    let client = args.endpoint.client()?;
+    let transaction = correction_transaction(&args.id, &args.participant, &args.legs, "");
+    let outcome = tx::unless_interrupted(Stop::on_signal()?, client.execute(&transaction, PATIENCE)).await?;
+    tx::show(
+        args.output,
+        &outcome,
+        &args.id,
+        Some(transaction.created),
+        &args.endpoint,
+        None,
+    )
+    .await?;
+    Ok(transfer::exit(&outcome))
+}

@@ -1,0 +1,58 @@
+//! `covenant reservations`: lists the open reservations of a ledger.
+
+use covenant_kit::object::Object;
+use covenant_kit::table::{Column, column};
+
+use crate::args::{LedgerArgs, PageArgs};
+use crate::exit::{Exit, Failure};
+use crate::ledger_client;
+use crate::output::Output;
+use crate::view::{text, time};
+
+const COLUMNS: &[Column] = &[
+    column("ACCOUNT", "account"),
+    column("RESERVATION", "reservation"),
+    column("AMOUNT", "amount").right(),
+    column("CURRENCY", "currency"),
+    column("EXPIRES-AT", "expires_at"),
+    column("TRANSACTION", "transaction_id"),
+    column("IN-USE", "in_use"),
+];
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+Amounts are in minor units. TRANSACTION made the reservation; it is empty if an older release stored it. IN-USE means that a
+prepared branch is about to post or release it. `covenant reconcile` reports the reservations that nobody will end.
+
+Examples:
+  covenant reservations
+  covenant reservations --ledger http://127.0.0.1:7411 --id-prefix order-7/ -o json")]
+pub(crate) struct Args {
+    /// Only reservations whose transaction's id begins with this, such as SAGA/ for the steps of a saga.
+    #[arg(long, value_name = "PREFIX", value_parser = crate::parse::transaction_id)]
+    id_prefix: Option<String>,
+    #[command(flatten)]
+    ledger: LedgerArgs,
+    #[command(flatten)]
+    page: PageArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    let (link, prefix) = (args.ledger.link()?, args.id_prefix.unwrap_or_default());
+    let page =
+        ledger_client::reservations_page(&link, &prefix, args.page.page_size, args.page.page_token).await?;
+    let rows = page.reservations.iter().map(|one| {
+        Object::default()
+            .with("account", &one.account)
+            .with("reservation", &one.name)
+            .with("amount", one.amount)
+            .with("currency", &one.currency)
+            .with("expires_at", time(one.expires_at))
+            .with("transaction_id", text(&one.transaction_id))
+            .with("in_use", one.in_use)
+    });
+    args.output
+        .rows("reservations", COLUMNS, rows, &page.next_page_token)
+}

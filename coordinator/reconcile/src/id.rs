@@ -1,0 +1,61 @@
+//! Makes and reads the transaction ids of corrections.
+//!
+//! An id is derived from the difference, so running a correction twice has one effect. If a correction aborts, its id is
+//! used up and the next one is proposed.
+
+use covenant_client::MAX_ID_BYTES;
+use covenant_rules::Name;
+
+/// The prefix of every correction's id.
+const CORRECTION: &str = "correction:";
+
+/// Replaces the ledger's name in the id of a correction that belongs to no single ledger.
+pub(crate) const ALL_LEDGERS: &str = "all";
+
+/// The id of try `number` of a transaction's correction at a ledger. It is hashed if the readable form is too long.
+pub(crate) fn correction(transaction_id: &str, participant: &str, number: u32) -> String {
+    let again = if number == 1 {
+        String::new()
+    } else {
+        format!(":{number}")
+    };
+    let readable = format!("{CORRECTION}{participant}:{transaction_id}{again}");
+    if readable.len() <= MAX_ID_BYTES {
+        return readable;
+    }
+    let name = Name::new(participant).ok();
+    let hash = covenant_codec::fingerprint(name.iter().map(|name| (name, transaction_id.as_bytes())));
+    let hash: String = hash.0.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{CORRECTION}{hash}{again}")
+}
+
+/// Unwraps nested correction ids to the original one. They nest when a restored ledger lacks a correction.
+pub(crate) fn innermost(id: &str) -> &str {
+    match id.strip_prefix(CORRECTION).and_then(|rest| rest.split_once(':')) {
+        Some((_, inner)) if is_correction(inner) => innermost(inner),
+        _ => id,
+    }
+}
+
+/// The transaction that a correction stands for; any other id is its own original.
+pub(crate) fn original(id: &str) -> &str {
+    let inner = innermost(id)
+        .strip_prefix(CORRECTION)
+        .and_then(|rest| rest.split_once(':'));
+    let Some((_, mut rest)) = inner else {
+        return id;
+    };
+    while let Some((before, _)) = rest
+        .rsplit_once(':')
+        .filter(|(_, last)| last.parse::<u32>().is_ok())
+    {
+        rest = before;
+    }
+    rest
+}
+
+/// Whether a transaction was made to settle a difference.
+#[must_use]
+pub fn is_correction(transaction_id: &str) -> bool {
+    transaction_id.starts_with(CORRECTION)
+}

@@ -1,0 +1,117 @@
+//! Holds the result of a reconciliation, and shows it as tables.
+
+use covenant_client::v1::HeuristicStatus;
+use covenant_kit::table::{Column, Table, column};
+use serde::Serialize;
+
+use crate::difference::Difference;
+
+/// The maximum number of differences reported. Nobody would settle more one by one.
+pub(crate) const MAX_DIFFERENCES: usize = 1_000;
+
+/// The columns of a [`Difference`].
+pub const DIFFERENCES: &[Column] = &[
+    column("DIFFERENCE", "kind"),
+    column("TRANSACTION", "transaction_id"),
+    column("PARTICIPANT", "participant"),
+    column("DETAIL", "detail"),
+];
+
+/// The result of a reconciliation.
+#[derive(Default, Serialize)]
+pub struct Report {
+    /// Empty if the books agree with the decisions.
+    pub differences: Vec<Difference>,
+    /// Whether the comparison stopped early because it found too many differences.
+    pub is_cut: bool,
+    /// Committed transactions that were looked for at the ledgers.
+    pub(crate) transactions: u64,
+    /// Effects at ledgers whose decision was looked for.
+    pub(crate) effects: u64,
+    /// Old holds at ledgers whose transaction was looked for.
+    pub(crate) holds: u64,
+    /// The number of effects whose decision is lost or not made yet.
+    pub untold: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) events: Option<EventCounts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sagas: Option<SagaCounts>,
+    /// Damage and hazards whose branches were compared and need no correction any more.
+    #[serde(skip)]
+    pub(crate) settled_heuristics: Vec<HeuristicStatus>,
+}
+
+/// What the comparison of sagas has seen; [`Report::tables`] describes each count.
+#[derive(Default, Serialize)]
+pub(crate) struct SagaCounts {
+    pub(crate) sagas: u64,
+    pub(crate) by_hand: u64,
+    pub(crate) steps: u64,
+    pub(crate) not_comparable: u64,
+}
+
+/// What the comparison of events has seen; [`Report::tables`] describes each count.
+#[derive(Default, Serialize)]
+pub(crate) struct EventCounts {
+    pub(crate) transfers: u64,
+    pub(crate) events: u64,
+    pub(crate) notifications: u64,
+    pub(crate) no_recipient: u64,
+    pub(crate) by_hand: u64,
+    pub(crate) possibly_repeated: u64,
+    pub(crate) under_way: u64,
+    pub(crate) not_comparable: u64,
+}
+
+impl Report {
+    /// Keeps the first differences, as many as a person would read.
+    pub fn cut(&mut self) {
+        self.is_cut |= self.differences.len() > MAX_DIFFERENCES;
+        self.differences.truncate(MAX_DIFFERENCES);
+    }
+
+    /// The number of heuristics that are settled and can be forgotten.
+    #[must_use]
+    pub fn settled_heuristics(&self) -> usize {
+        self.settled_heuristics.len()
+    }
+
+    /// The report as tables: the differences, then the counts.
+    pub fn tables(&self) -> Vec<Table> {
+        let mut table = Table::new(&["COMPARED", "COUNT"]).right(&[1]);
+        let mut counts = vec![
+            ("committed transactions", self.transactions),
+            ("effects at ledgers", self.effects),
+            ("old holds at ledgers", self.holds),
+            ("effects without a known decision", self.untold),
+        ];
+        if let Some(events) = &self.events {
+            counts.retain(|(_, count)| *count > 0);
+            counts.extend([
+                ("committed transfers", events.transfers),
+                ("events", events.events),
+                ("notifications", events.notifications),
+                ("notifications without address or channel", events.no_recipient),
+                ("notifications resent or settled by hand", events.by_hand),
+                (
+                    "notifications that may have arrived twice",
+                    events.possibly_repeated,
+                ),
+                ("not judged: within the grace period", events.under_way),
+                ("not judged: past retention, or lost", events.not_comparable),
+            ]);
+        }
+        if let Some(sagas) = &self.sagas {
+            counts.extend([
+                ("sagas", sagas.sagas),
+                ("sagas settled by hand", sagas.by_hand),
+                ("transactions of sagas", sagas.steps),
+                ("not judged: steps past retention, or lost", sagas.not_comparable),
+            ]);
+        }
+        for (what, count) in counts {
+            table.row(vec![what.to_owned(), count.to_string()]);
+        }
+        vec![Table::of(DIFFERENCES, &self.differences, false), table]
+    }
+}
