@@ -33,7 +33,7 @@ Examples:
   covenant correct --participant ledger-a --leg 'post alice 1000 THB order-7' --id correction:ledger-a:order-7/3/do")]
 pub(crate) struct Args {
     /// The ledger's name.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = parse::name)]
     participant: String,
     /// One leg, in quotes; repeat it for each.
     #[arg(long = "leg", value_name = "LEG", required = true, value_parser = parse_leg)]
