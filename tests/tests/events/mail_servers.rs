@@ -4,6 +4,7 @@ use covenant_tests::prelude::*;
 use covenant_tests::relay::reports;
 
 use super::bank::{Bank, Receiver, counts};
+use super::stalled::is_stalled;
 
 /// Replaces the answers of `customers.py`.
 fn answer(bank: &Bank, lines: &str) -> Result<()> {
@@ -38,6 +39,9 @@ async fn a_server_that_refuses_the_sender_fails_nothing_and_gets_the_backlog_lat
             &format!("HTTP {status}"),
         ];
         reports(&mut notify, "/readyz", &causes).await?;
+        is_stalled(&bank.cluster, &reply[4..9]).await?;
+        let status = bank.cluster.covenant("status --in-doubt-after 1ms").await?;
+        ensure!(!status.stdout.contains("alice@"), "{status}");
         answer(&bank, "")?;
         let sent = format!("sent_total:email={0} sent_total:push={0}", 20 * (round + 1));
         counts(

@@ -6,7 +6,7 @@ use covenant_tests::relay::{SECRET, Webhook, event, publish, reports};
 
 const STATUS: &str = "status --in-doubt-after 1ms";
 
-async fn is_stalled(cluster: &Cluster, cause: &str) -> Result<()> {
+pub(super) async fn is_stalled(cluster: &Cluster, cause: &str) -> Result<()> {
     eventually(async || {
         let status = cluster.json(1, STATUS).await?;
         contains(
