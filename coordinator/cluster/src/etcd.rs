@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
-use covenant_net::{Credentials, Dialer, Files};
+use covenant_net::{Credentials, Dialer, Files, Secret};
 use covenant_proto::codec::WholeMessages;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -49,8 +49,8 @@ pub(crate) struct Etcd {
     members: Vec<Server>,
     /// The member that answered last.
     preferred: AtomicUsize,
-    /// The user, and the file of its password.
-    login: Option<(String, String)>,
+    /// The user, and its password.
+    login: Option<(String, Secret<String>)>,
 }
 
 struct Server {
@@ -100,7 +100,7 @@ impl Etcd {
             })
         };
         let login = match (given(&settings.user), given(&settings.password_file)) {
-            (Some(user), Some(file)) => password(file).map(|_| Some((user.to_owned(), file.to_owned())))?,
+            (Some(user), Some(file)) => Some((user.to_owned(), password(file)?)),
             (None, None) => None,
             _ => {
                 return Err(Error::Settings(
@@ -215,7 +215,7 @@ impl Etcd {
         request: &Q,
     ) -> Result<A, Status> {
         let session = lock(&member.session).clone();
-        let Some((name, file)) = &self.login else {
+        let Some((name, password)) = &self.login else {
             return member.unary(path, request.clone(), None).await;
         };
         if session != Session::New {
@@ -226,7 +226,7 @@ impl Etcd {
         }
         let signing_in = member.signing_in.lock().await;
         if *lock(&member.session) == session {
-            let password = password(file).map_err(|why| Status::unauthenticated(why.to_string()))?;
+            let password = password.current().to_string();
             let login = Login {
                 name: name.clone(),
                 password,
@@ -301,17 +301,11 @@ impl Server {
     }
 }
 
-fn password(file: &str) -> Result<String, Error> {
-    let unusable = |why: String| Error::Settings(format!("etcd.password_file {file}: {why}"));
-    let text = String::from_utf8(std::fs::read(file).map_err(|error| unusable(error.to_string()))?);
-    let text = text
-        .ok()
-        .filter(|text| !text.contains('\0'))
-        .ok_or_else(|| unusable("it is not UTF-8; save it so".to_owned()))?;
-    Ok(text
-        .trim_start_matches('\u{feff}')
-        .trim_matches(['\r', '\n'])
-        .to_owned())
+fn password(file: &str) -> Result<Secret<String>, Error> {
+    Secret::from_file(file.as_ref(), |text| {
+        Ok(text.trim_matches(['\r', '\n']).to_owned())
+    })
+    .map_err(|why| Error::Settings(format!("etcd.password_file {why}")))
 }
 
 /// The deepest cause, which is what people can act on.
