@@ -35,8 +35,8 @@ const CRATES: &str = "
     page: client kit net notify operator reconcile
     reconcile: notify client codec kit proto rules
     conformance: client codec fault kit proto rules
-    relay: client codec fault monitor outbox postgres proto
-    notify: client kit monitor postgres outbox relay
+    relay: client codec fault monitor net outbox postgres proto
+    notify: client kit monitor net postgres outbox relay
     action: client postgres proto
     outbox: proto
     shop: action client kit outbox
