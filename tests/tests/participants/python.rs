@@ -113,6 +113,27 @@ async fn a_killed_python_ledger_is_back_with_its_hold_before_any_coordinator_is(
     ends_with(&cluster, AMOUNT).await
 }
 
+#[tokio::test]
+async fn the_python_ledger_tells_a_new_coordinator_which_steps_it_remembers() -> Result<()> {
+    let plan = plan().await?.crash_at(Who::Coordinator, "c.votes.all:order/2/do");
+    let mut cluster = plan.start().await?;
+    for id in ["order/1/do", "other/1/do"] {
+        cluster
+            .commits(&Transfer::new(id, 1).within(PATIENCE).completed())
+            .await?;
+    }
+    let caller = cluster.send(Transfer::new("order/2/do", 1).within(PATIENCE).transaction());
+    cluster.coordinator.died_at("c.votes.all").await?;
+    caller.abort();
+    std::fs::remove_dir_all(cluster.coordinator.data_dir())?;
+    cluster.coordinator.restart().await?;
+    let line = "participant history ledger-b --id-prefix order/";
+    let history = eventually(async || cluster.json(0, line).await).await?;
+    assert_eq!(history.column("records", "id")?, ["order/1/do", "order/2/do"]);
+    assert_eq!(history.column("records", "state")?, ["DONE", "IN_DOUBT"]);
+    history.text("records.0.time").map(drop)
+}
+
 /// Where the first YES and the first ACK left.
 fn said(trace: &Trace) -> Result<(usize, usize)> {
     let (mut yes, mut ack) = (None, None);
