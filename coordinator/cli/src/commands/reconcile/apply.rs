@@ -27,7 +27,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 const JOIN_POLL: Duration = Duration::from_millis(100);
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Applied {
     corrections: Vec<Correction>,
     totals: Vec<Total>,
@@ -36,99 +36,112 @@ struct Applied {
     report: Report,
 }
 
+/// Who books the corrections, and why.
+struct Author<'a> {
+    actor: String,
+    reason: &'a str,
+    note: String,
+}
+
+impl<'a> Author<'a> {
+    fn new(reason: &'a str) -> Result<Self, Failure> {
+        let actor = std::env::var("COVENANT_ACTOR").unwrap_or_else(|_| default_actor());
+        let note = format!("{actor}: {reason}");
+        if reason.trim().is_empty() || note.len() > MAX_NOTE_BYTES {
+            let most = MAX_NOTE_BYTES.saturating_sub(note.len() - reason.len());
+            let why = format!(
+                "--reason has {} bytes; give a text of 1 to {most}",
+                reason.trim().len()
+            );
+            return Err(Failure::usage("INVALID_ARGUMENT", why));
+        }
+        Ok(Self { actor, reason, note })
+    }
+}
+
 pub(super) async fn run(
     args: &Args,
     reason: &str,
     client: &Client,
     ledgers: &[Ledger],
 ) -> Result<Exit, Failure> {
-    let actor = std::env::var("COVENANT_ACTOR").unwrap_or_else(|_| default_actor());
-    let note = format!("{actor}: {reason}");
-    if reason.trim().is_empty() || note.len() > MAX_NOTE_BYTES {
-        let most = MAX_NOTE_BYTES.saturating_sub(note.len() - reason.len());
-        let why = format!(
-            "--reason has {} bytes; give a text of 1 to {most}",
-            reason.trim().len()
-        );
-        return Err(Failure::usage("INVALID_ARGUMENT", why));
-    }
+    let author = Author::new(reason)?;
     for ledger in ledgers {
         wait_joined(client, ledger).await?;
     }
-    let compare =
-        async || reconcile_uncut(client.clone(), ledgers, args.endpoint.to_option(), args.since).await;
-    let mut report = compare().await?;
     if args.dry_run {
-        return show_plan(args, report);
+        return show_plan(args, compare(args, client, ledgers).await?);
     }
-    let (mut booked, mut failed, mut closed, mut fruitless) = (Vec::new(), Vec::new(), 0, 0);
+    let Some(mut applied) = rounds(args, &author, client, ledgers).await? else {
+        return Ok(Exit::Negative);
+    };
+    applied.report.cut();
+    let mut tables = Correction::tables(&applied.corrections, &applied.totals);
+    tables.retain(|table| !table.is_empty());
+    if applied.corrections.iter().any(Correction::is_unknown) {
+        // The last comparison is out of date, and a new one would wait for the same server.
+        args.output.one(&applied, |_| tables)?;
+        say("the outcome of a correction is unknown: see `covenant status`, then run the same command again");
+        return Ok(Exit::Unknown);
+    }
+    super::compare_rest(args, client, ledgers, &mut applied.report).await?;
+    tables.extend(applied.report.tables());
+    args.output.one(&applied, |_| tables)?;
+    Ok(super::conclude(args, &applied.report))
+}
+
+async fn compare(args: &Args, client: &Client, ledgers: &[Ledger]) -> Result<Report, Error> {
+    reconcile_uncut(client.clone(), ledgers, args.endpoint.to_option(), args.since).await
+}
+
+/// Compares and books in turn, for as long as that helps. Returns `None` if the operator says no.
+async fn rounds(
+    args: &Args,
+    author: &Author<'_>,
+    client: &Client,
+    ledgers: &[Ledger],
+) -> Result<Option<Applied>, Failure> {
+    let mut applied = Applied {
+        report: compare(args, client, ledgers).await?,
+        ..Applied::default()
+    };
+    let (mut failed, mut fruitless) = (Vec::new(), 0);
     for round in 0..MAX_ROUNDS {
-        let mut planned = Correction::of(&report);
-        if planned.is_empty() && report.settled_heuristics() == 0 {
+        let mut planned = Correction::of(&applied.report);
+        if planned.is_empty() && applied.report.settled_heuristics() == 0 {
             failed.clear();
             break;
         }
         if !args.yes && (round == 0 || !planned.is_empty()) && !confirm(&planned)? {
-            say(if booked.is_empty() {
+            say(if round == 0 {
                 "nothing was done"
             } else {
                 "nothing more was done"
             });
-            return Ok(Exit::Negative);
+            return Ok(None);
         }
-        closed += close_heuristics(client, &report, &actor, reason).await?;
-        book(client, ledgers, &mut planned, &note).await;
-        let before = booked.len();
+        applied.heuristics_closed +=
+            close_heuristics(client, &applied.report, &author.actor, author.reason).await?;
+        book(client, ledgers, &mut planned, &author.note).await;
         failed = planned.extract_if(.., |one| !one.is_committed()).collect();
-        booked.append(&mut planned);
-        fruitless = if booked.len() > before { 0 } else { fruitless + 1 };
+        fruitless = if planned.is_empty() { fruitless + 1 } else { 0 };
+        applied.corrections.extend(planned);
         if failed.iter().any(Correction::is_unknown) {
             break;
         }
-        report = compare().await?;
+        applied.report = compare(args, client, ledgers).await?;
         if fruitless >= MAX_FRUITLESS_ROUNDS || (fruitless > 0 && failed.iter().all(Correction::is_not_sent))
         {
             break;
         }
     }
-    let (totals, is_unknown) = (
-        Correction::totals(&booked),
-        failed.iter().any(Correction::is_unknown),
-    );
+    let (booked, closed) = (applied.corrections.len(), applied.heuristics_closed);
     say(&format!(
-        "{} corrections were booked, and {closed} heuristics closed",
-        booked.len()
+        "corrections booked: {booked}; heuristics closed: {closed}"
     ));
-    booked.extend(failed);
-    if is_unknown {
-        // The last comparison is out of date, and a new one would wait for the same server.
-        let applied = Applied {
-            corrections: booked,
-            totals,
-            heuristics_closed: closed,
-            report,
-        };
-        args.output.one(&applied, |_| {
-            Correction::tables(&applied.corrections, &applied.totals)
-        })?;
-        say("the outcome of a correction is unknown: see `covenant status`, then run the same command again");
-        return Ok(Exit::Unknown);
-    }
-    report.cut();
-    super::compare_rest(args, client, ledgers, &mut report).await?;
-    let applied = Applied {
-        corrections: booked,
-        totals,
-        heuristics_closed: closed,
-        report,
-    };
-    args.output.one(&applied, |_| {
-        let mut tables = Correction::tables(&applied.corrections, &applied.totals);
-        tables.retain(|table| !table.is_empty());
-        tables.extend(applied.report.tables());
-        tables
-    })?;
-    Ok(super::conclude(args, &applied.report))
+    applied.totals = Correction::totals(&applied.corrections);
+    applied.corrections.extend(failed);
+    Ok(Some(applied))
 }
 
 /// Waits until the server at this address is the one that the coordinator would send a correction to. Another copy of
