@@ -77,7 +77,8 @@ fn is_comparable(saga: &Saga, known: &View) -> bool {
     let retained_since = known.retained_since.as_ref().and_then(from_timestamp);
     match known.outcome() {
         Outcome::Committed | Outcome::Aborted => true,
-        Outcome::NotFound => retained_since.unwrap_or(0) < saga.started_unix_ms,
+        // A saga that went on with a lost history has steps that only its participants remember.
+        Outcome::NotFound => !saga.by_hand && retained_since.unwrap_or(0) < saga.started_unix_ms,
         _ => false,
     }
 }
