@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use covenant_proto::v1::{AnswerHistoryRequest, HistoryQuestion, HistoryRecord, HistoryState};
-use covenant_rules::TransactionId;
+use covenant_rules::{MAX_ID_BYTES, TransactionId};
 use covenant_saga::{Key, MAX_RESULT_BYTES, MAX_TEXT_BYTES, Memory};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -22,6 +22,10 @@ pub(crate) const MAX_RECORDS: usize = 500;
 const MAX_QUESTIONS: usize = 256;
 /// The most answers that are read for one saga from one participant. Other sagas' ids can begin with the same prefix.
 const MAX_PAGES_PER_SAGA: usize = 100;
+/// How the id of a correction by `covenant reconcile` begins.
+const CORRECTION: &str = "correction:";
+/// A ledger that is restored again from the same backup gets corrections of its corrections.
+const MAX_NESTED_CORRECTIONS: usize = 2;
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Somebody who can be asked. A participant and a service may have the same name.
@@ -190,20 +194,59 @@ pub(crate) async fn recall(
     Ok(memory)
 }
 
+/// A ledger that was restored from a backup has a later step only as its correction, `correction:LEDGER:STEP` with
+/// perhaps `:TRY`. This gives such a record the id of the step, so that the step does not run again.
+pub(crate) fn as_step(mut record: HistoryRecord) -> HistoryRecord {
+    let prefixes = [record.participant.as_str(), "all"].map(|ledger| format!("{CORRECTION}{ledger}:"));
+    let mut id = record.id.as_str();
+    while let Some(inner) = prefixes.iter().find_map(|prefix| id.strip_prefix(prefix)) {
+        let tried = inner
+            .rsplit_once(':')
+            .filter(|(_, last)| last.parse::<u32>().is_ok());
+        id = tried.map_or(inner, |(step, _)| step);
+    }
+    record.id = id.to_owned();
+    record
+}
+
 async fn steps_at(
     via: (&Handle, Duration),
     source: &Source,
     saga_id: &str,
 ) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
-    let (prefix, mut after, mut steps) = (format!("{saga_id}/"), String::new(), Vec::new());
+    let (mut prefix, mut steps) = (format!("{saga_id}/"), Vec::new());
+    for _ in 0..=if source.is_service {
+        0
+    } else {
+        MAX_NESTED_CORRECTIONS
+    } {
+        match steps_with_prefix(via, source, saga_id, &prefix).await? {
+            Ok(found) => steps.extend(found),
+            unanswered => return Ok(unanswered),
+        }
+        prefix = format!("{CORRECTION}{}:{prefix}", source.name);
+        if prefix.len() > MAX_ID_BYTES {
+            break;
+        }
+    }
+    Ok(Ok(steps))
+}
+
+async fn steps_with_prefix(
+    via: (&Handle, Duration),
+    source: &Source,
+    saga_id: &str,
+    prefix: &str,
+) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
+    let (mut after, mut steps) = (String::new(), Vec::new());
     for _ in 0..MAX_PAGES_PER_SAGA {
-        let page = match ask(via, source, &prefix, &after).await? {
+        let page = match ask(via, source, prefix, &after).await? {
             Ok(page) => page,
             unanswered => return Ok(unanswered),
         };
         let next = page.get(MAX_RECORDS - 1).map(|last| last.id.clone());
         let is_own = |one: &HistoryRecord| Key::parse(&one.id).is_some_and(|key| *key.saga == *saga_id);
-        steps.extend(page.into_iter().filter(is_own));
+        steps.extend(page.into_iter().map(as_step).filter(is_own));
         match next {
             Some(next) if steps.len() < MAX_RECORDS => after = next,
             Some(_) => break,

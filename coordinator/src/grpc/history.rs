@@ -95,7 +95,7 @@ fn parse_token(token: &str) -> Result<Option<(Source, &str)>, Status> {
 /// Keeps the steps of sagas that the coordinator does not know. An older step may be of a saga that has simply expired.
 fn of_lost_sagas(driver: &Driver, records: Vec<HistoryRecord>) -> Result<Vec<HistoryRecord>, Status> {
     let (sagas, mut lost) = (&driver.sagas, Vec::new());
-    for record in records {
+    for record in records.into_iter().map(history::as_step) {
         if let Some(key) = Key::parse(&record.id)
             && !(1..sagas.ended.retained_since()).contains(&record.time_unix_ms)
             && sagas.machine.latest(&key.saga).is_none()

@@ -110,9 +110,8 @@ fn apply(cluster: &Cluster, flags: &str) -> Cmd {
     cluster.covenant(&line)
 }
 
-/// Each saga is at some stage at the backup and at the loss: 0 not begun, 1 reserved, 2 ended. Its payer has just enough.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_runbook_puts_the_books_right_whatever_was_lost_of_each_saga() -> Result<()> {
+/// A cluster, and orders with their stages at the backup and at the loss: 0 not begun, 1 reserved, 2 ended.
+async fn with_orders() -> Result<(Cluster, Vec<(u8, u8, Order)>)> {
     let (mut plan, mut orders) = (Plan::new()?, Vec::new());
     for (backup, loss) in [(0, 1), (0, 2), (1, 1), (1, 2), (2, 2)] {
         for (ledger, payee) in [
@@ -132,10 +131,17 @@ async fn the_runbook_puts_the_books_right_whatever_was_lost_of_each_saga() -> Re
         }
     }
     let plan = plan.with(Who::LedgerA, |launch| launch.open("shop=0:THB"));
-    let mut cluster = plan
+    let cluster = plan
         .with(Who::LedgerB, |launch| launch.open("shop=0:THB"))
         .start()
         .await?;
+    Ok((cluster, orders))
+}
+
+/// Each payer has just enough, so a correction that misses a reservation or comes too early is refused.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_runbook_puts_the_books_right_whatever_was_lost_of_each_saga() -> Result<()> {
+    let (mut cluster, orders) = with_orders().await?;
     let mut service = Played::join(&cluster, "one").await?;
     let load = Load::start(&cluster, 4, PATIENCE, Duration::from_millis(50));
     for is_after_backup in [false, true] {
@@ -347,35 +353,7 @@ async fn a_correction_without_funds_is_held_back_and_keeps_its_id() -> Result<()
         .has("corrections.0.id=correction:ledger-b:T")
 }
 
-#[tokio::test]
-async fn only_reservations_that_nobody_will_end_are_released() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let fail = format!("do: {{transfer: {{from: ledger-a/alice, to: {NOBODY}, amount: 1}}}}");
-    for (id, then, code) in [
-        ("completed", String::new(), 0),
-        ("compensated", format!(", {{name: fail, pivot: true, {fail}}}"), 1),
-        (
-            "stuck",
-            format!(", {{name: fail, must-succeed: true, {fail}}}"),
-            8,
-        ),
-    ] {
-        let steps = hold("ledger-a/alice", id, false) + &then;
-        run(&cluster, id, &steps, "--wait").await?.exits(code)?;
-    }
-    let mut service = Played::join(&cluster, "one").await?;
-    Order::new("open", "ledger-a/alice", "ledger-b/bob")
-        .reserve(&cluster, &mut service)
-        .await?;
-    let events = format!("reconcile --events --grace 1ms {}", cluster.ledger_flags());
-    let found = cluster.json(1, &events).await?;
-    ensure!(
-        found.column("differences", "kind")? == ["RESERVATION_LEFT", "SAGA_STUCK"],
-        "{found}"
-    );
-    found.has("differences.0.transaction_id=compensated/1/do")?;
-    apply(&cluster, "--yes").exits(1).await?;
-
+async fn lists_by_prefix_and_page(cluster: &Cluster) -> Result<()> {
     let mut listed = Vec::new();
     let mut line = "reservations --page-size 2".to_owned();
     for _ in 0..2 {
@@ -405,6 +383,39 @@ async fn only_reservations_that_nobody_will_end_are_released() -> Result<()> {
             .column("effects", "transaction_id")?
             == ["completed/1/do"]
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_reservations_that_nobody_will_end_are_released() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let fail = format!("do: {{transfer: {{from: ledger-a/alice, to: {NOBODY}, amount: 1}}}}");
+    for (id, then, code) in [
+        ("completed", String::new(), 0),
+        ("compensated", format!(", {{name: fail, pivot: true, {fail}}}"), 1),
+        (
+            "stuck",
+            format!(", {{name: fail, must-succeed: true, {fail}}}"),
+            8,
+        ),
+    ] {
+        let steps = hold("ledger-a/alice", id, false) + &then;
+        run(&cluster, id, &steps, "--wait").await?.exits(code)?;
+    }
+    let mut service = Played::join(&cluster, "one").await?;
+    Order::new("open", "ledger-a/alice", "ledger-b/bob")
+        .reserve(&cluster, &mut service)
+        .await?;
+    let events = format!("reconcile --events --grace 1ms {}", cluster.ledger_flags());
+    let found = cluster.json(1, &events).await?;
+    ensure!(
+        found.column("differences", "kind")? == ["RESERVATION_LEFT", "SAGA_STUCK"],
+        "{found}"
+    );
+    found.has("differences.0.transaction_id=compensated/1/do")?;
+    apply(&cluster, "--yes").exits(1).await?;
+
+    lists_by_prefix_and_page(&cluster).await?;
 
     cluster.coordinator.kill()?;
     fs::remove_dir_all(cluster.coordinator.data_dir())?;
@@ -422,4 +433,59 @@ async fn only_reservations_that_nobody_will_end_are_released() -> Result<()> {
     at(&cluster.ledger_a, "reservations")
         .await?
         .has("reservations=[]")
+}
+
+#[tokio::test]
+async fn g14_a_corrected_step_does_not_run_again_after_the_log_is_lost_too() -> Result<()> {
+    let mut cluster = Plan::new()?
+        .with(Who::LedgerB, |launch| launch.open("dan=50:THB"))
+        .start()
+        .await?;
+    follow(&cluster, "Backup", 0).await?.exits(0)?;
+    let step = "{name: pay, pivot: true, do: {transfer: {from: ledger-b/dan, to: ledger-b/bob, amount: 5}}}";
+    run(&cluster, "S", step, "--wait").await?.exits(0)?;
+    cluster.quiet(PATIENCE).await?;
+    restore(&mut cluster).await?;
+    apply(&cluster, "--yes").exits(0).await?;
+    cluster.coordinator.kill()?;
+    fs::remove_dir_all(cluster.coordinator.data_dir())?;
+    cluster.coordinator.restart().await?;
+    cluster.wait_joined().await?;
+    let lost = cluster.json(0, "saga list --lost").await?;
+    ensure!(lost.column("sagas", "saga_id")? == ["S"], "{lost}");
+    let recover = cluster.covenant("saga recover saga.yaml --id S --reason lost --yes");
+    recover.dir(cluster.directory()).exits(0).await?;
+    cluster
+        .exits(0, "saga resolve resume --all --reason lost --yes")
+        .await?;
+    reaches(&cluster, "S", "Completed: Done").await?;
+    ensure!(cluster.bob().await? == 5);
+    apply(&cluster, "--yes").json(0).await?.has("corrections=[]")
+}
+
+/// The step committed, and the ledger was lost before it acknowledged that.
+#[tokio::test]
+async fn a_step_that_was_under_way_is_booked_once_and_its_saga_ends() -> Result<()> {
+    let plan = Plan::new()?.with(Who::LedgerB, |launch| launch.open("dan=1000:THB"));
+    let mut cluster = plan.crash_at(Who::LedgerB, "p.vote.sent:S/3/do").start().await?;
+    let mut service = Played::join(&cluster, "one").await?;
+    Order::new("S", "ledger-b/dan", "ledger-a/alice")
+        .reserve(&cluster, &mut service)
+        .await?;
+    follow(&cluster, "Backup", 0).await?.exits(0)?;
+    complete(&cluster, "S/2/do", b"").await?;
+    cluster.ledger_b.died_at("p.vote.sent").await?;
+    cluster.shows(0, "tx get S/3/do", "outcome=COMMITTED").await?;
+    restore(&mut cluster).await?;
+    // Closing the hazard ends the transaction, and only then does the saga see it.
+    let booked = apply(&cluster, "--yes -o json").await?.json()?;
+    ensure!(booked.column("corrections", "legs.0")? == ["post dan 1000 THB r"]);
+    booked.has("heuristics_closed=1")?;
+    reaches(&cluster, "S", "Stuck: Done Done Stuck").await?;
+    cluster
+        .exits(0, "saga resolve done S --evidence booked --reason restored --yes")
+        .await?;
+    apply(&cluster, "--yes").json(0).await?.has("corrections=[]")?;
+    let books = at(&cluster.ledger_b, "accounts").await?;
+    books.row("accounts", "account=dan posted=0 reserved=0").map(drop)
 }
