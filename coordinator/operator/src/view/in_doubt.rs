@@ -120,7 +120,12 @@ pub fn with_holds(shown: Object, holds: Option<&[Hold]>) -> Object {
 
 /// A branch's holds, if the coordinator still has its operation and it is a ledger operation.
 pub fn held(wait: &v1::BranchWait) -> Option<Value> {
-    let legs = Some(ledger_operation(&wait.operation)?.legs).filter(|legs| !legs.is_empty())?;
+    moved_by(&wait.operation)
+}
+
+/// The accounts and amounts of a ledger operation, in the form of [`held`].
+pub fn moved_by(operation: &[u8]) -> Option<Value> {
+    let legs = Some(ledger_operation(operation)?.legs).filter(|legs| !legs.is_empty())?;
     Some(
         legs.iter()
             .map(|leg| json!(hold(&leg.account, &leg.currency, leg.direction(), leg.amount)))

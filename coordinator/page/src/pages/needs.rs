@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use covenant_client::v1::{GetStatusResponse, Need};
-use covenant_kit::READ_PATIENCE;
 use covenant_operator::view::{self, status};
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -11,8 +10,8 @@ use tokio::time::timeout;
 use super::{in_doubt, step_input};
 use crate::html::{Block, Line, Piece, Section, capital, href};
 use crate::orders::buttons;
-use crate::runbook;
 use crate::session::Visit;
+use crate::{cells, runbook};
 
 /// How many ids a card names.
 const FIRST_FEW: usize = 5;
@@ -20,6 +19,8 @@ const FIRST_FEW: usize = 5;
 const MAX_DETAILED: usize = 8;
 /// How long those calls may take. The cards matter most when servers are slow, so they are shown without amounts then.
 const DETAILS_PATIENCE: Duration = Duration::from_secs(2);
+/// The limit for one of them. It also limits how long the coordinator waits for the participants of a saga.
+const CALL_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The page for each command that `covenant status` proposes.
 const NEXT: [(&str, &str); 11] = [
@@ -66,27 +67,25 @@ fn subject(need: &Need) -> Option<Line> {
     Some(piece.into())
 }
 
-/// The same with the amounts that the coordinator knows.
+/// The amounts of a need's saga or transaction, if the coordinator knows them.
+async fn amounts(visit: &Visit, need: &Need) -> Option<Line> {
+    let client = &visit.session.client;
+    if !need.saga_id.is_empty() {
+        let (_, definition) = client.sagas().get(&need.saga_id, CALL_PATIENCE).await.ok()?;
+        return Some(step_input::amounts(&definition));
+    }
+    let ids = vec![view::text(&need.transaction_id)?];
+    let found = client.operators().find(ids, CALL_PATIENCE).await.ok()?.pop()?;
+    let concerned = found
+        .branches
+        .iter()
+        .filter(|one| need.participant.is_empty() || one.participant == need.participant);
+    let moved = concerned.filter_map(|one| view::in_doubt::moved_by(&one.operation));
+    Some(moved.flat_map(|moved| cells::holds(&moved).pieces).collect())
+}
+
 async fn subject_with_amounts(visit: &Visit, need: &Need) -> Option<Line> {
-    let (client, subject) = (&visit.session.client, subject(need)?);
-    let amounts = async {
-        if !need.saga_id.is_empty() {
-            let (_, definition) = client.sagas().get(&need.saga_id, READ_PATIENCE).await.ok()?;
-            return Some(step_input::amounts(&definition));
-        }
-        let seen = client
-            .operators()
-            .describe(&need.transaction_id, READ_PATIENCE)
-            .await
-            .ok()?;
-        let holds = seen.waits.iter().filter_map(view::in_doubt::held);
-        Some(
-            holds
-                .flat_map(|holds| crate::cells::holds(&holds).pieces)
-                .collect(),
-        )
-    };
-    Some(subject.and(amounts.await.unwrap_or_default()))
+    Some(subject(need)?.and(amounts(visit, need).await.unwrap_or_default()))
 }
 
 /// The first few things that a card is about, with their amounts.

@@ -101,3 +101,20 @@ async fn sagas_that_are_stuck_alike_share_a_card_and_show_their_input() -> Resul
     ensure!(!one.contains("<b>") && !one.contains("under way:"), "{one}");
     Ok(())
 }
+
+#[tokio::test]
+async fn the_card_of_a_lost_branch_has_its_id_and_amount() -> Result<()> {
+    let cluster = Cluster::with_ledger_b_in_doubt(150).await?;
+    let retire = "participant retire ledger-b --reason gone --yes";
+    eventually(async || cluster.exits(0, retire).await).await?;
+    let (_page, anne) = beside(&cluster).await?;
+    eventually(async || {
+        let page = anne.get("/").await?;
+        let card = page.split_once("Hazard · ledger-b").context("no card")?.1;
+        contains(
+            card.split("</ul>").next().unwrap_or_default(),
+            &[">T<", "+1.50 THB"],
+        )
+    })
+    .await
+}
