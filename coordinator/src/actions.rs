@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::history::queue_question;
 use crate::refusal;
-use crate::services::Sightings;
+use crate::sightings::Sightings;
 
 const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 const MAX_SERVICE_SESSIONS: usize = 1_024;

@@ -57,6 +57,7 @@ mod restore;
 mod sagas;
 mod server;
 mod services;
+mod sightings;
 mod standby;
 mod tally;
 mod unconfirmed;

@@ -1,58 +1,15 @@
 //! Finds the action services that sagas wait for in vain, for the status and the metrics. No rule depends on it.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use covenant_proto::v1::{self, ActionAnswer, ActionOutcome};
+use covenant_proto::v1;
 use covenant_rules::Millis;
-use covenant_saga::{MAX_TEXT_BYTES, SagaState};
+use covenant_saga::SagaState;
 use tokio::time::Instant;
 
 use crate::driver::Driver;
+use crate::sightings::OUTAGE_GAP;
 
 /// The most services that the status lists.
 const MAX_LISTED: usize = 1_000;
-
-/// Failures that are further apart belong to different outages. It is twice the longest usual pause between tries.
-const OUTAGE_GAP: Duration = Duration::from_secs(120);
-
-struct Failures {
-    first: Instant,
-    last: Instant,
-    why: String,
-}
-
-/// What was last seen of each service that has joined since the start.
-#[derive(Default)]
-pub(crate) struct Sightings {
-    left: BTreeMap<String, Instant>,
-    failing: BTreeMap<String, Failures>,
-}
-
-impl Sightings {
-    pub(crate) fn left(&mut self, service: &str) {
-        self.left.insert(service.to_owned(), Instant::now());
-    }
-
-    pub(crate) fn answered(&mut self, service: &str, answer: &ActionAnswer) {
-        match answer.outcome() {
-            ActionOutcome::NotDone | ActionOutcome::Unknown => self.failed(service, &answer.reason),
-            _ => drop(self.failing.remove(service)),
-        }
-    }
-
-    pub(crate) fn failed(&mut self, service: &str, why: &str) {
-        let last = Instant::now();
-        let before = self
-            .failing
-            .get(service)
-            .filter(|one| last - one.last < OUTAGE_GAP);
-        let first = before.map_or(last, |one| one.first);
-        let why = why[..why.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " ");
-        self.failing
-            .insert(service.to_owned(), Failures { first, last, why });
-    }
-}
 
 /// A service, and the code of its need if its problem has lasted too long.
 pub(crate) type Service = (v1::ServiceStatus, Option<&'static str>);

@@ -46,7 +46,7 @@ const CRATES: &str = "
         relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 
 const COORDINATOR: &str = "
-    actions: clock refusal
+    actions: clock refusal sightings
     answers: refusal unconfirmed
     archive: damage error unconfirmed
     clock:
@@ -57,10 +57,10 @@ const COORDINATOR: &str = "
     error: config
     etag:
     feed: clock config refusal
-    grpc: actions sagas answers archive clock config driver error etag feed needs outbox refusal unconfirmed
+    grpc: actions sagas answers archive clock config driver error etag feed needs outbox refusal services unconfirmed
     lib:
-    monitor: clock driver feed needs refusal tally
-    needs: clock driver refusal
+    monitor: clock driver feed needs refusal services tally
+    needs: clock driver refusal services
     outbox:
     restore: error recovery
     recovery: archive clock config crash damage error feed sagas
@@ -68,6 +68,8 @@ const COORDINATOR: &str = "
     sagas: clock config error
     life: config crash driver error grpc monitor recovery standby
     server: config crash driver error life recovery
+    services: driver sightings
+    sightings:
     standby: error recovery
     tally:
     unconfirmed:";
@@ -100,6 +102,8 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
             "driver/events.rs",
             "sagas/",
             "actions.rs",
+            "services.rs",
+            "sightings.rs",
         ],
     ),
     (
