@@ -47,6 +47,11 @@ impl Counts {
         Instant::now() >= until && !self.is_extended.load(Ordering::Relaxed)
     }
 
+    /// The number of ids that have committed or completed.
+    pub fn paid(&self) -> u64 {
+        self.committed.load(Ordering::Relaxed)
+    }
+
     /// The number of finished ids. Pass it to [`Counts::under_way_since`] later.
     pub fn over(&self) -> u64 {
         self.over.load(Ordering::Relaxed)

@@ -66,6 +66,11 @@ const CLAIMS: &str = "
     events read: what a reader got during the faults is how the feed begins in the end (E4)
     quiet: nothing is in progress, in doubt or held (L1, L2, L3, S8)
     processes: no process panics or ends by itself; each starts again and stops with 0
+    restore: the restored copy lacked something: sagas at a coordinator, entries at a ledger
+    charged once: with its corrections, a transfer has moved its money once or not at all, as its caller was told
+    sagas once: every saga has ended as its caller was told, and has paid and booked once if COMPLETED, and otherwise not at all
+    listed: after the restore, every saga that had an effect was known to the coordinator or listed as lost
+    events left: no event is in the restored feed twice, and none of a transaction that was aborted
     faults: every kind of fault on etcd hit something
     held: no ledger holds money for as long as the lease plus the margin
     deposed: a deposed owner never denies a commit of its successor

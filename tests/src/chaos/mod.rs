@@ -7,6 +7,8 @@
 //! Then the faults end and every id is queried; all servers are killed and restarted, and every id is queried again.
 //! Finally the checker compares the answers with the ledgers, the service and the feed.
 //!
+//! With `--restore` the load ends with the loss of a server, which is then repaired as the runbook says ([`restore`]).
+//!
 //! Lines are cut either by a proxy in each, with all processes on one host, or between network namespaces, in one
 //! direction or both.
 //!
@@ -26,6 +28,7 @@ pub mod history;
 pub mod hosts;
 mod inject;
 pub mod lines;
+pub mod loss_checks;
 pub mod nodes;
 pub mod options;
 pub mod order_checks;
@@ -34,6 +37,7 @@ pub mod plan;
 pub mod private;
 pub mod proxy;
 pub mod replicas;
+pub mod restore;
 pub mod run;
 pub mod summary;
 mod take_over;

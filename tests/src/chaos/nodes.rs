@@ -278,6 +278,14 @@ impl Nodes {
         }
     }
 
+    /// Restarts the servers that have ended, and waits until every participant has joined.
+    pub async fn revive_all(&self) -> Result<()> {
+        for node in self.all() {
+            node.revive(&mut *node.life.lock().await).await?;
+        }
+        self.wait_joined().await
+    }
+
     /// Waits until the coordinator has a session with every participant.
     pub async fn wait_joined(&self) -> Result<()> {
         wait_until("every participant to join", JOIN_TIMEOUT, async || {

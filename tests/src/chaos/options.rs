@@ -17,7 +17,7 @@ const MAX_ASKED: u64 = 900_000;
 /// Run transfers, sagas and events through faults, and check that no money or event was lost, doubled or left held.
 #[derive(Parser, Clone)]
 #[command(after_help = "\
-Without a fault flag all kinds are injected. --disk-full needs root and loop devices; --clock needs a C compiler.
+Without a fault flag all kinds but --restore are injected. --disk-full needs root and loop devices; --clock needs a C compiler.
 
 With --namespaces the coordinator, each ledger and the callers are hosts of their own, in network namespaces, and --cut cuts
 hosts from each other: one host from all (unplug), or what one host sends to another is lost and the other's packets arrive
@@ -28,6 +28,10 @@ late, twice or in another order. Needs root and iproute2; nothing is left on the
 With --etcd three coordinators share three etcd members, and faults come one at a time: the owner is killed, paused past its
 lease, cut from etcd or cut from everybody; etcd's leader is killed; a standby loses its directory. The run goes on until each
 has hit something, and reports the longest time that a ledger held money.
+
+With --restore that server is backed up during the load. When the other faults are over it is killed under load, and its
+directory is taken away. Then the callers stop, and the run follows the runbook: it restores the backup and applies what the
+commands propose. A restored coordinator starts no transaction for a minute. Each command's output is in repair-N.log.
 
 Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
 but a kind of fault or a claim met nothing; 70 not carried through.")]
@@ -59,6 +63,9 @@ pub struct Options {
     /// Step wall clocks.
     #[arg(long)]
     clock: bool,
+    /// Lose this server, restore it from a backup, and apply what the commands propose.
+    #[arg(long, value_enum, conflicts_with_all = ["namespaces", "etcd"])]
+    pub restore: Option<Restored>,
     /// Give each process its own simulated host, and make cuts between hosts.
     #[arg(long)]
     pub namespaces: bool,
@@ -93,6 +100,15 @@ enum Victim {
     Service,
 }
 
+/// The server that is restored from a backup.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Restored {
+    /// The coordinator.
+    Coordinator,
+    /// One of the ledgers on sled.
+    Ledger,
+}
+
 fn duration(text: &str) -> Result<Duration, String> {
     match covenant_kit::parse::duration(text)? {
         whole if whole.subsec_nanos() == 0 && whole <= Duration::from_hours(24) => Ok(whole),
@@ -107,6 +123,10 @@ impl Options {
         ensure!(
             !kills_database || self.ledgers.contains(&Kept::Postgres),
             "--kill database needs a ledger that is kept in one: --ledgers sled,postgres"
+        );
+        ensure!(
+            self.restore != Some(Restored::Ledger) || self.kept().contains(&Kept::Sled),
+            "--restore ledger needs a ledger on sled, because the others are backed up by their database's tools"
         );
         let most = self.rate.saturating_mul(self.duration.as_secs());
         ensure!(
@@ -145,7 +165,7 @@ impl Options {
                 Kind::Clock => self.clock,
             })
             .collect();
-        if chosen.is_empty() && !self.etcd {
+        if chosen.is_empty() && !self.etcd && self.restore.is_none() {
             return possible.collect();
         }
         chosen

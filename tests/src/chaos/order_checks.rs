@@ -84,7 +84,7 @@ fn has_paid_as_told(order: &Order, found: &[Posted<'_>]) -> bool {
     fits && found == due
 }
 
-fn reservations(orders: &[Order], world: &Snapshot) -> Check {
+pub(super) fn reservations(orders: &[Order], world: &Snapshot) -> Check {
     let mut check = Check::new("reservations");
     for order in orders.iter().filter(|order| order.reserves) {
         let was_gone = (order.answers.iter()).any(|seen| seen.turned_back.contains("RESERVATION_"));

@@ -263,7 +263,8 @@ impl Order {
         }
     }
 
-    fn definition(&self) -> SagaDefinition {
+    /// The saga's steps.
+    pub fn definition(&self) -> SagaDefinition {
         let step = |name: &str, forward, undo: Option<StepWork>| {
             let (kind, attempts) = match undo {
                 Some(_) => (StepKind::Undoable, ATTEMPTS),

@@ -21,10 +21,12 @@ use super::feed::{self, Reader};
 use super::history::{Asked, Ends, History, LogSize, Said, When};
 use super::inject::inject;
 use super::lines::CALLER_LINES;
+use super::loss_checks;
 use super::nodes::{ASK_TIMEOUT, Kept, Nodes};
 use super::options::Options;
 use super::orders::{Order, Stage};
 use super::plan::{self, Fault, Kind, Line, Scope};
+use super::restore::Restore;
 use super::summary::{self, Summary};
 use super::take_over::{self, Findings};
 use crate::binary::scratch;
@@ -73,25 +75,23 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
         kinds,
     };
     let faults = plan::plan(&scope);
-    let ((met, on_etcd), mut history) = load_and_inject(options, &nodes, &faults).await?;
+    let restore = Restore::plan(options, &nodes, directory);
+    let ((met, on_etcd), mut history) = load_and_inject(options, &nodes, &faults, restore.as_ref()).await?;
     history.asked.extend(on_etcd.history);
+    let loss = match restore {
+        Some(restore) => Some(restore.repair(&history).await.context("following the runbook")?),
+        None => None,
+    };
 
-    progress("mending");
-    let mended_ms = mend(&nodes).await?;
-    progress(&format!(
-        "asking for {} ids",
-        history.asked.len() + history.orders.len()
-    ));
-    ask_all(&nodes.client, &mut history, When::Mended).await;
-    quiet(&nodes).await?;
-    progress("killing and starting everything once more");
-    nodes.kill_and_start_all().await?;
-    quiet(&nodes).await?;
-    ask_all(&nodes.client, &mut history, When::Restarted).await;
+    let mended_ms = mend_and_ask(&nodes, &mut history).await?;
     progress("looking at what is left");
     let ends = ends(&nodes, directory, &history).await?;
+    let checks = match &loss {
+        Some(loss) => loss_checks::check(&history, participants, &ends, loss),
+        None => checker::check(&history, participants, &ends),
+    };
     let mut summary = Summary {
-        checks: [checker::check(&history, participants, &ends), on_etcd.checks].concat(),
+        checks: [checks, on_etcd.checks].concat(),
         kinds: scope.kinds,
         figures: json!({
             "seed": options.seed,
@@ -110,6 +110,9 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
     if options.etcd {
         summary.figures["injected"] = on_etcd.figures;
     }
+    if let Some(loss) = loss {
+        summary.figures["injected"]["restore"] = loss.figures();
+    }
     if summary.verdict() == Verdict::Violated {
         std::fs::write(directory.join("history.json"), serde_json::to_vec(&history)?)?;
         summary.figures["kept"] = json!(directory);
@@ -122,6 +125,7 @@ async fn load_and_inject(
     options: &Options,
     nodes: &Nodes,
     faults: &[Fault],
+    restore: Option<&Restore<'_>>,
 ) -> Result<((Vec<bool>, Findings), History)> {
     let (began, counts) = (Instant::now(), Arc::<Counts>::default());
     let clients = (0..CALLER_LINES).map(|line| Client::new(&nodes.lines.url(Line::Callers(line))));
@@ -144,7 +148,14 @@ async fn load_and_inject(
                 take_over::inject(options, nodes, &counts, until).await?,
             ));
         }
-        anyhow::Ok((injecting.await?, Findings::default()))
+        let Some(restore) = restore else {
+            return anyhow::Ok((injecting.await?, Findings::default()));
+        };
+        counts.is_extended.store(true, Ordering::Relaxed);
+        let (met, ()) = tokio::try_join!(injecting, restore.back_up(&counts, began, until))?;
+        restore.lose().await?;
+        counts.is_extended.store(false, Ordering::Relaxed);
+        Ok((met, Findings::default()))
     };
     let all = async { anyhow::Ok((injecting.await?, callers.join_all().await)) };
     let (met, histories) = tokio::select! {
@@ -176,16 +187,25 @@ async fn show_progress(counts: &Counts, began: Instant, duration: Duration) -> !
     }
 }
 
-/// Restarts dead servers and waits until all sagas and transactions have finished. Returns the milliseconds that took.
-async fn mend(nodes: &Nodes) -> Result<u64> {
+/// Restarts dead servers, waits until all has finished, and queries every id before and after one more restart.
+/// Returns the milliseconds until all had finished.
+async fn mend_and_ask(nodes: &Nodes, history: &mut History) -> Result<u64> {
+    progress("mending");
     let began = Instant::now();
-    for node in nodes.all() {
-        let mut life = node.life.lock().await;
-        node.revive(&mut life).await?;
-    }
-    nodes.wait_joined().await?;
+    nodes.revive_all().await?;
     quiet(nodes).await?;
-    Ok(u64::try_from(began.elapsed().as_millis())?)
+    let mended_ms = u64::try_from(began.elapsed().as_millis())?;
+    progress(&format!(
+        "asking for {} ids",
+        history.asked.len() + history.orders.len()
+    ));
+    ask_all(&nodes.client, history, When::Mended).await;
+    quiet(nodes).await?;
+    progress("killing and starting everything once more");
+    nodes.kill_and_start_all().await?;
+    quiet(nodes).await?;
+    ask_all(&nodes.client, history, When::Restarted).await;
+    Ok(mended_ms)
 }
 
 /// The coordinator's unfinished transactions.

@@ -10,7 +10,7 @@ use covenant_tests::python;
 use rustix::process::Signal;
 
 /// How long a short run may take, with the mending and the questions at its end.
-const RUN_TIMEOUT: Duration = Duration::from_secs(180);
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn chaos(arguments: &str) -> Cmd {
     let command = Cmd::new(env!("CARGO_BIN_EXE_chaos"));
@@ -77,6 +77,22 @@ async fn transfers_survive_hosts_that_are_cut_from_each_other_as_root() -> Resul
         ensure!(long > 0 && all > long, "{cut}: {injected}");
     }
     ensure!(injected["packets_lost"].as_u64() > Some(0), "{injected}");
+    Ok(())
+}
+
+/// The restored coordinator starts no transaction for a minute, so this test mostly waits.
+#[tokio::test]
+async fn a_restored_coordinator_charges_nobody_twice_and_lists_and_ends_the_sagas_that_it_lost() -> Result<()>
+{
+    let report = holds("--seed 1 --duration 3s --rate 200 --restore coordinator", &[]).await?;
+    ensure!(report.number("injected.restore.lost_sagas")? > 0.0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restored_ledger_is_corrected_by_what_reconcile_proposes_and_nobody_pays_twice() -> Result<()> {
+    let report = holds("--seed 1 --duration 3s --rate 200 --restore ledger", &[]).await?;
+    ensure!(report.number("injected.restore.corrections")? > 0.0);
     Ok(())
 }
 
