@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::history::queue_question;
+use crate::questions::queue_question;
 use crate::refusal;
 use crate::sightings::Sightings;
 

@@ -107,10 +107,11 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
     ] {
         report.gauge(name, help, value as f64);
     }
-    etcd(report, member, &cluster);
+    etcd(report, member);
 }
 
-fn etcd(report: &mut Report, member: &covenant_cluster::Member, cluster: &covenant_proto::v1::ClusterView) {
+fn etcd(report: &mut Report, member: &covenant_cluster::Member) {
+    let cluster = member.cluster();
     let full = member.tenure().and_then(|tenure| tenure.why_full());
     report.check("etcd_has_room", full.map_or(Ok(()), Err));
     for (name, help, value) in [

@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::history::queue_question;
+use crate::questions::queue_question;
 
 /// Room for messages beyond those due on joining, such as answers to votes and repeated decisions.
 const MAX_UNDRAINED_BYTES: usize = 16 * 1024 * 1024;

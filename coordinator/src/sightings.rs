@@ -1,4 +1,4 @@
-//! Notes when each action service left, and since when its actions fail. No rule depends on it.
+//! Notes when each action service left and since when its actions fail, for the status. No rule depends on it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

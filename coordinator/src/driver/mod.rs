@@ -82,7 +82,7 @@ pub(crate) struct Driver {
     pub(crate) feed: Feed,
     pub(crate) sagas: Sagas,
     pub(crate) services: Services,
-    pub(crate) questions: crate::history::Questions,
+    pub(crate) questions: crate::questions::Questions,
     pub(crate) journal: Journal,
     pub(crate) sessions: HashMap<SessionId, Session>,
     /// When and how the last session of each known participant failed.
@@ -151,7 +151,7 @@ impl Driver {
             archive: recovered.archive,
             feed: recovered.feed.retaining(config.events.clone()),
             sagas: recovered.sagas,
-            questions: crate::history::Questions::default(),
+            questions: crate::questions::Questions::default(),
             services: Services::new(spans.clone()),
             deadline_ms: (
                 config.transactions.default_deadline_ms,

@@ -4,6 +4,7 @@
 //! and in `outbox`.
 
 mod actions;
+mod asking;
 mod cluster;
 mod consequences;
 mod convert;

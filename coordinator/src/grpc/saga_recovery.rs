@@ -9,11 +9,11 @@ use covenant_proto::v1::{RecoverSagaRequest, RecoverSagaResponse, SagaDefinition
 use covenant_saga::{Ask, Memory, Saga, SagaRecord, check_record, recipients};
 use tonic::{Code, Status};
 
+use super::asking::{self, ANSWER_TIMEOUT, Source};
 use super::sagas::{Prepared, SagaApi, refused, saga_id};
 use super::{convert, orders};
 use crate::clock::unix_millis;
 use crate::driver::Driver;
-use crate::history::{self, ANSWER_TIMEOUT, Source};
 use crate::refusal::{self, invalid, unreadable};
 
 fn sources(definition: &SagaDefinition) -> BTreeSet<Source> {
@@ -45,7 +45,7 @@ impl SagaApi {
             return Ok(None);
         };
         let sources = Vec::from_iter(sources(definition));
-        history::recall((&self.handle, timeout), id, &sources)
+        asking::recall((&self.handle, timeout), id, &sources)
             .await
             .map(Some)
     }
@@ -77,7 +77,7 @@ impl SagaApi {
         asked.extend(everybody);
         let Memory {
             records, unanswered, ..
-        } = history::recall((&self.handle, ANSWER_TIMEOUT), &id, &Vec::from_iter(asked)).await?;
+        } = asking::recall((&self.handle, ANSWER_TIMEOUT), &id, &Vec::from_iter(asked)).await?;
         for record in &records {
             check_record(&definition.steps, record).map_err(|why| refused(&id, &why))?;
         }

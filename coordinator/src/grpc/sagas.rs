@@ -11,11 +11,11 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
 use super::transaction::{changes, trace_context};
-use super::{Rpc, convert, orders, page, saga_listing};
+use super::{Rpc, asking, convert, orders, page, saga_listing};
 use crate::clock::{timestamp, unix_millis};
 use crate::driver::{Driver, Handle};
+use crate::needs;
 use crate::refusal::{self, invalid, unreadable};
-use crate::{history, needs};
 
 #[derive(Clone)]
 pub(super) struct SagaApi {
@@ -100,7 +100,7 @@ impl SagaService for SagaApi {
 
     async fn get_saga(&self, request: Request<GetSagaRequest>) -> Rpc<GetSagaResponse> {
         let saga = self.get(saga_id(&request.get_ref().saga_id)?).await?;
-        let timeout = history::timeout_for(request.metadata());
+        let timeout = asking::timeout_for(request.metadata());
         let memory = self.memory(&request.get_ref().saga_id, &saga, timeout).await?;
         Ok(page::answer(GetSagaResponse {
             saga: Some(saga.view_with(memory.as_ref())),
@@ -150,7 +150,7 @@ impl SagaService for SagaApi {
 
     async fn resolve_saga(&self, mut request: Request<ResolveSagaRequest>) -> Rpc<ResolveSagaResponse> {
         request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
-        let timeout = history::timeout_for(request.metadata());
+        let timeout = asking::timeout_for(request.metadata());
         let request = request.into_inner();
         let (id, by) = (
             saga_id(&request.saga_id)?,

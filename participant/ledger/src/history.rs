@@ -51,14 +51,14 @@ impl Ledger {
             };
             let asked = steps.ids.range::<str, _>((from, Bound::Unbounded));
             let asked = asked.take_while(|(id, _)| id.starts_with(&prefix)).take(limit);
-            let committed = |(id, time): (&Box<str>, &UnixMillis)| {
+            let committed = |id: &str, time: UnixMillis| {
                 let transaction_id = TransactionId::new(id).ok()?;
                 Some(Committed {
                     transaction_id,
-                    time: Some(*time),
+                    time: Some(time),
                 })
             };
-            Ok(asked.filter_map(committed).collect())
+            Ok(asked.filter_map(|(id, time)| committed(id, *time)).collect())
         })
         .await
     }

@@ -46,14 +46,14 @@ const CRATES: &str = "
         relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 
 const COORDINATOR: &str = "
-    actions: clock refusal sightings
+    actions: clock questions refusal sightings
     answers: refusal unconfirmed
     archive: damage error unconfirmed
     clock:
     config:
     crash: error
     damage: error
-    driver: actions sagas answers archive clock config crash error feed outbox recovery refusal tally unconfirmed
+    driver: actions sagas answers archive clock config crash error feed outbox questions recovery refusal tally unconfirmed
     error: config
     etag:
     feed: clock config refusal
@@ -61,7 +61,8 @@ const COORDINATOR: &str = "
     lib:
     monitor: clock driver feed needs refusal services tally
     needs: clock driver refusal services
-    outbox:
+    outbox: questions
+    questions: refusal
     restore: error recovery
     recovery: archive clock config crash damage error feed sagas
     refusal: clock
@@ -80,13 +81,14 @@ const PARTICIPANT: &str = "
     driver: config error handle link logged resource session tally
     error:
     handle: config error tally
+    history: resource
     lib: admin config error handle logged monitor participant resource suite tally
     link: config error session
     logged:
     monitor: handle tally
     participant: config driver error handle link resource
     resource: error logged
-    session: config error
+    session: config error history
     suite: error logged resource
     tally:";
 
@@ -102,13 +104,14 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
             "driver/events.rs",
             "sagas/",
             "actions.rs",
+            "questions.rs",
             "services.rs",
             "sightings.rs",
         ],
     ),
     (
         "participant/src",
-        &["admin.rs", "link.rs", "session.rs", "resource.rs"],
+        &["admin.rs", "history.rs", "link.rs", "session.rs", "resource.rs"],
     ),
     ("proto/rules/src", &[]),
     ("proto/journal/src", &[]),

@@ -178,7 +178,11 @@ async fn a_decision_that_does_not_decode_is_given_by_an_operator_and_told_to_eve
     })
     .await?;
 
-    // The other record may be about anything, and asks for somebody until it is dismissed.
+    dismiss_the_other_record(cluster).await
+}
+
+/// The other record may be about anything, and asks for somebody until it is dismissed.
+async fn dismiss_the_other_record(mut cluster: Cluster) -> Result<()> {
     ensure!(
         needs(&cluster).await? == ["QUARANTINED"],
         "{:?}",

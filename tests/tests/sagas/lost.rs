@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use covenant_action::{Action, Answer, Failure, sqlite};
@@ -15,9 +15,15 @@ use super::played::{Played, act, pay, reaches, saga, start};
 #[derive(Clone, Default)]
 struct Seats(Arc<Mutex<BTreeSet<&'static str>>>);
 
+impl Seats {
+    fn held(&self) -> MutexGuard<'_, BTreeSet<&'static str>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl sqlite::Handler for Seats {
     fn act(&self, _: &rusqlite::Connection, action: &Action) -> Result<Answer, Failure> {
-        match self.0.lock().unwrap().contains(&*action.saga_id) {
+        match self.held().contains(&*action.saga_id) {
             true => Err(Failure::TryAgain("held back".into())),
             false => Ok(Answer::Done(b"12A".to_vec())),
         }
@@ -43,11 +49,7 @@ impl Shop {
     /// Three orders wait for their seat at the backup. Then one is cancelled, one pays, and two more start.
     async fn before_the_loss() -> Result<Self> {
         let (cluster, seats, mut service) = (Cluster::start().await?, Seats::default(), JoinSet::new());
-        seats
-            .0
-            .lock()
-            .unwrap()
-            .extend(["cancelled", "paid", "waiting", "later"]);
+        seats.held().extend(["cancelled", "paid", "waiting", "later"]);
         let (url, path, handler) = (
             cluster.coordinator.url(),
             cluster.directory().join("seats.db"),
@@ -69,7 +71,7 @@ impl Shop {
         shop.run(0, "backup --to c1.backup").await?;
         shop.run(0, "saga cancel cancelled").await?;
         shop.run(1, "saga watch cancelled").await?;
-        shop.seats.0.lock().unwrap().remove("paid");
+        shop.seats.held().remove("paid");
         shop.run(0, "saga watch paid").await?;
         shop.run(0, "saga start done.yaml --id done --wait").await?;
         shop.run(0, "saga start later.yaml --id later").await?;
@@ -109,7 +111,7 @@ impl Shop {
             let restore = covenant("restore --from c1.backup --data-dir c1 --reason disk");
             restore.dir(self.cluster.directory()).exits(0).await?;
         }
-        self.seats.0.lock().unwrap().clear();
+        self.seats.held().clear();
         self.cluster.coordinator.restart().await?;
         self.cluster.wait_joined().await?;
         eventually(async || self.run(0, "participant history seats").await)

@@ -3,7 +3,6 @@
 //! A question travels in a frame of the session, and its answer comes back as a call of its own. Nothing is stored or cached,
 //! so an operator's command always rests on what the participants say at that moment.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use covenant_proto::v1::{AnswerHistoryRequest, HistoryQuestion, HistoryRecord, HistoryState};
@@ -18,8 +17,6 @@ use crate::refusal;
 
 /// The most records in one answer. With their results they fit into one frame.
 pub(crate) const MAX_RECORDS: usize = 500;
-/// The most questions that wait for an answer, and the most that are queued for one session.
-const MAX_QUESTIONS: usize = 256;
 /// The most answers that are read for one saga from one participant. Other sagas' ids can begin with the same prefix.
 const MAX_PAGES_PER_SAGA: usize = 100;
 /// How the id of a correction by `covenant reconcile` begins.
@@ -33,32 +30,6 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) is_service: bool,
-}
-
-/// The questions that wait for an answer, each with the name of whoever was asked.
-#[derive(Default)]
-pub(crate) struct Questions(BTreeMap<u64, (String, oneshot::Sender<AnswerHistoryRequest>)>);
-
-impl Questions {
-    /// Passes an answer on. It is ignored if it is late, repeated, or from somebody who was not asked.
-    pub(crate) fn answered(&mut self, answer: AnswerHistoryRequest) {
-        if self
-            .0
-            .get(&answer.number)
-            .is_some_and(|(name, _)| *name == answer.participant)
-            && let Some((_, asker)) = self.0.remove(&answer.number)
-        {
-            let _ = asker.send(answer);
-        }
-    }
-}
-
-/// Queues a question for a session. The oldest one gives way, because nobody waits for it any more.
-pub(crate) fn queue_question(queue: &mut Vec<HistoryQuestion>, question: HistoryQuestion) {
-    if queue.len() == MAX_QUESTIONS {
-        queue.remove(0);
-    }
-    queue.push(question);
 }
 
 impl Driver {
@@ -85,14 +56,8 @@ impl Driver {
         source: Source,
         mut question: HistoryQuestion,
     ) -> Result<Option<oneshot::Receiver<AnswerHistoryRequest>>, Status> {
-        self.questions.0.retain(|_, (_, asker)| !asker.is_closed());
-        if self.questions.0.len() >= MAX_QUESTIONS {
-            let why = "too many questions wait for participants";
-            return Err(refusal::exhausted("MAX_QUESTIONS", MAX_QUESTIONS, why));
-        }
-        // A random number keeps an answer to an earlier coordinator process from being taken for this one's.
-        question.number = covenant_trace::new_span_id();
-        let number = question.number;
+        let answer;
+        (question.number, answer) = self.questions.add(&source.name)?;
         let is_sent = if source.is_service {
             self.services.ask(&source.name, question)
         } else {
@@ -100,8 +65,6 @@ impl Driver {
             let session = sessions.find(|one| one.name.as_str() == source.name && !one.outbox.has_ended());
             session.map(|session| session.outbox.ask(question)).is_some()
         };
-        let (asker, answer) = oneshot::channel();
-        self.questions.0.insert(number, (source.name, asker));
         Ok(is_sent.then_some(answer))
     }
 }
