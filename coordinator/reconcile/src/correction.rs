@@ -3,13 +3,14 @@
 //! An id without a record counts as unused only if its outcome cannot have expired. Otherwise the first try may have
 //! aborted and a later one committed, and a ledger refuses only the exact id that it has applied.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use covenant_client::Error;
 use covenant_client::View;
 use covenant_client::v1::Outcome;
 
 use crate::difference::Difference;
+use crate::id::{is_correction, original};
 use crate::judge;
 
 /// The maximum number of tries per correction. So many aborts point to another problem.
@@ -68,6 +69,26 @@ pub(crate) async fn unsettled(
     Ok(unsettled)
 }
 
+/// A ledger that was restored twice can lack both a transaction and its earlier correction, which may have different
+/// correction ids. Only the correction is booked again; the next comparison finds whatever is still missing then.
+pub(crate) fn drop_superseded(unsettled: &mut Vec<(Difference, Remedy)>) {
+    let lost = unsettled
+        .iter()
+        .map(|(one, _)| one)
+        .filter(|one| is_correction(&one.transaction_id));
+    let mut redone = BTreeMap::<String, BTreeSet<String>>::new();
+    for one in lost {
+        redone
+            .entry(original(&one.transaction_id).to_owned())
+            .or_default()
+            .extend(one.ledger().map(str::to_owned));
+    }
+    unsettled.retain(|(one, _)| {
+        let ledgers = redone.get(&one.transaction_id);
+        ledgers.is_none_or(|ledgers| one.ledger().is_some_and(|ledger| !ledgers.contains(ledger)))
+    });
+}
+
 #[cfg(test)]
 mod tests {
     use covenant_client::to_timestamp;
@@ -120,5 +141,32 @@ mod tests {
                 "{decided} {known:?} {done:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_transaction_is_not_booked_beside_its_lost_correction() {
+        let one = |ledger, id| {
+            (
+                Difference::new("EFFECT_MISSING", ledger, id, None, String::new()),
+                Remedy::ByItself,
+            )
+        };
+        let mut found = vec![
+            one(None, "S/1/do"),
+            one(Some("b"), "S/1/do"),
+            one(Some("c"), "S/1/do"),
+            one(Some("b"), "correction:b:S/1/do:2"),
+            one(Some("b"), "T"),
+        ];
+        drop_superseded(&mut found);
+        let kept = Vec::from_iter(found.iter().map(|(one, _)| (one.ledger(), &*one.transaction_id)));
+        assert_eq!(
+            kept,
+            [
+                (Some("c"), "S/1/do"),
+                (Some("b"), "correction:b:S/1/do:2"),
+                (Some("b"), "T")
+            ]
+        );
     }
 }

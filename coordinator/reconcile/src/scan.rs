@@ -146,6 +146,7 @@ impl Scan<'_> {
 
     /// Fits the corrections to the open reservations, puts them in order, and writes their commands.
     async fn finish(mut self) -> Result<Report, Error> {
+        correction::drop_superseded(&mut self.unsettled);
         self.unsettled.sort_by_key(|(one, _)| one.moment);
         self.unsettled.retain_mut(|(one, _)| self.reservations.claim(one));
         // After a cut, a difference that was left out may be about a reservation or a heuristic.

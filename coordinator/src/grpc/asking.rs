@@ -23,6 +23,8 @@ const MAX_PAGES_PER_SAGA: usize = 100;
 const CORRECTION: &str = "correction:";
 /// A ledger that is restored again from the same backup gets corrections of its corrections.
 const MAX_NESTED_CORRECTIONS: usize = 2;
+/// What a correction's id has besides its prefix, the ledger's name and the saga's id, as in ":/32/undo/999:16".
+const CORRECTION_SUFFIX_BYTES: usize = 16;
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Somebody who can be asked. A participant and a service may have the same name.
@@ -177,12 +179,19 @@ async fn steps_at(
     source: &Source,
     saga_id: &str,
 ) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
-    let (mut prefix, mut steps) = (format!("{saga_id}/"), Vec::new());
-    for _ in 0..=if source.is_service {
+    let nested = if source.is_service {
         0
     } else {
         MAX_NESTED_CORRECTIONS
-    } {
+    };
+    if nested > 0
+        && CORRECTION.len() + source.name.len() + saga_id.len() + CORRECTION_SUFFIX_BYTES > MAX_ID_BYTES
+    {
+        let why = "the saga's id is so long that a correction of its steps would have a hashed id, which cannot be looked up";
+        return Ok(Err(format!("{}: {why}", source.name)));
+    }
+    let (mut prefix, mut steps) = (format!("{saga_id}/"), Vec::new());
+    for _ in 0..=nested {
         match steps_with_prefix(via, source, saga_id, &prefix).await? {
             Ok(found) => steps.extend(found),
             unanswered => return Ok(unanswered),

@@ -28,6 +28,14 @@ fn sources(definition: &SagaDefinition) -> BTreeSet<Source> {
     works.flat_map(of_work).collect()
 }
 
+fn too_old(id: &str) -> Status {
+    let why = format!(
+        "saga {id}: no participant says that a step of it ran within the retention of sagas. If it ended long ago, a step could run \
+         again; give --allow-old only if you know that it had not ended"
+    );
+    refusal::new(Code::FailedPrecondition, "SAGA_TOO_OLD", why)
+}
+
 impl SagaApi {
     /// What the saga's participants remember; `None` unless its history is lost.
     pub(super) async fn memory(
@@ -59,10 +67,11 @@ impl SagaApi {
         covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
         let look = move |driver: &mut Driver| {
             let known = driver.sagas.get(&request.saga_id).map_err(unreadable)?;
+            let retained_since = unix_millis().saturating_sub(driver.sagas.config.retention_ms);
             Ok((
                 known.is_some(),
                 driver.sources(),
-                driver.sagas.ended.retained_since(),
+                retained_since.max(driver.sagas.ended.retained_since()),
             ))
         };
         let (known, everybody, retained_since) = self.handle.call(look).await?;
@@ -81,16 +90,16 @@ impl SagaApi {
         for record in &records {
             check_record(&definition.steps, record).map_err(|why| refused(&id, &why))?;
         }
-        let has_expired = |time| (1..retained_since).contains(&time);
-        if records.iter().all(|one| has_expired(one.time_unix_ms)) {
+        if records.is_empty() {
             let silent: String = unanswered
                 .iter()
                 .map(|who| format!("; no answer from {who}"))
                 .collect();
-            let why = format!(
-                "saga {id}: no participant remembers a step of it within the retention of sagas{silent}"
-            );
+            let why = format!("saga {id}: no participant remembers a step of it{silent}");
             return Err(refusal::new(Code::NotFound, "NOT_FOUND", why));
+        }
+        if !request.allow_old && records.iter().all(|one| one.time_unix_ms < retained_since.max(1)) {
+            return Err(too_old(&id));
         }
         if !request.validate_only {
             let entry = Audited {

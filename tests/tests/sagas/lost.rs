@@ -237,7 +237,7 @@ async fn g14_a_step_in_doubt_is_decided_first_and_a_silent_service_needs_evidenc
         definition: request.definition,
         actor: "a".into(),
         reason: "r".into(),
-        validate_only: false,
+        ..Default::default()
     };
     cluster.client().sagas().recover(&recover, PATIENCE).await?;
     cluster
@@ -284,4 +284,28 @@ async fn else_abort_ends_the_branches_that_no_ledger_has_ended() -> Result<()> {
             .has("branches.0.decision=ABORT branches.0.result=DONE")?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn g15_a_saga_that_may_have_ended_long_ago_comes_back_only_on_request() -> Result<()> {
+    let mut cluster = Plan::new()?.set("sagas.retention_ms", 1_000).start().await?;
+    let steps = "steps: [{name: pay, do: {transfer: {from: ledger-a/alice, to: ledger-b/bob, amount: 1}}, undo: none}]";
+    let file = cluster.directory().join("old.yaml");
+    fs::write(&file, steps)?;
+    cluster
+        .exits(0, &format!("saga start {} --id old --wait", file.display()))
+        .await?;
+    cluster.quiet(PATIENCE).await?;
+    cluster.coordinator.kill()?;
+    fs::remove_dir_all(cluster.coordinator.data_dir())?;
+    cluster.coordinator.restart().await?;
+    cluster.wait_joined().await?;
+    let recover = format!("saga recover {} --reason r --yes", file.display());
+    cluster
+        .shows(0, &format!("{recover} --dry-run"), "sagas.0.result=SAGA_TOO_OLD")
+        .await?;
+    cluster
+        .json(0, &format!("{recover} --allow-old"))
+        .await?
+        .has("sagas.0.result=RECOVERED")
 }

@@ -22,8 +22,8 @@ const COLUMNS: &[Column] = &[
 #[derive(clap::Args)]
 #[command(after_help = "\
 Give each saga exactly the definition that it was started with: participants remember ids, not amounts. A recovered saga is STUCK with a
-lost history, and sends nothing until `covenant saga resolve resume`. Files of sagas that the coordinator knows, or that no participant
-remembers, are skipped, so you can give all the files that you have. Running it again is safe.
+lost history, and sends nothing until `covenant saga resolve resume`. Files of sagas that the coordinator knows, that no participant
+remembers, or that are too old are skipped, so you can give all the files that you have. Running it again is safe.
 
 Exit codes: 0 done; 1 you did not agree; 2 a file is wrong; 4 surely never sent; 6 a definition does not fit what participants remember, and
 nothing was done; 7 UNKNOWN.
@@ -38,6 +38,10 @@ pub(crate) struct Args {
     /// The saga's id, if there is only one file and its name is another.
     #[arg(long, value_parser = saga_id)]
     id: Option<String>,
+    /// Also bring back sagas whose steps are older than the retention of sagas, or of unknown age, as at a PostgreSQL participant.
+    /// Give it only for sagas that had not ended: an old one could run a step again.
+    #[arg(long)]
+    allow_old: bool,
     #[command(flatten)]
     common: CoordinatorOrder,
 }
@@ -60,6 +64,7 @@ impl Args {
                 actor: order.confirm.actor(),
                 reason: order.reason.clone(),
                 validate_only: true,
+                allow_old: self.allow_old,
             };
             if requests.insert(id.clone(), request).is_some() {
                 return Err(wrong(format!(
@@ -92,6 +97,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
                 )
             }
             Err(failure) if failure.exit == Exit::NotFound => ("NOT_FOUND", failure.message),
+            Err(failure) if failure.code == "SAGA_TOO_OLD" => ("SAGA_TOO_OLD", failure.message),
             Err(failure) => return Err(failure),
         };
         rows.push(
