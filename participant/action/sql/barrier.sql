@@ -2,7 +2,7 @@
 
 -- name: tables
 CREATE TABLE IF NOT EXISTS covenant_barrier (
-    key text PRIMARY KEY,
+    key text COLLATE "C" PRIMARY KEY,
     saga_id text NOT NULL,
     time_ms bigint NOT NULL,                -- its last use, since 1970
     outcome bigint NOT NULL DEFAULT 0,      -- an ActionOutcome; 0 is the same as no row

@@ -66,7 +66,7 @@ CREATE TABLE covenant.announced (
 -- Written by the branch itself: it is there if the branch committed. Goes below the floor.
 CREATE TABLE covenant.committed (xid bytea PRIMARY KEY, transaction_id text NOT NULL, position bigint NOT NULL);
 -- Written by the branch itself: which attempt of a transaction took effect here. Kept: 'once' lasts as long as these rows.
-CREATE TABLE covenant.effect (transaction_id text PRIMARY KEY, xid bytea NOT NULL);
+CREATE TABLE covenant.effect (transaction_id text COLLATE \"C\" PRIMARY KEY, xid bytea NOT NULL);
 -- What was decided by hand. Goes below the floor once it is forgotten.
 CREATE TABLE covenant.heuristic (
     xid bytea PRIMARY KEY, transaction_id text NOT NULL, committed boolean NOT NULL, who text NOT NULL, why text NOT NULL,
