@@ -368,7 +368,7 @@ tests:
       - alertname: CovenantEtcdNearQuota
         eval_time: 21m
         exp_alerts:
-          - exp_labels: { severity: page, instance: c1, job: covenant }
+          - exp_labels: { severity: page, job: covenant }
             exp_annotations: { summary: "The database of etcd is at 80% of its quota, at which it refuses all writes" }
       - { alertname: CovenantEtcdNotCompacted, eval_time: 20m }
       - alertname: CovenantEtcdNotCompacted

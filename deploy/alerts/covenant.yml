@@ -227,7 +227,7 @@ groups:
           summary: "The log on etcd is at {{ $value | humanizePercentage }} of the size at which new work is refused"
 
       - alert: CovenantEtcdNearQuota
-        expr: covenant_etcd_database_bytes / (covenant_etcd_quota_bytes > 0) > 0.7 and covenant_cluster_owner == 1
+        expr: max by (job) (covenant_etcd_database_bytes / (covenant_etcd_quota_bytes > 0)) > 0.7
         labels: { severity: page }
         annotations:
           summary: "The database of etcd is at {{ $value | humanizePercentage }} of its quota, at which it refuses all writes"
