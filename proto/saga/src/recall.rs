@@ -66,7 +66,6 @@ impl Saga {
         let mut next = self.clone();
         next.resume();
         match known.range((true, 0)..).next() {
-            _ if was_turned_back && turns_back => return refuse("it has turned back already".into()),
             Some((_, (_, undo))) if !was_turned_back => {
                 let seen = format!("{} remembers {}", undo.participant, undo.id);
                 if !turns_back {

@@ -175,6 +175,9 @@ async fn g14_after_a_restore_each_saga_goes_on_from_what_its_participants_rememb
     shop.run(0, &format!("{RECOVER} --yes"))
         .await?
         .prints(&["KNOWN", "RECOVERED"])?;
+    // This is still the minute after clear-suspect, which a turn back must wait out instead of failing.
+    shop.run(0, "saga resolve turn-back cancelled --reason lost --yes")
+        .await?;
     shop.resumes_and_balances().await
 }
 

@@ -1,16 +1,22 @@
 //! `covenant saga resolve`: gives one order to STUCK sagas, after a dry run of all of them.
 
 use std::collections::BTreeSet;
+use std::sync::Once;
+use std::time::{Duration, Instant};
 
 use covenant_client::v1::{ResolveSagaRequest, ResolveSagaResponse, SagaOrder};
+use covenant_client::{Error, Sagas};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 
 use super::{command, saga_id};
-use crate::args::READ_PATIENCE;
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
 use crate::output::say;
+
+/// How long to wait for the minute after `clear-suspect` to end, and how often to try meanwhile.
+const CLEARED_TIMEOUT: Duration = Duration::from_secs(300);
+const CLEARED_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) const COLUMNS: &[Column] = &[
     column("ID", "saga_id"),
@@ -121,7 +127,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (mut orders, mut question) = (Vec::new(), Vec::new());
     for id in BTreeSet::from_iter(&args.ids) {
         let mut request = args.dry_run(id)?;
-        let answer = sagas.resolve(&request, READ_PATIENCE).await;
+        let answer = when_cleared(&sagas, &request).await;
         let answer = answer.map_err(|error| pointing(error.into(), &look(id)))?;
         request.etag = answer
             .saga
@@ -158,6 +164,27 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     let rows = orders.into_iter().map(|(_, answer)| row(answer));
     args.common.output.rows("consequences", COLUMNS, rows, "")
+}
+
+/// Sends the request, and again until the minute after `clear-suspect` is over. If a turn back were refused in that minute,
+/// an operator could go on to resume the saga, and so charge a cancelled order.
+pub(super) async fn when_cleared(
+    sagas: &Sagas,
+    request: &ResolveSagaRequest,
+) -> Result<ResolveSagaResponse, Error> {
+    static SAID: Once = Once::new();
+    let began = Instant::now();
+    loop {
+        match sagas.resolve(request, PATIENCE).await {
+            Err(Error::Refused(why))
+                if why.reason == "SUSPECT_CLEARED" && began.elapsed() < CLEARED_TIMEOUT =>
+            {
+                SAID.call_once(|| say("waiting for the minute after `clear-suspect` to end"));
+                tokio::time::sleep(CLEARED_PAUSE).await;
+            }
+            answer => return answer,
+        }
+    }
 }
 
 pub(super) fn row(answer: ResolveSagaResponse) -> Object {

@@ -3,8 +3,6 @@
 //! The coordinator says which of retry and turn back fits each saga, and checks that again when the command arrives.
 
 use std::collections::BTreeSet;
-use std::sync::Once;
-use std::time::{Duration, Instant};
 
 use covenant_client::v1::{
     ListSagasRequest, ResolveSagaRequest, ResolveSagaResponse, SagaOrder, SagaProblem, SagaState,
@@ -13,16 +11,13 @@ use covenant_client::{Error, Sagas};
 use covenant_kit::progress::Progress;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::resolve::{COLUMNS, row};
+use super::resolve::{COLUMNS, row, when_cleared};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered};
 use crate::output::say;
 
 /// How many sagas are handled at a time.
 const AT_ONCE: usize = 8;
-/// How long to wait for the minute after `clear-suspect` to end, and how often to try meanwhile.
-const CLEARED_TIMEOUT: Duration = Duration::from_secs(300);
-const CLEARED_PAUSE: Duration = Duration::from_secs(1);
 
 /// One saga with what would happen to it, and the command for that unless the saga must be left.
 struct Plan {
@@ -54,9 +49,8 @@ pub(super) async fn run(ids: &[String], common: &CoordinatorOrder) -> Result<Exi
             say("nothing was done");
             return Ok(Exit::Negative);
         }
-        let (progress, waited) = (Progress::default(), Once::new());
-        let given =
-            stream::iter(plans.iter_mut()).map(|plan| give(&sagas, common, plan, (&progress, &waited)));
+        let progress = Progress::default();
+        let given = stream::iter(plans.iter_mut()).map(|plan| give(&sagas, common, plan, &progress));
         let look = format!("covenant saga list --state stuck{}", common.endpoint.to_option());
         answered(&look, given.buffer_unordered(AT_ONCE).try_collect::<()>()).await?;
     }
@@ -122,7 +116,7 @@ async fn give(
     sagas: &Sagas,
     common: &CoordinatorOrder,
     plan: &mut Plan,
-    (progress, waited): (&Progress, &Once),
+    progress: &Progress,
 ) -> Result<(), Error> {
     let (Some(order), Some(saga)) = (plan.order, &plan.shown.saga) else {
         return Ok(());
@@ -135,23 +129,13 @@ async fn give(
         etag: saga.etag.clone(),
         ..ResolveSagaRequest::default()
     };
-    let began = Instant::now();
-    loop {
-        progress.show(&format!("resuming {}", request.saga_id));
-        match sagas.resolve(&request, PATIENCE).await {
-            Ok(answer) => plan.shown = answer,
-            Err(Error::Refused(why))
-                if why.reason == "SUSPECT_CLEARED" && began.elapsed() < CLEARED_TIMEOUT =>
-            {
-                waited.call_once(|| say("waiting for the minute after `clear-suspect` to end"));
-                tokio::time::sleep(CLEARED_PAUSE).await;
-                continue;
-            }
-            Err(Error::Refused(why)) if matches!(&*why.reason, "OTHER_STATE" | "PAST_PIVOT") => {
-                (plan.order, plan.shown.consequence) = (None, why.message);
-            }
-            Err(error) => return Err(error),
+    progress.show(&format!("resuming {}", request.saga_id));
+    match when_cleared(sagas, &request).await {
+        Ok(answer) => plan.shown = answer,
+        Err(Error::Refused(why)) if matches!(&*why.reason, "OTHER_STATE" | "PAST_PIVOT") => {
+            (plan.order, plan.shown.consequence) = (None, why.message);
         }
-        return Ok(());
+        Err(error) => return Err(error),
     }
+    Ok(())
 }
