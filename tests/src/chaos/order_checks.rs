@@ -87,7 +87,7 @@ fn has_paid_as_told(order: &Order, found: &[Posted<'_>]) -> bool {
 pub(super) fn reservations(orders: &[Order], world: &Snapshot) -> Check {
     let mut check = Check::new("reservations");
     for order in orders.iter().filter(|order| order.reserves) {
-        let was_gone = (order.answers.iter()).any(|seen| seen.turned_back.contains("RESERVATION_"));
+        let was_gone = order.missed_its_reservation();
         check.look(!was_gone || order.obstacle == Obstacle::Expires, || {
             format!("{order:?}")
         });

@@ -204,6 +204,11 @@ impl Order {
         self.last().map_or(Stage::NotFound, |seen| seen.stage)
     }
 
+    /// Whether it turned back because a ledger did not have its reservation as it was made.
+    pub fn missed_its_reservation(&self) -> bool {
+        (self.answers.iter()).any(|seen| seen.turned_back.contains("RESERVATION_"))
+    }
+
     /// The legs of one of its transactions: the first step, its undo, or the pivot.
     fn legs(&self, step: u32, undo: bool) -> Vec<(Place, Direction)> {
         let (payer, payee) = (self.payer.clone(), self.payee.clone());

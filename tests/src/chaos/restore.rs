@@ -161,7 +161,7 @@ impl<'a> Restore<'a> {
             self.resume_sagas(&history.orders).await?;
         }
         self.correct_books().await?;
-        if self.loss.of_coordinator && !self.loss.aborted_by_hand.is_empty() {
+        if self.loss.of_coordinator {
             self.order("heuristic forget --unjudged", [""; 0]).await?;
         }
         let status = async || self.at_coordinator("status").exits(0).await;
@@ -261,7 +261,9 @@ impl<'a> Restore<'a> {
         // Participants cannot know that a saga has turned back until one of its undos has run.
         let has_run =
             |id: &String| run_of(id).is_some_and(|run| run.2) && !self.loss.aborted_by_hand.contains(id);
-        let stuck = self.stuck(SagaProblem::HistoryLost).await?;
+        let mut stuck = sagas(&self.nodes.client, &[SagaState::Stuck]).await?;
+        stuck.retain(|saga| saga.turned_back.is_empty());
+        let stuck = BTreeSet::from_iter(stuck.into_iter().map(|saga| saga.saga_id));
         let unseen = orders.iter().filter(|order| {
             [Stage::Compensating, Stage::Compensated].contains(&order.stage())
                 && stuck.contains(&order.id)

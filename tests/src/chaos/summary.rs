@@ -53,6 +53,7 @@ pub(super) fn load(history: &History) -> Value {
         let sagas = &mut all["sagas"];
         count(&mut sagas["completed"], order.stage() == Stage::Completed);
         count(&mut sagas["reserving"], order.reserves);
+        count(&mut sagas["reservation_gone"], order.missed_its_reservation());
         count(
             &mut sagas["obstacles"][key(order.obstacle)][key(order.stage())],
             true,
