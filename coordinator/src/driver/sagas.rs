@@ -73,9 +73,11 @@ impl Driver {
 
     /// When the next retry or deadline is due. `None` during a stop, or while the log has no room for new records.
     pub(super) fn sagas_due(&self) -> Option<Instant> {
-        let due = self.sagas.machine.next_deadline()?;
+        let (due, now) = (self.sagas.machine.next_deadline()?, unix_millis());
+        let is_set_back = now < self.sagas.machine.now();
+        let wait_ms = if is_set_back { 0 } else { due.saturating_sub(now) };
         let may_run = self.stop_at.is_none() && self.check_room().is_ok();
-        may_run.then(|| Instant::now() + Duration::from_millis(due.saturating_sub(unix_millis())))
+        may_run.then(|| Instant::now() + Duration::from_millis(wait_ms))
     }
 
     pub(super) fn tick_sagas(&mut self) {

@@ -4,6 +4,7 @@ use covenant_proto::v1::{SagaNoteKind as Note, SagaProblem, SagaState, StepKind,
 use covenant_rules::{Millis, UnixMillis};
 
 use crate::Saga;
+use crate::answers::REJOIN_MS;
 use crate::definition::stages;
 use crate::saga::one_line;
 
@@ -114,9 +115,19 @@ impl Saga {
 
     /// Schedules the run's next try. It needs no jitter: the retry budget spreads sagas that failed together.
     pub(crate) fn pause(&mut self, at: usize) {
+        self.wait(at, self.backoff(at));
+    }
+
+    fn backoff(&self, at: usize) -> Millis {
         let first = or_default(self.step(at).backoff_ms, DEFAULT_BACKOFF_MS);
         let doubled = first << self.run(at).tries.saturating_sub(1).min(16);
-        self.wait(at, doubled.min(MAX_DOUBLED_BACKOFF_MS).max(first));
+        doubled.min(MAX_DOUBLED_BACKOFF_MS).max(first)
+    }
+
+    /// When a waiting run's next try is due. The stored time is too late if the clock has been set back since.
+    pub(crate) fn due(&self, at: usize) -> UnixMillis {
+        let longest = self.backoff(at).max(REJOIN_MS);
+        self.run(at).at_unix_ms.min(self.now + longest)
     }
 
     pub(crate) fn wait(&mut self, at: usize, ms: Millis) {

@@ -9,7 +9,7 @@ use covenant_rules::{AbortReason, Millis, Name, NoReason, OutcomeKind};
 use crate::{Answer, Key, MAX_RESULT_BYTES, Refusal, Saga};
 
 /// After a start, participants and services get this long to join before an interrupted step is tried again.
-const REJOIN_MS: Millis = 1_000;
+pub(crate) const REJOIN_MS: Millis = 1_000;
 
 impl From<&View> for Answer {
     fn from(view: &View) -> Self {

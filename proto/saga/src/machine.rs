@@ -14,6 +14,9 @@ use crate::{
 /// The maximum number of deadlines and retries handled in one `Tick`. The rest stay due for the next.
 const MAX_FIRED: usize = 256;
 
+/// If the clock is set back this far, all retries are scheduled again. Smaller steps are not worth visiting every saga.
+const RESCHEDULE_MS: u64 = 1_000;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entry {
     /// The last appended record, including the saga's start.
@@ -82,10 +85,13 @@ impl Machine {
 
     /// Takes one event, and returns what to do.
     pub fn step(&mut self, now: UnixMillis, event: Event) -> Vec<Effect> {
-        if now < self.now {
-            self.budgets.clock_set_back(self.now - now);
+        let set_back = std::mem::replace(&mut self.now, now).saturating_sub(now);
+        if set_back > 0 {
+            self.budgets.clock_set_back(set_back);
         }
-        self.now = now;
+        if set_back >= RESCHEDULE_MS {
+            self.change_all(|_| ());
+        }
         match event {
             Event::Request {
                 request,
@@ -111,6 +117,12 @@ impl Machine {
             .into_iter()
             .chain(self.budgets.next_due())
             .min()
+    }
+
+    /// The time of the last event. If the clock is behind it, a `Tick` is due, so that the timers follow the clock.
+    #[must_use]
+    pub fn now(&self) -> UnixMillis {
+        self.now
     }
 
     /// The last record of an open saga, durable or not.
@@ -338,7 +350,7 @@ impl Entry {
         }
         let runs = |state| saga.runs().filter(move |at| saga.run(*at).state() == state);
         for at in runs(StepState::Waiting) {
-            let retry = (saga.run(at).at_unix_ms, saga.id.clone(), at);
+            let retry = (saga.due(at), saga.id.clone(), at);
             budgets.add(saga.blamed(at), retry.clone());
             self.retries
                 .push((saga.blamed(at).to_owned(), retry, saga.action(at).is_some()));

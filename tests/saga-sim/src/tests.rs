@@ -131,6 +131,36 @@ fn the_largest_record_fits_into_the_journal() {
     assert!((44 * 1024..48 * 1024 - 256).contains(&bytes));
 }
 
+#[test]
+fn g6_a_retry_does_not_wait_for_a_clock_that_was_ahead_and_is_set_back() {
+    let (mut machine, now) = (Machine::default(), 1 << 40);
+    let start = SagaStart {
+        definition: Some(plans::parse("Pa")),
+        ..SagaStart::default()
+    };
+    let mut events = vec![Event::Request {
+        request: 0,
+        id: "S".into(),
+        ended: None,
+        ask: Ask::Start(start.into()),
+    }];
+    let ahead = now + 3_600_000;
+    while let Some(event) = events.pop() {
+        for effect in machine.step(ahead, event) {
+            match effect {
+                Effect::Append { .. } => events.push(Event::Durable(u64::MAX)),
+                Effect::Call(call) => {
+                    events.push(Event::Answer(call.key, Answer::NotDone("away".into(), None)))
+                }
+                Effect::Changed(_) | Effect::Reply(..) => {}
+            }
+        }
+    }
+    assert!(machine.next_deadline().unwrap() > ahead);
+    machine.step(now, Event::Tick);
+    assert!(machine.next_deadline().unwrap() <= now + 60_000);
+}
+
 /// It takes four faults, which is too many for the brief runs above.
 #[test]
 fn a_suspect_log_does_not_hide_a_late_pivot() {
