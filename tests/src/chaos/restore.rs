@@ -32,6 +32,9 @@ const LOST_AT_LEAST: u64 = 50;
 /// How long the backup, the load after it, and `covenant status` may each take to get there.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The pause between two runs of `covenant status` during a long wait.
+const STATUS_PAUSE: Duration = Duration::from_secs(1);
+
 /// How long one command may take. Some wait for a minute after SUSPECT is cleared, and some work through every saga.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_800);
 
@@ -258,6 +261,7 @@ impl<'a> Restore<'a> {
         if !files.is_empty() {
             self.order("saga recover", files).await?;
         }
+        self.wait_for_the_minute().await?;
         // Participants cannot know that a saga has turned back until one of its undos has run.
         let has_run =
             |id: &String| run_of(id).is_some_and(|run| run.2) && !self.loss.aborted_by_hand.contains(id);
@@ -271,16 +275,31 @@ impl<'a> Restore<'a> {
         });
         let unseen = Vec::from_iter(unseen.map(|order| &order.id));
         if !unseen.is_empty() {
-            wait_until("the minute after clear-suspect", WAIT_TIMEOUT, async || {
-                let status = self.at_coordinator("status -o json").await?.json()?;
-                ensure!(!status.column("needs", "code")?.contains(&"SUSPECT_CLEARED"));
-                Ok(())
-            })
-            .await?;
             self.order("saga resolve turn-back", unseen).await?;
         }
         self.order("saga resolve resume --all", [""; 0]).await?;
         wait_for_sagas(&self.nodes.client).await
+    }
+
+    /// Waits until the coordinator starts transactions again. A slow ledger may have prepared more branches meanwhile.
+    async fn wait_for_the_minute(&mut self) -> Result<()> {
+        wait_until("the minute after clear-suspect", WAIT_TIMEOUT, async || {
+            tokio::time::sleep(STATUS_PAUSE).await;
+            let status = self.at_coordinator("status -o json").await?.json()?;
+            ensure!(!status.column("needs", "code")?.contains(&"SUSPECT_CLEARED"));
+            Ok(())
+        })
+        .await?;
+        for node in &self.nodes.participants {
+            if !LedgerReader::of(&node.name, &node.launch)?
+                .holds()
+                .await?
+                .is_empty()
+            {
+                return self.end_branches().await;
+            }
+        }
+        Ok(())
     }
 
     async fn stuck(&self, problem: SagaProblem) -> Result<BTreeSet<String>> {
