@@ -86,6 +86,8 @@ pub(crate) async fn named(mut failure: Failure) -> Failure {
         ServerKind::Coordinator => "give the ledger's with --ledger http://HOST:PORT",
         ServerKind::Other => "correct --endpoint (a coordinator's) or --ledger (a ledger's)",
     };
-    failure.message = format!("{endpoint} is the wrong address for this command: {kind}; {way}");
+    failure.message = format!(
+        "{endpoint} does not serve this command: {kind}; {way}. If the address is right, the server is too old: upgrade it"
+    );
     failure
 }

@@ -14,6 +14,7 @@ use crate::difference::Difference;
 use crate::id::is_correction;
 use crate::judge::{self, Owed};
 use crate::ledgers::{Corrections, Done, Ledger, known};
+use crate::needless::needless;
 use crate::{legs, steps};
 
 pub(crate) struct Committed<'a> {
@@ -21,6 +22,8 @@ pub(crate) struct Committed<'a> {
     done: Done,
     /// The legs of the missing effects, by ledger index and transaction id, where they are known.
     lost: BTreeMap<(usize, String), Vec<Leg>>,
+    /// The missing corrections that must not be booked again.
+    needless: BTreeSet<(usize, String)>,
 }
 
 impl<'a> Committed<'a> {
@@ -29,6 +32,7 @@ impl<'a> Committed<'a> {
             ledgers,
             done: Done::default(),
             lost: BTreeMap::new(),
+            needless: BTreeSet::new(),
         };
         let mut attempts = vec![Vec::new(); ledgers.len()];
         for view in views {
@@ -60,6 +64,11 @@ impl<'a> Committed<'a> {
                 };
                 page.lost.extend(legs.map(|legs| (part, legs)));
             }
+            let corrections = attempts.iter().filter(|one| is_correction(&one.transaction_id));
+            let lost = corrections
+                .filter_map(|one| Some((one, &**page.lost.get(&(at, one.transaction_id.clone()))?)));
+            let found = needless(client, (ledgers, at), &Vec::from_iter(lost)).await?;
+            page.needless.extend(found.into_iter().map(|id| (at, id)));
         }
         Ok(page)
     }
@@ -84,7 +93,8 @@ impl<'a> Committed<'a> {
         let parts = self
             .owed(view)
             .map(|(name, at)| (name, (at, view.transaction_id.clone())));
-        let missing = parts.filter(|(_, part)| !self.done.effects.contains_key(part));
+        let missing =
+            parts.filter(|(_, part)| !self.done.effects.contains_key(part) && !self.needless.contains(part));
         missing
             .map(|(name, part)| (name, self.lost.get(&part).map(Vec::as_slice)))
             .collect()

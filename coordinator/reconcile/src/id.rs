@@ -54,6 +54,38 @@ pub(crate) fn original(id: &str) -> &str {
     rest
 }
 
+/// The ids that a correction may stand for, from the outermost to the original. A number at the end may count the tries at
+/// any level, so each id is listed with and without it.
+pub(crate) fn corrected(id: &str) -> Vec<&str> {
+    let (mut rest, mut ids) = (id, Vec::new());
+    while let Some((_, inner)) = rest
+        .strip_prefix(CORRECTION)
+        .and_then(|rest| rest.split_once(':'))
+    {
+        let is_try = |(_, last): &(&str, &str)| last.parse::<u32>().is_ok();
+        ids.extend(std::iter::successors(Some(inner), |id| {
+            id.rsplit_once(':').filter(is_try).map(|(id, _)| id)
+        }));
+        rest = inner;
+    }
+    ids.retain(|id| !id.is_empty());
+    ids
+}
+
+/// Whether reconcile could propose this id for a correction at this ledger.
+#[must_use]
+pub fn is_correction_at(id: &str, ledger: &str) -> bool {
+    let rest = id.strip_prefix(CORRECTION).unwrap_or_default();
+    let hash = rest.split(':').next().unwrap_or_default();
+    let names = |name: &str| {
+        rest.strip_prefix(name)
+            .is_some_and(|id| id.len() > 1 && id.starts_with(':'))
+    };
+    names(ledger)
+        || names(ALL_LEDGERS)
+        || (hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// Whether a transaction was made to settle a difference.
 #[must_use]
 pub fn is_correction(transaction_id: &str) -> bool {

@@ -21,8 +21,6 @@ pub(crate) const MAX_RECORDS: usize = 500;
 const MAX_PAGES_PER_SAGA: usize = 100;
 /// How the id of a correction by `covenant reconcile` begins.
 const CORRECTION: &str = "correction:";
-/// A ledger that is restored again from the same backup gets corrections of its corrections.
-const MAX_NESTED_CORRECTIONS: usize = 2;
 /// What a correction's id has besides its prefix, the ledger's name and the saga's id, as in ":/32/undo/999:16".
 const CORRECTION_SUFFIX_BYTES: usize = 16;
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -179,25 +177,21 @@ async fn steps_at(
     source: &Source,
     saga_id: &str,
 ) -> Result<Result<Vec<HistoryRecord>, String>, Status> {
-    let nested = if source.is_service {
-        0
-    } else {
-        MAX_NESTED_CORRECTIONS
-    };
-    if nested > 0
+    if !source.is_service
         && CORRECTION.len() + source.name.len() + saga_id.len() + CORRECTION_SUFFIX_BYTES > MAX_ID_BYTES
     {
         let why = "the saga's id is so long that a correction of its steps would have a hashed id, which cannot be looked up";
         return Ok(Err(format!("{}: {why}", source.name)));
     }
     let (mut prefix, mut steps) = (format!("{saga_id}/"), Vec::new());
-    for _ in 0..=nested {
+    // A ledger that is restored again gets corrections of its corrections, as long as their ids fit.
+    loop {
         match steps_with_prefix(via, source, saga_id, &prefix).await? {
             Ok(found) => steps.extend(found),
             unanswered => return Ok(unanswered),
         }
         prefix = format!("{CORRECTION}{}:{prefix}", source.name);
-        if prefix.len() > MAX_ID_BYTES {
+        if source.is_service || prefix.len() > MAX_ID_BYTES {
             break;
         }
     }

@@ -28,6 +28,22 @@ fn sources(definition: &SagaDefinition) -> BTreeSet<Source> {
     works.flat_map(of_work).collect()
 }
 
+/// That nobody remembers a saga means that it never ran only if all its own participants have answered.
+fn not_remembered(id: &str, definition: &SagaDefinition, unanswered: &[String]) -> Status {
+    let own = sources(definition);
+    let is_own = |who: &&String| own.iter().any(|one| who.starts_with(&format!("{}: ", one.name)));
+    match unanswered.iter().find(is_own) {
+        None => {
+            let why = format!("saga {id}: no participant remembers a step of it");
+            refusal::new(Code::NotFound, "NOT_FOUND", why)
+        }
+        Some(who) => {
+            let why = format!("saga {id} may have begun, but there is no answer from {who}");
+            refusal::new(Code::FailedPrecondition, "PARTICIPANT_SILENT", why)
+        }
+    }
+}
+
 fn too_old(id: &str) -> Status {
     let why = format!(
         "saga {id}: no participant says that a step of it ran within the retention of sagas. If it ended long ago, a step could run \
@@ -91,12 +107,7 @@ impl SagaApi {
             check_record(&definition.steps, record).map_err(|why| refused(&id, &why))?;
         }
         if records.is_empty() {
-            let silent: String = unanswered
-                .iter()
-                .map(|who| format!("; no answer from {who}"))
-                .collect();
-            let why = format!("saga {id}: no participant remembers a step of it{silent}");
-            return Err(refusal::new(Code::NotFound, "NOT_FOUND", why));
+            return Err(not_remembered(&id, &definition, &unanswered));
         }
         if !request.allow_old && records.iter().all(|one| one.time_unix_ms < retained_since.max(1)) {
             return Err(too_old(&id));

@@ -99,7 +99,7 @@ impl Saga {
             true => {}
         }
         let way = if next.has_turned_back() { "back" } else { "forward" };
-        let did = format!("it takes {adopted} missing results from its participants, and goes {way}");
+        let did = format!("it goes {way}, with what its participants remember (new results: {adopted})");
         next.note(None, Note::Order, &format!("{did}: {}", order.note));
         *self = next;
         Ok(did)

@@ -216,6 +216,12 @@ async fn g15_without_a_backup_sagas_come_back_from_their_definitions() -> Result
         .says(&["no answer from ledger-b"])?;
     shop.cluster.ledger_b.restart().await?;
     shop.cluster.wait_joined().await?;
+    shop.run(0, "saga resolve turn-back cancelled --reason r --yes")
+        .await?;
+    let several = shop
+        .run(0, "saga resolve turn-back cancelled waiting --reason r --dry-run")
+        .await?;
+    several.says(&["cancelled has turned back already"])?;
     shop.resumes_and_balances().await
 }
 

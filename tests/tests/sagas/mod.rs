@@ -8,5 +8,6 @@ mod orders;
 mod played;
 mod reservations;
 mod restored;
+mod restored_again;
 mod steps;
 mod waiting;

@@ -76,7 +76,7 @@ fn hold(account: &str, name: &str, has_undo: bool) -> String {
     format!("{{name: hold, do: {{reserve: {{{which}, amount: 1000, expires-after: 1h}}}}, undo: {undo}}}")
 }
 
-async fn run(cluster: &Cluster, id: &str, steps: &str, flags: &str) -> Result<Ran> {
+pub(super) async fn run(cluster: &Cluster, id: &str, steps: &str, flags: &str) -> Result<Ran> {
     let file = cluster.directory().join("saga.yaml");
     fs::write(&file, format!("steps: [{steps}]"))?;
     cluster
@@ -89,12 +89,12 @@ async fn at(ledger: &Server, line: &str) -> Result<Value> {
     covenant(line).arg("--ledger").arg(ledger.url()).json(0).await
 }
 
-async fn transfer(cluster: &Cluster, from: &str, to: &str, amount: i64) -> Result<()> {
+pub(super) async fn transfer(cluster: &Cluster, from: &str, to: &str, amount: i64) -> Result<()> {
     let line = format!("transfer --from {from} --to {to} --amount {amount} --wait completed");
     cluster.exits(0, &line).await.map(drop)
 }
 
-async fn restore(cluster: &mut Cluster) -> Result<()> {
+pub(super) async fn restore(cluster: &mut Cluster) -> Result<()> {
     cluster.ledger_b.kill()?;
     fs::remove_dir_all(cluster.ledger_b.data_dir())?;
     follow(cluster, RESTORE, 0).await?.exits(0)?;
@@ -102,7 +102,7 @@ async fn restore(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_joined().await
 }
 
-fn apply(cluster: &Cluster, flags: &str) -> Cmd {
+pub(super) fn apply(cluster: &Cluster, flags: &str) -> Cmd {
     let line = format!(
         "reconcile --apply --reason restored {} {flags}",
         cluster.ledger_flags()
@@ -433,34 +433,6 @@ async fn only_reservations_that_nobody_will_end_are_released() -> Result<()> {
     at(&cluster.ledger_a, "reservations")
         .await?
         .has("reservations=[]")
-}
-
-#[tokio::test]
-async fn g14_a_corrected_step_does_not_run_again_after_the_log_is_lost_too() -> Result<()> {
-    let mut cluster = Plan::new()?
-        .with(Who::LedgerB, |launch| launch.open("dan=50:THB"))
-        .start()
-        .await?;
-    follow(&cluster, "Backup", 0).await?.exits(0)?;
-    let step = "{name: pay, pivot: true, do: {transfer: {from: ledger-b/dan, to: ledger-b/bob, amount: 5}}}";
-    run(&cluster, "S", step, "--wait").await?.exits(0)?;
-    cluster.quiet(PATIENCE).await?;
-    restore(&mut cluster).await?;
-    apply(&cluster, "--yes").exits(0).await?;
-    cluster.coordinator.kill()?;
-    fs::remove_dir_all(cluster.coordinator.data_dir())?;
-    cluster.coordinator.restart().await?;
-    cluster.wait_joined().await?;
-    let lost = cluster.json(0, "saga list --lost").await?;
-    ensure!(lost.column("sagas", "saga_id")? == ["S"], "{lost}");
-    let recover = cluster.covenant("saga recover saga.yaml --id S --reason lost --yes");
-    recover.dir(cluster.directory()).exits(0).await?;
-    cluster
-        .exits(0, "saga resolve resume --all --reason lost --yes")
-        .await?;
-    reaches(&cluster, "S", "Completed: Done").await?;
-    ensure!(cluster.bob().await? == 5);
-    apply(&cluster, "--yes").json(0).await?.has("corrections=[]")
 }
 
 /// The step committed, and the ledger was lost before it acknowledged that.

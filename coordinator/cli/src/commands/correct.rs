@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use covenant_proto::ledger::v1::Leg;
-use covenant_reconcile::{correction_transaction, is_correction, parse_leg};
+use covenant_reconcile::{correction_transaction, is_correction_at, parse_leg};
 
 use super::{transfer, tx};
 use crate::args::EndpointArgs;
@@ -39,7 +39,7 @@ pub(crate) struct Args {
     #[arg(long = "leg", value_name = "LEG", required = true, value_parser = parse_leg)]
     legs: Vec<Leg>,
     /// The id that `covenant reconcile` gives. Each id is booked only once.
-    #[arg(long, value_name = "ID", value_parser = correction_id)]
+    #[arg(long, value_name = "ID", value_parser = parse::transaction_id)]
     id: String,
     #[command(flatten)]
     endpoint: EndpointArgs,
@@ -47,12 +47,14 @@ pub(crate) struct Args {
     output: Output,
 }
 
-fn correction_id(text: &str) -> Result<String, String> {
-    let id = Some(parse::transaction_id(text)?).filter(|id| is_correction(id));
-    id.ok_or_else(|| "give the id that `covenant reconcile` proposes; it begins with correction:".to_owned())
-}
-
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    if !is_correction_at(&args.id, &args.participant) {
+        let why = format!(
+            "{} is no id of a correction at this ledger; give the one that `covenant reconcile` proposes, such as correction:{}:ID",
+            args.id, args.participant
+        );
+        return Err(Failure::usage("INVALID_ARGUMENT", why));
+    }
     let client = args.endpoint.client()?;
     let transaction = correction_transaction(&args.id, &args.participant, &args.legs, "");
     let outcome = tx::unless_interrupted(Stop::on_signal()?, client.execute(&transaction, PATIENCE)).await?;

@@ -33,6 +33,7 @@ The coordinator passes the question on, so the participant needs no address of i
 Exit codes: 0 listed; 3 nobody of that name ever joined; 4 the coordinator was not reached; 7 the participant gave no answer.")]
 pub(crate) struct HistoryArgs {
     /// The name under which it joined. Without it, all are asked.
+    #[arg(value_parser = crate::parse::name)]
     name: Option<String>,
     /// Only ids that begin with this, such as order-7/.
     #[arg(long, value_name = "TEXT", default_value = "")]

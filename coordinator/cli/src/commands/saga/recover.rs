@@ -26,7 +26,7 @@ lost history, and sends nothing until `covenant saga resolve resume`. Files of s
 remembers, or that are too old are skipped, so you can give all the files that you have. Running it again is safe.
 
 Exit codes: 0 done; 1 you did not agree; 2 a file is wrong; 4 surely never sent; 6 a definition does not fit what participants remember, and
-nothing was done; 7 UNKNOWN.
+nothing was done, or a participant gave no answer, and its sagas were skipped; 7 UNKNOWN.
 
 Examples:
   covenant saga recover orders/*.yaml --reason 'the log was lost' --dry-run
@@ -79,7 +79,7 @@ impl Args {
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (endpoint, confirm) = (&args.common.endpoint, &args.common.order.confirm);
     let (requests, sagas, progress) = (args.dry_runs()?, endpoint.client()?.sagas(), Progress::default());
-    let (mut rows, mut lost) = (Vec::new(), Vec::new());
+    let (mut rows, mut lost, mut exit) = (Vec::new(), Vec::new(), Exit::Done);
     for (id, request) in requests {
         progress.show(&format!("{} of {} sagas looked up", rows.len(), args.files.len()));
         let (result, what) = match sagas.recover(&request, PATIENCE).await.map_err(Failure::from) {
@@ -98,6 +98,10 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             }
             Err(failure) if failure.exit == Exit::NotFound => ("NOT_FOUND", failure.message),
             Err(failure) if failure.code == "SAGA_TOO_OLD" => ("SAGA_TOO_OLD", failure.message),
+            Err(failure) if failure.code == "PARTICIPANT_SILENT" => {
+                exit = Exit::WrongState;
+                ("PARTICIPANT_SILENT", failure.message)
+            }
             Err(failure) => return Err(failure),
         };
         rows.push(
@@ -129,5 +133,6 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             endpoint.to_option()
         ));
     }
-    args.common.output.rows("sagas", COLUMNS, rows, "")
+    args.common.output.rows("sagas", COLUMNS, rows, "")?;
+    Ok(exit)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use covenant_client::v1::{ResolveSagaRequest, ResolveSagaResponse, SagaOrder};
+use covenant_client::v1::{ResolveSagaRequest, ResolveSagaResponse, SagaOrder, SagaState};
 use covenant_client::{Error, Sagas};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
@@ -43,6 +43,7 @@ enum Order {
 #[derive(clap::Args)]
 #[command(after_help = "\
 If the dry run of any saga is refused, no order is given. A later failure stops the command, which says how far it came.
+`turn-back` of several sagas skips those that have turned back already.
 `resume` is different: it goes on with the other sagas, and lists those that it left.
 
 Exit codes: 0 the order was given (`covenant saga watch ID` shows how the saga ends); 1 you did not agree; 3 not found; 4 surely
@@ -128,6 +129,14 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     for id in BTreeSet::from_iter(&args.ids) {
         let mut request = args.dry_run(id)?;
         let answer = when_cleared(&sagas, &request).await;
+        if answer.is_err()
+            && args.order == Order::TurnBack
+            && args.ids.len() > 1
+            && has_turned_back(&sagas, id).await
+        {
+            say(&format!("{id} has turned back already, and is skipped"));
+            continue;
+        }
         let answer = answer.map_err(|error| pointing(error.into(), &look(id)))?;
         request.etag = answer
             .saga
@@ -164,6 +173,12 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     let rows = orders.into_iter().map(|(_, answer)| row(answer));
     args.common.output.rows("consequences", COLUMNS, rows, "")
+}
+
+/// Whether the saga is compensated or being compensated, and waits for no operator.
+async fn has_turned_back(sagas: &Sagas, id: &str) -> bool {
+    let found = sagas.get(id, PATIENCE).await;
+    found.is_ok_and(|(saga, _)| matches!(saga.state(), SagaState::Compensating | SagaState::Compensated))
 }
 
 /// Sends the request, and again until the minute after `clear-suspect` is over. If a turn back were refused in that minute,
