@@ -138,11 +138,18 @@ impl Shop {
                     .by_hand
             );
         }
-        reaches(&self.cluster, "cancelled", "Compensated: Done Done Failed").await?;
+        self.cluster
+            .shows(
+                8,
+                "saga get cancelled",
+                "state=COMPENSATED steps.0.undo.state=DONE steps.2.do=null",
+            )
+            .await?;
         self.cluster.quiet(PATIENCE).await?;
         assert_eq!(self.cluster.bob().await?, 11_110);
-        self.cluster
-            .json(0, &format!("accounts --ledger {}", self.cluster.ledger_a.url()))
+        covenant("accounts --ledger")
+            .arg(self.cluster.ledger_a.url())
+            .json(0)
             .await?
             .has("accounts.0.account=alice accounts.0.reserved=0")?;
         assert_eq!(self.lost().await?, [""; 0]);

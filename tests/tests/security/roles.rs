@@ -36,16 +36,18 @@ fn expected(path: &str) -> &'static [Role] {
         "Execute" | "ExecuteMany" | "ExecuteOnePhase" | "AbortTransaction" | "StartSaga" | "CancelSaga" => {
             &[Caller, Operator]
         }
-        "Join" | "ServeActions" | "CompleteAction" => &[Role::Participant],
+        "Join" | "ServeActions" | "CompleteAction" | "AnswerHistory" => &[Role::Participant],
         "Acknowledge" | "UpdateDeadLetters" | "ReportDelivery" => &[Consumer, Operator],
         "CopyReplica" => &[Role::Coordinator],
         "GetTransaction" | "ListTransactions" | "WatchTransactions" | "GetSaga" | "ListSagas"
         | "WatchSagas" | "GetAccount" | "ListAccounts" | "ListEntries" | "ListUndecidable" => {
             &[Caller, Viewer, Operator]
         }
-        "DescribeTransaction" | "FindTransactions" | "ListParticipants" | "ListReservations" => {
-            &[Viewer, Operator]
-        }
+        "DescribeTransaction"
+        | "FindTransactions"
+        | "ListParticipants"
+        | "ListReservations"
+        | "ListHistory" => &[Viewer, Operator],
         "ListHeuristics" | "ListQuarantined" | "ListAudit" | "ListBranches" | "ListHolds" | "ListEffects" => {
             &[Viewer, Operator]
         }

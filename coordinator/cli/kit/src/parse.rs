@@ -55,7 +55,9 @@ fn is_invisible(one: char) -> bool {
 fn misfit(one: char) -> String {
     let code = format!("U+{:04X}", u32::from(one));
     if is_invisible(one) {
-        format!("it contains the invisible character {code}; type it again instead of pasting it")
+        format!(
+            "it contains the invisible character {code}; type it again in printable characters instead of pasting it"
+        )
     } else if one.is_numeric() {
         format!("it contains the digit {one} ({code}); use the digits 0 to 9")
     } else {

@@ -132,7 +132,9 @@ async fn ledger_restored(browser: &Browser) -> Result<()> {
     order(browser, "Participants > ledger-b > Retire", LEDGER_B, DONE).await?;
     cluster.ledger_b.restart().await?;
     browser.go("Books > Compare > Book the correction").await?;
-    browser.submit("account", "bob").await?;
+    browser
+        .sees(&["0.05 THB go from ledger-b/@clearing to ledger-b/bob"])
+        .await?;
     confirm(browser, "correction:ledger-b:T", DONE).await?;
     books_agree(browser, &cluster, 5).await
 }
