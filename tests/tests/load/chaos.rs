@@ -105,8 +105,8 @@ async fn a_run_that_met_nothing_says_so_and_does_not_pass() -> Result<()> {
 
 #[tokio::test]
 async fn a_run_that_cannot_be_carried_through_is_no_verdict() -> Result<()> {
-    let ran = chaos("--duration 24h --pause").await?.exits(2)?;
-    ran.says(&["60s or 30m"])?;
+    let ran = chaos("--duration 24 --pause").await?.exits(2)?;
+    ran.says(&["with its unit"])?;
     let ran = chaos("--duration 1440m --rate 100000 --pause").await?.exits(70)?;
     ran.prints(&["Verdict: not carried through", "give a lower --rate"])
 }
