@@ -303,10 +303,12 @@ async fn a_table_in_postgres_is_published_whole_and_in_order() -> Result<()> {
         connect(&url).await?,
         Shop::new(Outbox::Table(connect(&url).await?), &url).await?,
     );
-    shop.command("--slot shop --to -")
-        .exits(6)
-        .await?
-        .says(&["wal_level = replica"])?;
+    let is_old = "SELECT current_setting('server_version_num')::int < 140000";
+    let why = match db.query_one(is_old, &[]).await?.get(0) {
+        true => "PostgreSQL 14 or later",
+        false => "wal_level = replica",
+    };
+    shop.command("--slot shop --to -").exits(6).await?.says(&[why])?;
     shop.survives_kills_and_bad_events(BAD_ROW).await?;
     shop.passes_branches_in_doubt(&db).await?;
 
