@@ -84,7 +84,10 @@ pub(crate) fn drop_superseded(unsettled: &mut Vec<(Difference, Remedy)>) {
             .extend(one.ledger().map(str::to_owned));
     }
     unsettled.retain(|(one, _)| {
-        let ledgers = redone.get(&one.transaction_id);
+        // A correction with a hashed id counts as its own original, and must stay.
+        let ledgers = redone
+            .get(&one.transaction_id)
+            .filter(|_| !is_correction(&one.transaction_id));
         ledgers.is_none_or(|ledgers| one.ledger().is_some_and(|ledger| !ledgers.contains(ledger)))
     });
 }

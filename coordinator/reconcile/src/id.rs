@@ -4,7 +4,7 @@
 //! used up and the next one is proposed.
 
 use covenant_client::MAX_ID_BYTES;
-use covenant_rules::Name;
+use covenant_rules::{Fingerprint, Name};
 
 /// The prefix of every correction's id.
 const CORRECTION: &str = "correction:";
@@ -72,18 +72,24 @@ pub(crate) fn corrected(id: &str) -> Vec<&str> {
     ids
 }
 
+/// The innermost correction's id without its tries, if that is a hash and so does not say what it corrects.
+pub(crate) fn hashed(id: &str) -> Option<&str> {
+    let id = innermost(id);
+    let hash = id.strip_prefix(CORRECTION)?.split(':').next()?;
+    let is_hash =
+        hash.len() == 2 * size_of::<Fingerprint>() && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_hash.then(|| &id[..CORRECTION.len() + hash.len()])
+}
+
 /// Whether reconcile could propose this id for a correction at this ledger.
 #[must_use]
 pub fn is_correction_at(id: &str, ledger: &str) -> bool {
     let rest = id.strip_prefix(CORRECTION).unwrap_or_default();
-    let hash = rest.split(':').next().unwrap_or_default();
     let names = |name: &str| {
         rest.strip_prefix(name)
             .is_some_and(|id| id.len() > 1 && id.starts_with(':'))
     };
-    names(ledger)
-        || names(ALL_LEDGERS)
-        || (hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    names(ledger) || names(ALL_LEDGERS) || hashed(id).is_some_and(|hash| id.starts_with(hash))
 }
 
 /// Whether a transaction was made to settle a difference.

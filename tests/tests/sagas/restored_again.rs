@@ -18,11 +18,15 @@ async fn a_correction_is_not_booked_again_on_a_backup_that_has_what_it_replaced(
     };
     back_up(&cluster, "before").await?;
     transfer(&cluster, "ledger-a/alice", "ledger-b/bob", 11).await?;
+    // The correction of so long an id has a hash for its own.
+    cluster
+        .commits(&Transfer::new("L".repeat(128), 100).completed())
+        .await?;
     back_up(&cluster, "with-transfer").await?;
     for (backup, corrections) in [
-        ("before", 1),
+        ("before", 2),
         ("with-transfer", 0),
-        ("before", 1),
+        ("before", 2),
         ("with-correction", 0),
     ] {
         fs::copy(directory.join(backup), directory.join("ledger-b.backup"))?;
@@ -32,7 +36,7 @@ async fn a_correction_is_not_booked_again_on_a_backup_that_has_what_it_replaced(
             applied.list("corrections")?.len() == corrections,
             "{backup}: {applied}"
         );
-        assert_eq!(cluster.bob().await?, 11, "{backup}");
+        assert_eq!(cluster.bob().await?, 111, "{backup}");
         if !directory.join("with-correction").exists() {
             back_up(&cluster, "with-correction").await?;
         }
