@@ -15,7 +15,7 @@ use serde::Deserialize;
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// The crates that get their own fault switch. The others use the one in the rules.
-const WITH_SWITCH: [&str; 2] = ["proto/rules", "proto/journal"];
+const WITH_SWITCH: [&str; 2] = ["proto/rules", "runtime/journal"];
 
 const SWITCH: &str = r#"
 /// Whether this fault is switched on.

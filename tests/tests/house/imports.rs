@@ -114,7 +114,7 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
         &["admin.rs", "history.rs", "link.rs", "session.rs", "resource.rs"],
     ),
     ("proto/rules/src", &[]),
-    ("proto/journal/src", &[]),
+    ("runtime/journal/src", &[]),
 ];
 
 /// These have no table; their modules must only form no cycle.
@@ -246,7 +246,7 @@ fn only_some_files_name_wire_types_and_only_the_journal_knows_sled() -> Result<(
             let may = files.iter().any(|file| name[root.len() + 1..].starts_with(file));
             assert!(may || !text.contains("covenant_proto::"), "wire types in {name}");
         }
-        let may = name.starts_with("proto/journal/");
+        let may = name.starts_with("runtime/journal/");
         assert!(may || !text.contains("sled::"), "{name} knows sled");
     }
     Ok(())

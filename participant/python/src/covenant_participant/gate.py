@@ -35,7 +35,7 @@ ROLES = {
     "/covenant.ledger.v1.LedgerService/ListAudit": "viewer operator",
     "/covenant.ledger.v1.LedgerService/GetFigures": "viewer operator monitor",
 }
-"""Which roles may call which RPC. A test compares it with proto/net/src/roles.rs."""
+"""Which roles may call which RPC. A test compares it with runtime/net/src/roles.rs."""
 
 
 class Gate(grpc.ServerInterceptor):
