@@ -119,12 +119,12 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
 
 /// These have no table; their modules must only form no cycle.
 const ROOTS: [&str; 6] = [
-    "coordinator/cli/src/",
-    "coordinator/cli/src/commands/",
-    "coordinator/cli/kit/src/",
-    "coordinator/loadtest/src/",
-    "coordinator/reconcile/src/",
-    "participant/conformance/src/",
+    "tools/cli/src/",
+    "tools/cli/src/commands/",
+    "tools/kit/src/",
+    "tools/loadtest/src/",
+    "tools/reconcile/src/",
+    "tools/conformance/src/",
 ];
 
 type Graph = BTreeMap<String, BTreeSet<String>>;
