@@ -46,7 +46,7 @@ fn literals(source: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn the_runbook_has_an_entry_for_each_code_and_for_no_other() -> Result<()> {
     let find =
-        "find proto runtime coordinator participant tools -path */src/* -not -path */tests* ( -name *.rs -o -name *.py )";
+        "find proto runtime coordinator participant tools examples -path */src/* -not -path */tests* ( -name *.rs -o -name *.py )";
     let mut printed = BTreeSet::new();
     for file in program(find).dir(repository()).output()?.stdout.lines() {
         let source = std::fs::read_to_string(repository().join(file))?;
