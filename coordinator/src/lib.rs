@@ -29,7 +29,7 @@
 //! | `crash` | ends the process at a named crash point, for tests |
 //! | `clock` | reads the wall clock |
 //!
-//! Section numbers and rule names in comments, such as "section 5", R3 or Q1, are those of `proto/PROTOCOL.md`.
+//! Section numbers and rule names in comments, such as "section 5", R3 or Q1, are those of `docs/reference/protocol.md`.
 //!
 //! *Architecture invariant:* nothing that must finish lives in a handler. A handler puts an input into the
 //! loop and waits for the answer; a caller that goes away changes nothing.

@@ -294,7 +294,7 @@ async fn recover(
         tracing::error!(
             code = "SUSPECT",
             "the log is SUSPECT: it was restored from a backup, or its last records are gone. Decisions that it has are \
-             carried out; nothing new is run, and every other question is answered UNKNOWN. Follow RUNBOOK.md, SUSPECT, \
+             carried out; nothing new is run, and every other question is answered UNKNOWN. Follow docs/operating/runbook.md, SUSPECT, \
              before you run `covenant coordinator clear-suspect`"
         );
     }

@@ -1,7 +1,7 @@
 //! Tracks the branches whose ABORT is decided but not confirmed: their participant may still hold money or locks.
 //!
 //! Presumed abort needs no acknowledgement, so no decision depends on this and nothing of it is stored. It exists so that
-//! callers and operators are not told that a frozen participant has let go (PROTOCOL.md, section 8). A start rebuilds
+//! callers and operators are not told that a frozen participant has let go (protocol.md, section 8). A start rebuilds
 //! it from the stored outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Each has a heading of its name in ../RUNBOOK.md, and its unit tests in covenant.test.yml.
+# Alerts for Prometheus. Each has a heading of its name in docs/operating/runbook.md, and its unit tests in covenant.test.yml.
 # The jobs that scrape coordinators and participants have names that begin with "covenant".
 # The coordinators of one log on etcd share a job that no other log uses.
 groups:

@@ -7,10 +7,10 @@
 //!
 //! The SDK has no log of its own; it relies on the resource's.
 //!
-//! `participant/README.md` has a complete example.
+//! `docs/guides/participants.md` has a complete example.
 
 #[cfg(doctest)]
-#[doc = include_str!("../README.md")]
+#[doc = include_str!("../../docs/guides/participants.md")]
 struct JoiningGuide;
 
 mod admin;

@@ -1,4 +1,4 @@
-//! Connects to the coordinator, and again whenever the session is lost (PROTOCOL.md, section 8).
+//! Connects to the coordinator, and again whenever the session is lost (protocol.md, section 8).
 //!
 //! The pauses between dials grow with jitter up to [`DIAL_CAP_MS`] (100 ms in a cluster), and a stable session resets
 //! them. A repeated failure reason is logged only once.

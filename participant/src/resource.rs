@@ -1,6 +1,6 @@
 //! Defines the trait that a service implements to take part in transactions, and its contract.
 //!
-//! The SDK has no log, so the [`Resource`] must make durable everything that section 2 of PROTOCOL.md requires of a
+//! The SDK has no log, so the [`Resource`] must make durable everything that section 2 of protocol.md requires of a
 //! participant. A ledger uses its journal for that, a database its prepared transactions. The driver takes a completed
 //! call as proof of durability. The state machine ([`covenant_rules::Participant`]) decides which calls are made.
 

@@ -1,4 +1,4 @@
-//! Checks the invariants of PROTOCOL.md that can be judged from outside. Each function has the name of its invariant.
+//! Checks the invariants of protocol.md that can be judged from outside. Each function has the name of its invariant.
 //!
 //! Those over a [`Snapshot`] hold only when the cluster is [`quiet`]. [`s1_agreement_in_logs`] needs stopped servers.
 

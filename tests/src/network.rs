@@ -32,9 +32,9 @@ impl Network {
     }
 }
 
-/// The `sh` blocks under a `##` heading of a document in deploy/.
+/// The `sh` blocks under a `##` heading of a page in docs/operating.
 pub fn commands(document: &str, heading: &str) -> Result<Vec<String>> {
-    let text = std::fs::read_to_string(repository().join("deploy").join(document))?;
+    let text = std::fs::read_to_string(repository().join("docs/operating").join(document))?;
     let section = text.split("\n## ").find(|section| section.starts_with(heading));
     let parts = section.context("no such heading")?.split("```");
     Ok(parts

@@ -1,4 +1,4 @@
-//! Reads the feed of events, and keeps a consumer's position and dead letters (PROTOCOL.md, section 12).
+//! Reads the feed of events, and keeps a consumer's position and dead letters (protocol.md, section 12).
 
 use std::time::{Duration, UNIX_EPOCH};
 

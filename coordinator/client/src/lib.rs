@@ -1,4 +1,4 @@
-//! The client library of the coordinator (PROTOCOL.md, section 7).
+//! The client library of the coordinator (protocol.md, section 7).
 //!
 //! [`Client::execute`] resends the same id and `created` until it gets an outcome or its timeout, `patience`, ends. So
 //! a retry can never run a transaction twice. [`Outcome`] is what is known of the transaction, with UNKNOWN as a value

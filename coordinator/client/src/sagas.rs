@@ -1,4 +1,4 @@
-//! Starts and follows sagas, and commits in one phase (PROTOCOL.md, section 13).
+//! Starts and follows sagas, and commits in one phase (protocol.md, section 13).
 
 use std::time::Duration;
 

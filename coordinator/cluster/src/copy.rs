@@ -127,7 +127,9 @@ impl Copier {
         let state = self.wait(self.log.read(None))?;
         let head = state.head.filter(|_| state.closed.as_deref() != Some(UNFINISHED));
         let head = head.ok_or_else(|| {
-            self.refusal("has no complete log; check its /PREFIX, or see RUNBOOK.md, LOG_CLOSED")
+            self.refusal(
+                "has no complete log; check its /PREFIX, or see docs/operating/runbook.md, LOG_CLOSED",
+            )
         })?;
         if is_closed_for(&state, directory) {
             return Ok(());
@@ -245,7 +247,7 @@ impl Copier {
         if mark.offset < whole_at && whole_at <= head.offset {
             return Error::NoPeer(format!("its batch at offset {} was deleted", mark.offset));
         }
-        let why = "it lacks what a replica has, so etcd has lost data; follow RUNBOOK.md, LOG_CLOSED";
+        let why = "it lacks what a replica has, so etcd has lost data; follow docs/operating/runbook.md, LOG_CLOSED";
         let failed = self.wait(self.log.close(why)).err();
         failed.unwrap_or_else(|| self.not_continued())
     }
@@ -253,7 +255,7 @@ impl Copier {
     fn not_continued(&self) -> Error {
         self.refusal(
             "does not continue the replica in the directory; check both names. If etcd has lost data, the replica may lack \
-             decisions too, and must be restored: RUNBOOK.md, LOG_CLOSED",
+             decisions too, and must be restored: docs/operating/runbook.md, LOG_CLOSED",
         )
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the coordinator's log on etcd, and decides which coordinator owns it. See PROTOCOL.md, section 14.
+//! Keeps the coordinator's log on etcd, and decides which coordinator owns it. See protocol.md, section 14.
 //!
 //! etcd is the commit point and holds the recent batches. History would not fit there, so each [`Member`] applies the
 //! committed batches to a [`Replica`] on its own disk. The owner has a [`Tenure`], which is the journal's `Image`.

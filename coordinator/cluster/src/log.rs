@@ -1,4 +1,4 @@
-//! Defines a log's keys on etcd, and every transaction on them. The rules H1 to H8 are in PROTOCOL.md, section 14.
+//! Defines a log's keys on etcd, and every transaction on them. The rules H1 to H8 are in protocol.md, section 14.
 //!
 //! | key below the prefix | value |
 //! |---|---|

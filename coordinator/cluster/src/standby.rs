@@ -134,7 +134,7 @@ impl Member {
             let (url, found) = (&self.settings.url, state.head.map_or("no log", |_| "another log"));
             return Err(Error::OtherLog(format!(
                 "the data directory is a replica, and {url} has {found}; correct --log or --data-dir. If etcd has lost its data, keep \
-                 this directory and follow RUNBOOK.md, LOG_CLOSED"
+                 this directory and follow docs/operating/runbook.md, LOG_CLOSED"
             )));
         }
         Ok(state.head)
@@ -176,7 +176,7 @@ impl Member {
     fn close_lost(&self, state: &State, mark: Mark) -> Error {
         let why = format!(
             "etcd's log, which ends at offset {}, does not continue the replica of {}, which ends at {}: an old copy of etcd was put \
-             back, or keys were changed. Decisions may be missing there; keep every data directory, and follow RUNBOOK.md, LOG_CLOSED",
+             back, or keys were changed. Decisions may be missing there; keep every data directory, and follow docs/operating/runbook.md, LOG_CLOSED",
             state.end(),
             self.address,
             mark.offset

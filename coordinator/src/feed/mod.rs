@@ -1,4 +1,4 @@
-//! Derives the feed of events and its consumers from the log (PROTOCOL.md, section 12).
+//! Derives the feed of events and its consumers from the log (protocol.md, section 12).
 //!
 //! The machine never sees events. They wait in `undecided`, are written into the COMMIT record, and enter the `store`
 //! when that record is durable. A replay fills the store from the same records.

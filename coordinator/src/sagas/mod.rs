@@ -1,4 +1,4 @@
-//! Stores the saga machine's state in the journal, and answers callers that wait for a saga (PROTOCOL.md, section 13).
+//! Stores the saga machine's state in the journal, and answers callers that wait for a saga (protocol.md, section 13).
 
 mod ended;
 

@@ -1,7 +1,7 @@
 //! Serves the actions of sagas, once for each key.
 //!
 //! A service implements the `Handler` of [`sqlite`] or [`postgres`] and calls `serve`. Each answer is stored in a barrier
-//! table, in the same local transaction as the effect. README.md is the manual.
+//! table, in the same local transaction as the effect. The guide is docs/guides/actions.md.
 
 mod barrier;
 mod history;

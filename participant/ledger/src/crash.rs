@@ -1,4 +1,4 @@
-//! Triggers the ledger's crash points (PROTOCOL.md, section 9) from the stages of the journal.
+//! Triggers the ledger's crash points (protocol.md, section 9) from the stages of the journal.
 //!
 //! The journal's probe reports only LSNs. So while a plan is armed, the kind and transaction of each appended record
 //! are remembered until it is durable. Without a plan the journal has no probe.

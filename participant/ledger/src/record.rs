@@ -1,4 +1,4 @@
-//! Defines the records of a ledger's log (PROTOCOL.md, section 2).
+//! Defines the records of a ledger's log (protocol.md, section 2).
 //!
 //! Kind, xid and transaction id are in the envelope, under a checksum of their own. `payload` encodes the rest, and
 //! `state` applies a record.

@@ -2,7 +2,7 @@
 //!
 //! `emit` writes events in the caller's transaction, and `covenant relay` publishes them after the commit. `once` runs an
 //! effect and records its event in the caller's transaction, so that a repeat has no second effect. Both exist for
-//! [`postgres`] and [`sqlite`], and neither begins or commits a transaction. README.md is the manual.
+//! [`postgres`] and [`sqlite`], and neither begins or commits a transaction. The guide is docs/guides/outbox.md.
 
 mod checks;
 pub mod postgres;

@@ -1,4 +1,4 @@
-//! Deletes the rows of finished branches below the coordinator's floor (PROTOCOL.md, section 6).
+//! Deletes the rows of finished branches below the coordinator's floor (protocol.md, section 6).
 //!
 //! Almost every frame carries a floor, so floors are only noted in memory. After a number of commits, one transaction
 //! stores the floor and deletes the rows below it.

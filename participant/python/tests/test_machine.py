@@ -1,4 +1,4 @@
-"""The rows of PROTOCOL.md, section 4, each by its name."""
+"""The rows of protocol.md, section 4, each by its name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-//! Confirms each ABORT of a session once its branch holds nothing (PROTOCOL.md, section 8).
+//! Confirms each ABORT of a session once its branch holds nothing (protocol.md, section 8).
 
 use std::collections::BTreeSet;
 use std::task::{Context, Poll};

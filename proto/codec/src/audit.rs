@@ -14,7 +14,7 @@ pub struct Audited<'a> {
     pub at: UnixMillis,
     /// Who gave it, and why.
     pub by: &'a Operator,
-    /// What was ordered, in the words of PROTOCOL.md, section 11.
+    /// What was ordered, in the words of protocol.md, section 11.
     pub order: &'a str,
     /// The transaction that it is about.
     pub transaction_id: Option<&'a TransactionId>,

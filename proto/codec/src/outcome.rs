@@ -47,7 +47,7 @@ pub struct Summary<'a> {
     pub xid: Xid,
     /// The caller's id; not checked against its bounds.
     pub transaction_id: Cow<'a, str>,
-    /// max(created, decided), the time from which retention counts (PROTOCOL.md section 6).
+    /// max(created, decided), the time from which retention counts (protocol.md section 6).
     pub retained_by: u64,
     /// When the coordinator decided, in Unix milliseconds.
     pub decided: u64,

@@ -1,6 +1,6 @@
 //! The rules of Covenant: presumed-abort two-phase commit as two pure state machines.
 //!
-//! [`Coordinator`] is section 3 of PROTOCOL.md with inquiry (5), forgetting (6), the callers' boundary (7)
+//! [`Coordinator`] is section 3 of protocol.md with inquiry (5), forgetting (6), the callers' boundary (7)
 //! and sessions (8); [`Participant`] is section 4. Both take plain values in (`step(now, event)`) and give
 //! plain values out (a list of effects): no clock, no randomness, no channel, no wire type. Durability is an
 //! event: a machine emits `Append` and waits; only `Durable` makes it emit what depends on the record. So no

@@ -1,6 +1,6 @@
 //! Decides whether an operator's order is allowed in the present state.
 //!
-//! [`judge`] is the whole table (PROTOCOL.md, section 11). Each refusal gives the reason and what to do instead. No order
+//! [`judge`] is the whole table (protocol.md, section 11). Each refusal gives the reason and what to do instead. No order
 //! commits an undecided transaction or aborts a committed one.
 
 mod states;

@@ -1,4 +1,4 @@
-//! The rules of sagas as a pure state machine (PROTOCOL.md, section 13).
+//! The rules of sagas as a pure state machine (protocol.md, section 13).
 //!
 //! [`Machine`] takes events and returns effects. It has no clock, disk or socket, and durability is an event. It is a client of
 //! transactions: it asks for a [`Call`] by a derived id and is given an [`Answer`].

@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn points_are_those_of_the_specification() {
-        let specification = include_str!("../../../proto/PROTOCOL.md");
+        let specification = include_str!("../../../docs/reference/protocol.md");
         let section = specification
             .split("## 9. Crash points")
             .nth(1)

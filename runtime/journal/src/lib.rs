@@ -3,7 +3,7 @@
 //! Records are numbered from 1 without gaps (*LSN*). They are appended without waiting, written in groups, stored as
 //! *entries*, and **durable** only after a flush and our own fdatasync (a *force*). The *position* is the LSN of the
 //! last durable record. What `wait_durable` or `durable` reports survives a power cut, and a crash keeps a prefix of
-//! what was appended (PROTOCOL.md section 2). A force that fails or times out has an unknown result and ends the
+//! what was appended (protocol.md section 2). A force that fails or times out has an unknown result and ends the
 //! process.
 //!
 //! A [`Checkpoint`] replaces the older part of the log and, in the same atomic step, adds items for later lookup to the

@@ -1,4 +1,4 @@
-//! Accepts, dials and authenticates connections, with TLS, roles and tokens. `deploy/SECURITY.md` is the user's guide.
+//! Accepts, dials and authenticates connections, with TLS, roles and tokens. `docs/operating/security.md` is the user's guide.
 //!
 //! [`Credentials`] reload a process's files. A server puts a [`Gate`] before its ports, and a client uses a [`Dialer`].
 //! A certificate is checked on connecting, and again when the files change or it expires; a failure cuts the

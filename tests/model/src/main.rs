@@ -4,7 +4,7 @@
 //! A state holds both machines, the logs, the messages in flight, and what was ever durable, sent or told (`truth.rs`).
 //! A step is one event: a frame arrives, one record is forced, a session ends, a process dies and keeps any prefix of
 //! its unforced records, time jumps to a deadline, or a caller or an operator acts (`step.rs`). Every invariant of
-//! PROTOCOL.md section 10 must hold in every state (`invariants.rs`), and that section's `sometimes` cases must occur
+//! protocol.md section 10 must hold in every state (`invariants.rs`), and that section's `sometimes` cases must occur
 //! (`sightings.rs`). Faults, calls and jumps have budgets (`bounds.rs`).
 //!
 //! The model shows that no order of these steps breaks a rule, within the bounds: a few faults, at most three

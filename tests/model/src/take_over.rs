@@ -1,4 +1,4 @@
-//! Checks every interleaving of three coordinators around one log on etcd (PROTOCOL.md, section 14).
+//! Checks every interleaving of three coordinators around one log on etcd (protocol.md, section 14).
 //!
 //! It models the transactions of covenant-cluster and does not run its code. There are no clocks: a standby may take the log
 //! at any moment, and the old owner may go on for ever. A request may arrive at any time, any number of times, or never.

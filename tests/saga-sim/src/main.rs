@@ -1,4 +1,4 @@
-//! Runs the real machine of sagas in a simulated world with faults, and checks PROTOCOL.md, section 13.
+//! Runs the real machine of sagas in a simulated world with faults, and checks protocol.md, section 13.
 //!
 //! A transaction is just its decision in the log here; `covenant-sim` checks two-phase commit. Damaged records, results
 //! and retention are not simulated.

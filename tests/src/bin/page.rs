@@ -80,7 +80,7 @@ async fn screenshots() -> Result<Value> {
     browser
         .sees(&["rent-0412", "order-7731", "PREPARED", "away"])
         .await?;
-    let files = ["overview", "transaction"].map(|name| format!("tools/page/{name}.png"));
+    let files = ["overview", "transaction"].map(|name| format!("docs/operating/{name}.png"));
     for (file, way, scheme) in [(&files[0], "Overview", "light"), (&files[1], "rent-0412", "dark")] {
         browser.screen(1200, 1, scheme).await?;
         browser.go(way).await?;

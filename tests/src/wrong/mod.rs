@@ -1,4 +1,4 @@
-//! Implements a participant that follows PROTOCOL.md or breaks exactly one rule, to test `covenant conformance`.
+//! Implements a participant that follows protocol.md or breaks exactly one rule, to test `covenant conformance`.
 //!
 //! It follows the tables directly, without the SDK: it handles one frame at a time, rewrites its state file, and then
 //! replies. It never syncs, because a kill loses nothing that was written. A real participant must sync, so `covenant

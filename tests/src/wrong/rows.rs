@@ -1,4 +1,4 @@
-//! The participant's table (PROTOCOL.md, section 4), with each fault beside the row that it breaks.
+//! The participant's table (protocol.md, section 4), with each fault beside the row that it breaks.
 
 use covenant_rules::ToCoordinator::{Ack, ForgetAck, LostState};
 use covenant_rules::ToParticipant::{Abort, Commit, Forget, Pending, Prepare, ReportRecorded, Unknown};

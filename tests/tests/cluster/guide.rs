@@ -1,4 +1,4 @@
-//! The commands of deploy/CLUSTER.md, and the bench on etcd.
+//! The commands of docs/operating/standbys.md, and the bench on etcd.
 
 use covenant_tests::etcd::Etcd;
 use covenant_tests::prelude::*;
@@ -19,8 +19,8 @@ async fn one_script_starts_three_of_each_and_the_guide_survives_the_owner() -> R
         .env("PATH", &path)
         .env("ADDRESS", &address)
         .spawn()?;
-    let guide =
-        std::fs::read_to_string(repository().join("deploy/CLUSTER.md"))?.replace("127.0.0.1", &address);
+    let guide = std::fs::read_to_string(repository().join("docs/operating/standbys.md"))?
+        .replace("127.0.0.1", &address);
     let commands = guide
         .split("```")
         .find_map(|block| block.strip_prefix("sh\n"))

@@ -13,7 +13,7 @@ const QUOTA_BYTES: u64 = 4 << 20;
 
 /// The first block in this language below the guide's heading "Set up etcd".
 fn prescribed(language: &str) -> Result<String> {
-    let guide = fs::read_to_string(repository().join("deploy/CLUSTER.md"))?;
+    let guide = fs::read_to_string(repository().join("docs/operating/standbys.md"))?;
     let section = guide
         .split("\n## Set up etcd\n")
         .nth(1)

@@ -1,4 +1,4 @@
-//! The feed: which events exist, their ids and order, and what consumers can rely on (PROTOCOL.md, section 12).
+//! The feed: which events exist, their ids and order, and what consumers can rely on (protocol.md, section 12).
 
 use covenant_client::v1::{self, CommittedEvent, DeadLetterState};
 use covenant_client::{Error, Event, Outcome, Subscription, Transaction};
@@ -253,7 +253,7 @@ async fn e7_dead_letters_keep_their_order_their_bound_and_what_operators_ordered
 
 #[tokio::test]
 async fn the_python_consumer_of_the_guide_goes_on_after_a_restart() -> Result<()> {
-    let guide = std::fs::read_to_string(repository().join("coordinator/EVENTS.md"))?;
+    let guide = std::fs::read_to_string(repository().join("docs/guides/events.md"))?;
     let code = guide
         .split("```")
         .find_map(|block| block.strip_prefix("python\n"))

@@ -303,7 +303,7 @@ async fn any_transaction_id_is_notified_and_nobody_hears_of_another_payer() -> R
 #[tokio::test]
 async fn the_commands_of_the_manual_work() -> Result<()> {
     let bank = Bank::start(Plan::new()?, None).await?;
-    let manual = std::fs::read_to_string(repository().join("tools/notify/README.md"))?
+    let manual = std::fs::read_to_string(repository().join("docs/guides/notifications.md"))?
         .replace("127.0.0.1:8025", &bank.mail.address.to_string())
         .replace("covenant notify --", "exec covenant notify --");
     let blocks = Vec::from_iter(

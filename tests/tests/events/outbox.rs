@@ -251,7 +251,7 @@ const BAD_ROW: &str = "INSERT INTO covenant_outbox (id, time_ms, event) VALUES (
 #[tokio::test]
 async fn a_table_in_sqlite_is_published_as_its_readme_says() -> Result<()> {
     let directory = scratch()?;
-    let readme = std::fs::read_to_string(repository().join("participant/outbox/README.md"))?;
+    let readme = std::fs::read_to_string(repository().join("docs/guides/outbox.md"))?;
     let block = |language| {
         readme
             .split("```")

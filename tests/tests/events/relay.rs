@@ -348,7 +348,7 @@ async fn a_relay_that_thaws_ends_and_its_successor_goes_on() -> Result<()> {
 #[tokio::test]
 async fn stdout_acknowledges_only_what_it_wrote_and_a_gap_ends_the_relay() -> Result<()> {
     let cluster = Plan::new()?.set("events.max_bytes", 105_000).start().await?;
-    let readme = std::fs::read_to_string(repository().join("tools/relay/README.md"))?;
+    let readme = std::fs::read_to_string(repository().join("docs/guides/relays.md"))?;
     let line = readme
         .lines()
         .find(|line| line.starts_with("covenant relay") && line.contains("--to - "));

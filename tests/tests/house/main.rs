@@ -138,7 +138,7 @@ fn tests_and_comments_do_not_count_as_shipped() {
 
 #[test]
 fn every_case_is_listed_once_and_every_test_that_is_named_exists() -> Result<()> {
-    let list = std::fs::read_to_string(repository().join("tests/CASES.md"))?;
+    let list = std::fs::read_to_string(repository().join("docs/internals/cases.md"))?;
     let all: String = sources(&[".rs"])?.into_iter().map(|source| source.text).collect();
     let mut cases = BTreeSet::new();
     for line in list.lines() {
@@ -150,7 +150,7 @@ fn every_case_is_listed_once_and_every_test_that_is_named_exists() -> Result<()>
             let exists = ["(", ",\n", ": "]
                 .iter()
                 .any(|end| all.contains(&format!(" {test}{end}")));
-            ensure!(exists, "tests/CASES.md names {test}, which is no test");
+            ensure!(exists, "docs/internals/cases.md names {test}, which is no test");
         }
     }
     assert_eq!(cases.len(), 76);

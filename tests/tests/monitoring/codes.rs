@@ -45,8 +45,7 @@ fn literals(source: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn the_runbook_has_an_entry_for_each_code_and_for_no_other() -> Result<()> {
-    let find =
-        "find proto runtime coordinator participant tools examples -path */src/* -not -path */tests* ( -name *.rs -o -name *.py )";
+    let find = "find proto runtime coordinator participant tools examples -path */src/* -not -path */tests* ( -name *.rs -o -name *.py )";
     let mut printed = BTreeSet::new();
     for file in program(find).dir(repository()).output()?.stdout.lines() {
         let source = std::fs::read_to_string(repository().join(file))?;
@@ -58,7 +57,7 @@ fn the_runbook_has_an_entry_for_each_code_and_for_no_other() -> Result<()> {
     }
     printed.retain(|word| !NOT_CODES.split_whitespace().any(|other| other == word));
 
-    let runbook = std::fs::read_to_string(repository().join("deploy/RUNBOOK.md"))?;
+    let runbook = std::fs::read_to_string(repository().join("docs/operating/runbook.md"))?;
     let entries = runbook
         .lines()
         .filter_map(|line| line.strip_prefix("### ").or(line.strip_prefix("| ")));

@@ -112,7 +112,10 @@ async fn a_decision_in_a_damaged_log_is_carried_out_while_nothing_serves() -> Re
     for _ in 0..2 {
         let start = cluster.coordinator.launch().command()?.env("RUST_BACKTRACE", "1");
         let ran = start.exits(70).await?;
-        ran.says(&["records are still readable", "RUNBOOK.md, Damaged log"])?;
+        ran.says(&[
+            "records are still readable",
+            "docs/operating/runbook.md, Damaged log",
+        ])?;
         shell(ran.next()?).exits(1).await?.prints(&["LATE"])?;
     }
     follow(&cluster, "Damaged log", 0).await?.exits(1)?;

@@ -7,12 +7,12 @@ use covenant_tests::prometheus::Prometheus;
 
 use super::{watched_cluster, watched_plan};
 
-/// The sections of deploy/RUNBOOK.md by what their headings name.
+/// The sections of docs/operating/runbook.md by what their headings name.
 pub(crate) struct Runbook(BTreeMap<String, String>);
 
 impl Runbook {
     pub(crate) fn read() -> Result<Self> {
-        let text = std::fs::read_to_string(repository().join("deploy/RUNBOOK.md"))?;
+        let text = std::fs::read_to_string(repository().join("docs/operating/runbook.md"))?;
         let mut sections = BTreeMap::new();
         for section in text.split("\n### ").skip(1) {
             let (names, section) = section.split_once('\n').context("a section has a heading")?;
@@ -95,7 +95,7 @@ async fn every_label_of_the_metrics_has_an_entry() -> Result<()> {
 /// The drills run the commands for backups and losses; this covers all the others.
 #[tokio::test]
 async fn every_command_line_of_the_runbook_is_one_that_the_command_takes() -> Result<()> {
-    let text = std::fs::read_to_string(repository().join("deploy/RUNBOOK.md"))?;
+    let text = std::fs::read_to_string(repository().join("docs/operating/runbook.md"))?;
     let is_online = |line: &&str| {
         line.starts_with("covenant ")
             && !["backup", "--data-dir", "--file"]

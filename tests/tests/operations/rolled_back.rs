@@ -121,7 +121,7 @@ async fn a_restored_database_is_refused_until_an_operator_takes_it_and_its_books
     let retire = format!("participant retire {LEDGER_B} --reason lost --yes");
     cluster.exits(0, &retire).await?;
     cluster.wait_joined().await?;
-    let runbook = std::fs::read_to_string(repository().join("deploy/RUNBOOK.md"))?;
+    let runbook = std::fs::read_to_string(repository().join("docs/operating/runbook.md"))?;
     let (_, section) = runbook
         .split_once("### STATE_ROLLED_BACK")
         .context("it has a heading")?;

@@ -1,4 +1,4 @@
-//! `covenant conformance`: the participants of this repository keep the rules of PROTOCOL.md, and one that breaks a rule on
+//! `covenant conformance`: the participants of this repository keep the rules of protocol.md, and one that breaks a rule on
 //! purpose fails at that rule and at no other.
 //!
 //! What a power cut does to a participant is shown elsewhere: here it is killed.

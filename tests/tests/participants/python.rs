@@ -226,7 +226,7 @@ async fn the_guides_participant_and_caller_in_python_sell_a_seat_once() -> Resul
     let directory = scratch()?;
     let coordinator = Launch::coordinator(&directory.path().join("c1"))?.start().await?;
     let script = directory.path().join("flight.py");
-    std::fs::write(&script, block("participant/README.md", "python")?)?;
+    std::fs::write(&script, block("docs/guides/participants.md", "python")?)?;
     let flight = run_python("flight.py").await?.arg(coordinator.url());
     let flight = flight.dir(&directory).spawn()?;
     let listed = async || {
@@ -237,7 +237,7 @@ async fn the_guides_participant_and_caller_in_python_sell_a_seat_once() -> Resul
     };
     eventually(listed).await.with_context(|| flight.tail())?;
     let address = coordinator.launch().address().to_string();
-    let caller = block("participant/python/README.md", "python")?.replace("127.0.0.1:7400", &address);
+    let caller = block("docs/guides/python.md", "python")?.replace("127.0.0.1:7400", &address);
     let booked = run_python("-c").await?.arg(caller).exits(0).await?;
     booked.prints(&["booking-1 OUTCOME_COMMITTED"])?;
     let again = Transaction {
@@ -251,7 +251,7 @@ async fn the_guides_participant_and_caller_in_python_sell_a_seat_once() -> Resul
 
 #[tokio::test]
 async fn the_guides_participant_passes_the_guides_check() -> Result<()> {
-    let (guide, directory) = ("participant/README.md", scratch()?);
+    let (guide, directory) = ("docs/guides/participants.md", scratch()?);
     std::fs::write(directory.path().join("flight.py"), block(guide, "python")?)?;
     let (programs, line) = (python().await?.with_file_name(""), block(guide, "sh")?);
     let line = format!("PATH='{}':$PATH; {} --hold 1s", programs.display(), line.trim());

@@ -251,7 +251,7 @@ async fn the_guide_works_from_an_empty_directory() -> Result<()> {
     let (directory, coordinator, ledger) = (scratch()?, free_port()?, free_port()?);
     let (coordinator_at, ledger_at) = (coordinator.0, ledger.0);
     let python = covenant_tests::python::python().await?;
-    let guide = fs::read_to_string(repository().join("coordinator/SAGAS.md"))?
+    let guide = fs::read_to_string(repository().join("docs/guides/sagas.md"))?
         .replace("127.0.0.1:7400", &coordinator_at.to_string())
         .replace("$ python", &format!("$ {}", python.display()))
         .replace(

@@ -1,4 +1,4 @@
-//! Runs the commands of deploy/SECURITY.md from an empty directory, on three network namespaces.
+//! Runs the commands of docs/operating/security.md from an empty directory, on three network namespaces.
 //!
 //! Only `ssh` is replaced: by a script that enters the host's namespace and home directory.
 
@@ -66,7 +66,7 @@ async fn three_machines_run_and_rotate_everything_without_a_failed_transfer_as_r
     let network = Network::new(root.path(), HOSTS)?;
     install_ssh(root.path(), &network)?;
     let sh = |lines: &str| shell(format!("PATH={:?}:$PATH\n{lines}", root.path())).dir(&empty);
-    let [issue, servers, first_use] = &commands("SECURITY.md", "Three machines")?[..] else {
+    let [issue, servers, first_use] = &commands("security.md", "Three machines")?[..] else {
         bail!("expected three blocks");
     };
     sh(issue).exits(0).await?;
@@ -80,7 +80,7 @@ async fn three_machines_run_and_rotate_everything_without_a_failed_transfer_as_r
 
     let exports = first_use.lines().next().context("no export")?;
     let admin = |lines: &str| sh(&format!("{exports}\n{lines}"));
-    let follow = async |heading| admin(&commands("SECURITY.md", heading)?.concat()).exits(0).await;
+    let follow = async |heading| admin(&commands("security.md", heading)?.concat()).exits(0).await;
     let credentials = Credentials::load(&Files::in_dir(empty.path().join("pki/operator-admin")))?;
     let client = Client::with_link(Link::with_credentials("https://host1:7400", &credentials)?);
     let transfer = || admin(&format!("covenant {TRANSFER} --amount 1 --wait completed"));

@@ -1,4 +1,4 @@
-//! Backs up and restores the ledgers in PostgreSQL and SQLite with the tools that participant/README.md names.
+//! Backs up and restores the ledgers in PostgreSQL and SQLite with the tools that docs/guides/participants.md names.
 
 use covenant_tests::postgres::Postgres;
 use covenant_tests::prelude::*;
@@ -34,7 +34,7 @@ async fn a_backup_of_a_running_sqlite_keeps_its_promise_and_an_old_one_is_refuse
     let data = cluster.ledger_b.data_dir();
     let back_up = r#"sqlite3 -readonly ledger.db ".backup copy.db""#;
     contains(
-        &std::fs::read_to_string(repository().join("participant/README.md"))?,
+        &std::fs::read_to_string(repository().join("docs/guides/participants.md"))?,
         &[back_up],
     )?;
     leave_in_doubt(&mut cluster).await?;

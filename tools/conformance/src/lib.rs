@@ -1,4 +1,4 @@
-//! Checks a participant process against the rules of PROTOCOL.md: the library behind `covenant conformance`.
+//! Checks a participant process against the rules of protocol.md: the library behind `covenant conformance`.
 //!
 //! It acts as the coordinator, and starts and kills the participant itself. `rules/` has one script per rule. Scripts send
 //! messages with the methods in `runner.rs` and check the replies with those in `expect.rs`.
@@ -83,7 +83,7 @@ impl Check {
         Runner::start(options, listener, log).map(Self)
     }
 
-    /// Runs the chosen rules, and returns their results in the order of PROTOCOL.md.
+    /// Runs the chosen rules, and returns their results in the order of protocol.md.
     pub async fn run(&mut self) -> Result<Vec<RuleResult>, Failure> {
         let progress = Progress::default();
         progress.show("waiting for the participant");

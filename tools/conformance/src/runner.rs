@@ -1,6 +1,6 @@
 //! The scripted coordinator: it sends messages, ends sessions and kills the participant as a rule's script says.
 //!
-//! Inquiries that a script does not wait for are answered as PROTOCOL.md requires. Every wait is bounded by `--patience`.
+//! Inquiries that a script does not wait for are answered as protocol.md requires. Every wait is bounded by `--patience`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Classifies the participant's replies for the checks, and records each rule's messages in the words of PROTOCOL.md.
+//! Classifies the participant's replies for the checks, and records each rule's messages in the words of protocol.md.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Serves the operators' web page. `README.md` is its manual.
+//! Serves the operators' web page. Its manual is `docs/operating/page.md`.
 //!
 //! `server` answers HTTP, and `session` tracks who is signed in. Each of `pages` calls the API with that person's
 //! rights and returns blocks from `html`. `orders` shows a dry run, and then sends exactly that order.

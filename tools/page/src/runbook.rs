@@ -2,7 +2,7 @@
 
 use crate::html::{Block, Line, Page, Piece, Row, Section, anchor, capital};
 
-const TEXT: &str = include_str!("../../../deploy/RUNBOOK.md");
+const TEXT: &str = include_str!("../../../docs/operating/runbook.md");
 
 /// The title and the text of each section.
 fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {

@@ -1,6 +1,6 @@
 //! Checks that a database can keep Covenant's promises. Ledger, relay, notification service and actions all use it.
 //!
-//! What a session can set for itself is no finding: `connect.rs` sets it. DATABASE.md describes both.
+//! What a session can set for itself is no finding: `connect.rs` sets it. docs/operating/postgresql.md describes both.
 
 mod finding;
 mod purpose;

@@ -1,4 +1,4 @@
-"""Serves the actions of sagas on SQLite, once for each key. participant/action/README.md is the manual."""
+"""Serves the actions of sagas on SQLite, once for each key. docs/guides/actions.md is the manual."""
 
 from covenant.v1.action_pb2 import Action
 

@@ -1,4 +1,4 @@
-"""The participant's rules: P1 to P21 of PROTOCOL.md, section 4, and its part of sections 5, 6 and 8.
+"""The participant's rules: P1 to P21 of protocol.md, section 4, and its part of sections 5, 6 and 8.
 
 A pure state machine: no clock, no socket, no disk. Inputs come through its public methods, and it appends what the driver
 must do to `effects`, in order. A resource call completes only when it is durable, so YES cannot be sent before PREPARED is

@@ -64,7 +64,7 @@ class Refused(Exception):
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.why)
         self.code = refusal.code
-        """The stable code (PROTOCOL.md, section 11)."""
+        """The stable code (protocol.md, section 11)."""
 
 
 class Participant:
@@ -82,7 +82,7 @@ class Participant:
         """Starts the resource and begins to dial. Returns without waiting for a session.
 
         `name` is the same for the life of the resource's data, `coordinator` and `credentials` are as for `Dialer`.
-        For tests, `passing` is called with the name of each crash point (PROTOCOL.md, section 9) and the transaction id.
+        For tests, `passing` is called with the name of each crash point (protocol.md, section 9) and the transaction id.
         """
         if not re.fullmatch(r"[!-.0-~]{1,128}", name):
             raise ValueError(f"the name {name!r} is not 1 to 128 printable ASCII characters without space and '/'")

@@ -1,4 +1,4 @@
-"""The protocol's value types (PROTOCOL.md, section 1), independent of the wire format, the disk and the clock."""
+"""The protocol's value types (protocol.md, section 1), independent of the wire format, the disk and the clock."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ class Operator:
 
 
 class Refusal(NamedTuple):
-    """Why an operator may not decide a branch; `code` is stable (PROTOCOL.md, section 11)."""
+    """Why an operator may not decide a branch; `code` is stable (protocol.md, section 11)."""
 
     code: str
     why: str
@@ -121,7 +121,7 @@ class OpenBranch:
 
 
 class State(enum.Enum):
-    """The state of a branch (PROTOCOL.md, section 4). Aborted branches are not kept."""
+    """The state of a branch (protocol.md, section 4). Aborted branches are not kept."""
 
     WAITING = "waits for another attempt of its transaction (P3)"
     PREPARING = "is being prepared"

@@ -1,4 +1,4 @@
-//! Tests every cell of the table of orders, and compares the table with section 11 of PROTOCOL.md.
+//! Tests every cell of the table of orders, and compares the table with section 11 of protocol.md.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -90,11 +90,11 @@ fn page() -> Vec<String> {
 
 #[test]
 fn the_table_of_orders_is_the_one_in_the_specification() {
-    let specification = include_str!("../../../PROTOCOL.md");
+    let specification = include_str!("../../../../docs/reference/protocol.md");
     for row in page() {
         assert!(
             specification.lines().any(|line| line == row),
-            "PROTOCOL.md, section 11, lacks this row:\n{}",
+            "protocol.md, section 11, lacks this row:\n{}",
             page().join("\n")
         );
     }

@@ -1,4 +1,4 @@
-//! The participant's state machine: section 4 of PROTOCOL.md, with parts of 5 (inquiry), 6 (floor) and 8 (sessions).
+//! The participant's state machine: section 4 of protocol.md, with parts of 5 (inquiry), 6 (floor) and 8 (sessions).
 //!
 //! [`Participant`] keeps every branch of one participant. [`Participant::step`] takes messages and completed resource
 //! calls, and returns effects in order. A completion *is* the durability event, so YES cannot leave before PREPARED is

@@ -1,4 +1,4 @@
-//! Checks each invariant of PROTOCOL.md, section 10.
+//! Checks each invariant of protocol.md, section 10.
 //!
 //! A checker sees observations and the ground truth built from them, never a machine's view of itself. At the end of a
 //! run it also sees the ledgers and the nodes' remaining state. *Heuristics apart* exempts attempts affected by an

@@ -1,4 +1,4 @@
-//! Faults that users of other coordinators reported; `tests/CASES.md` says which test covers which case.
+//! Faults that users of other coordinators reported; `docs/internals/cases.md` says which test covers which case.
 
 mod retention;
 mod sessions;

@@ -65,7 +65,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     })?;
     let has_owner = seen.members.iter().any(|one| one.role() == MemberRole::Owner);
     if !has_owner {
-        say("no owner is known; if that lasts, see RUNBOOK.md, CovenantNoOwner");
+        say("no owner is known; if that lasts, see docs/operating/runbook.md, CovenantNoOwner");
     }
     Ok(Exit::done_if(has_owner))
 }

@@ -19,7 +19,7 @@ Without --yes and --no the participant must be a ledger, with the ready line and
 other participant, give files that hold its operations byte for byte.
 
 Each rule gets one line: PASS; PARTLY (the observable part holds); FAIL, followed by all messages; NOT TESTED. Rules are named
-after their row (P8, Q6) or section (8.hello) in proto/PROTOCOL.md.
+after their row (P8, Q6) or section (8.hello) in docs/reference/protocol.md.
 
 It cannot see whether a write was forced to disk, because a kill leaves the page cache; P9, P15 and P19 say so. Faults of a
 resource that the participant library hides are found by the library's own suite.

@@ -74,7 +74,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     if page.undecidable.iter().any(|one| !one.quarantined) {
         say(
             "this log cannot decide the UNDECIDABLE branches. URL is the participant's own address, where you see their ids \
-             and amounts; then follow RUNBOOK.md, After a lost log",
+             and amounts; then follow docs/operating/runbook.md, After a lost log",
         );
     }
     args.output

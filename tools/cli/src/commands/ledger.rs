@@ -97,7 +97,7 @@ pub(crate) struct Args {
     /// Write a checkpoint of the journal after this many records, so that the next start replays no more than those.
     #[arg(long, value_name = "N", default_value_t = CHECKPOINT_RECORDS, value_parser = clap::value_parser!(u64).range(1..))]
     checkpoint_records: u64,
-    /// For tests: abort the process at a crash point of PROTOCOL.md, section 9.
+    /// For tests: abort the process at a crash point of protocol.md, section 9.
     #[arg(long, value_name = "NAME[:TRANSACTION_ID]", hide = true)]
     crash_at: Vec<String>,
     #[command(flatten)]

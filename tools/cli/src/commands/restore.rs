@@ -25,7 +25,7 @@ A coordinator gets a new lineage. It finishes the commits that the backup has, a
 It starts as SUSPECT: make sure that the old one has stopped, then run `covenant coordinator clear-suspect`.
 
 A ledger keeps its lineage, so that decisions still reach its prepared branches. If it lacks commits, its coordinator keeps it
-out (STATE_ROLLED_BACK). RUNBOOK.md has all steps under Restore.
+out (STATE_ROLLED_BACK). docs/operating/runbook.md has all steps under Restore.
 
 Exit codes: 0 restored; 2 the file is no whole backup; 5 not allowed; 6 the directory is not empty.
 
@@ -178,7 +178,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
         ("same lineage".to_owned(), next)
     };
     restore.finish(&args.by.entry("Restore", &backup, &after))?;
-    say(&format!("restored ({after}); now {next} (RUNBOOK.md, Restore)"));
+    say(&format!(
+        "restored ({after}); now {next} (docs/operating/runbook.md, Restore)"
+    ));
     summary.show(args.output)
 }
 

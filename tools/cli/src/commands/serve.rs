@@ -40,7 +40,7 @@ pub(crate) struct Args {
     init: InitArgs,
     #[command(flatten)]
     page: super::page::BesideArgs,
-    /// For tests: abort the process at a crash point of PROTOCOL.md, section 9.
+    /// For tests: abort the process at a crash point of protocol.md, section 9.
     #[arg(long, value_name = "NAME[:TRANSACTION_ID]", hide = true)]
     crash_at: Vec<String>,
     #[command(flatten)]
@@ -176,7 +176,7 @@ fn wrong_kind(error: &Error, data_dir: &Path) -> Option<String> {
         }
         (Error::Journal(OtherRole { .. }), _) if covenant_cluster::is_replica(data_dir) => Some(format!(
             "{path} is a replica of a log on etcd, and may lack decisions. Give --log, or leave etcd with `covenant log copy \
-             --from etcd://HOST:PORT/PREFIX --to {path}`. If etcd is lost: RUNBOOK.md, LOG_CLOSED"
+             --from etcd://HOST:PORT/PREFIX --to {path}`. If etcd is lost: docs/operating/runbook.md, LOG_CLOSED"
         )),
         _ => None,
     }

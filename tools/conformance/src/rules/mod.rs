@@ -1,6 +1,6 @@
 //! Lists the rules, each with the script that checks it.
 //!
-//! A rule is named after its row in PROTOCOL.md, or after its section and a keyword.
+//! A rule is named after its row in protocol.md, or after its section and a keyword.
 
 mod by_hand;
 mod decisions;
@@ -123,7 +123,7 @@ rules! {
 }
 
 impl Rule {
-    /// The rule's section and row in PROTOCOL.md, for sorting.
+    /// The rule's section and row in protocol.md, for sorting.
     pub(crate) fn place(&self) -> (u32, u32) {
         let number = |text: &str| text.parse().unwrap_or(0);
         match self.name.split_at(1) {

@@ -24,7 +24,7 @@ const PAYLOADS: &[Column] = &[
 #[command(after_help = "\
 Exit codes: 0 valid; 2 not valid. With -o json, `definition_base64` is the SagaDefinition for StartSaga.
 
-An example; coordinator/SAGAS.md lists all keys:
+An example; docs/guides/sagas.md lists all keys:
   steps:
     - name: pay
       do:   {transfer: {from: bank/alice, to: bank/shop, amount: 500}}

@@ -1,4 +1,4 @@
-//! Reads a saga's definition from YAML or JSON. coordinator/SAGAS.md describes the keys.
+//! Reads a saga's definition from YAML or JSON. docs/guides/sagas.md describes the keys.
 //!
 //! A file must always give the same bytes, or a repeated start would be refused as another definition.
 
