@@ -3,14 +3,19 @@
 //! It reads sources as text, so it cannot see what a macro makes, and it takes a crate's word for its features.
 
 mod imports;
+mod modules;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
-use covenant_tests::binary::repository;
 
 /// The most lines of a source file.
 const MAX_FILE_LINES: usize = 500;
+
+fn repository() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
 
 struct Source {
     /// From the root of the repository, with slashes.

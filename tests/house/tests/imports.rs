@@ -1,10 +1,21 @@
-//! Who may import whom, among crates and among the modules of a crate. A table's line is `importer: what it may import`.
+//! Who may import whom, among folders, crates and the modules of a crate. A table's line is `importer: what it may import`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
+use crate::modules::{Graph, graphs};
 use crate::sources;
+
+/// The top-level folders, from the lowest layer to the highest. Participant libraries may also use the client.
+const FOLDERS: &str = "
+    proto:
+    runtime: proto
+    coordinator: proto runtime
+    participant: proto runtime
+    examples: proto runtime coordinator participant
+    tools: proto runtime coordinator participant examples
+    tests: proto runtime coordinator participant examples tools";
 
 /// Our crates without the prefix `covenant-`. Development dependencies are free.
 const CRATES: &str = "
@@ -39,8 +50,8 @@ const CRATES: &str = "
     notify: client kit monitor net postgres outbox relay
     action: client postgres proto
     outbox: proto
-    shop: action client kit outbox
     model: rules
+    house:
     saga-sim: proto saga
     covenant: operator page cluster net pki backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
         relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
@@ -58,7 +69,6 @@ const COORDINATOR: &str = "
     etag:
     feed: clock config refusal
     grpc: actions sagas answers archive clock config driver error etag feed needs outbox refusal services unconfirmed
-    lib:
     monitor: clock driver feed needs refusal services tally
     needs: clock driver refusal services
     outbox: questions
@@ -82,7 +92,6 @@ const PARTICIPANT: &str = "
     error:
     handle: config error tally
     history: resource
-    lib: admin config error handle logged monitor participant resource suite tally
     link: config error session
     logged:
     monitor: handle tally
@@ -117,18 +126,6 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
     ("runtime/journal/src", &[]),
 ];
 
-/// These have no table; their modules must only form no cycle.
-const ROOTS: [&str; 6] = [
-    "tools/cli/src/",
-    "tools/cli/src/commands/",
-    "tools/kit/src/",
-    "tools/loadtest/src/",
-    "tools/reconcile/src/",
-    "tools/conformance/src/",
-];
-
-type Graph = BTreeMap<String, BTreeSet<String>>;
-
 fn fits(mut graph: Graph, table: &str) {
     for (name, allowed) in table.lines().filter_map(|line| line.trim().split_once(':')) {
         let mut used = graph.remove(name).unwrap_or_else(|| panic!("{name} is gone"));
@@ -138,103 +135,64 @@ fn fits(mut graph: Graph, table: &str) {
     assert!(graph.is_empty(), "not in the table: {graph:?}");
 }
 
-/// The top modules below a directory, each with the others that it imports.
-fn modules(root: &str) -> Result<Graph> {
-    let mut texts = BTreeMap::<String, String>::new();
-    for source in sources(&[".rs"])?.iter().filter(|source| !source.is_test()) {
-        if let Some(path) = source.name.strip_prefix(root) {
-            let mut text = source.shipped();
-            if root.ends_with("commands/") {
-                text = text.replace("crate::", "").replace("commands::", "crate::");
-            }
-            let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
-            let module = path.split(['/', '.']).next().unwrap_or_default();
-            *texts.entry(module.into()).or_default() += &text.replace(&to_root, "crate::");
-        }
-    }
-    // A type that lib.rs exports again counts as its module.
-    let exports = texts.get("lib").map_or("", String::as_str).split(';');
-    let exports = exports.filter_map(|line| {
-        line.trim()
-            .strip_prefix("pub use ")?
-            .trim_start_matches("crate::")
-            .split_once("::")
-    });
-    let home = |name: &str| {
-        let export = exports
-            .clone()
-            .find(|(_, names)| names.split(ends_a_name).any(|one| one == name));
-        export.map_or(name, |(module, _)| module).to_owned()
-    };
-    let used = |(module, text): (&String, &String)| {
-        let used = imports(text).into_iter().map(home);
-        let used = used.filter(|used| texts.contains_key(used));
-        (module.clone(), used.filter(|used| used != module).collect())
-    };
-    Ok(texts.iter().map(used).collect())
-}
-
-fn ends_a_name(c: char) -> bool {
-    !c.is_alphanumeric() && c != '_'
-}
-
-/// The first name of every path behind a `crate::`.
-fn imports(text: &str) -> BTreeSet<&str> {
-    let mut found = BTreeSet::new();
-    for path in text.split("crate::").skip(1) {
-        let mut depth = 0;
-        for piece in path.split_inclusive(['{', '}', ',']) {
-            let name = piece.trim().split(ends_a_name).next();
-            found.extend(name.filter(|name| depth <= 1 && !name.is_empty()));
-            depth += i32::from(piece.ends_with('{')) - i32::from(piece.ends_with('}'));
-            if depth == 0 || !path.starts_with('{') {
-                break;
-            }
-        }
-    }
-    found
-}
-
-#[test]
-fn imports_are_found_in_groups_and_alone() {
-    let found = imports("use crate::{Config, input::{A, B}, Error};\nuse crate::outbox::{C, D};\n");
-    assert_eq!(found, ["Config", "Error", "input", "outbox"].into());
-}
-
-#[test]
-fn crates_import_only_whom_they_may() -> Result<()> {
-    let mut graph = Graph::new();
+/// The top-level folder of each of our crates, and the crates that it imports. Names have no prefix `covenant-`.
+fn crates() -> Result<(BTreeMap<String, String>, Graph)> {
+    let (mut folders, mut graph) = (BTreeMap::new(), Graph::new());
     for source in sources(&["/Cargo.toml"])? {
-        let manifest: serde_json::Value = toml::from_str(&source.text)?;
+        let manifest: toml::Table = source.text.parse()?;
         let ours = |kind: &str| {
-            let names = manifest[kind].as_object().into_iter().flatten();
+            let names = manifest
+                .get(kind)
+                .and_then(toml::Value::as_table)
+                .into_iter()
+                .flatten();
             BTreeSet::from_iter(
                 names.filter_map(|(name, _)| Some(name.strip_prefix("covenant-")?.to_owned())),
             )
         };
         assert!(ours("build-dependencies").is_empty(), "{}", source.name);
-        let name = manifest["package"]["name"].as_str().unwrap();
-        graph.insert(name.replace("covenant-", ""), ours("dependencies"));
+        let name = manifest["package"]["name"]
+            .as_str()
+            .unwrap()
+            .replace("covenant-", "");
+        folders.insert(name.clone(), source.name.split('/').next().unwrap().to_owned());
+        graph.insert(name, ours("dependencies"));
     }
-    graph.remove("tests");
+    Ok((folders, graph))
+}
+
+#[test]
+fn no_folder_imports_a_higher_one() -> Result<()> {
+    let (folders, graph) = crates()?;
+    let mut imported = Graph::new();
+    for (name, imports) in &graph {
+        let folder = &folders[name];
+        let is_exception = |import: &&String| folder == "participant" && *import == "client";
+        let others = imports.iter().filter(|import| !is_exception(import));
+        let others = others
+            .map(|import| folders[import].clone())
+            .filter(|other| other != folder);
+        imported.entry(folder.clone()).or_default().extend(others);
+    }
+    fits(imported, FOLDERS);
+    Ok(())
+}
+
+#[test]
+fn crates_import_only_whom_they_may() -> Result<()> {
+    let (folders, mut graph) = crates()?;
+    // Examples are bounded by their folder, and tests may import anything.
+    let is_free = |name: &str| folders[name] == "examples" || ["tests", "compatibility"].contains(&name);
+    graph.retain(|name, _| !is_free(name));
     fits(graph, CRATES);
     Ok(())
 }
 
 #[test]
-fn modules_import_only_whom_they_may_and_form_no_cycle() -> Result<()> {
-    fits(modules("coordinator/src/")?, COORDINATOR);
-    fits(modules("participant/src/")?, PARTICIPANT);
-    for root in ROOTS {
-        let mut graph = modules(root)?;
-        assert!(graph.len() > 1, "{root} has no modules");
-        // Each round removes the modules that import none of the remaining ones.
-        for _ in 0..graph.len() {
-            let remaining = graph.keys().cloned().collect();
-            graph.retain(|_, used| !used.is_disjoint(&remaining));
-        }
-        assert!(graph.is_empty(), "a cycle in {root}: {graph:?}");
-    }
+fn modules_import_only_whom_they_may() -> Result<()> {
+    let graphs = graphs()?;
+    fits(graphs["coordinator/src/"].clone(), COORDINATOR);
+    fits(graphs["participant/src/"].clone(), PARTICIPANT);
     Ok(())
 }
 
