@@ -175,7 +175,7 @@ mod tests {
             .split("## 9. Crash points")
             .nth(1)
             .unwrap()
-            .split("Every point x")
+            .split("Each point is tested")
             .next()
             .unwrap();
         // Names stand between backticks.
