@@ -66,7 +66,7 @@ async fn three_machines_run_and_rotate_everything_without_a_failed_transfer_as_r
     let network = Network::new(root.path(), HOSTS)?;
     install_ssh(root.path(), &network)?;
     let sh = |lines: &str| shell(format!("PATH={:?}:$PATH\n{lines}", root.path())).dir(&empty);
-    let [issue, servers, first_use] = &commands("security.md", "Three machines")?[..] else {
+    let [issue, servers, first_use] = &commands("security.md", "Set up TLS")?[..] else {
         bail!("expected three blocks");
     };
     sh(issue).exits(0).await?;
@@ -85,10 +85,10 @@ async fn three_machines_run_and_rotate_everything_without_a_failed_transfer_as_r
     let client = Client::with_link(Link::with_credentials("https://host1:7400", &credentials)?);
     let transfer = || admin(&format!("covenant {TRANSFER} --amount 1 --wait completed"));
     let sent = under_load(&client, transfer, async {
-        follow("Tokens").await?;
+        follow("Issue a token").await?;
         follow("Renew").await?;
         sh("cp -rL pki/operator-admin old").exits(0).await?;
-        follow("Rotate the authority").await?;
+        follow("Rotate the certificate authority").await?;
         let viewer = "covenant tx list --tls-dir token";
         admin(&format!("cp -rL pki/viewer-ci token; {viewer}"))
             .exits(0)
