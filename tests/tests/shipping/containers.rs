@@ -45,8 +45,10 @@ impl Engine {
         let machine = Machine::new()?;
         let network = Network::new(&machine.path(""), NAMES)?;
         machine.run(&format!("cp -r {:?}/deploy .", repository())).await?;
-        machine.follow("Credentials", &["covenant"]).await?;
-        machine.follow("Containers", &["install", "rsync"]).await?;
+        machine.follow("Create the certificates", &["covenant"]).await?;
+        machine
+            .follow("Run with Docker Compose", &["install", "rsync"])
+            .await?;
         let engine = Self { network, machine };
         test(&engine, &engine.machine).await
     }
@@ -104,7 +106,7 @@ async fn the_services_of_compose_are_healthy_and_watched_and_see_new_files_as_ro
             .await?;
         let ask = "tx list --endpoint https://coordinator:7400 --tls-dir pki/viewer-new";
         covenant(ask).dir(machine.path("")).exits(5).await?;
-        machine.follow("Containers", &["rsync"]).await?;
+        machine.follow("Run with Docker Compose", &["rsync"]).await?;
         eventually(async || covenant(ask).dir(machine.path("")).exits(0).await.map(drop)).await
     })
     .await

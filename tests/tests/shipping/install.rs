@@ -101,8 +101,10 @@ async fn check_installed(machine: &Machine, prefix: &str) -> Result<Vec<Process>
          grep 'Apache License' doc/covenant/copyright"
     );
     machine.run(&checks).await?;
-    machine.follow("Credentials", &["covenant"]).await?;
-    machine.follow("Packages", &["install", "rsync"]).await?;
+    machine.follow("Create the certificates", &["covenant"]).await?;
+    machine
+        .follow("Install with systemd", &["install", "rsync"])
+        .await?;
     let others = format!(
         "covenant pki issue consumer shop
          cp -rL pki/consumer-shop etc/covenant/tls
