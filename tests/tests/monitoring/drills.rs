@@ -114,12 +114,12 @@ async fn a_decision_in_a_damaged_log_is_carried_out_while_nothing_serves() -> Re
         let ran = start.exits(70).await?;
         ran.says(&[
             "records are still readable",
-            "docs/operating/runbook.md, Damaged log",
+            "docs/operating/runbook.md, Corrupt log",
         ])?;
         shell(ran.next()?).exits(1).await?.prints(&["LATE"])?;
     }
-    follow(&cluster, "Damaged log", 0).await?.exits(1)?;
-    follow(&cluster, "Damaged log", 1).await?.exits(0)?;
+    follow(&cluster, "Corrupt log", 0).await?.exits(1)?;
+    follow(&cluster, "Corrupt log", 1).await?.exits(0)?;
     cluster.coordinator.restart().await?;
     settle(&cluster, [0, 3, 5]).await
 }

@@ -185,7 +185,7 @@ pub(crate) fn damaged_log(mut failure: Failure, directory: &Path) -> Failure {
         .flatten();
     let readable = found.filter(|found| found.record.is_ok()).count();
     failure.message += &format!(
-        ". {readable} records are still readable. The steps, also without a backup: docs/operating/runbook.md, Damaged log"
+        ". {readable} records are still readable. The steps, also without a backup: docs/operating/runbook.md, Corrupt log"
     );
     let directory = crate::parse::option("--data-dir", &directory.to_string_lossy());
     failure.next = vec![
