@@ -41,6 +41,7 @@ mod clock;
 pub mod config;
 mod crash;
 mod damage;
+mod deprecated;
 mod driver;
 mod error;
 mod etag;
@@ -63,8 +64,10 @@ mod tally;
 mod unconfirmed;
 
 pub use config::Config;
+#[allow(deprecated)]
+pub use deprecated::{serve, serve_reporting, serve_retaining};
 pub use driver::Unfinished;
 pub use error::Error;
 pub use life::{Listeners, Ready};
 pub use restore::renew_lineage;
-pub use server::{Setup, serve, serve_reporting, serve_retaining, serve_with};
+pub use server::{Setup, serve_with};

@@ -20,66 +20,13 @@ use crate::{Config, Error, recovery};
 /// How long the last spans have to reach their collector when the server stops.
 const SPANS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a coordinator on the listeners until `shutdown` resolves. It then refuses new work, waits up to
-/// `sessions.drain_ms` for unfinished transactions, and returns.
-///
-/// # Errors
-/// [`Error`] for a configuration out of bounds and for a log that does not open; a log that fails later ends
-/// the process, because the result of a failed force is not known.
-pub async fn serve(
-    config: Config,
-    listeners: impl Into<Listeners>,
-    crash: CrashPlan,
-    ready: impl FnOnce(Ready) + Send,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error> {
-    let (_, unchanged) = watch::channel(config.retention.clone());
-    serve_retaining(config, listeners, crash, ready, shutdown, unchanged).await
-}
-
-/// Like `serve`, and applies each change of `retention` as an audited order.
-///
-/// # Errors
-/// As [`serve`].
-pub async fn serve_retaining(
-    config: Config,
-    listeners: impl Into<Listeners>,
-    crash: CrashPlan,
-    ready: impl FnOnce(Ready) + Send,
-    shutdown: impl Future<Output = ()> + Send,
-    retention: watch::Receiver<Retention>,
-) -> Result<(), Error> {
-    let left = serve_reporting(config, listeners, crash, ready, shutdown, retention).await;
-    left.map(drop)
-}
-
-/// Like `serve_retaining`, and returns the transactions that were still unfinished after `sessions.drain_ms`.
-///
-/// # Errors
-/// As [`serve`].
-pub async fn serve_reporting(
-    config: Config,
-    listeners: impl Into<Listeners>,
-    crash: CrashPlan,
-    ready: impl FnOnce(Ready) + Send,
-    shutdown: impl Future<Output = ()> + Send,
-    retention: watch::Receiver<Retention>,
-) -> Result<Vec<Unfinished>, Error> {
-    let setup = Setup {
-        crash,
-        retention: Some(retention),
-        ..Setup::default()
-    };
-    serve_with(config, listeners, setup, ready, shutdown).await
-}
-
-/// The options of `serve_with` that are not part of the configuration.
+/// The options of [`serve_with`] that are not part of the configuration.
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Setup {
     /// Where to crash on purpose.
     pub crash: CrashPlan,
-    /// Changes of the retention.
+    /// Changes of the retention. Each is applied as an audited admin command.
     pub retention: Option<watch::Receiver<Retention>>,
     /// A gate that the program can reconfigure; by default the one that the configuration describes.
     pub gate: Option<Gate>,
@@ -87,10 +34,14 @@ pub struct Setup {
     pub standing_by: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// As [`serve_reporting`], with all the options of `Setup`.
+/// Runs a coordinator on the listeners until `shutdown` resolves. It then refuses new work, waits up to
+/// `sessions.drain_ms` for unfinished transactions, and returns those that are still unfinished.
+///
+/// Most programs pass `Setup::default()`. `ready` is called once, when the coordinator begins to serve.
 ///
 /// # Errors
-/// As [`serve`].
+/// [`Error`] for a configuration out of bounds and for a log that does not open. A log that fails later ends
+/// the process, because the result of a failed force is not known.
 pub async fn serve_with(
     config: Config,
     listeners: impl Into<Listeners>,

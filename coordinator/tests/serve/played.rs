@@ -6,7 +6,7 @@ pub(crate) use std::time::{Duration, Instant};
 
 use covenant_codec::{frame, ids};
 pub(crate) use covenant_coordinator::Config;
-use covenant_coordinator::{Error, Ready, serve};
+use covenant_coordinator::{Error, Ready, Setup, serve_with};
 use covenant_proto::v1::participant_service_client::ParticipantServiceClient;
 use covenant_proto::v1::transaction_service_client::TransactionServiceClient;
 pub(crate) use covenant_proto::v1::*;
@@ -61,8 +61,8 @@ impl Coordinator {
         let (sender, is_ready) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();
         let on_ready = |ready| sender.send(ready).unwrap();
-        let server = serve(config, listener, Default::default(), on_ready, stopped.map(drop));
-        let ended = tokio::spawn(server);
+        let server = serve_with(config, listener, Setup::default(), on_ready, stopped.map(drop));
+        let ended = tokio::spawn(server.map(|left| left.map(drop)));
         let Ok(ready) = in_time(is_ready).await else {
             panic!("the server ended in its start: {:?}", ended.await);
         };

@@ -64,6 +64,7 @@ const COORDINATOR: &str = "
     config:
     crash: error
     damage: error
+    deprecated: config driver error life server
     driver: actions sagas answers archive clock config crash error feed outbox questions recovery refusal tally unconfirmed
     error: config
     etag:
