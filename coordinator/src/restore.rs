@@ -6,7 +6,7 @@
 
 use covenant_codec::MAX_FORMER_LINEAGES;
 use covenant_codec::outcome::encode_outcome;
-use covenant_journal::{Checkpoint, Opened, Records};
+use covenant_journal::{ArchiveUpdates, Checkpoint, Opened, Records};
 use covenant_rules::Lineage;
 use covenant_rules::coordinator::{Acknowledged, Fold};
 
@@ -47,7 +47,7 @@ pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> 
         archive,
         archive_drop_before: 0,
     };
-    journal.checkpoint_with_sagas(checkpoint, feed, sagas)?;
+    journal.start_checkpoint(checkpoint, ArchiveUpdates { feed, sagas })?;
     // The sender lives as long as the journal.
     let _ = journal
         .checkpoints()

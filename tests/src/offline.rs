@@ -186,11 +186,14 @@ pub async fn rewrite(data: &Path, change: impl Fn(&mut Envelope), more: Option<u
     }
     let mut checkpoints = opened.journal.checkpoints();
     let lsn = opened.journal.durable_lsn();
-    opened.journal.checkpoint(Checkpoint {
-        lsn,
-        records,
-        ..Checkpoint::default()
-    })?;
+    opened.journal.start_checkpoint(
+        Checkpoint {
+            lsn,
+            records,
+            ..Checkpoint::default()
+        },
+        Default::default(),
+    )?;
     checkpoints.wait_for(|status| status.running.is_none()).await?;
     drop(opened.archive);
     Ok(opened.journal.close()?)

@@ -46,7 +46,7 @@ async fn checkpoint(journal: &Journal, archive: &mut OutcomeArchive) {
         archive: items,
         archive_drop_before,
     };
-    journal.checkpoint(checkpoint).unwrap();
+    journal.start_checkpoint(checkpoint, Default::default()).unwrap();
     let status = *checkpoints
         .wait_for(|status| status.running.is_none())
         .await

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use covenant_fault::CrashPoint;
-use covenant_journal::{Checkpoint, CheckpointStatus, Journal, Records, Room};
+use covenant_journal::{ArchiveUpdates, Checkpoint, CheckpointStatus, Journal, Records, Room};
 use covenant_rules::coordinator::{AlarmCode, Effect, Event, RequestId, SessionId};
 use covenant_rules::{Coordinator, Millis, Name, RepeatedLines, UnixMillis};
 use covenant_trace::Spans;
@@ -384,7 +384,9 @@ impl Driver {
             archive,
             archive_drop_before,
         };
-        Ok(self.journal.checkpoint_with_sagas(checkpoint, feed, sagas)?)
+        Ok(self
+            .journal
+            .start_checkpoint(checkpoint, ArchiveUpdates { feed, sagas })?)
     }
 }
 

@@ -239,7 +239,11 @@ mod tests {
             }
             while owner.expire(kept_from + config.retention_ms, &config).unwrap() {}
             let (mut checkpoints, sagas) = (journal.checkpoints(), owner.checkpoint());
-            let written = journal.checkpoint_with_sagas(Checkpoint::default(), FeedUpdate::default(), sagas);
+            let feed = FeedUpdate::default();
+            let written = journal.start_checkpoint(
+                Checkpoint::default(),
+                covenant_journal::ArchiveUpdates { feed, sagas },
+            );
             written.unwrap();
             checkpoints
                 .wait_for(|status| status.running.is_none())

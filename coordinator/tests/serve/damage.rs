@@ -29,7 +29,10 @@ async fn archive(dir: &Path, archive: Vec<Vec<u8>>) {
         archive,
         ..Checkpoint::default()
     };
-    opened.journal.checkpoint(checkpoint).unwrap();
+    opened
+        .journal
+        .start_checkpoint(checkpoint, Default::default())
+        .unwrap();
     checkpoints
         .wait_for(|status| status.running.is_none())
         .await

@@ -331,7 +331,10 @@ impl Inner {
         if status.running.is_some() || folded.lsn > self.journal.durable_lsn() || folded.lsn == status.lsn {
             return Ok(false);
         }
-        match self.journal.checkpoint(folded.checkpoint()) {
+        match self
+            .journal
+            .start_checkpoint(folded.checkpoint(), Default::default())
+        {
             Ok(()) => Ok(true),
             Err(covenant_journal::Error::CheckpointBusy { .. }) => Ok(false),
             Err(error) => Err(error.into()),

@@ -88,11 +88,14 @@ async fn begin_checkpoint(journal: &Journal) -> Result<u64, Box<dyn Error>> {
     let lsn = journal.durable_lsn();
     let mut records = Records::new();
     records.push(HEAD, Force::Now, &[lsn as u8; FOLD_BYTES]);
-    journal.checkpoint(Checkpoint {
-        lsn,
-        records,
-        archive: vec![vec![first as u8; FOLD_BYTES]],
-        archive_drop_before: first,
-    })?;
+    journal.start_checkpoint(
+        Checkpoint {
+            lsn,
+            records,
+            archive: vec![vec![first as u8; FOLD_BYTES]],
+            archive_drop_before: first,
+        },
+        Default::default(),
+    )?;
     Ok(lsn)
 }

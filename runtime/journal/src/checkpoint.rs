@@ -44,6 +44,15 @@ pub struct FeedUpdate {
     pub drop_before: u64,
 }
 
+/// What a checkpoint does to the other two archives. The default leaves both as they are.
+#[derive(Debug, Default)]
+pub struct ArchiveUpdates {
+    /// The change to the feed.
+    pub feed: FeedUpdate,
+    /// The change to the ended sagas.
+    pub sagas: FeedUpdate,
+}
+
 /// The progress of checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CheckpointStatus {
@@ -187,7 +196,8 @@ pub(crate) struct Job {
 impl Job {
     /// # Panics
     /// If the checkpoint lies below the current one, or drops items that it does not have.
-    pub(crate) fn new(current: &Manifest, work: Checkpoint, [feed, sagas]: [FeedUpdate; 2]) -> Self {
+    pub(crate) fn new(current: &Manifest, work: Checkpoint, updates: ArchiveUpdates) -> Self {
+        let ArchiveUpdates { feed, sagas } = updates;
         let sagas_end = current.sagas_end + sagas.items.len() as u64;
         let feed_end = current.feed_end + feed.items.len() as u64;
         let archive_end = current.archive_end + work.archive.len() as u64;

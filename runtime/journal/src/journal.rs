@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::archive::ArchiveReader;
 use crate::backup::Backup;
 use crate::chain::{ChainEnd, ChainReader};
-use crate::checkpoint::{Checkpoint, CheckpointStatus, FeedUpdate, Manifest};
+use crate::checkpoint::{ArchiveUpdates, Checkpoint, CheckpointStatus, Manifest};
 use crate::committer::{Committer, Shared, watch_rounds};
 use crate::envelope::Records;
 use crate::error::Error;
@@ -159,8 +159,8 @@ impl Journal {
         self.backlog_bytes() > MAX_BACKLOG_BYTES
     }
 
-    /// Queues a checkpoint; only one runs at a time. [`Journal::checkpoints`] reports when it is durable and when it is
-    /// done.
+    /// Queues a checkpoint, which applies `updates` in the same atomic step. Only one runs at a time.
+    /// [`Journal::checkpoints`] reports when it is durable and when it is done.
     ///
     /// A failure to write it is fatal and goes to `Options::on_fatal`. A close interrupts it, and the next open finds
     /// either the old or the new checkpoint complete.
@@ -171,26 +171,11 @@ impl Journal {
     /// # Panics
     /// If its LSN is not durable (*a checkpoint is the fold of durable records*) or is below the current checkpoint's,
     /// or if it drops archive items that do not exist.
-    pub fn checkpoint(&self, checkpoint: Checkpoint) -> Result<(), Error> {
-        self.checkpoint_with_feed(checkpoint, FeedUpdate::default())
-    }
-
-    /// As [`Journal::checkpoint`], and updates the feed atomically with the checkpoint.
-    pub fn checkpoint_with_feed(&self, checkpoint: Checkpoint, feed: FeedUpdate) -> Result<(), Error> {
-        self.checkpoint_with_sagas(checkpoint, feed, FeedUpdate::default())
-    }
-
-    /// As `checkpoint_with_feed`, and also updates the archive of ended sagas.
-    pub fn checkpoint_with_sagas(
-        &self,
-        checkpoint: Checkpoint,
-        feed: FeedUpdate,
-        sagas: FeedUpdate,
-    ) -> Result<(), Error> {
-        if !sagas.items.is_empty() {
+    pub fn start_checkpoint(&self, checkpoint: Checkpoint, updates: ArchiveUpdates) -> Result<(), Error> {
+        if !updates.sagas.items.is_empty() {
             self.use_format(crate::FORMAT_WITH_SAGAS);
         }
-        if !feed.items.is_empty() {
+        if !updates.feed.items.is_empty() {
             self.use_feed();
         }
         let durable = self.durable_lsn();
@@ -227,7 +212,7 @@ impl Journal {
             shared.checkpoints.send_modify(|status| status.running = None);
             return Err(Error::Stopped { why });
         }
-        queue.checkpoint = Some((checkpoint, [feed, sagas]));
+        queue.checkpoint = Some((checkpoint, updates));
         drop(queue);
         shared.wake.notify_one();
         Ok(())

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::checkpoint::{Checkpoint, FeedUpdate};
+use crate::checkpoint::{ArchiveUpdates, Checkpoint};
 use crate::envelope::{Force, Records};
 use crate::limits::{LAZY_FORCE_MS, MAX_ENTRY_BYTES, MAX_ENTRY_RECORDS, SPARE_GROUPS_MAX};
 
@@ -58,7 +58,7 @@ pub(crate) struct Queue {
     /// Why nothing will be written any more.
     pub(crate) stopped: Option<String>,
     /// A checkpoint to begin.
-    pub(crate) checkpoint: Option<(Checkpoint, [FeedUpdate; 2])>,
+    pub(crate) checkpoint: Option<(Checkpoint, ArchiveUpdates)>,
 }
 
 impl Queue {

@@ -201,7 +201,7 @@ pub(crate) fn force_all(journal: &Journal, numbers: impl IntoIterator<Item = u64
 /// Writes a checkpoint and waits until all of it is done.
 pub(crate) fn checkpoint(journal: &Journal, checkpoint: Checkpoint) {
     let lsn = checkpoint.lsn;
-    journal.checkpoint(checkpoint).unwrap();
+    journal.start_checkpoint(checkpoint, Default::default()).unwrap();
     assert_eq!(checkpoint_done(journal), lsn);
 }
 

@@ -83,7 +83,10 @@ fn close_forces_what_waits_and_takes_no_more(store: &Store) {
     journal.close().unwrap();
     block_on(waiter);
     assert_eq!(journal.append(&one(101, 0, Force::Now)), 101);
-    fails(journal.checkpoint(Checkpoint::default()), "Stopped");
+    fails(
+        journal.start_checkpoint(Checkpoint::default(), Default::default()),
+        "Stopped",
+    );
     journal.close().unwrap();
     drop(journal);
     assert_eq!(reopened_numbers(store), (1..=100).collect::<Vec<_>>());
@@ -270,7 +273,12 @@ fn a_second_checkpoint_at_once_is_refused() {
     let store = Store::default();
     let journal = store.open().journal;
     store.memory.hang();
-    journal.checkpoint(up_to(0, fold([1]), vec![])).unwrap();
-    fails(journal.checkpoint(Checkpoint::default()), "CheckpointBusy");
+    journal
+        .start_checkpoint(up_to(0, fold([1]), vec![]), Default::default())
+        .unwrap();
+    fails(
+        journal.start_checkpoint(Checkpoint::default(), Default::default()),
+        "CheckpointBusy",
+    );
     store.memory.resume();
 }

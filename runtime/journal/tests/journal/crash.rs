@@ -93,7 +93,10 @@ fn run((told, inner): (u64, MemoryImage), rounds: u64, appends: u64, items: u64)
             items: (journal.feed().end()..lsn).map(|n| item(n).into()).collect(),
             drop_before: lsn / 2,
         };
-        journal.checkpoint_with_feed(work, feed).unwrap();
+        let sagas = covenant_journal::FeedUpdate::default();
+        journal
+            .start_checkpoint(work, covenant_journal::ArchiveUpdates { feed, sagas })
+            .unwrap();
         append(3);
         assert_eq!(checkpoint_done(&journal), lsn);
     }
@@ -302,5 +305,5 @@ fn probes_of_the_open_come_in_order() {
 fn a_checkpoint_above_the_durable_end_panics() {
     let journal = Store::default().open().journal;
     force_all(&journal, [1]);
-    let _ = journal.checkpoint(up_to(2, fold([]), vec![]));
+    let _ = journal.start_checkpoint(up_to(2, fold([]), vec![]), Default::default());
 }
