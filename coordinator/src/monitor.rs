@@ -1,6 +1,6 @@
 //! Reports the coordinator's metrics and readiness checks. Each scrape is one consistent snapshot of the loop.
 
-use covenant_monitor::{LogFigures, Monitored, Report, Spread};
+use covenant_monitor::{LogFigures, Monitored, Report};
 use covenant_rules::coordinator::{AlarmCode, ParticipantView};
 
 use crate::clock::unix_millis;
@@ -386,19 +386,15 @@ fn tally(report: &mut Report, tally: &Tally) {
 }
 
 fn log(report: &mut Report, journal: &covenant_journal::Journal) {
-    let (log, spreads) = (journal.stats(), journal.spreads());
-    let spread = |spread: covenant_journal::Spread| Spread {
-        counts: spread.counts,
-        sum: spread.sum,
-    };
+    let (log, histograms) = (journal.stats(), journal.histograms());
     report.log(&LogFigures {
         records: log.records,
         bytes: log.bytes,
         replay_bytes: log.log_bytes,
         under_way: journal.round_under_way(),
         is_backlogged: journal.is_backlogged(),
-        force_us: spread(spreads.force_us),
-        batch_records: spread(spreads.batch_records),
+        force_us: histograms.force_us,
+        batch_records: histograms.batch_records,
     });
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use covenant_monitor::Spread;
+use covenant_monitor::Histogram;
 use covenant_rules::coordinator::{AlarmCode, Effect, Refusal, Reply};
 use covenant_rules::participant::RESOURCE_EXHAUSTED;
 use covenant_rules::{AbortReason, Coordinator, Millis, Name, Record, ToParticipant, UnixMillis};
@@ -36,9 +36,9 @@ pub(crate) struct Tally {
     /// The time and detail of each participant's last RESOURCE_EXHAUSTED vote, within the last minute.
     pub(crate) exhausted: BTreeMap<Name, (UnixMillis, Arc<str>)>,
     /// Milliseconds from Execute to the durable decision.
-    pub(crate) decided_ms: Spread,
+    pub(crate) decided_ms: Histogram,
     /// Milliseconds from a YES to the acknowledgement of COMMIT.
-    pub(crate) held_ms: Spread,
+    pub(crate) held_ms: Histogram,
     /// How many of the machine's ended transactions the two histograms include.
     ended: u64,
     /// The start of each recent period, and the totals then.

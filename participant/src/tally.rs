@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use covenant_monitor::Spread;
+use covenant_monitor::Histogram;
 use covenant_rules::participant::{AlarmCode, Effect, Event};
 use covenant_rules::{Millis, Participant, ToCoordinator, Vote, Xid, XidMap};
 
@@ -27,7 +27,7 @@ pub struct Figures {
     /// Alarms, by code.
     pub alarms: BTreeMap<AlarmCode, u64>,
     /// How long branches kept their holds, from YES to the decision, in milliseconds.
-    pub held_ms: Spread,
+    pub held_ms: Histogram,
     /// Branches in doubt now.
     pub in_doubt: usize,
     /// How long the oldest branch has been in doubt, at most since this process started.

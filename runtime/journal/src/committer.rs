@@ -14,6 +14,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use covenant_histogram::AtomicHistogram;
 use tokio::sync::watch;
 
 use crate::archive::Bounds;
@@ -26,7 +27,6 @@ use crate::options::{FatalCause, Options, Stage};
 use crate::queue::{Due, Group, Queue};
 use crate::replay::Survey;
 use crate::sled_image::panic_message;
-use crate::spread::Spreading;
 use crate::waiters::Waiters;
 
 /// Counters since the journal was opened.
@@ -37,8 +37,8 @@ pub(crate) struct Counters {
     pub(crate) records: AtomicU64,
     pub(crate) bytes: AtomicU64,
     pub(crate) log_bytes: AtomicU64,
-    pub(crate) force_us: Spreading,
-    pub(crate) batch_records: Spreading,
+    pub(crate) force_us: AtomicHistogram,
+    pub(crate) batch_records: AtomicHistogram,
 }
 
 /// What the handle, the committer and the watchdog share.

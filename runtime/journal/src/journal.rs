@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use covenant_histogram::Histogram;
 use tokio::sync::watch;
 
 use crate::archive::ArchiveReader;
@@ -19,7 +20,6 @@ use crate::envelope::Records;
 use crate::error::Error;
 use crate::image::{Image, Space};
 use crate::limits::MAX_BACKLOG_BYTES;
-use crate::spread::Spread;
 
 /// Number of a record: from 1, without gaps.
 pub type Lsn = u64;
@@ -41,11 +41,11 @@ pub struct Stats {
 
 /// Histograms of the duration and size of forces since the journal was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Spreads {
+pub struct Histograms {
     /// Duration of each force (flush and sync), in microseconds.
-    pub force_us: Spread,
+    pub force_us: Histogram,
     /// Records in each forced group.
-    pub batch_records: Spread,
+    pub batch_records: Histogram,
 }
 
 struct Threads {
@@ -282,9 +282,9 @@ impl Journal {
     }
 
     /// Histograms of the duration and size of forces since the journal was opened.
-    pub fn spreads(&self) -> Spreads {
+    pub fn histograms(&self) -> Histograms {
         let counters = &self.inner.shared.counters;
-        Spreads {
+        Histograms {
             force_us: counters.force_us.read(),
             batch_records: counters.batch_records.read(),
         }

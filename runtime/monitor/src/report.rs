@@ -7,7 +7,7 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prome
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use crate::Spread;
+use crate::Histogram;
 
 /// A label without a name: the metric has one sample.
 const NO_LABEL: &str = "";
@@ -43,9 +43,9 @@ pub struct LogFigures {
     /// Whether so much waits to be written that new work is refused.
     pub is_backlogged: bool,
     /// Microseconds that each force took.
-    pub force_us: Spread,
+    pub force_us: Histogram,
     /// Records of each batch that was forced together.
-    pub batch_records: Spread,
+    pub batch_records: Histogram,
 }
 
 impl LogFigures {
@@ -131,8 +131,8 @@ impl Report {
     }
 
     /// Adds a histogram. Values are multiplied by `unit`, for example 0.001 to show milliseconds as seconds.
-    pub fn histogram(&mut self, name: &'static str, help: &'static str, unit: f64, spread: &Spread) {
-        let value = Value::Spread(unit, Box::new(*spread));
+    pub fn histogram(&mut self, name: &'static str, help: &'static str, unit: f64, histogram: &Histogram) {
+        let value = Value::Histogram(unit, Box::new(*histogram));
         self.add(
             name,
             help,
@@ -212,7 +212,7 @@ impl Report {
 enum Value {
     Counter(f64),
     Gauge(f64),
-    Spread(f64, Box<Spread>),
+    Histogram(f64, Box<Histogram>),
 }
 
 /// One metric with all its samples.
@@ -245,15 +245,15 @@ impl Value {
         match self {
             Self::Counter(value) => encoder.encode_counter::<NoLabelSet, _, f64>(value, None),
             Self::Gauge(value) => encoder.encode_gauge(value),
-            Self::Spread(unit, spread) => {
-                let (last, others) = spread.counts.split_last().unwrap_or((&0, &[]));
-                let bound = |place: usize| unit * (1_u64 << place) as f64;
-                let places = others.iter().enumerate();
+            Self::Histogram(unit, histogram) => {
+                let (last, others) = histogram.counts.split_last().unwrap_or((&0, &[]));
+                let bound = |index: usize| unit * (1_u64 << index) as f64;
+                let indexed = others.iter().enumerate();
                 let mut buckets: Vec<(f64, u64)> =
-                    places.map(|(place, count)| (bound(place), *count)).collect();
+                    indexed.map(|(index, count)| (bound(index), *count)).collect();
                 buckets.push((f64::INFINITY, *last));
-                let count = spread.counts.iter().sum();
-                encoder.encode_histogram::<NoLabelSet>(unit * spread.sum as f64, count, &buckets, None)
+                let count = histogram.counts.iter().sum();
+                encoder.encode_histogram::<NoLabelSet>(unit * histogram.sum as f64, count, &buckets, None)
             }
         }
     }
@@ -268,11 +268,11 @@ mod tests {
         let mut report = Report::new("1.2.3");
         report.counters("covenant_things", "Things.", "kind", [("a", 7), ("b", 0)]);
         report.gauge("covenant_load", "Load.", 0.5);
-        let mut spread = Spread::default();
+        let mut histogram = Histogram::default();
         for value in [1, 3, 4, 1 << 40] {
-            spread.add(value);
+            histogram.add(value);
         }
-        report.histogram("covenant_wait_seconds", "Waits.", 0.001, &spread);
+        report.histogram("covenant_wait_seconds", "Waits.", 0.001, &histogram);
         report.check("log", Err("it is full".to_owned()));
         let page = report.metrics().unwrap();
         for line in [

@@ -21,11 +21,12 @@ const FOLDERS: &str = "
 const CRATES: &str = "
     rules:
     proto:
-    journal:
+    histogram:
+    journal: histogram
     fault:
     net: fault
     pki: net
-    monitor: net
+    monitor: histogram net
     backup: journal proto
     trace: net rules
     saga: proto rules

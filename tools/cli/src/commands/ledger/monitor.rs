@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use covenant_journal::{Journal, Room};
 use covenant_ledger::Ledger;
-use covenant_monitor::{LogFigures, Monitored, Report, Spread};
+use covenant_monitor::{LogFigures, Monitored, Report};
 use covenant_participant::Monitor;
 use covenant_postgres::Postgres;
 use covenant_postgres_ledger::Bookkeeping;
@@ -100,18 +100,14 @@ impl Monitored for LedgerMonitor {
 }
 
 fn log_figures(journal: &Journal) -> LogFigures {
-    let (stats, spreads) = (journal.stats(), journal.spreads());
-    let spread = |spread: covenant_journal::Spread| Spread {
-        counts: spread.counts,
-        sum: spread.sum,
-    };
+    let (stats, histograms) = (journal.stats(), journal.histograms());
     LogFigures {
         records: stats.records,
         bytes: stats.bytes,
         replay_bytes: stats.log_bytes,
         under_way: journal.round_under_way(),
         is_backlogged: journal.is_backlogged(),
-        force_us: spread(spreads.force_us),
-        batch_records: spread(spreads.batch_records),
+        force_us: histograms.force_us,
+        batch_records: histograms.batch_records,
     }
 }
