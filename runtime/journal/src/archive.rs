@@ -18,6 +18,7 @@ use crate::limits::{
     CHUNK_BYTES, KEPT_BLOCKS, MAX_BLOCK_ITEMS, MAX_ITEM_BYTES, READ_AHEAD_BATCHES, READ_BATCH_BLOCKS,
     SEEN_AHEAD_BATCHES,
 };
+use crate::manifest::Manifest;
 use crate::packing::{block_bytes, unpack};
 
 const CRC_BYTES: usize = 4;
@@ -184,10 +185,7 @@ impl ArchiveReader {
     /// # Errors
     /// If the checkpoint's switch cannot be read.
     pub fn of_image(image: &Arc<dyn Image>, space: Space) -> Result<Self, Error> {
-        let (archives, bounds) = (
-            crate::checkpoint::Manifest::load(&**image)?.archives(),
-            Bounds::default(),
-        );
+        let (archives, bounds) = (Manifest::load(&**image)?.archives(), Bounds::default());
         if let Some((_, items)) = archives.iter().find(|(of, _)| *of == space) {
             bounds.publish(items.start, items.end);
         }

@@ -14,10 +14,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::checkpoint::Manifest;
 use crate::committer::Shared;
 use crate::error::Error;
 use crate::image::{Image, ImageError, Key, Space};
+use crate::manifest::Manifest;
 use crate::sweep::{first_kept_block, first_kept_entry};
 
 /// The first bytes of every backup file.

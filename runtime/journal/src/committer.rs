@@ -19,10 +19,12 @@ use tokio::sync::watch;
 
 use crate::archive::Bounds;
 use crate::chain::ChainEnd;
-use crate::checkpoint::{CheckpointStatus, Job, Manifest, Progress};
+use crate::checkpoint::{Job, Progress};
 use crate::entry::{self, LogKey};
+use crate::format::FORMAT;
 use crate::image::{Batch, Image, ImageError, Space};
 use crate::limits::FORCES_PER_VERIFY;
+use crate::manifest::{CheckpointStatus, Manifest};
 use crate::options::{FatalCause, Options, Stage};
 use crate::queue::{Due, Group, Queue};
 use crate::replay::Survey;
@@ -92,7 +94,7 @@ impl Shared {
             backlog_bytes: AtomicUsize::new(0),
             counters,
             bounds,
-            format: AtomicU32::new(crate::FORMAT),
+            format: AtomicU32::new(FORMAT),
             links: Arc::new(AtomicU64::new(links)),
             options,
             backup_runs: AtomicBool::new(false),

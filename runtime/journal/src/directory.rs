@@ -15,22 +15,15 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::files::{BLOBS, LOG_FILE, names, remove_if_there, sync_directory};
+use crate::format::{FORMAT, FORMAT_WITH_SAGAS};
 use crate::page_cache::FileSystem;
 use crate::snapshot::{self, Snapshots};
 use crate::tail::Tail;
 
-/// The format of a new directory.
-pub const FORMAT: u32 = 1;
-/// The format of a directory once it has a feed.
-pub const FORMAT_WITH_FEED: u32 = 2;
-/// The format of a directory once it has a saga or a reservation, and the newest that this version reads.
-pub const FORMAT_WITH_SAGAS: u32 = 3;
-
 pub(crate) const LOCK: &str = "lock";
 const FORMAT_FILE: &str = "format";
 const FORMAT_TEMPORARY: &str = "format.tmp";
-pub(crate) const LOG_FILE: &str = "db";
-pub(crate) const BLOBS: &str = "blobs";
 const CONF: &str = "conf";
 /// Created at the first force. From then on an empty log means damage, not a new directory.
 const BEGUN: &str = "begun";
@@ -164,12 +157,6 @@ pub(crate) fn prepare_copy(path: &Path, role: &str) -> Result<Directory, Error> 
     })
 }
 
-pub(crate) fn sync_directory(path: &Path) -> Result<(), Error> {
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
-        .map_err(Error::io("sync directory", path))
-}
-
 fn sync_parent(path: &Path) -> Result<(), Error> {
     let path = fs::canonicalize(path).map_err(Error::io("find", path))?;
     path.parent().map_or(Ok(()), sync_directory)
@@ -195,16 +182,6 @@ fn make_directory(path: &Path) -> Result<(), Error> {
         }),
         Err(error) => Err(Error::io("look at", path)(error)),
     }
-}
-
-pub(crate) fn names(path: &Path) -> Result<Vec<String>, Error> {
-    fs::read_dir(path)
-        .and_then(|entries| {
-            entries
-                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-                .collect()
-        })
-        .map_err(Error::io("list directory", path))
 }
 
 /// Refuses a directory that holds foreign files, before anything is written there.
@@ -375,16 +352,6 @@ pub(crate) fn has_begun(path: &Path) -> bool {
 pub(crate) fn note_begun(path: &Path) -> io::Result<()> {
     File::create(path.join(BEGUN))?.sync_all()?;
     File::open(path)?.sync_all()
-}
-
-pub(crate) fn remove_if_there(
-    path: &Path,
-    remove: impl FnOnce(&Path) -> io::Result<()>,
-) -> Result<(), Error> {
-    match remove(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 /// Syncs sled's files, which sled does not do, and then marks the directory ready.

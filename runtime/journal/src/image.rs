@@ -10,6 +10,7 @@
 
 use std::fmt;
 
+use crate::format::{FORMAT, FORMAT_WITH_FEED};
 use crate::limits::{CHUNK_BYTES, KEY_BYTES_MAX};
 
 /// A separate key space inside an image.
@@ -272,21 +273,13 @@ pub trait Image: Send + Sync + 'static {
 
     /// The store's format.
     fn format(&self) -> u32 {
-        if self.has_feed() {
-            crate::FORMAT_WITH_FEED
-        } else {
-            crate::FORMAT
-        }
+        if self.has_feed() { FORMAT_WITH_FEED } else { FORMAT }
     }
 
     /// Durably raises the format, to keep out versions that would drop the newer data. Cheap if it is already that
     /// high.
     fn raise_format(&self, format: u32) -> Result<(), ImageError> {
-        if format > crate::FORMAT {
-            self.mark_feed()
-        } else {
-            Ok(())
-        }
+        if format > FORMAT { self.mark_feed() } else { Ok(()) }
     }
 
     /// Checks the image's invariants: on disk, that `blobs/` is empty.

@@ -14,12 +14,13 @@ use tokio::sync::watch;
 use crate::archive::ArchiveReader;
 use crate::backup::Backup;
 use crate::chain::{ChainEnd, ChainReader};
-use crate::checkpoint::{ArchiveUpdates, Checkpoint, CheckpointStatus, Manifest};
+use crate::checkpoint::{ArchiveUpdates, Checkpoint};
 use crate::committer::{Committer, Shared, watch_rounds};
 use crate::envelope::Records;
 use crate::error::Error;
 use crate::image::{Image, Space};
 use crate::limits::MAX_BACKLOG_BYTES;
+use crate::manifest::{CheckpointStatus, Manifest};
 
 /// Number of a record: from 1, without gaps.
 pub type Lsn = u64;

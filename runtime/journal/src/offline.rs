@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::directory::{self, LOCK, RETIRED, holder};
 use crate::end_mark;
 use crate::error::Error;
+use crate::files::names;
 use crate::open::{Opened, open_directory};
 use crate::options::Options;
 
@@ -87,7 +88,7 @@ pub fn copy_stopped(path: &Path, into: &Path) -> Result<(), Error> {
 }
 
 fn copy(from: &Path, into: &Path) -> Result<(), Error> {
-    for name in directory::names(from)? {
+    for name in names(from)? {
         let (source, target) = (from.join(&name), into.join(&name));
         let kind = fs::symlink_metadata(&source).map_err(Error::io("look at", &source))?;
         if kind.is_dir() {

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::thread;
 
 use crate::archive::BlockKey;
-use crate::checkpoint::Manifest;
 use crate::entry::{Assembler, ChunkKey, LogKey, SliceKey, decode_records};
 use crate::envelope::{Damaged, Envelope};
 use crate::error::Error;
 use crate::image::{Image, ImageError, Key, Space};
+use crate::manifest::Manifest;
 use crate::options::{Probe, Stage};
 
 /// One record of the replay.

@@ -12,9 +12,10 @@ use sha2::{Digest, Sha256};
 
 use crate::backup::{BackupHeader, MAGIC};
 use crate::chain::ChainEnd;
-use crate::directory::{self, FORMAT_WITH_SAGAS, RESTORING};
+use crate::directory::{self, RESTORING};
 use crate::entry::put_chunks;
 use crate::error::Error;
+use crate::format::FORMAT_WITH_SAGAS;
 use crate::image::{Batch, Change, Image, Key, Space};
 use crate::journal::Journal;
 use crate::limits::CHUNK_BYTES;

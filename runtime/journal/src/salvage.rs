@@ -9,9 +9,9 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use crate::archive::find_block;
-use crate::directory::{LOG_FILE, names};
 use crate::envelope::{self, Damaged, Envelope};
 use crate::error::Error;
+use crate::files::{LOG_FILE, names};
 use crate::limits::MAX_RECORD_BYTES;
 use crate::tail::SAVED_TAIL_PREFIX;
 

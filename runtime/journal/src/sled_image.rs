@@ -18,6 +18,8 @@ use sled::IVec;
 use crate::directory::{self, Directory};
 use crate::end_mark::EndMark;
 use crate::error::Error;
+use crate::files::LOG_FILE;
+use crate::format::FORMAT_WITH_FEED;
 use crate::image::{Batch, Image, ImageError, Item, Key, Scan, Space};
 use crate::limits::{LOOKUP_TOUCHES, SCAN_TOUCHES, SLED_CACHE_BYTES, SLED_LOCK_ATTEMPTS};
 use crate::snapshot;
@@ -121,7 +123,7 @@ pub(crate) fn open_sled(path: &Path) -> Result<sled::Db, Error> {
             // sled seldom knows the location, and its own message means nothing to an operator.
             Err(sled::Error::Corruption { .. }) => {
                 return Err(Error::Corrupted {
-                    what: path.join(directory::LOG_FILE).display().to_string(),
+                    what: path.join(LOG_FILE).display().to_string(),
                     why: "a page of it does not decode".to_owned(),
                 });
             }
@@ -295,11 +297,11 @@ impl Image for SledImage {
     }
 
     fn has_feed(&self) -> bool {
-        self.format() >= directory::FORMAT_WITH_FEED
+        self.format() >= FORMAT_WITH_FEED
     }
 
     fn mark_feed(&self) -> Result<(), ImageError> {
-        self.raise_format(directory::FORMAT_WITH_FEED)
+        self.raise_format(FORMAT_WITH_FEED)
     }
 
     fn format(&self) -> u32 {

@@ -13,8 +13,8 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use crate::directory::{BLOBS, LOG_FILE, names, remove_if_there, sync_directory};
 use crate::error::Error;
+use crate::files::{BLOBS, LOG_FILE, names, remove_if_there, sync_directory};
 use crate::tail::Tail;
 
 const SNAPSHOT_PREFIX: &str = "snap.";

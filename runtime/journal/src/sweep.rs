@@ -7,10 +7,10 @@
 use std::ops::Range;
 
 use crate::archive::BlockKey;
-use crate::checkpoint::Manifest;
 use crate::entry::{ChunkKey, LogKey};
 use crate::image::{Batch, Image, ImageError, Key, Space};
 use crate::limits::DELETE_KEYS_PER_SLICE;
+use crate::manifest::Manifest;
 
 #[derive(Debug)]
 struct Stale {

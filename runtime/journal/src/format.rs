@@ -1,0 +1,8 @@
+//! Numbers the formats of a store. A version refuses a format that is higher than it knows.
+
+/// The format of a new directory.
+pub const FORMAT: u32 = 1;
+/// The format of a directory once it has a feed.
+pub const FORMAT_WITH_FEED: u32 = 2;
+/// The format of a directory once it has a saga or a reservation, and the newest that this version reads.
+pub const FORMAT_WITH_SAGAS: u32 = 3;
