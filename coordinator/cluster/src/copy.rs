@@ -11,14 +11,11 @@ use std::time::{Duration, Instant};
 use covenant_journal::{Image, ImageError, Journal, Key, Options, Space, add_to_chain, open_store, set_role};
 use prost::Message;
 
-use crate::log::{Log, Mark, State};
+use crate::log::{Log, Mark, State, UNFINISHED};
 use crate::replica::{Position, decode};
 use crate::{Error, REPLICA_ROLE, Replica, Settings};
 
 const PLAIN_ROLE: &str = "coordinator";
-
-/// The value of `state:closed` during a move to etcd. Transactions compare this text, so it must not change.
-pub(crate) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
 
 /// Holds a directory's claim: a random id that `state:closed` repeats, so only this replica can become the plain log.
 const CLAIM_FILE: &str = "copy-id";

@@ -16,19 +16,19 @@ mod pulse;
 mod replica;
 mod settings;
 mod space;
+mod space_watch;
 mod standby;
-mod tenure;
+mod start;
 mod upkeep;
 mod view;
 mod wire;
 
 pub use copy::Copier;
 pub use error::Error;
-pub use member::{About, Member};
+pub use member::{About, Member, Tenure};
 pub use replica::{REPLICA_ROLE, Replica, is_replica};
 pub use settings::Settings;
 pub use standby::Follower;
-pub use tenure::Tenure;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)

@@ -19,11 +19,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::copy::UNFINISHED;
 use crate::etcd::Etcd;
 use crate::pulse::Pulse;
 use crate::wire::{Compare, KeyValue, Operation, Transaction};
 use crate::{Error, Settings};
+
+/// The value of `state:closed` during a move to etcd. Transactions compare this text, so it must not change.
+pub(crate) const UNFINISHED: &str = "`covenant log copy` into it has not finished; run that command again";
 
 const FORMAT: u32 = 1;
 

@@ -13,7 +13,7 @@ use crate::log::{Mark, Owner, READ_BYTES, State};
 use crate::member::Task;
 use crate::replica::{Position, decode};
 use crate::view::Seen;
-use crate::{Error, Member, Tenure, etcd, lock};
+use crate::{Error, Member, Tenure, etcd, lock, upkeep};
 
 /// How often an up-to-date standby polls for new batches.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -227,6 +227,7 @@ impl Member {
         lock(&self.view).update(&State { members, ..state }, None);
         self.set_progress(true, 0);
         let tenure = Tenure::begin(self, owner, end, sent);
+        upkeep::start(&tenure);
         lock(&self.attempt).1 = Arc::downgrade(&tenure);
         Ok(Some(tenure))
     }

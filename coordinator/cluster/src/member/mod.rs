@@ -1,5 +1,7 @@
 //! Represents this coordinator in its cluster: its status, and what it knows of the other members.
 
+mod tenure;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,12 +13,13 @@ use covenant_proto::v1::{ClusterMember, ClusterView, MemberRole};
 
 use crate::log::{Log, Owner, Presence};
 use crate::settings::given;
-use crate::space::{self, Space};
+use crate::space::Space;
 use crate::view::View;
-use crate::{Error, Replica, Settings, Tenure, announce, lock};
+use crate::{Error, Replica, Settings, lock};
+pub use tenure::Tenure;
 
 /// How long a member that stops waits for etcd.
-pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member's name, address and credentials.
 #[derive(Clone, Debug)]
@@ -62,15 +65,12 @@ pub struct Member {
 }
 
 impl Member {
-    /// Checks the settings, and only then opens the replica. [`Member::stand_by`] comes next.
-    ///
-    /// # Errors
-    /// [`Error::Settings`], and what `replica` returns.
-    pub fn new(
+    /// Builds a member whose background tasks are not running yet.
+    pub(crate) fn unstarted(
         settings: &Settings,
         about: About,
         replica: impl FnOnce() -> Result<Replica, Error>,
-    ) -> Result<Arc<Self>, Error> {
+    ) -> Result<Self, Error> {
         let address = address(settings, &about)?;
         let presence = Presence {
             name: about.name,
@@ -81,7 +81,7 @@ impl Member {
             ..Presence::default()
         };
         let (log, replica) = (Log::new(settings)?, replica()?);
-        let member = Arc::new(Self {
+        Ok(Self {
             is_new: replica.mark().is_none().into(),
             log,
             replica,
@@ -96,11 +96,7 @@ impl Member {
             problems: Mutex::default(),
             has_left: AtomicBool::new(false),
             limits_fit: AtomicBool::new(false),
-        });
-        let runtime = member.log.etcd.runtime;
-        runtime.spawn(announce::run(Arc::downgrade(&member)));
-        runtime.spawn(space::watch(Arc::downgrade(&member)));
-        Ok(member)
+        })
     }
 
     /// The member's tenure, unless that has ended by this process's clock.

@@ -1,4 +1,6 @@
 //! Writes the journal's batches to etcd while this member owns the log, and detects when that ownership ends.
+//!
+//! A tenure is a part of its member, and each gives access to the other: [`Member::tenure`] and [`Tenure::member`].
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -10,10 +12,10 @@ use covenant_proto::log::v1::{ImageChange, ImageChanges};
 use prost::Message;
 use tokio::sync::watch;
 
+use super::{LEAVE_TIMEOUT, Member, Task};
 use crate::log::{Mark, Owner, State};
-use crate::member::{LEAVE_TIMEOUT, Task};
 use crate::replica::{stored, without_position};
-use crate::{Error, Member, lock, upkeep};
+use crate::{Error, lock};
 
 /// Above this size, changes are committed without waiting for `sync`. etcd accepts 1.5 MiB; a round adds far less.
 const MAX_PENDING_BYTES: usize = 512 * 1024;
@@ -65,7 +67,6 @@ impl Tenure {
             read_confirmed: tokio::sync::Mutex::new(0),
         });
         tenure.extend(sent);
-        upkeep::start(&tenure);
         tenure
     }
 
