@@ -12,7 +12,7 @@ use foldhash::HashSet;
 use tonic::Status;
 
 use crate::refusal;
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 
 /// The maximum size of unread answers per stream, 16 MiB.
 const MAX_UNREAD_BYTES: usize = 16 * 1024 * 1024;

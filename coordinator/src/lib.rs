@@ -36,6 +36,7 @@
 
 mod actions;
 mod answers;
+mod append;
 mod archive;
 mod clock;
 pub mod config;
@@ -54,6 +55,7 @@ mod outbox;
 mod questions;
 mod recovery;
 mod refusal;
+mod reply;
 mod restore;
 mod sagas;
 mod server;

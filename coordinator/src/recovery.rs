@@ -1,7 +1,6 @@
 //! Rebuilds the machine by replaying the log (section 2).
 //!
-//! Records that do not decode are quarantined. This module also has the reverse: `push_record` encodes a record for the
-//! journal.
+//! Records that do not decode are quarantined.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -11,19 +10,17 @@ use std::time::Duration;
 use covenant_cluster::Tenure;
 use covenant_codec::record;
 use covenant_journal::{
-    ArchiveReader, Damaged, Envelope, Force, Head, HeadRef, Journal, Opened, Options, Records, Replay,
-    Replayed, StartReport,
+    ArchiveReader, Damaged, Envelope, Head, Journal, Opened, Options, Replay, Replayed, StartReport,
 };
 use covenant_rules::coordinator::{Archived, Effect, Identity};
 use covenant_rules::{Coordinator, Lineage, Quarantined, Record, TransactionId, Xid};
-use prost::Message;
 use tokio::time::Instant;
 
 use crate::archive::OutcomeArchive;
 use crate::clock::unix_millis;
 use crate::crash::Crash;
 use crate::damage::MAX_QUARANTINED;
-use crate::feed::{CONSUMER_KIND, CommitEvents, Feed};
+use crate::feed::{CONSUMER_KIND, Feed};
 use crate::sagas::{Ended, SAGA_KIND, Sagas};
 use crate::{Config, Error};
 
@@ -281,27 +278,6 @@ impl Iterator for Reader {
     }
 }
 
-/// Encodes a record and adds it to the batch for the journal.
-pub(crate) fn push_record(
-    records: &mut Records,
-    record: &Record,
-    force: bool,
-    events: Option<&CommitEvents>,
-) {
-    let (kind, mut payload) = record::encode(record);
-    if let Some(events) = events {
-        payload.reserve(events.encoded_len());
-        events.encode_raw(&mut payload);
-    }
-    let xid = record.xid().map(|xid| xid.to_bytes());
-    let head = HeadRef {
-        kind,
-        xid: xid.as_ref(),
-        transaction_id: record.transaction_id().map(TransactionId::as_str),
-    };
-    records.push(head, if force { Force::Now } else { Force::Lazy }, &payload);
-}
-
 pub(crate) fn random() -> Result<u128, Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(Error::Random)?;
@@ -313,7 +289,7 @@ pub(crate) fn random() -> Result<u128, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use covenant_journal::MemoryImage;
+    use covenant_journal::{Force, HeadRef, MemoryImage, Records};
 
     /// Writes one record with this kind and payload, and returns what a restart reads.
     fn read_again(kind: u8, payload: &[u8]) -> Vec<Record> {

@@ -11,7 +11,8 @@ use covenant_rules::Lineage;
 use covenant_rules::coordinator::{Acknowledged, Fold};
 
 use crate::Error;
-use crate::recovery::{Reader, push_record, random};
+use crate::append::push_record;
+use crate::recovery::{Reader, random};
 
 /// Rewrites a restored log under a new lineage and closes it. Returns the former lineage and the new one.
 /// It blocks on the disk, so nothing else should run on the caller's task.

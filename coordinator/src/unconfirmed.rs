@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use covenant_rules::coordinator::{BranchView, View};
-use covenant_rules::{BranchState, Coordinator, Limits, Lineage, Name, Outcome, UnixMillis, Vote, Xid};
+use covenant_rules::coordinator::BranchView;
+use covenant_rules::{Coordinator, Limits, Lineage, Name, Outcome, UnixMillis, Vote, Xid};
 use tokio::time::Instant;
 
 /// The maximum number of aborts tracked per participant: as many branches as a participant can keep.
@@ -18,14 +18,6 @@ const MAX_UNCONFIRMED: usize = Limits::DEFAULT.max_participant_branches;
 /// The maximum number of aborts per participant that startup takes from the archive; nearly all were confirmed long
 /// ago. An older one that is still held is tracked again when its participant asks about it.
 const MAX_FROM_ARCHIVE: usize = 20_000;
-
-/// A transaction as it is reported to callers and operators.
-#[derive(Debug)]
-pub(crate) struct Reported {
-    pub(crate) view: Box<View>,
-    /// The participants that have not confirmed its ABORT.
-    pub(crate) unconfirmed: Vec<Name>,
-}
 
 struct Abort {
     /// Only the lineage that was asked to prepare can confirm.
@@ -164,19 +156,15 @@ impl UnconfirmedAborts {
         attempts.into_iter().take(limit).collect()
     }
 
-    /// Adds to a view which of its branches are unconfirmed.
-    pub(crate) fn report(&self, machine: &Coordinator, view: Box<View>) -> Reported {
-        let is_unconfirmed = |branch: &&BranchView| match self.0.get(&branch.participant) {
-            Some(aborts) => view.xid.is_some_and(|xid| aborts.contains_key(&xid)),
+    /// Whether this aborted branch of the attempt `xid` still waits for its participant's confirmation.
+    pub(crate) fn contains(&self, machine: &Coordinator, xid: Option<Xid>, branch: &BranchView) -> bool {
+        match self.0.get(&branch.participant) {
+            Some(aborts) => xid.is_some_and(|xid| aborts.contains_key(&xid)),
             // The participant has not joined since a SUSPECT start, so its confirmations are unknown.
             None => {
                 let holder = machine.fold().participants.get(&branch.participant);
                 holder.is_some_and(|holder| branch.lineage == Some(holder.lineage))
             }
-        };
-        let was_told = |branch: &&BranchView| branch.state == BranchState::Aborted && branch.reason.is_none();
-        let unconfirmed = view.branches.iter().filter(was_told).filter(is_unconfirmed);
-        let unconfirmed = unconfirmed.map(|branch| branch.participant.clone()).collect();
-        Reported { view, unconfirmed }
+        }
     }
 }

@@ -8,9 +8,9 @@ use tonic::Status;
 use tracing::Level;
 
 use super::{Driver, Line, Phase};
-use crate::recovery::push_record;
+use crate::append::push_record;
 use crate::refusal;
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 
 /// The log target with one line for each change of a transaction or of a branch.
 const CHANGES: &str = "covenant::transaction";

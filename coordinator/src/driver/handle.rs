@@ -13,7 +13,7 @@ use tonic::Status;
 use super::{Driver, FromSession};
 use crate::answers::Ticket;
 use crate::refusal;
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 
 /// The most calls that wait for the loop.
 const MAX_QUEUED_CALLS: usize = 4_096;

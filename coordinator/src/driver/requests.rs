@@ -10,7 +10,7 @@ use tonic::Status;
 use super::Driver;
 use super::handle::{Caller, ExecuteCall, Pending};
 use crate::archive::Found;
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 use crate::{Error, refusal};
 
 impl Driver {
@@ -119,7 +119,7 @@ impl Driver {
             let outcome = self.archive.by_xid(xid).ok()?.outcome?;
             Some(self.machine.view_of_outcome(&outcome))
         })?;
-        Some(self.unconfirmed.report(&self.machine, Box::new(view)))
+        Some(Reported::new(Box::new(view), &self.unconfirmed, &self.machine))
     }
 
     /// Unwraps a look-up in the archive. Damaged items are reported to the machine first (R3, Q5). An unreadable
@@ -165,7 +165,7 @@ impl Driver {
         match (self.callers.remove(&request), reply) {
             (Some(Caller::Step(key)), reply) => self.step_answered(key, reply),
             (Some(caller), Reply::Transaction(view)) => {
-                caller.answer(Ok(self.unconfirmed.report(&self.machine, view)));
+                caller.answer(Ok(Reported::new(view, &self.unconfirmed, &self.machine)));
             }
             (Some(caller), Reply::Refused(why)) => caller.answer(Err(refusal::by_machine(why))),
             (Some(Caller::Operator(sender)), Reply::Forgotten | Reply::Done) => drop(sender.send(Ok(()))),

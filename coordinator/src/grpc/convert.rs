@@ -18,7 +18,7 @@ use crate::clock::{timestamp, unix_millis};
 use crate::driver::ExecuteCall;
 use crate::feed;
 use crate::refusal::invalid;
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 
 /// Validates an Execute request and converts it for the machine.
 pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<ExecuteCall, Status> {

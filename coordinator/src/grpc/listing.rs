@@ -15,7 +15,7 @@ use crate::archive::Item;
 use crate::clock::unix_millis;
 use crate::driver::Driver;
 use crate::refusal::{invalid, unreadable};
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 
 /// The most transactions that one call looks at.
 const MAX_SCANNED: usize = 2_000;
@@ -98,7 +98,7 @@ pub(super) fn page(
         }
         let view;
         (cursor, view) = next;
-        let report = |view| driver.unconfirmed.report(&driver.machine, Box::new(view));
+        let report = |view| Reported::new(Box::new(view), &driver.unconfirmed, &driver.machine);
         let found = match cursor {
             Cursor::Running(_) => view.map(report),
             Cursor::Open(xid) => xid.and_then(|xid| driver.attempt(xid)),

@@ -153,7 +153,7 @@ fn error(status: &Status) -> CallError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::unconfirmed::Reported;
+    use crate::reply::Reported;
     use covenant_codec::{MAX_REASON_CODE_BYTES, MAX_REASON_DETAIL_BYTES};
     use covenant_rules::coordinator::{BranchView, State, View};
     use covenant_rules::{

@@ -14,7 +14,7 @@ use super::page;
 use crate::clock::{timestamp, unix_millis};
 use crate::driver::{Driver, TOO_LONG_MS};
 use crate::needs::{self, Needs};
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 use crate::{etag, refusal, services};
 
 type Result<T> = std::result::Result<T, Status>;

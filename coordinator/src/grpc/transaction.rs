@@ -17,7 +17,7 @@ use super::page::{self, Cursor};
 use super::{Rpc, convert, many};
 use crate::driver::{Caller, Driver, Handle, MAX_WATCH_LAG, Pending};
 use crate::refusal;
-use crate::unconfirmed::Reported;
+use crate::reply::Reported;
 
 pub(super) struct TransactionApi {
     pub(super) handle: Handle,

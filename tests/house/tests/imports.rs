@@ -59,25 +59,27 @@ const CRATES: &str = "
 
 const COORDINATOR: &str = "
     actions: clock questions refusal sightings
-    answers: refusal unconfirmed
+    answers: refusal reply
+    append: feed
     archive: damage error unconfirmed
     clock:
     config:
     crash: error
     damage: error
     deprecated: config driver error life server
-    driver: actions sagas answers archive clock config crash error feed outbox questions recovery refusal tally unconfirmed
+    driver: actions sagas answers append archive clock config crash error feed outbox questions recovery refusal reply tally unconfirmed
     error: config
     etag:
     feed: clock config refusal
-    grpc: actions sagas answers archive clock config driver error etag feed needs outbox refusal services unconfirmed
+    grpc: actions sagas answers archive clock config driver error etag feed needs outbox refusal reply services
     monitor: clock driver feed needs refusal services tally
     needs: clock driver refusal services
     outbox: questions
     questions: refusal
-    restore: error recovery
+    restore: append error recovery
     recovery: archive clock config crash damage error feed sagas
     refusal: clock
+    reply: unconfirmed
     sagas: clock config error
     life: config crash driver error grpc monitor recovery standby
     server: config crash driver error life recovery
