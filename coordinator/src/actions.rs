@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::questions::queue_question;
 use crate::refusal;
-use crate::sightings::Sightings;
+use crate::service_health::ServiceHealth;
 
 const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 const MAX_SERVICE_SESSIONS: usize = 1_024;
@@ -94,7 +94,7 @@ pub(crate) struct Services {
     timeouts: BTreeSet<(Instant, u64, u64)>,
     last_number: u64,
     pub(crate) spans: Option<Spans>,
-    pub(crate) sightings: Sightings,
+    pub(crate) health: ServiceHealth,
     /// Answers for sagas, until the loop takes them.
     pub(crate) answers: VecDeque<covenant_saga::Event>,
 }
@@ -157,7 +157,7 @@ impl Services {
         let Some(session) = self.sessions.remove(&id) else {
             return;
         };
-        self.sightings.left(&session.hello.name);
+        self.health.left(&session.hello.name);
         for (number, delivery) in session.unanswered {
             self.timeouts.remove(&(delivery.due, id, number));
             let why = format!("{} left before it answered", session.hello.name);
@@ -243,7 +243,7 @@ impl Services {
             && let Some(delivery) = session.unanswered.remove(&number)
         {
             session.bytes -= delivery.bytes;
-            self.sightings.answered(&session.hello.name, &answer);
+            self.health.answered(&session.hello.name, &answer);
             self.timeouts.remove(&(delivery.due, id, number));
             self.finish(delivery, answer);
         }
@@ -265,7 +265,7 @@ impl Services {
                 ..*kept
             };
             let why = format!("{} did not answer in time", session.hello.name);
-            self.sightings.failed(&session.hello.name, &why);
+            self.health.failed(&session.hello.name, &why);
             self.finish(late, said(ActionOutcome::Unknown, why));
         }
     }

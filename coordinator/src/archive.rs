@@ -18,7 +18,7 @@ use covenant_rules::coordinator::Archived;
 use covenant_rules::{AbortReason, Outcome, TransactionId, UnixMillis, Xid};
 
 use crate::Error;
-use crate::damage::{Damage, DamagedItem, shown};
+use crate::corruption::{Damage, DamagedItem, shown};
 use crate::unconfirmed::UnconfirmedAborts;
 use attempts::Attempts;
 

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use crate::archive::OutcomeArchive;
 use crate::clock::unix_millis;
+use crate::corruption::MAX_QUARANTINED;
 use crate::crash::Crash;
-use crate::damage::MAX_QUARANTINED;
 use crate::feed::{CONSUMER_KIND, Feed};
 use crate::sagas::{Ended, SAGA_KIND, Sagas};
 use crate::{Config, Error};

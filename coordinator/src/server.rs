@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::config::Retention;
 use crate::crash::Crash;
 use crate::driver::Unfinished;
-use crate::life::{Listeners, Process, Ready};
+use crate::lifecycle::{Listeners, Process, Ready};
 use crate::{Config, Error, recovery};
 
 /// How long the last spans have to reach their collector when the server stops.

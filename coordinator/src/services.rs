@@ -6,7 +6,7 @@ use covenant_saga::SagaState;
 use tokio::time::Instant;
 
 use crate::driver::Driver;
-use crate::sightings::OUTAGE_GAP;
+use crate::service_health::OUTAGE_GAP;
 
 /// The most services that the status lists.
 const MAX_LISTED: usize = 1_000;
@@ -20,7 +20,7 @@ pub(crate) fn all(driver: &Driver, too_long_ms: Millis) -> Vec<Service> {
     for name in driver.sagas.barriers.keys() {
         waiting.entry(name).or_default();
     }
-    let (seen, replicas) = (&driver.services.sightings, driver.services.replicas());
+    let (seen, replicas) = (&driver.services.health, driver.services.replicas());
     let age_ms = |at: Instant| at.elapsed().as_millis() as u64;
     let service = |(name, waiting): (&str, u64)| {
         let replicas = replicas.get(name).copied().unwrap_or(0);

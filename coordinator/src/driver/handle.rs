@@ -11,9 +11,9 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tonic::Status;
 
 use super::{Driver, FromSession};
-use crate::answers::Ticket;
 use crate::refusal;
 use crate::reply::Reported;
+use crate::reply_queue::Ticket;
 
 /// The most calls that wait for the loop.
 const MAX_QUEUED_CALLS: usize = 4_096;

@@ -11,16 +11,16 @@
 //! deadlock. Each round takes a bounded number of inputs, steps the machines, hands all appends to the journal as one
 //! batch, and releases all sends for one participant together.
 
-mod askers;
+mod admin;
 mod checkpoints;
 mod effects;
-mod events;
+mod feed;
 mod handle;
-mod orders;
+mod inquirers;
 mod requests;
+mod saga_steps;
 mod sagas;
 mod sessions;
-mod steps;
 mod stopping;
 mod traced;
 
@@ -87,7 +87,7 @@ pub(crate) struct Driver {
     /// When each absent participant left; never earlier than this start.
     pub(crate) away: BTreeMap<Name, UnixMillis>,
     pub(crate) unconfirmed: UnconfirmedAborts,
-    pub(crate) askers: askers::Askers,
+    pub(crate) inquirers: inquirers::Inquirers,
     pub(crate) tally: Tally,
     /// `None` without a trace collector.
     pub(crate) traced: Option<Box<Traced>>,
@@ -175,7 +175,7 @@ impl Driver {
             lines: RepeatedLines::new(),
             last_request: 0,
             unconfirmed: UnconfirmedAborts::default(),
-            askers: askers::Askers::default(),
+            inquirers: inquirers::Inquirers::default(),
             failed: None,
             stop_at: None,
             keep_alive: Duration::from_millis(keep_alive_ms) + CLOCK_PERIOD,

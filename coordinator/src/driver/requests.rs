@@ -54,7 +54,7 @@ impl Driver {
         self.check_takes_work()?;
         self.crash.at(CrashPoint::CExecuteReceived, Some(id.as_str()));
         self.detach_gone_callers(id);
-        self.checked(self.archive.by_id(id))
+        self.check_lookup(self.archive.by_id(id))
     }
 
     pub(crate) fn check_takes_work(&self) -> Result<(), Status> {
@@ -86,7 +86,7 @@ impl Driver {
     pub(crate) fn get(&mut self, id: TransactionId, created: Option<UnixMillis>) -> Result<Reported, Status> {
         let (sender, pending) = Pending::new();
         let event = Event::Get {
-            known: self.checked(self.archive.by_id(&id))?,
+            known: self.check_lookup(self.archive.by_id(&id))?,
             request: self.register(Caller::Unary(sender)),
             transaction_id: id,
             created,
@@ -103,7 +103,7 @@ impl Driver {
         self.detach_gone_callers(&id);
         let (sender, pending) = Pending::new();
         let event = Event::Abort {
-            known: self.checked(self.archive.by_id(&id))?,
+            known: self.check_lookup(self.archive.by_id(&id))?,
             request: self.register(Caller::Unary(sender)),
             transaction_id: id,
             created,
@@ -124,7 +124,10 @@ impl Driver {
 
     /// Unwraps a look-up in the archive. Damaged items are reported to the machine first (R3, Q5). An unreadable
     /// archive ends the loop.
-    pub(crate) fn checked(&mut self, found: Result<Found, Error>) -> Result<Option<Arc<Outcome>>, Status> {
+    pub(crate) fn check_lookup(
+        &mut self,
+        found: Result<Found, Error>,
+    ) -> Result<Option<Arc<Outcome>>, Status> {
         let outcome = found.and_then(|found| {
             for damaged in found.damaged {
                 self.archive.quarantine(&damaged)?;

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::{Driver, Line};
 use crate::clock::unix_millis;
-use crate::outbox::Outbox;
+use crate::send_queue::SendQueue;
 
 pub(crate) struct Session {
     pub(crate) name: Name,
@@ -20,7 +20,7 @@ pub(crate) struct Session {
     pub(crate) version: u32,
     pub(crate) confirms_aborts: bool,
     pub(crate) joined_at: UnixMillis,
-    pub(crate) outbox: Outbox,
+    pub(crate) send_queue: SendQueue,
     pub(crate) meter: Option<Arc<Meter>>,
     /// The messages of the loop's current round.
     pub(crate) sends: Vec<ToParticipant>,
@@ -68,9 +68,9 @@ impl Driver {
     fn message(&mut self, session: SessionId, message: ToCoordinator) -> Result<(), Status> {
         let mut known = None;
         if let Some(xid) = self.machine.wants_archive(&message) {
-            known = self.checked(self.archive.by_xid(xid))?;
+            known = self.check_lookup(self.archive.by_xid(xid))?;
             if known.is_none() {
-                self.note_asker(session, &message, xid);
+                self.note_inquirer(session, &message, xid);
             }
         }
         // A participant that asks about an aborted transaction still holds its branch.
@@ -79,9 +79,9 @@ impl Driver {
             // With a foreign lineage or a SUSPECT log the answer is UNKNOWN, so no confirmation would ever come.
             && outcome.xid.lineage == self.machine.lineage()
             && !self.machine.is_suspect()
-            && let Some(asker) = self.sessions.get(&session)
+            && let Some(inquirer) = self.sessions.get(&session)
         {
-            self.unconfirmed.track(outcome, Some(&asker.name), None);
+            self.unconfirmed.track(outcome, Some(&inquirer.name), None);
         }
         self.step(Event::Message {
             session,
@@ -127,7 +127,7 @@ impl Driver {
         if let Some(held_back) = self.lines.count(self.now(), Line::Joined) {
             tracing::info!(participant = %session.name, session = id, held_back, "joined");
         }
-        session.outbox.welcome(frame::welcome(&frame::Welcome {
+        session.send_queue.welcome(frame::welcome(&frame::Welcome {
             version: session.version,
             lineage: self.machine.lineage(),
             incarnation: self.machine.incarnation(),
@@ -165,7 +165,7 @@ impl Driver {
             let error = (unix_millis(), status.clone());
             self.session_errors.insert(participant, error);
         }
-        ended.outbox.end(status);
+        ended.send_queue.end(status);
     }
 
     pub(super) fn send(&mut self, id: SessionId, message: ToParticipant) {
@@ -181,20 +181,20 @@ impl Driver {
         session.sends.push(message);
     }
 
-    /// Moves the messages of this round into the session's outbox. Fails if the outbox overflows.
+    /// Moves the messages of this round into the session's send queue. Fails if the send queue overflows.
     pub(super) fn release_sends(&mut self, id: SessionId) -> Result<(), Status> {
         let Some(session) = self.sessions.get_mut(&id) else {
             return Ok(());
         };
         let (floor, position) = (self.machine.floor(&session.name), self.machine.position());
-        session.outbox.push(&mut session.sends, floor, position)
+        session.send_queue.push(&mut session.sends, floor, position)
     }
 
     /// Ends the process once the session's messages have left through its socket.
     pub(super) async fn crash_when_sent(&mut self, id: SessionId, point: CrashPoint) {
         if self.release_sends(id).is_ok()
             && let Some(session) = self.sessions.get(&id)
-            && let (Ok(handed_over), Some(meter)) = (session.outbox.drained().await, &session.meter)
+            && let (Ok(handed_over), Some(meter)) = (session.send_queue.drained().await, &session.meter)
         {
             meter.wait_data_written(handed_over).await;
         }

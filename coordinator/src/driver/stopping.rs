@@ -79,7 +79,7 @@ impl Driver {
     pub(super) async fn stop(self) -> Result<Vec<Unfinished>, Error> {
         let why = Status::unavailable("the coordinator is shutting down; join again");
         for session in self.sessions.values() {
-            session.outbox.end(why.clone());
+            session.send_queue.end(why.clone());
         }
         self.services.end_all(&why);
         let branches = self.unconfirmed.total();

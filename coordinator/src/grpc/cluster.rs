@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
-use super::{Rpc, orders};
+use super::{Rpc, admin};
 use crate::driver::{Driver, Handle};
 use crate::refusal;
 
@@ -45,11 +45,11 @@ impl ClusterService for ClusterApi {
     }
 
     async fn hand_over(&self, request: Request<HandOverRequest>) -> Rpc<HandOverResponse> {
-        let (member, actor) = (self.member()?, orders::actor(&request, &request.get_ref().actor)?);
+        let (member, actor) = (self.member()?, admin::actor(&request, &request.get_ref().actor)?);
         let (request, cluster) = (request.into_inner(), member.cluster());
-        let by = orders::operator(&actor, &request.reason)?;
+        let by = admin::operator(&actor, &request.reason)?;
         if request.term != cluster.term {
-            return Err(orders::other_state());
+            return Err(admin::other_state());
         }
         let is_meant = |one: &ClusterMember| ["", &one.name, &one.address].contains(&&*request.to);
         let Some(successor) = member.standbys().into_iter().find(is_meant) else {

@@ -22,7 +22,7 @@ pub(super) fn check(driver: &Driver, xid: Xid, decision: Decision, named: &[Name
             ));
         }
     }
-    for (name, lineage) in driver.askers.of(xid).filter(|_| decision == Decision::Commit) {
+    for (name, lineage) in driver.inquirers.of(xid).filter(|_| decision == Decision::Commit) {
         let is_holder = holder(driver, name) == Some(lineage);
         let why = if is_holder && !named.contains(name) {
             format!(
@@ -49,7 +49,7 @@ fn check_attempt(driver: &Driver, xid: Xid) -> Result<(), Status> {
     // The record of the start may be the damaged one.
     let is_seen = fold.starts.contains(&xid.incarnation)
         || fold.quarantined.iter().any(|one| one.xid == Some(xid))
-        || driver.askers.of(xid).next().is_some();
+        || driver.inquirers.of(xid).next().is_some();
     if is_own && is_seen {
         return Ok(());
     }

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::convert::name;
 use super::subscription::{self, Frames};
-use super::{Rpc, feed_orders, orders};
+use super::{Rpc, admin, feed_admin};
 use crate::clock::{timestamp, unix_millis};
 use crate::driver::{Driver, Handle, TOO_LONG_MS};
 use crate::feed::{MAX_CONSUMERS, id_of};
@@ -87,8 +87,8 @@ impl EventService for EventApi {
     ) -> Rpc<v1::UpdateDeadLettersResponse> {
         name("consumer", &request.get_ref().consumer)?;
         check_consumer(&request, &request.get_ref().consumer)?;
-        feed_orders::check_ids("delivered", &request.get_ref().delivered, 0)?;
-        feed_orders::check_ids("put", &request.get_ref().put, 0)?;
+        feed_admin::check_ids("delivered", &request.get_ref().delivered, 0)?;
+        feed_admin::check_ids("put", &request.get_ref().put, 0)?;
         request.get_mut().put.iter_mut().try_for_each(prepare)?;
         self.durably(request, update).await
     }
@@ -132,8 +132,8 @@ impl EventService for EventApi {
         &self,
         mut request: Request<v1::OperateFeedRequest>,
     ) -> Rpc<v1::OperateFeedResponse> {
-        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
-        self.durably(request, feed_orders::operate).await
+        request.get_mut().actor = admin::actor(&request, &request.get_ref().actor)?;
+        self.durably(request, feed_admin::operate).await
     }
 }
 

@@ -7,7 +7,7 @@ use covenant_rules::MAX_ID_BYTES;
 use covenant_saga::Key;
 use tonic::{Code, Request, Response, Status};
 
-use super::asking::{self, MAX_RECORDS, Source};
+use super::history_queries::{self, MAX_RECORDS, Source};
 use super::sagas::{SagaApi, at_most};
 use super::{Rpc, page};
 use crate::driver::Driver;
@@ -25,7 +25,7 @@ impl HistoryService for SagaApi {
     }
 
     async fn list_history(&self, request: Request<ListHistoryRequest>) -> Rpc<ListHistoryResponse> {
-        let via = (&self.handle, asking::timeout_for(request.metadata()));
+        let via = (&self.handle, history_queries::timeout_for(request.metadata()));
         let request = request.into_inner();
         at_most("id_prefix", request.id_prefix.len(), MAX_ID_BYTES)?;
         if let Some(c) = request.id_prefix.chars().find(|c| !(' '..='~').contains(c)) {
@@ -53,10 +53,11 @@ impl HistoryService for SagaApi {
         let after = from
             .filter(|(first, _)| first == source)
             .map_or("", |(_, after)| after);
-        let (mut records, unanswered) = match asking::ask(via, source, &request.id_prefix, after).await? {
-            Ok(records) => (records, String::new()),
-            Err(why) => (Vec::new(), why),
-        };
+        let (mut records, unanswered) =
+            match history_queries::ask(via, source, &request.id_prefix, after).await? {
+                Ok(records) => (records, String::new()),
+                Err(why) => (Vec::new(), why),
+            };
         let next_page_token = match records.get(MAX_RECORDS - 1) {
             Some(last) => token(source, &last.id),
             None => sources.get(1).map(|next| token(next, "")).unwrap_or_default(),
@@ -95,7 +96,7 @@ fn parse_token(token: &str) -> Result<Option<(Source, &str)>, Status> {
 /// Keeps the steps of sagas that the coordinator does not know. An older step may be of a saga that has simply expired.
 fn of_lost_sagas(driver: &Driver, records: Vec<HistoryRecord>) -> Result<Vec<HistoryRecord>, Status> {
     let (sagas, mut lost) = (&driver.sagas, Vec::new());
-    for record in records.into_iter().map(asking::as_step) {
+    for record in records.into_iter().map(history_queries::as_step) {
         if let Some(key) = Key::parse(&record.id)
             && !(1..sagas.ended.retained_since()).contains(&record.time_unix_ms)
             && sagas.machine.latest(&key.saga).is_none()

@@ -1,22 +1,22 @@
 //! Assembles the gRPC server: its services, health, reflection and memory limits.
 //!
 //! A handler validates its request, hands it to the loop and waits. The wire types of transactions are used only here
-//! and in `outbox`.
+//! and in `send_queue`.
 
 mod actions;
-mod asking;
+mod admin;
 mod cluster;
 mod consequences;
 mod convert;
 mod decide;
 mod events;
-mod feed_orders;
+mod execute_many;
+mod feed_admin;
 mod history;
+mod history_queries;
 mod listing;
-mod many;
 mod operator;
 mod operator_views;
-mod orders;
 mod page;
 mod partial_messages;
 mod participant;
@@ -50,7 +50,7 @@ use tonic_health::server::HealthReporter;
 use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use crate::driver::{Handle, Phase};
-use crate::outbox::max_outbox_bytes;
+use crate::send_queue::max_send_queue_bytes;
 use crate::{Config, Error};
 use partial_messages::{Budget, MAX_UNFINISHED_BYTES, MESSAGE_TIMEOUT};
 use unread_pages::{MAX_UNREAD_PAGE_BYTES, Unread};
@@ -82,11 +82,11 @@ pub(crate) async fn serve(
     let transactions = TransactionServiceServer::new(transaction::TransactionApi {
         handle: handle.clone(),
         limits: Arc::new(config.limits()),
-        call_streams: Arc::new(Semaphore::new(many::MAX_CALL_STREAMS)),
+        call_streams: Arc::new(Semaphore::new(execute_many::MAX_CALL_STREAMS)),
     });
     let participants = ParticipantServiceServer::new(participant::ParticipantApi {
         handle: handle.clone(),
-        max_outbox_bytes: max_outbox_bytes(&config.limits()),
+        max_send_queue_bytes: max_send_queue_bytes(&config.limits()),
         next_session: 1.into(),
     })
     .max_decoding_message_size(MAX_FRAME_BYTES)

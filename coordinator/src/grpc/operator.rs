@@ -1,4 +1,4 @@
-//! OperatorService: each call runs a function of `operator_views` or `orders` on the loop.
+//! OperatorService: each call runs a function of `operator_views` or `admin` on the loop.
 
 use covenant_codec::AuditLink;
 use covenant_journal::Link;
@@ -6,7 +6,7 @@ use covenant_proto::v1::operator_service_server::OperatorService;
 use covenant_proto::v1::*;
 use tonic::{Request, Response, Status};
 
-use super::{Rpc, operator_views as views, orders, page};
+use super::{Rpc, admin, operator_views as views, page};
 use crate::driver::{Driver, Handle, Phase};
 use crate::refusal;
 
@@ -83,8 +83,8 @@ impl OperatorService for OperatorApi {
     }
 
     async fn operate(&self, mut request: Request<OperateRequest>) -> Rpc<OperateResponse> {
-        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
-        let (consequences, given) = self.on_loop(request, orders::operate).await?;
+        request.get_mut().actor = admin::actor(&request, &request.get_ref().actor)?;
+        let (consequences, given) = self.on_loop(request, admin::operate).await?;
         if let Some(given) = given {
             given.wait().await?;
         }

@@ -17,8 +17,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::Rpc;
 use crate::clock::unix_millis;
 use crate::driver::{FromSession, Handle, Session};
-use crate::outbox::{self, Outbox};
 use crate::refusal::{self, invalid};
+use crate::send_queue::{self, SendQueue};
 
 /// The most aborts that one frame confirms.
 const MAX_RELEASED: usize = 1_024;
@@ -28,13 +28,13 @@ pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct ParticipantApi {
     pub(super) handle: Handle,
-    pub(super) max_outbox_bytes: usize,
+    pub(super) max_send_queue_bytes: usize,
     pub(super) next_session: AtomicU64,
 }
 
 #[tonic::async_trait]
 impl ParticipantService for ParticipantApi {
-    type JoinStream = FrameStream<outbox::State>;
+    type JoinStream = FrameStream<send_queue::State>;
 
     async fn join(&self, request: Request<Streaming<JoinRequest>>) -> Rpc<Self::JoinStream> {
         if self.handle.phase.borrow().is_starting() {
@@ -45,10 +45,10 @@ impl ParticipantService for ParticipantApi {
             peer: Peer::of(&request),
             handle: self.handle.clone(),
             session: self.next_session.fetch_add(1, Ordering::Relaxed),
-            outbox: Outbox::new(self.max_outbox_bytes),
+            send_queue: SendQueue::new(self.max_send_queue_bytes),
             meter: meter.map(|info| Arc::clone(&info.meter)),
         };
-        let stream = reader.outbox.stream();
+        let stream = reader.send_queue.stream();
         // The session outlives this handler.
         tokio::spawn(reader.run(request.into_inner()));
         Ok(Response::new(stream))
@@ -60,7 +60,7 @@ struct Reader {
     peer: Peer,
     handle: Handle,
     session: SessionId,
-    outbox: Outbox,
+    send_queue: SendQueue,
     meter: Option<Arc<Meter>>,
 }
 
@@ -72,11 +72,11 @@ impl Reader {
         };
         let joined = tokio::time::timeout(HELLO_TIMEOUT, self.hello(&mut stream)).await;
         if let Err(status) = joined.unwrap_or_else(late) {
-            return self.outbox.end(status);
+            return self.send_queue.end(status);
         }
         let error = self.frames(&mut stream).await.err();
         let left = || Status::ok("the participant ended the session");
-        self.outbox.end(error.clone().unwrap_or_else(left));
+        self.send_queue.end(error.clone().unwrap_or_else(left));
         // The loop is gone only at the end of the process.
         let _ = self.pass_on(FromSession::Left(error)).await;
     }
@@ -105,7 +105,7 @@ impl Reader {
             version,
             confirms_aborts: first.confirms_aborts,
             joined_at: unix_millis(),
-            outbox: self.outbox.clone(),
+            send_queue: self.send_queue.clone(),
             meter: self.meter.clone(),
             sends: Vec::new(),
         };
@@ -116,7 +116,7 @@ impl Reader {
     async fn frames(&self, stream: &mut Streaming<JoinRequest>) -> Result<(), Status> {
         // A participant that goes on sending on an ended session must not keep the loop busy.
         while let Some(request) = stream.message().await?
-            && !self.outbox.has_ended()
+            && !self.send_queue.has_ended()
         {
             if request.hello.is_some() {
                 return Err(invalid("hello", "a session says it once"));

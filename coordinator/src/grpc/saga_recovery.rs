@@ -9,9 +9,9 @@ use covenant_proto::v1::{RecoverSagaRequest, RecoverSagaResponse, SagaDefinition
 use covenant_saga::{Ask, Memory, Saga, SagaRecord, check_record, recipients};
 use tonic::{Code, Status};
 
-use super::asking::{self, ANSWER_TIMEOUT, Source};
+use super::history_queries::{self, ANSWER_TIMEOUT, Source};
 use super::sagas::{Prepared, SagaApi, refused, saga_id};
-use super::{convert, orders};
+use super::{admin, convert};
 use crate::clock::unix_millis;
 use crate::driver::Driver;
 use crate::refusal::{self, invalid, unreadable};
@@ -69,7 +69,7 @@ impl SagaApi {
             return Ok(None);
         };
         let sources = Vec::from_iter(sources(definition));
-        asking::recall((&self.handle, timeout), id, &sources)
+        history_queries::recall((&self.handle, timeout), id, &sources)
             .await
             .map(Some)
     }
@@ -77,7 +77,7 @@ impl SagaApi {
     pub(super) async fn recover(&self, request: RecoverSagaRequest) -> Result<RecoverSagaResponse, Status> {
         let (id, by) = (
             saga_id(&request.saga_id)?,
-            orders::operator(&request.actor, &request.reason)?,
+            admin::operator(&request.actor, &request.reason)?,
         );
         let definition = request.definition.unwrap_or_default();
         covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
@@ -102,7 +102,7 @@ impl SagaApi {
         asked.extend(everybody);
         let Memory {
             records, unanswered, ..
-        } = asking::recall((&self.handle, ANSWER_TIMEOUT), &id, &Vec::from_iter(asked)).await?;
+        } = history_queries::recall((&self.handle, ANSWER_TIMEOUT), &id, &Vec::from_iter(asked)).await?;
         for record in &records {
             check_record(&definition.steps, record).map_err(|why| refused(&id, &why))?;
         }

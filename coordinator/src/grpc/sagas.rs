@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
 use super::transaction::{changes, trace_context};
-use super::{Rpc, asking, convert, orders, page, saga_listing};
+use super::{Rpc, admin, convert, history_queries, page, saga_listing};
 use crate::clock::{timestamp, unix_millis};
 use crate::driver::{Driver, Handle};
 use crate::needs;
@@ -100,7 +100,7 @@ impl SagaService for SagaApi {
 
     async fn get_saga(&self, request: Request<GetSagaRequest>) -> Rpc<GetSagaResponse> {
         let saga = self.get(saga_id(&request.get_ref().saga_id)?).await?;
-        let timeout = asking::timeout_for(request.metadata());
+        let timeout = history_queries::timeout_for(request.metadata());
         let memory = self.memory(&request.get_ref().saga_id, &saga, timeout).await?;
         Ok(page::answer(GetSagaResponse {
             saga: Some(saga.view_with(memory.as_ref())),
@@ -149,12 +149,12 @@ impl SagaService for SagaApi {
     }
 
     async fn resolve_saga(&self, mut request: Request<ResolveSagaRequest>) -> Rpc<ResolveSagaResponse> {
-        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
-        let timeout = asking::timeout_for(request.metadata());
+        request.get_mut().actor = admin::actor(&request, &request.get_ref().actor)?;
+        let timeout = history_queries::timeout_for(request.metadata());
         let request = request.into_inner();
         let (id, by) = (
             saga_id(&request.saga_id)?,
-            orders::operator(&request.actor, &request.reason)?,
+            admin::operator(&request.actor, &request.reason)?,
         );
         let mut order = order(&request)?;
         self.handle.call(|driver| check_log_is_whole(driver)).await?;
@@ -167,7 +167,7 @@ impl SagaService for SagaApi {
         }
         let consequence = saga.consequence(&order).map_err(|why| refused(&id, &why))?;
         if !request.etag.is_empty() && request.etag != saga.etag() {
-            return Err(orders::other_state());
+            return Err(admin::other_state());
         }
         if !request.validate_only {
             let evidence = if request.evidence.is_empty() {
@@ -189,7 +189,7 @@ impl SagaService for SagaApi {
             let prepare = move |driver: &mut Driver, latest: Option<&SagaRecord>| {
                 check_log_is_whole(driver)?;
                 let is_same = latest.is_some_and(|latest| Saga::of(latest).etag() == request.etag);
-                is_same.then_some(prepared).ok_or_else(orders::other_state)
+                is_same.then_some(prepared).ok_or_else(admin::other_state)
             };
             saga = Saga::of(&self.ask(&id, false, prepare).await?);
         }
@@ -200,7 +200,7 @@ impl SagaService for SagaApi {
     }
 
     async fn recover_saga(&self, mut request: Request<RecoverSagaRequest>) -> Rpc<RecoverSagaResponse> {
-        request.get_mut().actor = orders::actor(&request, &request.get_ref().actor)?;
+        request.get_mut().actor = admin::actor(&request, &request.get_ref().actor)?;
         Ok(Response::new(self.recover(request.into_inner()).await?))
     }
 }

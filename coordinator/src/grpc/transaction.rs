@@ -14,7 +14,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::listing::{self, Filter};
 use super::page::{self, Cursor};
-use super::{Rpc, convert, many};
+use super::{Rpc, convert, execute_many};
 use crate::driver::{Caller, Driver, Handle, MAX_WATCH_LAG, Pending};
 use crate::refusal;
 use crate::reply::Reported;
@@ -36,7 +36,7 @@ type Watch = BoxStream<'static, Result<WatchTransactionsResponse, Status>>;
 
 #[tonic::async_trait]
 impl TransactionService for TransactionApi {
-    type ExecuteManyStream = many::Frames;
+    type ExecuteManyStream = execute_many::Frames;
     type WatchTransactionsStream = Watch;
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Rpc<ExecuteResponse> {
@@ -50,13 +50,16 @@ impl TransactionService for TransactionApi {
         Ok(Response::new(ExecuteResponse { transaction }))
     }
 
-    async fn execute_many(&self, request: Request<Streaming<ExecuteManyRequest>>) -> Rpc<many::Frames> {
+    async fn execute_many(
+        &self,
+        request: Request<Streaming<ExecuteManyRequest>>,
+    ) -> Rpc<execute_many::Frames> {
         let place = Arc::clone(&self.call_streams).try_acquire_owned().map_err(|_| {
             let what = "too many streams of calls are open";
-            refusal::exhausted("MAX_CALL_STREAMS", many::MAX_CALL_STREAMS, what)
+            refusal::exhausted("MAX_CALL_STREAMS", execute_many::MAX_CALL_STREAMS, what)
         })?;
         let (handle, limits) = (self.handle.clone(), Arc::clone(&self.limits));
-        let frames = many::answer(handle, limits, request.into_inner(), place);
+        let frames = execute_many::answer(handle, limits, request.into_inner(), place);
         Ok(Response::new(frames))
     }
 

@@ -7,7 +7,7 @@
 
 mod callers;
 mod connections;
-mod damage;
+mod corruption;
 mod keeping;
 mod operators;
 mod played;

@@ -58,33 +58,33 @@ const CRATES: &str = "
         relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 
 const COORDINATOR: &str = "
-    actions: clock questions refusal sightings
-    answers: refusal reply
+    actions: clock questions refusal service_health
     append: feed
-    archive: damage error unconfirmed
+    archive: corruption error unconfirmed
     clock:
     config:
+    corruption: error
     crash: error
-    damage: error
-    deprecated: config driver error life server
-    driver: actions sagas answers append archive clock config crash error feed outbox questions recovery refusal reply tally unconfirmed
+    deprecated: config driver error lifecycle server
+    driver: actions sagas reply_queue append archive clock config crash error feed send_queue questions recovery refusal reply tally unconfirmed
     error: config
     etag:
     feed: clock config refusal
-    grpc: actions sagas answers archive clock config driver error etag feed needs outbox refusal reply services
+    grpc: actions sagas reply_queue archive clock config driver error etag feed needs send_queue refusal reply services
+    lifecycle: config crash driver error grpc monitor recovery standby
     monitor: clock driver feed needs refusal services tally
     needs: clock driver refusal services
-    outbox: questions
     questions: refusal
-    restore: append error recovery
-    recovery: archive clock config crash damage error feed sagas
+    recovery: archive clock config crash corruption error feed sagas
     refusal: clock
     reply: unconfirmed
+    reply_queue: refusal reply
+    restore: append error recovery
     sagas: clock config error
-    life: config crash driver error grpc monitor recovery standby
-    server: config crash driver error life recovery
-    services: driver sightings
-    sightings:
+    send_queue: questions
+    server: config crash driver error lifecycle recovery
+    service_health:
+    services: driver service_health
     standby: error recovery
     tally:
     unconfirmed:";
@@ -111,15 +111,15 @@ const WIRE_FILES: &[(&str, &[&str])] = &[
         "coordinator/src",
         &[
             "grpc/",
-            "outbox.rs",
-            "answers.rs",
+            "send_queue.rs",
+            "reply_queue.rs",
             "feed/",
-            "driver/events.rs",
+            "driver/feed.rs",
             "sagas/",
             "actions.rs",
             "questions.rs",
             "services.rs",
-            "sightings.rs",
+            "service_health.rs",
         ],
     ),
     (

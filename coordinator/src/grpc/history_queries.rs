@@ -62,8 +62,9 @@ impl Driver {
             self.services.ask(&source.name, question)
         } else {
             let mut sessions = self.sessions.values();
-            let session = sessions.find(|one| one.name.as_str() == source.name && !one.outbox.has_ended());
-            session.map(|session| session.outbox.ask(question)).is_some()
+            let session =
+                sessions.find(|one| one.name.as_str() == source.name && !one.send_queue.has_ended());
+            session.map(|session| session.send_queue.ask(question)).is_some()
         };
         Ok(is_sent.then_some(answer))
     }

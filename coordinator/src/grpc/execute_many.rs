@@ -16,9 +16,9 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use super::convert;
-use crate::answers::{Answers, CallResult};
 use crate::driver::{Caller, Handle};
 use crate::refusal;
+use crate::reply_queue::{CallResult, ReplyQueue};
 
 /// The maximum number of open streams. Each costs at least a task and part of a connection.
 pub(super) const MAX_CALL_STREAMS: usize = 10_000;
@@ -38,7 +38,7 @@ pub(super) fn answer(
     stream: Streaming<ExecuteManyRequest>,
     place: OwnedSemaphorePermit,
 ) -> Frames {
-    let answers = Answers::default();
+    let answers = ReplyQueue::default();
     let outgoing = answers.stream().map(move |frame| {
         let _held = &place;
         frame.map(to_frame)
@@ -57,7 +57,7 @@ pub(super) fn answer(
 struct Reader {
     handle: Handle,
     limits: Arc<Limits>,
-    answers: Answers,
+    answers: ReplyQueue,
     /// The highest call number so far.
     last: u64,
 }
@@ -209,7 +209,7 @@ mod tests {
                 Err(refusal::invalid("execute", "x".repeat(9_000))),
             ];
             for answer in answers {
-                let counted = crate::answers::most_bytes(&answer);
+                let counted = crate::reply_queue::most_bytes(&answer);
                 let takes = to_frame(vec![(u64::MAX, answer)]).encoded_len();
                 assert!(takes <= counted, "{branches} branches: {takes} of {counted}");
             }

@@ -8,7 +8,7 @@ use covenant_proto::v1::operate_feed_request::Order;
 use covenant_proto::v1::{DeadLetterState, FeedChange, OperateFeedRequest, OperateFeedResponse};
 use tonic::{Code, Status};
 
-use super::{convert, orders, subscription};
+use super::{admin, convert, subscription};
 use crate::clock::unix_millis;
 use crate::driver::Driver;
 use crate::feed::{Consumer, MAX_GRACE, Store};
@@ -37,7 +37,7 @@ pub(super) fn operate(
     request: OperateFeedRequest,
 ) -> Result<OperateFeedResponse, Status> {
     let (by, name) = (
-        orders::operator(&request.actor, &request.reason)?,
+        admin::operator(&request.actor, &request.reason)?,
         &request.consumer,
     );
     convert::name("consumer", name)?;

@@ -85,9 +85,9 @@ impl Source for State {
 }
 
 #[derive(Default)]
-pub(crate) struct Answers(FrameQueue<State>);
+pub(crate) struct ReplyQueue(FrameQueue<State>);
 
-impl Answers {
+impl ReplyQueue {
     /// Registers a call under a number that was not used before.
     pub(crate) fn ticket(&self, number: u64) -> Ticket {
         let mut state = self.0.lock();
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_full_stream_of_transactions_with_four_branches_can_be_answered_at_once() {
-        let (answers, branch) = (Answers::default(), BARE_BRANCH_BYTES + 64);
+        let (answers, branch) = (ReplyQueue::default(), BARE_BRANCH_BYTES + 64);
         for number in 1..=8_192 {
             answers.ticket(number).send(sized(BARE_ANSWER_BYTES + 4 * branch));
         }
@@ -206,7 +206,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_waits_leaves_in_frames_within_their_bound_and_an_end_waits_for_all() {
-        let answers = Answers::default();
+        let answers = ReplyQueue::default();
         let mut outgoing = answers.stream();
         let last = answers.ticket(9);
         for number in 1..=4 {
@@ -225,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_that_was_left_is_closed_and_its_answer_goes_nowhere() {
-        let answers = Answers::default();
+        let answers = ReplyQueue::default();
         let mut outgoing = answers.stream();
         let (left, kept) = (answers.ticket(1), answers.ticket(2));
         answers.leave(&[1, 77]);
@@ -243,7 +243,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_that_is_not_read_is_cut_at_the_bound_and_keeps_nothing() {
-        let answers = Answers::default();
+        let answers = ReplyQueue::default();
         let mut outgoing = answers.stream();
         let others = answers.ticket(1_000);
         for number in 1..=16 {

@@ -15,9 +15,9 @@ const MAX_NOTED: usize = Limits::DEFAULT.max_participant_branches;
 
 /// The attempts that each name has asked about, with the lineage that asked.
 #[derive(Default)]
-pub(crate) struct Askers(BTreeMap<Name, BTreeSet<(Xid, Lineage)>>);
+pub(crate) struct Inquirers(BTreeMap<Name, BTreeSet<(Xid, Lineage)>>);
 
-impl Askers {
+impl Inquirers {
     /// Who has asked about this attempt, and has not decided it by hand since.
     pub(crate) fn of(&self, xid: Xid) -> impl Iterator<Item = (&Name, Lineage)> {
         self.0.iter().flat_map(move |(name, asked)| {
@@ -29,8 +29,8 @@ impl Askers {
 
 impl Driver {
     /// Takes note of a message about an attempt that is neither running nor archived.
-    pub(super) fn note_asker(&mut self, session: SessionId, message: &ToCoordinator, xid: Xid) {
-        let Some(asker) = self.sessions.get(&session) else {
+    pub(super) fn note_inquirer(&mut self, session: SessionId, message: &ToCoordinator, xid: Xid) {
+        let Some(inquirer) = self.sessions.get(&session) else {
             return;
         };
         let decide = Order::Decide {
@@ -40,12 +40,12 @@ impl Driver {
             known: None,
         };
         if !matches!(message, ToCoordinator::Report(..)) && self.machine.may(&decide).is_ok() {
-            let asked = self.askers.0.entry(asker.name.clone()).or_default();
+            let asked = self.inquirers.0.entry(inquirer.name.clone()).or_default();
             if asked.len() < MAX_NOTED {
-                asked.insert((xid, asker.lineage));
+                asked.insert((xid, inquirer.lineage));
             }
-        } else if let Some(asked) = self.askers.0.get_mut(&asker.name) {
-            asked.remove(&(xid, asker.lineage));
+        } else if let Some(asked) = self.inquirers.0.get_mut(&inquirer.name) {
+            asked.remove(&(xid, inquirer.lineage));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Queues the messages for one participant until its socket takes them.
 //!
-//! A session with more than [`max_outbox_bytes`] queued is cut. The participant joins again and gets all that is due at
+//! A session with more than [`max_send_queue_bytes`] queued is cut. The participant joins again and gets all that is due at
 //! once, which always fits.
 
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ const MAX_BARE_MESSAGE_BYTES: usize = 256;
 ///
 /// On joining, a participant is due a COMMIT or PREPARE for each of its unfinished transactions, and a FORGET for each
 /// heuristic that is not forgotten (section 8).
-pub(crate) const fn max_outbox_bytes(limits: &Limits) -> usize {
+pub(crate) const fn max_send_queue_bytes(limits: &Limits) -> usize {
     let decisions_and_prepares = limits
         .max_in_progress_per_participant
         .saturating_mul(MAX_BARE_MESSAGE_BYTES + MAX_TRACE_BYTES);
@@ -42,7 +42,7 @@ pub(crate) const fn max_outbox_bytes(limits: &Limits) -> usize {
 }
 
 const _: () = assert!(
-    max_outbox_bytes(&Limits::DEFAULT) <= 128 * 1024 * 1024,
+    max_send_queue_bytes(&Limits::DEFAULT) <= 128 * 1024 * 1024,
     "by default a participant that does not drain costs no more than 128 MiB"
 );
 
@@ -65,12 +65,12 @@ pub(crate) struct State {
 }
 
 #[derive(Clone)]
-pub(crate) struct Outbox {
+pub(crate) struct SendQueue {
     queue: FrameQueue<State>,
     max_bytes: usize,
 }
 
-impl Outbox {
+impl SendQueue {
     pub(crate) fn new(max_bytes: usize) -> Self {
         let queue = FrameQueue::default();
         Self { queue, max_bytes }
@@ -98,7 +98,7 @@ impl Outbox {
         state.wake();
         let bound = self.max_bytes;
         if state.bytes > bound {
-            let why = format!("more than max_outbox_bytes {bound} wait for this session; join again");
+            let why = format!("more than max_send_queue_bytes {bound} wait for this session; join again");
             return Err(Status::resource_exhausted(why));
         }
         Ok(())
@@ -220,11 +220,15 @@ mod tests {
 
     #[tokio::test]
     async fn what_waits_becomes_one_frame_with_floor_and_position() {
-        let outbox = Outbox::new(MAX_BYTES);
-        let mut stream = outbox.stream();
+        let send_queue = SendQueue::new(MAX_BYTES);
+        let mut stream = send_queue.stream();
         let mut frame = tokio_test::task::spawn(stream.next());
         tokio_test::assert_pending!(frame.poll());
-        assert!(outbox.push(&mut vec![prepare(10), prepare(10)], FLOOR, 5).is_ok());
+        assert!(
+            send_queue
+                .push(&mut vec![prepare(10), prepare(10)], FLOOR, 5)
+                .is_ok()
+        );
         assert!(frame.is_woken());
         let frame = tokio_test::assert_ready!(frame.poll()).unwrap().unwrap();
         assert_eq!((frame.messages.len(), frame.position), (2, 5));
@@ -233,10 +237,10 @@ mod tests {
 
     #[tokio::test]
     async fn frames_stay_below_their_bound_and_only_the_last_carries_the_floor() {
-        let outbox = Outbox::new(MAX_BYTES);
+        let send_queue = SendQueue::new(MAX_BYTES);
         let mut messages = vec![prepare(32 * 1024); 100];
-        assert!(outbox.push(&mut messages, FLOOR, 5).is_ok());
-        let mut stream = outbox.stream();
+        assert!(send_queue.push(&mut messages, FLOOR, 5).is_ok());
+        let mut stream = send_queue.stream();
         let mut got = 0;
         while got < 100 {
             let frame = stream.next().await.unwrap().unwrap();
@@ -244,39 +248,39 @@ mod tests {
             got += frame.messages.len();
             assert_eq!(frame.floor.is_some(), got == 100);
         }
-        assert_eq!(outbox.queue.lock().bytes, 0);
+        assert_eq!(send_queue.queue.lock().bytes, 0);
     }
 
     #[tokio::test]
     async fn a_session_that_does_not_drain_is_to_be_cut() {
-        let outbox = Outbox::new(MAX_BYTES);
+        let send_queue = SendQueue::new(MAX_BYTES);
         let mut within = 0;
-        while outbox.push(&mut vec![prepare(32 * 1024)], FLOOR, 5).is_ok() {
+        while send_queue.push(&mut vec![prepare(32 * 1024)], FLOOR, 5).is_ok() {
             within += 1;
             assert!(within < 10_000, "no bound");
         }
         assert!(within > 1_000);
-        outbox.end(Status::resource_exhausted("cut"));
-        let mut stream = outbox.stream();
+        send_queue.end(Status::resource_exhausted("cut"));
+        let mut stream = send_queue.stream();
         assert_eq!(stream.next().await.unwrap().unwrap_err().message(), "cut");
         assert!(stream.next().await.is_none());
     }
 
     #[tokio::test]
     async fn a_connection_that_is_gone_ended_nothing_and_nothing_waits_for_it() {
-        let outbox = Outbox::new(MAX_BYTES);
-        assert!(outbox.push(&mut vec![prepare(10)], FLOOR, 5).is_ok());
-        drop(outbox.stream());
-        assert!(!outbox.has_ended(), "what came over it is still to be heard");
+        let send_queue = SendQueue::new(MAX_BYTES);
+        assert!(send_queue.push(&mut vec![prepare(10)], FLOOR, 5).is_ok());
+        drop(send_queue.stream());
+        assert!(!send_queue.has_ended(), "what came over it is still to be heard");
         let mut messages = vec![prepare(10)];
         assert!(
-            outbox.push(&mut messages, FLOOR, 6).is_ok(),
+            send_queue.push(&mut messages, FLOOR, 6).is_ok(),
             "its reader says when it is over"
         );
         assert!(messages.is_empty());
-        assert_eq!(outbox.queue.lock().bytes, 0);
-        outbox.end(Status::unavailable("stop"));
-        assert!(outbox.has_ended());
+        assert_eq!(send_queue.queue.lock().bytes, 0);
+        send_queue.end(Status::unavailable("stop"));
+        assert!(send_queue.has_ended());
     }
 
     #[test]
@@ -287,14 +291,14 @@ mod tests {
             max_in_progress_bytes: 400 * covenant_codec::MAX_OPERATION_BYTES,
             ..Limits::DEFAULT
         };
-        let outbox = Outbox::new(max_outbox_bytes(&limits));
+        let send_queue = SendQueue::new(max_send_queue_bytes(&limits));
         let mut messages = vec![prepare(covenant_codec::MAX_OPERATION_BYTES); 400];
         messages.extend(vec![
             ToParticipant::Forget(Xid::from_bytes(&[0xff; 40]));
             limits.max_heuristics
         ]);
-        assert!(outbox.push(&mut messages, FLOOR, 5).is_ok());
-        let margin = outbox.max_bytes - outbox.queue.lock().bytes;
+        assert!(send_queue.push(&mut messages, FLOOR, 5).is_ok());
+        let margin = send_queue.max_bytes - send_queue.queue.lock().bytes;
         assert!(
             margin >= MAX_UNDRAINED_BYTES,
             "the margin is for what comes after it"

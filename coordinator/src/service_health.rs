@@ -18,12 +18,12 @@ pub(crate) struct Failures {
 
 /// What was last seen of each service that has joined since the start.
 #[derive(Default)]
-pub(crate) struct Sightings {
+pub(crate) struct ServiceHealth {
     pub(crate) left: BTreeMap<String, Instant>,
     pub(crate) failing: BTreeMap<String, Failures>,
 }
 
-impl Sightings {
+impl ServiceHealth {
     pub(crate) fn left(&mut self, service: &str) {
         self.left.insert(service.to_owned(), Instant::now());
     }

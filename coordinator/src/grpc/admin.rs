@@ -130,6 +130,6 @@ fn decide(driver: &mut Driver, given: &v1::DecideOrder) -> Result<Order, Status>
         xid,
         decision,
         participants,
-        known: driver.checked(driver.archive.by_xid(xid))?,
+        known: driver.check_lookup(driver.archive.by_xid(xid))?,
     })
 }

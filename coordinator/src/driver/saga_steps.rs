@@ -65,7 +65,7 @@ impl Driver {
     fn run_step(&mut self, key: &Key, call: ExecuteCall, only_ask: bool) -> Result<Option<Answer>, Status> {
         let id = &call.0.transaction_id;
         let known = if only_ask {
-            let known = self.checked(self.archive.by_id(id))?;
+            let known = self.check_lookup(self.archive.by_id(id))?;
             let view = self.get(id.clone(), Some(call.0.created))?.view;
             match (view.outcome, &known) {
                 (OutcomeKind::NotFound, _) => return Ok(Some(Answer::Interrupted)),
