@@ -120,7 +120,7 @@ impl Services {
             return Err(refusal::exhausted(
                 "MAX_SERVICE_SESSIONS",
                 MAX_SERVICE_SESSIONS,
-                "too many services are joined",
+                "too many services are connected",
             ));
         }
         let name = &hello.name;
@@ -130,7 +130,8 @@ impl Services {
             .any(|one| one.hello.name == *name && one.hello.barrier != hello.barrier)
         {
             let why = format!(
-                "a service {name} with another database is joined, so a repeat could run twice; share one, or use another name"
+                "a service {name} with another database is already connected, so a retried action could run \
+                 twice; use the same database, or another name"
             );
             return Err(refusal::new(
                 Code::FailedPrecondition,
@@ -160,7 +161,7 @@ impl Services {
         self.health.left(&session.hello.name);
         for (number, delivery) in session.unanswered {
             self.timeouts.remove(&(delivery.due, id, number));
-            let why = format!("{} left before it answered", session.hello.name);
+            let why = format!("{} disconnected before it answered", session.hello.name);
             self.finish(delivery, said(ActionOutcome::Unknown, why));
         }
     }
@@ -200,10 +201,10 @@ impl Services {
             .iter_mut()
             .filter(|(_, one)| one.hello.name == service);
         let why = match sessions.min_by_key(|(_, one)| one.unanswered.len()) {
-            None => format!("no service {service} is joined; start it, or correct the name"),
+            None => format!("no service {service} is connected; start it, or correct the name"),
             Some((_, one)) if one.unanswered.len() >= MAX_UNANSWERED || one.bytes >= MAX_UNANSWERED_BYTES => {
                 format!(
-                    "{service} does not keep up: {} actions are unanswered",
+                    "{service} cannot keep up: {} actions are unanswered",
                     one.unanswered.len()
                 )
             }

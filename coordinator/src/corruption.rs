@@ -68,7 +68,7 @@ impl Damage {
             %xid,
             transaction_id,
             %why,
-            "an archived outcome does not decode; the answer for its id is UNKNOWN"
+            "an archived outcome is corrupt; the answer for its id is UNKNOWN"
         );
         self.items.insert(*index, shows.clone());
         Ok(())

@@ -16,7 +16,8 @@ pub enum Error {
     CrashPlan(#[from] covenant_fault::Error),
     /// Too many stored records, or too many archived outcomes, did not decode.
     #[error(
-        "{found} log records or archived outcomes did not decode, the bound MAX_QUARANTINED is {bound}; restore from a backup"
+        "{found} log records or archived outcomes are corrupt, and the bound MAX_QUARANTINED is {bound}; \
+         restore from a backup"
     )]
     TooManyQuarantined {
         /// How many were found so far.
@@ -34,13 +35,13 @@ pub enum Error {
     #[error(transparent)]
     Collector(#[from] covenant_trace::Error),
     /// The system's random number generator failed.
-    #[error("the system gave no random numbers: {0}")]
+    #[error("the operating system's random number generator failed: {0}")]
     Random(getrandom::Error),
     /// The socket failed.
     #[error("serving gRPC failed")]
     Transport(#[from] tonic::transport::Error),
     /// The listener ended although nobody stopped it.
-    #[error("the gRPC listener ended by itself")]
+    #[error("the gRPC listener stopped unexpectedly")]
     TransportEnded,
     /// The gRPC reflection service could not be built.
     #[error("the reflection service could not be built")]

@@ -242,7 +242,7 @@ async fn wait_for_room(config: &Config, phase: &watch::Sender<Phase>) {
         return;
     }
     phase.send_replace(Phase::NoRoom);
-    tracing::error!(data_dir = %config.data_dir.display(), "the disk is full: the start waits until it has room");
+    tracing::error!(data_dir = %config.data_dir.display(), "the disk is full: the coordinator cannot start until it has room");
     while !room.lets_start() {
         tokio::time::sleep(ROOM_PERIOD).await;
     }
@@ -265,8 +265,8 @@ async fn retain(handle: Handle, mut config: Config, mut retention: watch::Receiv
         };
         let given = handle.call(|driver| Ok(driver.operate(order, by))).await;
         match async { given?.wait().await }.await {
-            Ok(()) => tracing::info!(retention = ?config.retention, "outcomes are kept so from now on"),
-            Err(why) => tracing::warn!("the retention is as it was: {}", why.message()),
+            Ok(()) => tracing::info!(retention = ?config.retention, "the new retention is in effect"),
+            Err(why) => tracing::warn!("the retention was not changed: {}", why.message()),
         }
     }
 }
@@ -293,9 +293,9 @@ async fn recover(
     if recovered.machine.is_suspect() {
         tracing::error!(
             code = "SUSPECT",
-            "the log is SUSPECT: it was restored from a backup, or its last records are gone. Decisions that it has are \
-             carried out; nothing new is run, and every other question is answered UNKNOWN. Follow docs/operating/runbook.md, SUSPECT, \
-             before you run `covenant coordinator clear-suspect`"
+            "the log is SUSPECT: it was restored from a backup, or its last records were lost. The decisions in \
+             the log are carried out. No new transaction is run, and every other query is answered UNKNOWN. \
+             Follow docs/operating/runbook.md, SUSPECT, before you run `covenant coordinator clear-suspect`"
         );
     }
     Ok(recovered)

@@ -49,12 +49,15 @@ impl Monitored for Monitor {
         let (check, why) = match phase {
             Phase::NoRoom => (
                 "disk_has_room",
-                "the disk is full, and the start waits until it has room; make room",
+                "the disk is full, and the coordinator cannot start until it has room; free some space",
             ),
             // A standby is ready if it follows the log, because it can then tell clients where the owner is.
             Phase::Standby => return new(),
             Phase::Recovering => ("replayed", "the log is being replayed; wait"),
-            _ => ("running", "the loop has ended; the process is about to"),
+            _ => (
+                "running",
+                "the main loop has ended, and the process is about to exit",
+            ),
         };
         let mut report = new();
         report.check(check, Err(why.to_owned()));
@@ -81,7 +84,7 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
         ),
         (
             "covenant_cluster_term",
-            "Rises with each take-over.",
+            "Increases with each takeover.",
             cluster.term,
         ),
         (
@@ -91,7 +94,7 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
         ),
         (
             "covenant_cluster_behind_bytes",
-            "What this replica lacked at its last look.",
+            "How far this replica was behind the log when it last checked.",
             behind,
         ),
         (
@@ -101,7 +104,7 @@ fn cluster(report: &mut Report, member: &covenant_cluster::Member) {
         ),
         (
             "covenant_etcd_max_kept_bytes",
-            "Above this, new work is refused.",
+            "When etcd holds more of the log than this, new work is refused.",
             cluster.max_kept_bytes,
         ),
     ] {
@@ -117,17 +120,18 @@ fn etcd(report: &mut Report, member: &covenant_cluster::Member) {
     for (name, help, value) in [
         (
             "covenant_etcd_database_bytes",
-            "The database file of etcd's fullest member; 0 if etcd does not report it.",
+            "The size of the database file of etcd's fullest member; 0 if etcd does not report it.",
             cluster.database_bytes,
         ),
         (
             "covenant_etcd_database_used_bytes",
-            "The part of that file that is in use.",
+            "The part of etcd's database file that is in use.",
             cluster.database_used_bytes,
         ),
         (
             "covenant_etcd_quota_bytes",
-            "When the file reaches this size, etcd refuses all writes; 0 if there is no quota or no size.",
+            "When its database file reaches this size, etcd refuses all writes; 0 if there is no quota or the \
+             size is unknown.",
             cluster.quota_bytes,
         ),
     ] {
@@ -157,19 +161,20 @@ fn check(report: &mut Report, phase: Phase, Driver { machine, room, .. }: &Drive
     let unless = |fails: bool, why: &str| if fails { Err(why.to_owned()) } else { Ok(()) };
     report.check("replayed", Ok(()));
     report.check("running", Ok(()));
-    let suspect = "SUSPECT: the log lost its tail; nothing new is run. See `covenant status`";
+    let suspect = "SUSPECT: the end of the log was lost, so no new transaction is run. See `covenant status`";
     let is_whole = unless(machine.is_suspect(), suspect);
     report.check("log_whole", is_whole.and(needs::runs_new_ids(machine)));
     let is_drained = machine.drained().any(|whom| whom.is_none());
-    let drained = "an operator drains it; `covenant coordinator undrain` ends that";
+    let drained = "an operator is draining it; `covenant coordinator undrain` ends the drain";
     report.check("not_drained", unless(is_drained, drained));
-    let stopping = "it was asked to stop, and finishes what is decided";
+    let stopping = "it was asked to stop, and is finishing the decided transactions";
     report.check("not_stopping", unless(phase == Phase::Stopping, stopping));
     let full = disk_full_text(room.path());
     report.check("disk_has_room", unless(room.is_full(), &full));
     let ahead_ms = machine.fold().retained_since.saturating_sub(unix_millis());
     let clock = format!(
-        "the log is {} s ahead of the clock, and nothing new is run until then; check the clock",
+        "the log is {} s ahead of the clock, and no new transaction is run until the clock has caught up; \
+         check the clock",
         ahead_ms.div_ceil(1_000)
     );
     report.check("clock", unless(ahead_ms > 0, &clock));
@@ -180,13 +185,13 @@ fn transactions(report: &mut Report, driver: &Driver, needs: &Needs) {
     let help = "Transactions that are not finished, by state.";
     let states = states.map(|(state, count)| (format!("{state:?}").to_uppercase(), count as f64));
     report.gauges("covenant_transactions_in_progress", help, "state", states);
-    let help = "What needs a person, as `covenant status` says it.";
+    let help = "Problems that need an operator, as `covenant status` lists them.";
     let needs = needs.by_code.iter().map(|(code, count)| (*code, *count as f64));
     report.gauges("covenant_needs", help, "code", needs);
     let (heuristics, quarantined) = (driver.machine.fold().heuristics.len(), needs::quarantined(driver));
-    let help = "Branches decided by hand, or lost, that are not forgotten.";
+    let help = "Branches that were decided manually or lost, and are not yet forgotten.";
     report.gauge("covenant_heuristics", help, heuristics as f64);
-    let help = "Stored records that do not decode and are kept aside.";
+    let help = "Corrupt records that are quarantined.";
     report.gauge("covenant_quarantined_records", help, quarantined as f64);
 }
 
@@ -206,7 +211,7 @@ fn participants(report: &mut Report, driver: &Driver, views: &[ParticipantView])
             .filter_map(|(label, all)| Some((*label, value(all)?)));
         report.gauges(name, help, "participant", values);
     };
-    let help = "1 if the participant is joined.";
+    let help = "1 if the participant is connected.";
     gauges("covenant_participant_up", help, &|all| {
         Some(all.iter().all(|one| one.session.is_some()).into())
     });
@@ -235,7 +240,7 @@ fn participants(report: &mut Report, driver: &Driver, views: &[ParticipantView])
 
 fn feed(report: &mut Report, driver: &Driver) {
     let feed = driver.feed.view(unix_millis(), TOO_LONG_MS);
-    let help = "Events of committed transactions, each once, since the log began.";
+    let help = "Events of committed transactions since the log was created, each counted once.";
     report.counter("covenant_events", help, feed.newest);
     report.gauge(
         "covenant_feed_bytes",
@@ -251,16 +256,16 @@ fn feed(report: &mut Report, driver: &Driver) {
     };
     let help = "Events that the consumer has not acknowledged.";
     gauges("covenant_consumer_lag", help, |one| Some(one.lag as f64));
-    let help = "When the oldest of them was decided, in Unix time; absent without any.";
+    let help = "When the oldest unacknowledged event was committed, in Unix time; absent if there is none.";
     gauges("covenant_consumer_oldest_timestamp_seconds", help, |one| {
         Some(one.oldest_unacknowledged?.seconds as f64)
     });
-    let help =
-        "The share of the retention that the oldest of them has used; at 1 events are lost to the consumer.";
+    let help = "The share of the retention that the oldest unacknowledged event has used; at 1 the consumer misses \
+         events.";
     gauges("covenant_consumer_retention_used_ratio", help, |one| {
         Some(one.retention_used)
     });
-    let help = "Events that the consumer has put aside.";
+    let help = "Events that the consumer has set aside as dead letters.";
     gauges("covenant_consumer_dead_letters", help, |one| {
         Some(one.dead_letters as f64)
     });
@@ -283,7 +288,8 @@ fn services(report: &mut Report, services: &[Service]) {
     sums("covenant_service_replicas", help, |(one, _)| one.replicas);
     let help = "Actions of sagas that wait for the service's answer or for their next try.";
     sums("covenant_service_waiting_actions", help, |(one, _)| one.waiting);
-    let help = "1 if sagas wait for the service in vain; `covenant status` says why.";
+    let help =
+        "1 if sagas are waiting for a service that is disconnected or failing; `covenant status` says why.";
     sums("covenant_service_stalled", help, |(_, need)| {
         need.is_some().into()
     });
@@ -311,7 +317,7 @@ fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
         "state",
         open.map(|(state, count, _)| (state, count)),
     );
-    let help = "When the oldest of them started, in Unix time; absent without any.";
+    let help = "When the oldest open saga started, in Unix time; absent if there is none.";
     let oldest = open
         .into_iter()
         .filter_map(|(state, count, oldest)| (count > 0.0).then_some((state, oldest)));
@@ -324,7 +330,7 @@ fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
     let counts = machine.counts();
     report.counter(
         "covenant_sagas_started",
-        "Sagas that began, each once.",
+        "Sagas that started, each counted once.",
         counts.started,
     );
     let ends = [
@@ -332,14 +338,14 @@ fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
         ("COMPENSATED", counts.compensated),
         ("BY_HAND", counts.by_hand),
     ];
-    let help = "Sagas that ended; those that an operator settled count apart.";
+    let help = "Sagas that ended; those that an operator settled are counted separately.";
     report.counters("covenant_sagas_ended", help, "outcome", ends);
     report.counter(
         "covenant_saga_retries",
-        "Steps that were tried again.",
+        "Saga steps that were retried.",
         counts.retries,
     );
-    let help = "Undos that got stuck.";
+    let help = "Compensations that got stuck.";
     report.counter(
         "covenant_saga_failed_compensations",
         help,
@@ -348,7 +354,7 @@ fn sagas(report: &mut Report, machine: &covenant_saga::Machine) {
 }
 
 fn tally(report: &mut Report, tally: &Tally) {
-    let help = "Transactions that were decided, each once, by outcome.";
+    let help = "Transactions that were decided, by outcome, each counted once.";
     let outcomes = [
         ("COMMITTED", tally.committed),
         ("ABORTED", tally.aborted.iter().sum()),
@@ -357,7 +363,7 @@ fn tally(report: &mut Report, tally: &Tally) {
     let help = "Transactions that were aborted, by reason.";
     let aborted = ABORTS.into_iter().zip(tally.aborted);
     report.counters("covenant_aborts", help, "reason", aborted);
-    let help = "Calls of Execute; those above the transactions are callers that asked again.";
+    let help = "Calls of Execute, including repeated calls for the same transaction.";
     report.counter("covenant_execute_calls", help, tally.executes);
     let help = "Calls that ran nothing, by reason.";
     let refused = REFUSALS.into_iter().zip(tally.refused);
@@ -367,19 +373,19 @@ fn tally(report: &mut Report, tally: &Tally) {
     report.counters("covenant_messages_sent", help, "message", sent);
     let help = "COMMIT and FORGET sent again because no answer came.";
     report.counter("covenant_retries", help, tally.retries);
-    let help = "Branches that were found decided by hand, or lost.";
+    let help = "Branches that were found to be decided manually or lost.";
     report.counter("covenant_heuristic_reports", help, tally.heuristics);
     // Report every code from the start, even at 0: monitoring would miss the first rise of a new series.
     let alarms = AlarmCode::ALL.map(|code| (code.as_str(), tally.alarms.get(&code).copied().unwrap_or(0)));
     report.counters("covenant_alarms", "Alarms, by code.", "code", alarms);
-    let help = "From a caller's Execute until the decision is durable.";
+    let help = "The time from a caller's Execute until the decision is durable.";
     report.histogram(
         "covenant_transaction_duration_seconds",
         help,
         0.001,
         &tally.decided_ms,
     );
-    let help = "How long a participant held what a committed branch needed.";
+    let help = "How long a participant kept the holds of a committed branch.";
     report.histogram("covenant_hold_duration_seconds", help, 0.001, &tally.held_ms);
     let help = "Messages received from participants.";
     report.counter("covenant_messages_received", help, tally.received);

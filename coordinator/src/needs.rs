@@ -97,7 +97,7 @@ impl Needs {
         if let Some(problem) = &gate.problem {
             self.add(
                 "TLS_FILES",
-                &format!("a changed file is not in force: {problem}"),
+                &format!("a changed file is not in use: {problem}"),
                 None,
                 None,
             );
@@ -141,7 +141,8 @@ impl Needs {
     fn of_server(&mut self, driver: &Driver) {
         let mut add = |code, detail: &str| self.add(code, detail, None, None);
         if driver.machine.is_suspect() {
-            let detail = "the tail of the log was lost: nothing new is run, and nothing is presumed";
+            let detail = "the end of the log was lost: no new transaction is run, and no transaction is \
+                 presumed aborted";
             add("SUSPECT", detail);
         }
         if let Err(detail) = runs_new_ids(&driver.machine) {
@@ -167,7 +168,9 @@ impl Needs {
             add("DISK_FULL", &disk_full_text(driver.room.path()));
         }
         if let count @ 1.. = quarantined(driver) {
-            let detail = format!("{count} stored records do not decode; what they may be about is UNKNOWN");
+            let detail = format!(
+                "{count} stored records are corrupt; the transactions that they may belong to are UNKNOWN"
+            );
             add("QUARANTINED", &detail);
         }
     }
@@ -228,7 +231,9 @@ impl Needs {
         let name = &view.name;
         let mut add = |code, detail: &str| self.add(code, detail, Some(name), None);
         let is_old = |since: UnixMillis| now.saturating_sub(since) > long_ms;
-        let presence = view.session.map_or("away", |_| "joined, and does not answer");
+        let presence = view
+            .session
+            .map_or("disconnected", |_| "connected, but does not answer");
         if view.oldest_in_doubt.is_some_and(is_old) {
             let count = branches(view.in_doubt);
             let detail = format!("it has {count} in doubt; the participant is {presence}");
@@ -247,24 +252,27 @@ impl Needs {
             add("PARTICIPANT_EXHAUSTED", &detail);
         }
         if view.rolled_back {
-            let detail = "it does not know what it acknowledged, and is kept out: an old copy or a backup was put back";
+            let detail = "it lacks a commit that it acknowledged, so it was restored from an old copy or a \
+                 backup; it is not allowed to join";
             add("STATE_ROLLED_BACK", detail);
         }
         if view.exchanged {
-            let detail = "another data directory or database took its name, and lacks what was done: if that is a mistake, stop it now";
+            let detail = "another data directory or database took its name, and lacks the earlier \
+                 transactions; if that is a mistake, stop the participant now";
             add("LINEAGE_CHANGED", detail);
         }
         if let count @ 1.. = view.undecidable {
             let count = branches(count);
             let detail = format!(
-                "it holds {count} that this coordinator's log does not know: decide there, by `covenant branch`"
+                "it holds {count} that this coordinator's log does not know; decide at the participant with \
+                 `covenant branch`"
             );
             add("UNDECIDABLE", &detail);
         }
         if let Some(since) = driver.away.get(name).filter(|since| is_old(**since)) {
             let detail = format!(
-                "away for {} s: see whether it is stopped, frozen or cut off. Committed transactions finish when it is back; \
-                 those that lack its vote abort at their deadline",
+                "disconnected for {} s: check whether it is stopped, frozen or unreachable. Committed \
+                 transactions finish when it reconnects; those that lack its vote abort at their deadline",
                 now.saturating_sub(*since) / 1_000
             );
             add("PARTICIPANT_AWAY", &detail);
@@ -278,8 +286,8 @@ impl Needs {
                 (None, None) => "and the decision is not known yet",
                 _ => continue,
             };
-            let by_hand = |how| format!("its branch was {how} by hand, {judged}");
-            let lost = "its branch was lost: nobody knows which way it went";
+            let by_hand = |how| format!("its branch was {how} manually, {judged}");
+            let lost = "its branch was lost, and it is not known whether it committed or aborted";
             let (code, detail) = match entry.what {
                 Heuristic::Commit => ("HEURISTIC_DAMAGE", by_hand("committed")),
                 Heuristic::Abort => ("HEURISTIC_DAMAGE", by_hand("aborted")),
@@ -291,7 +299,7 @@ impl Needs {
         }
         // Drains and pauses are listed because operators forget them.
         for whom in machine.drained() {
-            let detail = "an operator drains it: no new transaction is run";
+            let detail = "an operator is draining it: no new transaction is run";
             self.add("DRAINED", detail, whom, None);
         }
         for xid in machine.fold().paused.keys() {

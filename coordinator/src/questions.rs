@@ -23,7 +23,7 @@ impl Questions {
     ) -> Result<(u64, oneshot::Receiver<AnswerHistoryRequest>), Status> {
         self.0.retain(|_, (_, asker)| !asker.is_closed());
         if self.0.len() >= MAX_QUESTIONS {
-            let why = "too many questions wait for participants";
+            let why = "too many history queries are waiting for participants";
             return Err(refusal::exhausted("MAX_QUESTIONS", MAX_QUESTIONS, why));
         }
         // A random number keeps an answer to an earlier coordinator process from being taken for this one's.

@@ -204,7 +204,7 @@ impl Reader {
         let shown = head.and_then(|head| head.transaction_id.as_deref());
         let transaction_id = shown.and_then(|id| TransactionId::new(id).ok());
         let about = xid.map_or_else(|| String::from("an unknown transaction"), |xid| xid.to_string());
-        tracing::error!(code = "RECORD_QUARANTINED", ?lsns, %about, why, "a log record does not decode");
+        tracing::error!(code = "RECORD_QUARANTINED", ?lsns, %about, why, "a log record is corrupt");
         let piece = |bytes: &[u8]| {
             let transaction_id = transaction_id.clone();
             Record::Quarantined(Quarantined {

@@ -72,18 +72,18 @@ pub(crate) fn disk_full(path: &Path) -> Status {
 
 pub(crate) fn disk_full_text(path: &Path) -> String {
     let (path, min_mib) = (path.display(), MIN_ROOM_BYTES >> 20);
-    format!("the disk with {path} is full: nothing new is run until {min_mib} MiB are free; make room")
+    format!("the disk with {path} is full: new work is refused until {min_mib} MiB are free; free some space")
 }
 
 pub(crate) fn by_machine(why: Refusal) -> Status {
     match why {
         Refusal::Recovering => {
-            let message =
-                "the coordinator replays its log, or waits for room on its disk; send the same id again";
+            let message = "the coordinator is replaying its log, or waiting for room on its disk; send the same id again";
             new(Code::Unavailable, "RECOVERING", message)
         }
         Refusal::OtherContent => {
-            let message = "this transaction id is known with other branches or operations or events; use a new id for new content";
+            let message = "this transaction id was already used with other branches, operations or events; use \
+                 a new id for new content";
             new(Code::AlreadyExists, "OTHER_CONTENT", message)
         }
         Refusal::CreatedAhead {
@@ -94,8 +94,8 @@ pub(crate) fn by_machine(why: Refusal) -> Status {
             Code::InvalidArgument,
             "CREATED_AHEAD",
             format!(
-                "created is {}, the coordinator's clock says {}: more than max_created_ahead_ms {max_ahead_ms} ahead; \
-                 set the caller's clock",
+                "created is {}, but the coordinator's clock says {}. That is more than max_created_ahead_ms \
+                 {max_ahead_ms} ahead; correct the caller's clock",
                 timestamp(created),
                 timestamp(now)
             ),
@@ -113,12 +113,12 @@ pub(crate) fn by_machine(why: Refusal) -> Status {
         ),
         Refusal::Exhausted { bound, value } => exhausted(bound, value, "the coordinator is full"),
         Refusal::Drained(None) => {
-            let message =
-                "an operator drains this coordinator, and it takes no new work; send the same id again later";
+            let message = "an operator is draining this coordinator, so it takes no new work; send the same id again \
+                 later";
             new(Code::Unavailable, "DRAINED", message)
         }
         Refusal::Drained(Some(name)) => {
-            let message = format!("an operator drains participant {name}; send the same id again later");
+            let message = format!("an operator is draining participant {name}; send the same id again later");
             with_values(Code::Unavailable, "DRAINED", message, &[("participant", &name)])
         }
         Refusal::Denied(denial) => new(Code::FailedPrecondition, denial.code, denial),
@@ -130,32 +130,33 @@ pub(crate) fn of_join(why: JoinRefusal) -> Status {
         JoinRefusal::Recovering => (
             Code::Unavailable,
             "RECOVERING",
-            "the coordinator replays its log; join again",
+            "the coordinator is replaying its log; join again",
         ),
         JoinRefusal::OtherLineageJoined => (
             Code::FailedPrecondition,
             "OTHER_LINEAGE_JOINED",
-            "a participant of this name with another data directory is joined; stop it, or use another name",
+            "a participant of this name with another data directory is already connected; stop it, or use \
+             another name",
         ),
         JoinRefusal::Outdated => (
             Code::Aborted,
             "SESSION_OUTDATED",
-            "a newer session of this participant is joined",
+            "a newer session of this participant is connected",
         ),
         JoinRefusal::IncarnationConflict => (
             Code::FailedPrecondition,
             "INCARNATION_CONFLICT",
-            "this data directory is a copy: another one of the same lineage joined with this start's counter or a higher \
-             one, and what it stored since is missing here. Stop this participant, do not start it again, and run the \
-             one whose data directory was used last",
+            "this data directory is a copy. Another directory of the same lineage has joined with the same or a \
+             higher incarnation, and what it has stored since then is missing here. Stop this participant, do not \
+             start it again, and run the one whose data directory was used last",
         ),
         JoinRefusal::RolledBack => (
             Code::FailedPrecondition,
             "STATE_ROLLED_BACK",
-            "this participant has acknowledged transactions that it does not know any more: a backup or an older copy of \
-             its data was put back, or its version does not say what it knows. Stop it, and run the one whose data was \
-             used last. If that is lost, `covenant participant retire` lets this one join, and `covenant reconcile` \
-             says what its books lack",
+            "this participant lacks commits that it acknowledged. Either it was restored from a backup or an \
+             older copy of its data, or its version does not report which commits it has. Stop it, and run the \
+             one whose data was used last. If that data is lost, `covenant participant retire` lets this one \
+             join, and `covenant reconcile` lists what it lacks",
         ),
         JoinRefusal::TooManyParticipants => (
             Code::ResourceExhausted,

@@ -159,7 +159,7 @@ impl Ticket {
         state.waiting.push_back((self.number, answer));
         if state.bytes > MAX_UNREAD_BYTES {
             **state = State::default();
-            let what = "too many answers of this stream wait to be read";
+            let what = "the caller has left too many answers on this stream unread";
             state.end = Some(refusal::exhausted("MAX_UNREAD_BYTES", MAX_UNREAD_BYTES, what));
         }
         state.wake();

@@ -98,7 +98,10 @@ impl SendQueue {
         state.wake();
         let bound = self.max_bytes;
         if state.bytes > bound {
-            let why = format!("more than max_send_queue_bytes {bound} wait for this session; join again");
+            let why = format!(
+                "more than max_send_queue_bytes {bound} bytes are waiting to be sent in this \
+                 session; join again"
+            );
             return Err(Status::resource_exhausted(why));
         }
         Ok(())

@@ -74,7 +74,7 @@ impl Copier {
         let mark = match (ours, state.closed.as_deref()) {
             (Some(mark), Some(UNFINISHED)) => mark,
             (Some(_), None) if !is_plain => return Ok(state.start == 0),
-            _ if is_plain => return Err(self.refusal("has a log already; give another /PREFIX")),
+            _ if is_plain => return Err(self.refusal("already has a log; give another /PREFIX")),
             _ => return Err(self.not_continued()),
         };
         set_role(directory, REPLICA_ROLE)?;

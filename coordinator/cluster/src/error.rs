@@ -19,7 +19,8 @@ pub enum Error {
     Quota,
     /// No other member provided a copy of its replica. Worth trying again.
     #[error(
-        "etcd no longer has the beginning of the log, and no member gave its replica ({0}); start a coordinator that has one"
+        "etcd no longer has the beginning of the log, and no member provided a copy of its replica ({0}); \
+         start a coordinator that has one"
     )]
     NoPeer(String),
     /// etcd has no log, and this member may not create one. Worth trying again.

@@ -35,5 +35,9 @@ fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 fn random() -> Result<u64, Error> {
-    getrandom::u64().map_err(|error| Error::Settings(format!("the system gave no random numbers: {error}")))
+    getrandom::u64().map_err(|error| {
+        Error::Settings(format!(
+            "the operating system's random number generator failed: {error}"
+        ))
+    })
 }

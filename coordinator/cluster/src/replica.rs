@@ -236,11 +236,11 @@ impl Replica {
             let cleared = lock(&self.writing);
             self.position().map(|position| (*cleared, position))
         };
-        let replaced = || Error::NoPeer("it is getting one itself".to_owned());
+        let replaced = || Error::NoPeer("it is copying a replica itself".to_owned());
         let mut send = |piece| {
             send(piece)
                 .then_some(())
-                .ok_or_else(|| Error::NoPeer("the receiver has left".to_owned()))
+                .ok_or_else(|| Error::NoPeer("the receiver has disconnected".to_owned()))
         };
         let (cleared, began) = now().ok_or_else(replaced)?;
         // The log's id comes first, so that the receiver can check it before clearing its own replica.

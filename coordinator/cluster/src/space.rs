@@ -75,7 +75,7 @@ impl Space {
         let sizes =
             format!("etcd's database has {bytes} bytes, {used} of them in use, and its quota is {quota}");
         let assumed = match self.is_quota_assumed {
-            true => " (assumed; if it is another, set etcd.quota_bytes)",
+            true => " (assumed; if the quota is different, set etcd.quota_bytes)",
             false => "",
         };
         let way = match self.is_short() {
@@ -85,7 +85,7 @@ impl Space {
         if self.has_alarm {
             Some(("ETCD_FULL", Error::Quota.to_string()))
         } else if self.is_full() {
-            Some(("ETCD_FULL", format!("{sizes}, so nothing new is run. {way}")))
+            Some(("ETCD_FULL", format!("{sizes}, so new work is refused. {way}")))
         } else if self.percent(bytes) >= FILLING_PERCENT {
             let why = format!("{sizes}{assumed}; at the quota etcd refuses all writes. {way}");
             Some(("ETCD_FILLING", why))

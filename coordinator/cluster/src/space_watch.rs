@@ -62,8 +62,8 @@ pub(crate) async fn run(member: Weak<Member>) {
 /// What is unwise about the set-up, although nothing is wrong yet.
 fn warning(space: &Space, settings: &Settings, is_size_denied: bool) -> Option<String> {
     if is_size_denied {
-        let why = "this release of etcd tells its size only to the role root, so nothing warns before it is full; upgrade etcd \
-                   to its latest patch release, or watch its own metrics";
+        let why = "this release of etcd reports its size only to the role root, so there is no warning \
+             before it is full; upgrade etcd to its latest patch release, or watch its own metrics";
         return Some(why.to_owned());
     }
     let (quota, needed) = (space.quota_bytes, 2 * settings.max_kept_bytes());

@@ -175,8 +175,9 @@ impl Member {
     /// H8: closes the log, because etcd has lost batches that this replica has. Members further behind cannot know.
     fn close_lost(&self, state: &State, mark: Mark) -> Error {
         let why = format!(
-            "etcd's log, which ends at offset {}, does not continue the replica of {}, which ends at {}: an old copy of etcd was put \
-             back, or keys were changed. Decisions may be missing there; keep every data directory, and follow docs/operating/runbook.md, LOG_CLOSED",
+            "etcd's log, which ends at offset {}, does not continue the replica of {}, which ends at {}: etcd \
+             was restored from an old copy, or keys were changed. Decisions may be missing there; keep every data \
+             directory, and follow docs/operating/runbook.md, LOG_CLOSED",
             state.end(),
             self.address,
             mark.offset
@@ -258,7 +259,7 @@ impl Member {
         // Ask standbys first, because they are less busy than the owner.
         peers.sort_by_key(is_owner);
         drop(view);
-        let mut last = "none has been heard from yet".to_owned();
+        let mut last = "no other member has been seen yet".to_owned();
         for peer in peers {
             match self.copy_from(&peer, log) {
                 Err(Error::NoPeer(why)) => last = format!("{peer}: {why}"),
@@ -272,7 +273,7 @@ impl Member {
         let failed = |status: tonic::Status| Error::NoPeer(etcd::describe(&status));
         let uri: http::Uri = peer
             .parse()
-            .map_err(|_| Error::NoPeer("it is no URL".to_owned()))?;
+            .map_err(|_| Error::NoPeer("its address is not a URL".to_owned()))?;
         let dialer =
             Dialer::new(&uri, Some(&self.credentials)).map_err(|why| Error::NoPeer(why.to_string()))?;
         let asked = async {
@@ -295,7 +296,8 @@ impl Member {
                 }
                 if self.replica.mark().is_some() {
                     tracing::warn!(
-                        "etcd has let go of what this replica lacks; if this repeats, raise etcd.keep_bytes"
+                        "etcd has already deleted batches that this replica lacks; if this repeats, raise \
+                         etcd.keep_bytes"
                     );
                 }
                 self.replica.clear()?;

@@ -36,7 +36,10 @@ async fn renew(tenure: Weak<Tenure>) -> Option<()> {
         if let Some((code, why)) = member.unfitness()
             && let Some(standby) = member.standbys().first()
         {
-            tracing::error!(code, "a standby gets this coordinator's log, because {why}");
+            tracing::error!(
+                code,
+                "this coordinator hands the log over to a standby, because {why}"
+            );
             tenure.release(&standby.address).await;
         }
         // Count the lease from the try that was answered, so that an outage does not also shorten the next lease.

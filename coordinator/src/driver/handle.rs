@@ -183,7 +183,7 @@ impl Handle {
         if self.phase.borrow().is_starting() {
             return Err(refusal::by_machine(Refusal::Recovering));
         }
-        let full = "too many calls wait for the coordinator";
+        let full = "too many calls are waiting for the coordinator";
         self.calls.try_reserve().map_err(|error| match error {
             TrySendError::Full(()) => refusal::exhausted("MAX_QUEUED_CALLS", MAX_QUEUED_CALLS, full),
             TrySendError::Closed(()) => refusal::stopping(),

@@ -270,9 +270,9 @@ impl Driver {
             self.clock_line_at = self.now() + RepeatedLines::<Line>::PERIOD_MS;
             tracing::warn!(
                 ahead_s = (retained_since - wall) / 1_000,
-                "the log was made or used while the clock was ahead: until the clock has caught up, new transactions are \
-                 answered EXPIRED or UNKNOWN and are not run. Check the clock; if it is right now, wait, or begin with a \
-                 new data directory once nothing is in doubt"
+                "the log was created or used while the clock was ahead. Until the clock has caught up, new \
+                 transactions are answered EXPIRED or UNKNOWN and are not run. Check the clock. If it is correct, \
+                 either wait, or start with a new data directory once nothing is in doubt"
             );
         }
     }

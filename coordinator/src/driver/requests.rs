@@ -70,7 +70,7 @@ impl Driver {
     pub(crate) fn check_room(&self) -> Result<(), Status> {
         if self.journal.is_backlogged() {
             let bound = covenant_journal::limits::MAX_BACKLOG_BYTES;
-            let what = "the log does not keep up";
+            let what = "writes to the log cannot keep up";
             return Err(refusal::exhausted("MAX_BACKLOG_BYTES", bound, what));
         }
         if let Some(why) = self.tenure.as_ref().and_then(|tenure| tenure.why_full()) {

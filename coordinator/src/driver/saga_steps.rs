@@ -93,12 +93,12 @@ impl Driver {
         let answer = match &reply {
             // R3 or R4 applied, so this try ran nothing, and the saga has the answers to all earlier tries.
             Reply::Transaction(view) if view.xid.is_none() => Answer::NotDone(
-                "the coordinator runs no new ids now; see `covenant status`".into(),
+                "the coordinator does not run new transactions at the moment; see `covenant status`".into(),
                 None,
             ),
             Reply::Transaction(view) => (&**view).into(),
             Reply::Refused(Refusal::OtherContent) => {
-                Answer::Impossible(format!("somebody else has used the id {key}"))
+                Answer::Impossible(format!("another caller has used the id {key}"))
             }
             Reply::Refused(
                 why @ Refusal::Exhausted {
@@ -110,7 +110,7 @@ impl Driver {
             Reply::Refused(Refusal::Drained(whom)) => {
                 let whom = whom.as_ref().map_or("the coordinator", |name| name.as_str());
                 Answer::Deferred(format!(
-                    "an operator drains {whom}; the step waits until that ends"
+                    "an operator is draining {whom}; the step waits until the drain ends"
                 ))
             }
             Reply::Refused(why @ Refusal::ParticipantUnknown(name)) => {

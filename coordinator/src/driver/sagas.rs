@@ -39,7 +39,10 @@ impl Driver {
         match self.sagas.barriers.insert(name.clone(), barrier.clone()) {
             Some(before) if before == barrier => return,
             Some(_) => {
-                tracing::warn!(service = name, "it has joined with another database than before");
+                tracing::warn!(
+                    service = name,
+                    "the service has reconnected with a different database"
+                );
                 // The sagas must first learn that the old session's unanswered actions are UNKNOWN.
                 self.run_sagas();
                 self.step_sagas(Event::BarrierChanged(name.clone()));

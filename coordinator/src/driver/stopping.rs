@@ -86,7 +86,8 @@ impl Driver {
         if branches > 0 && self.tenure.is_none() {
             tracing::warn!(
                 branches,
-                "abort decided, not confirmed: they may hold until the next start"
+                "abort decided, not confirmed: these branches may keep their holds until the coordinator starts \
+                 again"
             );
         }
         let left = self.machine.running_after(None).map(unfinished).collect();

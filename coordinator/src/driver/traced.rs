@@ -133,7 +133,7 @@ impl Traced {
     pub(crate) fn left(&mut self, request: RequestId) {
         if let Some(called) = self.calls.remove(&request) {
             self.spans
-                .add(called.span().failed("the caller left before the answer"));
+                .add(called.span().failed("the caller disconnected before the answer"));
         }
     }
 
@@ -248,7 +248,7 @@ impl Traced {
                     self.ended(outcome.xid, "aborted before it voted");
                 }
             }
-            Record::End(xid) => self.ended(*xid, "no acknowledgement; the branch was settled otherwise"),
+            Record::End(xid) => self.ended(*xid, "no acknowledgement; the branch was settled in another way"),
             _ => {}
         }
     }

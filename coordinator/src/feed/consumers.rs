@@ -135,7 +135,7 @@ pub(crate) struct Reader {
 }
 
 fn taken_over(name: &str) -> Status {
-    let why = format!("a newer subscriber reads as {name}; give each reader a name of its own");
+    let why = format!("a newer subscriber uses the consumer name {name}; give each reader its own name");
     refusal::new(Code::Aborted, "CONSUMER_TAKEN_OVER", why)
 }
 
@@ -183,7 +183,8 @@ impl Subscribers {
             return Ok(());
         }
         let why = format!(
-            "{subscription} is not the present subscription of {name}; subscribe, and give the number of its frames"
+            "{subscription} is not the current subscription of {name}; subscribe, and give the subscription \
+             number from the frames that you receive"
         );
         Err(refusal::new(Code::FailedPrecondition, "SUBSCRIPTION_ENDED", why))
     }

@@ -281,13 +281,14 @@ fn damaged(position: u64, last: u64) -> Status {
         "EVENTS_DAMAGED",
         position + 1,
         last,
-        "are damaged on the disk",
+        "are corrupt on disk",
     )
 }
 
 fn gap(code: Code, reason: &str, first: u64, last: u64, why: &str) -> Status {
     let message = format!(
-        "the events {first} to {last} {why}; to go on without them: covenant event consumer reset NAME --to {last}"
+        "the events {first} to {last} {why}; to continue without them, run: covenant event consumer reset \
+         NAME --to {last}"
     );
     refusal::with_values(code, reason, message, &[("first", &first), ("last", &last)])
 }

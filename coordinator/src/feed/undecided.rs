@@ -37,7 +37,7 @@ impl Undecided {
         if events.is_empty() || self.bytes < MAX_UNDECIDED_EVENT_BYTES {
             return Ok(());
         }
-        let what = "too many events wait for their decisions";
+        let what = "too many events are waiting for their transactions to be decided";
         Err(refusal::exhausted(
             "MAX_UNDECIDED_EVENT_BYTES",
             MAX_UNDECIDED_EVENT_BYTES,

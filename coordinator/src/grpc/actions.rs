@@ -48,7 +48,7 @@ impl ActionService for SagaApi {
         let peer = Peer::of(&request);
         let CompleteActionRequest { key, answer } = request.into_inner();
         let key = Key::parse(&key)
-            .ok_or_else(|| invalid("key", "give that of a saga's action, such as order-7/2/do"))?;
+            .ok_or_else(|| invalid("key", "give the key of a saga's action, such as order-7/2/do"))?;
         let answer =
             answer.filter(|one| matches!(one.outcome(), ActionOutcome::Done | ActionOutcome::Refused));
         let answer = answer.ok_or_else(|| invalid("answer", "give the outcome DONE or REFUSED"))?;
@@ -151,7 +151,7 @@ async fn session(
             return Err(refusal::exhausted(
                 "MAX_SERVICES",
                 MAX_SERVICES,
-                "too many names of services are known",
+                "too many service names are registered",
             ));
         }
         let id = driver.services.join(hello.clone(), queue)?;

@@ -28,10 +28,10 @@ pub(super) fn operate(
 ) -> Result<(Vec<v1::Consequence>, Option<Pending<()>>), Status> {
     let by = operator(&request.actor, &request.reason)?;
     if request.etag.is_empty() && !request.validate_only {
-        let why = "it is required: the etag of the state that you looked at";
+        let why = "it is required: the etag of the state that you read";
         return Err(invalid("etag", why));
     }
-    let given = request.order.ok_or_else(|| invalid("order", "there is none"))?;
+    let given = request.order.ok_or_else(|| invalid("order", "it is required"))?;
     let order = order(driver, given)?;
     let allowed = driver.machine.may(&order);
     allowed.map_err(|denial| refusal::by_machine(Refusal::Denied(denial)))?;
@@ -53,8 +53,8 @@ pub(super) fn operate(
 }
 
 pub(super) fn other_state() -> Status {
-    let why =
-        "it is not as it was when you looked at it, and nothing was done; look again, then decide again";
+    let why = "its state changed since you read it (etag mismatch), and nothing was done; read it again before you \
+         decide";
     refusal::new(Code::FailedPrecondition, "OTHER_STATE", why)
 }
 
@@ -74,7 +74,10 @@ pub(super) fn operator(actor: &str, reason: &str) -> Result<Operator, Status> {
 /// Checks that a text is not blank and has at most `max` bytes.
 fn words_of(field: &str, text: &str, max: usize) -> Result<Arc<str>, Status> {
     if text.trim().is_empty() || text.len() > max {
-        let why = format!("it has {} bytes; give 1 to {max} that say something", text.len());
+        let why = format!(
+            "it has {} bytes; give 1 to {max} that are not all blank",
+            text.len()
+        );
         return Err(invalid(field, why));
     }
     Ok(Arc::from(text))
@@ -121,7 +124,8 @@ fn decide(driver: &mut Driver, given: &v1::DecideOrder) -> Result<Order, Status>
     };
     if !most.contains(&participants.len()) {
         let why = format!(
-            "there are {}; with COMMIT name the 1 to {MAX_BRANCHES} that it commits, with ABORT none",
+            "there are {}; with COMMIT, name the 1 to {MAX_BRANCHES} participants that commit; with ABORT, name \
+             none",
             participants.len()
         );
         return Err(invalid("participants", why));

@@ -137,7 +137,8 @@ fn not_owner(member: &Member) -> Status {
         (Some(owner), _) => format!("this coordinator is a standby; the owner is {owner}"),
         (None, Some((_, problem))) => format!("this coordinator is a standby and knows no owner: {problem}"),
         (None, None) => {
-            "this coordinator is a standby, and nobody owns the log just now; try again".to_owned()
+            "this coordinator is a standby, and no coordinator owns the log at the moment; try again"
+                .to_owned()
         }
     };
     refusal::with_values(

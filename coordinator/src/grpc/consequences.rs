@@ -15,9 +15,9 @@ pub(super) fn of(machine: &Coordinator, order: &Order) -> Vec<Consequence> {
         Order::Forget { xid, participant } => {
             let entry = machine.fold().heuristic_entry(*xid, participant);
             let what = if entry.is_some_and(|entry| entry.what == Heuristic::Hazard) {
-                "its branch counts as resolved; what it holds stays as it is"
+                "its branch counts as resolved; its data does not change"
             } else {
-                "it drops its record of what was done by hand, now or when it joins"
+                "it deletes its record of the manual decision, now or when it reconnects"
             };
             vec![to(Some(participant), what)]
         }
@@ -34,7 +34,8 @@ pub(super) fn of(machine: &Coordinator, order: &Order) -> Vec<Consequence> {
             named.chain(away).chain([to(None, others)]).collect()
         }
         Order::ClearSuspect => {
-            let stays = "a branch of it that is in doubt, and whose decision was lost, stays so until it is resolved there";
+            let stays = "if it has a branch in doubt whose decision was lost, that branch stays in doubt \
+                 until it is resolved at the participant";
             let serves = "serves again; for 1 min it answers a new id UNKNOWN and does not run it, and `covenant status` says when that is over";
             let participants = machine.participants_after(None).take(MAX_LISTED);
             let participants = participants.map(|view| to(Some(&view.name), stays));
@@ -51,18 +52,23 @@ fn of_control(machine: &Coordinator, control: &Control) -> Vec<Consequence> {
             let branches = view.iter().flat_map(|view| &view.branches);
             return branches.map(|one| of_branch(machine, control, one)).collect();
         }
-        Control::Drain(whom) => (whom.as_ref(), "takes no new transaction; what runs ends"),
+        Control::Drain(whom) => (
+            whom.as_ref(),
+            "takes no new transactions; those that are running finish",
+        ),
         Control::Undrain(whom) => (whom.as_ref(), "takes new transactions again"),
         Control::Retain(_) => (None, "keeps outcomes as configured"),
         Control::Dismiss => (
             None,
-            "stops reporting the damaged records that name no attempt; what they may be about stays UNKNOWN",
+            "stops reporting the corrupt records that name no attempt; the transactions that they may belong to \
+             stay UNKNOWN",
         ),
         Control::Retire(name) if is_busy(name) => (
             Some(name),
-            "loses its name; undecided transactions with it abort, and its committed branches become hazards to forget",
+            "loses its name; undecided transactions with it abort, and its committed branches become hazards, \
+             which an operator must forget",
         ),
-        Control::Retire(name) => (Some(name), "loses its name; it owes nothing"),
+        Control::Retire(name) => (Some(name), "loses its name; it has no unfinished transactions"),
     };
     vec![to(whom, what)]
 }
@@ -73,13 +79,13 @@ fn of_branch(machine: &Coordinator, control: &Control, branch: &BranchView) -> C
     let is_joined = |lineage| machine.is_joined(&branch.participant, lineage);
     let what = match (control, branch.state, branch.lineage.is_some_and(is_joined)) {
         (Abort(_), Prepared, true) => "it is told ABORT, and releases what it holds",
-        (Abort(_), Prepared, false) => "it holds on until it joins, asks, and is answered ABORT",
+        (Abort(_), Prepared, false) => "it keeps its holds until it reconnects, asks, and is answered ABORT",
         (Abort(_), Preparing, true) => "it is told ABORT, and does not vote any more",
-        (Abort(_), Preparing, false) => "it is away, and learns of the abort when it is back",
+        (Abort(_), Preparing, false) => "it is disconnected, and learns of the abort when it reconnects",
         (Abort(_), ..) => "it holds nothing, and is told nothing",
-        (Pause(_), Committing, _) => "it is sent COMMIT no more, and still answered when it asks",
+        (Pause(_), Committing, _) => "it is no longer sent COMMIT, but still gets an answer when it asks",
         (_, Committing, true) => "it is sent COMMIT again at once",
-        (_, Committing, false) => "it is away, and is sent COMMIT as soon as it joins",
+        (_, Committing, false) => "it is disconnected, and is sent COMMIT as soon as it reconnects",
         _ => "it needs nothing",
     };
     to(Some(&branch.participant), what)

@@ -23,7 +23,12 @@ use crate::reply::Reported;
 /// Validates an Execute request and converts it for the machine.
 pub(super) fn execute(request: v1::ExecuteRequest, limits: &Limits) -> Result<ExecuteCall, Status> {
     let transaction_id = transaction_id(&request.transaction_id)?;
-    let missing = || invalid("created", "it is required: the caller's first time for this id");
+    let missing = || {
+        invalid(
+            "created",
+            "it is required: the time at which the caller first used this id",
+        )
+    };
     let created = created(request.created)?.ok_or_else(missing)?;
     let wait = match v1::Wait::try_from(request.wait) {
         Ok(v1::Wait::Unspecified | v1::Wait::Decided) => Wait::Decided,
@@ -108,7 +113,7 @@ pub(super) fn created(given: Option<Timestamp>) -> Result<Option<UnixMillis>, St
         (Ok(seconds @ ..=253_402_300_799), Ok(nanos @ ..1_000_000_000)) => {
             Ok(Some(seconds * 1_000 + nanos / 1_000_000))
         }
-        _ => Err(invalid("created", "it is no time between 1970 and 9999")),
+        _ => Err(invalid("created", "it is not a time between 1970 and 9999")),
     }
 }
 
@@ -129,7 +134,7 @@ pub(super) fn millis(field: &str, given: Option<Duration>, default: Millis) -> R
         .filter(|_| (0..1_000_000_000).contains(&given.nanos))
         .and_then(|seconds| seconds.checked_mul(1_000))
         .map(|millis| millis.saturating_add(u64::from(given.nanos.unsigned_abs()).div_ceil(1_000_000)));
-    millis.ok_or_else(|| invalid(field, "it is negative or no duration"))
+    millis.ok_or_else(|| invalid(field, "it is negative or not a valid duration"))
 }
 
 pub(super) fn transaction(Reported { view, unconfirmed }: &Reported) -> v1::Transaction {
@@ -155,7 +160,8 @@ fn detail(view: &View, now: impl Fn() -> UnixMillis) -> String {
     if too_old && view.retained_since > now() {
         let until = timestamp(view.retained_since);
         return format!(
-            "this coordinator's log was made or used while its clock was ahead: nothing new is run until {until}"
+            "this coordinator's log was created or used while its clock was ahead, so no new transaction is run \
+             until {until}"
         );
     }
     view.unknown.map(unknown).unwrap_or_default().to_owned()
@@ -165,18 +171,19 @@ fn detail(view: &View, now: impl Fn() -> UnixMillis) -> String {
 fn unknown(cause: UnknownCause) -> &'static str {
     match cause {
         UnknownCause::BeforeBirth => {
-            "the id was first used before this coordinator's log was made; ask the coordinator that had it then"
+            "the id was first used before this coordinator's log was created; ask the coordinator that was in \
+             use at that time"
         }
         UnknownCause::Suspect => {
-            "the end of this coordinator's log was lost (SUSPECT), and with it perhaps this outcome; an operator must \
-             restore the log, and nothing new is run until then"
+            "the end of this coordinator's log was lost (SUSPECT), and this outcome may have been in it; no new \
+             transaction is run until an operator has restored the log"
         }
         UnknownCause::TailLost => {
-            "the end of this coordinator's log was lost after this id was first used, and with it perhaps this outcome; \
-             ask the participants what they hold"
+            "the end of this coordinator's log was lost after this id was first used, and this outcome may have \
+             been in it; ask the participants what they hold"
         }
         UnknownCause::Quarantined => {
-            "a stored record that does not decode is about this id, or may be; an operator must decide"
+            "a corrupt record belongs or may belong to this id; an operator must decide the outcome"
         }
         UnknownCause::OtherAttempt => {
             "another attempt of this id took effect at a participant; ask the participants what they hold"
@@ -204,11 +211,11 @@ fn reason(reason: &AbortReason, missing_votes: &[Name]) -> v1::AbortReason {
         AbortReason::VoteNo(name, no) => (name.as_str(), &*no.detail),
         AbortReason::HeuristicAbort(name) => (
             name.as_str(),
-            "the branch was aborted by hand before the decision",
+            "the branch was aborted manually before the decision",
         ),
         AbortReason::LineageChanged(name) => (
             name.as_str(),
-            "the participant came back with another data directory before the decision",
+            "the participant reconnected with another data directory before the decision",
         ),
         AbortReason::Deadline => {
             missed = missing(missing_votes);

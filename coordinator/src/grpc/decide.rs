@@ -31,8 +31,8 @@ pub(super) fn check(driver: &Driver, xid: Xid, decision: Decision, named: &[Name
             )
         } else if !is_holder && driver.machine.is_joined(name, lineage) {
             format!(
-                "an earlier data directory or database of {name} holds a branch of this attempt, which this order would \
-                 abort. First decide it there with `covenant branch resolve`"
+                "an earlier data directory or database of {name} holds a branch of this attempt, which this \
+                 command would abort. First decide it there with `covenant branch resolve`"
             )
         } else {
             continue;

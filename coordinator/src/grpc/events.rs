@@ -59,7 +59,13 @@ impl EventService for EventApi {
         if !request.get_ref().consumer.is_empty() {
             check_consumer(&request, &request.get_ref().consumer)?;
         }
-        let full = |_| refusal::exhausted("MAX_SUBSCRIPTIONS", MAX_SUBSCRIPTIONS, "too many read the feed");
+        let full = |_| {
+            refusal::exhausted(
+                "MAX_SUBSCRIPTIONS",
+                MAX_SUBSCRIPTIONS,
+                "too many subscribers are reading the feed",
+            )
+        };
         let place = Arc::clone(&self.streams).try_acquire_owned().map_err(full)?;
         let handle = self.handle.clone();
         let reader = subscription::reader(request.metadata())?;
@@ -122,7 +128,7 @@ impl EventService for EventApi {
             return Err(refusal::exhausted(
                 "MAX_CONSUMERS",
                 MAX_CONSUMERS,
-                "too many consumers report",
+                "too many consumers are reporting their status",
             ));
         }
         Ok(Response::new(v1::ReportDeliveryResponse {}))
@@ -154,7 +160,10 @@ fn acknowledge(
     name("consumer", consumer)?;
     driver.feed.subscribers.check(consumer, request.subscription)?;
     if position > newest {
-        let why = format!("it is {position}, and the newest event is {newest}; give that of a frame");
+        let why = format!(
+            "it is {position}, and the newest event is {newest}; give the position from a frame that \
+             you received"
+        );
         return Err(invalid("position", why));
     }
     if driver.feed.consumers.get(consumer).and_then(|one| one.position) < Some(position) {
@@ -174,7 +183,7 @@ fn prepare(letter: &mut DeadLetter) -> Result<(), Status> {
         return Err(invalid("put", why));
     }
     if letter.state() == DeadLetterState::Unspecified {
-        return Err(invalid("put", format!("the letter {id} has no state")));
+        return Err(invalid("put", format!("the dead letter {id} has no state")));
     }
     let (bytes, most) = (
         letter.event.as_ref().map_or(0, Message::encoded_len),

@@ -103,14 +103,16 @@ impl Reader {
         let NumberedCall { number, execute } = call;
         if number <= self.last {
             let last = self.last;
-            let what =
-                format!("{number} follows {last}; the numbers of a stream begin at 1 or above, and rise");
+            let what = format!(
+                "{number} follows {last}; the call numbers of a stream must begin at 1 or above, \
+                     and increase"
+            );
             return Err(refusal::invalid("number", what));
         }
         self.last = number;
         let ticket = self.answers.ticket(number);
         let execute = if self.answers.under_way() > MAX_STREAM_CALLS {
-            let what = "too many calls are under way on this stream";
+            let what = "too many calls are in progress on this stream";
             Err(refusal::exhausted("MAX_STREAM_CALLS", MAX_STREAM_CALLS, what))
         } else {
             let missing = || refusal::invalid("execute", "it is required");

@@ -41,7 +41,7 @@ pub(super) fn operate(
         &request.consumer,
     );
     convert::name("consumer", name)?;
-    let order = request.order.ok_or_else(|| invalid("order", "there is none"))?;
+    let order = request.order.ok_or_else(|| invalid("order", "it is required"))?;
     let unknown = || {
         not_found(format!(
             "there is no consumer {name}; see `covenant event consumer list`"
@@ -80,7 +80,7 @@ pub(super) fn operate(
             }
             driver.change_consumer(name, change, Some(entry.encode()));
             if let Some((code, reason)) = ends {
-                let why = format!("by an operator's order the consumer {name} is {after}");
+                let why = format!("an operator changed the consumer {name}; it is now {after}");
                 driver.feed.subscribers.end(name, refusal::new(code, reason, why));
             }
         }
@@ -147,7 +147,7 @@ fn letter_step(consumer: &Consumer, id: &str, order: &Order) -> Result<Step, Sta
     }
     if letter.state() == DeadLetterState::Waiting {
         return Err(other_state(&format!(
-            "{id} waits for an earlier letter of its subject; retry or drop that one"
+            "{id} waits for an earlier dead letter with the same subject; retry or drop that one"
         )));
     }
     letter.set_state(DeadLetterState::Retry);

@@ -111,7 +111,8 @@ pub(crate) async fn ask(
         Some(answer) => match tokio::time::timeout(timeout, answer).await {
             Ok(answer) => checked(answer.map_err(|_| refusal::unanswered())?, prefix, after),
             Err(_) => Err(format!(
-                "it did not answer within {timeout:.1?}, so it is busy or too old to know the question"
+                "it did not answer within {timeout:.1?}, so it is busy or its version is too old to support this \
+                 query"
             )),
         },
     };

@@ -85,7 +85,7 @@ pub(super) fn status_without_room(store: &str) -> v1::GetStatusResponse {
     let need = v1::Need {
         code: "DISK_FULL".to_owned(),
         detail: cut(&format!(
-            "the disk with {store} is full, and the start waits until it has room; make room"
+            "the disk with {store} is full, and the coordinator cannot start until it has room; free some space"
         )),
         ..v1::Need::default()
     };

@@ -50,7 +50,7 @@ pub(super) fn take<T>(
 
 /// Reads a token with `parse`; `None` for the empty token of the first page.
 pub(super) fn decode<T>(token: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Status> {
-    let foreign = || invalid("page_token", "it is not one that this server gave");
+    let foreign = || invalid("page_token", "it is not a token that this server returned");
     let parsed = (!token.is_empty()).then(|| parse(token).ok_or_else(foreign));
     parsed.transpose()
 }

@@ -70,7 +70,7 @@ impl Budget {
             return Err(refusal::exhausted(
                 "MAX_UNFINISHED_BYTES",
                 self.max_bytes,
-                "too much is held of messages that have not arrived whole",
+                "partly received messages take too much memory",
             ));
         }
         Ok(())

@@ -92,7 +92,7 @@ impl Reader {
         let (hello, version) = frame::from_hello(&first.hello.ok_or_else(missing)?).map_err(bad_frame)?;
         self.peer.require_name(Role::Participant, hello.name.as_str())?;
         if hello.incarnation.counter == 0 {
-            let why = "it is 0; the first start of a lineage is 1";
+            let why = "it is 0; the counter of a lineage begins at 1";
             return Err(invalid("hello.incarnation.counter", why));
         }
         if hello.lineage == Lineage(0) {
@@ -119,7 +119,7 @@ impl Reader {
             && !self.send_queue.has_ended()
         {
             if request.hello.is_some() {
-                return Err(invalid("hello", "a session says it once"));
+                return Err(invalid("hello", "send it only once per session"));
             }
             let messages = request.messages.into_iter().map(|mut message| {
                 let events = match &mut message.content {

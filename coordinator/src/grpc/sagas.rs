@@ -71,7 +71,12 @@ impl SagaService for SagaApi {
         let headers = trace_context(request.metadata());
         let request = request.into_inner();
         let id = saga_id(&request.saga_id)?;
-        let missing = || invalid("created", "it is required: the caller's first time for this id");
+        let missing = || {
+            invalid(
+                "created",
+                "it is required: the time at which the caller first used this id",
+            )
+        };
         let created_unix_ms = convert::created(request.created)?.ok_or_else(missing)?;
         let definition = request.definition.unwrap_or_default();
         covenant_saga::check(&definition).map_err(|why| invalid("definition", why))?;
@@ -217,15 +222,15 @@ fn order(request: &ResolveSagaRequest) -> Result<Order, Status> {
     if request.etag.is_empty() && !request.validate_only {
         return Err(invalid(
             "etag",
-            "it is required: the etag of the state that you looked at",
+            "it is required: the etag of the state that you read",
         ));
     }
     let note = match request.order() {
-        SagaOrder::Unspecified => return Err(invalid("order", "there is none")),
+        SagaOrder::Unspecified => return Err(invalid("order", "it is required")),
         SagaOrder::Done if evidence.trim().is_empty() => {
             return Err(invalid(
                 "evidence",
-                "it is required: what shows that the step was done",
+                "it is required: the evidence that the step was done",
             ));
         }
         SagaOrder::Done => format!("{actor}: {reason}; evidence: {evidence}"),
@@ -263,7 +268,7 @@ fn check_is_new(driver: &mut Driver, id: &str, created: u64) -> Result<(), Statu
     let why = match first.view.outcome {
         OutcomeKind::NotFound if created >= since => return Ok(()),
         OutcomeKind::NotFound | OutcomeKind::Expired => format!(
-            "it was first asked for before {}, and older records are gone",
+            "it was first requested before {}, and older records have expired",
             timestamp(since)
         ),
         OutcomeKind::Unknown => convert::transaction(&first).detail,

@@ -36,7 +36,8 @@ pub(super) fn position(store: &Store, place: FeedPlace) -> Result<u64, Status> {
         None => store.start(),
         Some(Place::After(position)) => position.min(store.end()),
         Some(Place::Time(time)) => {
-            let time = created(Some(time)).map_err(|_| invalid("time", "give one between 1970 and 9999"))?;
+            let time =
+                created(Some(time)).map_err(|_| invalid("time", "give a time between 1970 and 9999"))?;
             store.search(|mark| Some(mark.time) < time)
         }
     })
@@ -138,7 +139,7 @@ impl Subscription {
             refusal::new(
                 Code::Unavailable,
                 "DRAINING",
-                "the coordinator stops; subscribe again",
+                "the coordinator is shutting down; subscribe again",
             )
         };
         let position = self.position;

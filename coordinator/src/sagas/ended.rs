@@ -77,7 +77,7 @@ impl Ended {
 
     /// Damaged items count as expired, so that their ids are not run again.
     fn lost_before(&mut self, time: UnixMillis) {
-        tracing::error!(until = %crate::clock::timestamp(time), "ended sagas are damaged, and count as expired");
+        tracing::error!(until = %crate::clock::timestamp(time), "ended sagas are corrupt, and count as expired");
         // A damaged saga's `created` may have been ahead of the clock (R5).
         self.raise_mark(time + covenant_rules::Limits::DEFAULT.max_created_ahead_ms + 1);
     }

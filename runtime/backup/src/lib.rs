@@ -57,7 +57,7 @@ impl BackupService for Service {
             match send(backup, &pieces).await {
                 Ok(()) => tracing::info!("a backup was sent"),
                 Err(status) => {
-                    tracing::warn!(why = status.message(), "a backup was cut short");
+                    tracing::warn!(why = status.message(), "a backup was interrupted");
                     // The send fails only if the caller is gone.
                     let _ = pieces.send(Err(status)).await;
                 }

@@ -93,7 +93,7 @@ fn decode_block(bytes: &[u8]) -> Result<impl Iterator<Item = Range<usize>>, &'st
         .first_chunk::<FIXED_BYTES>()
         .ok_or("the block is shorter than its header")?;
     if crc32c::crc32c(&bytes[CRC_BYTES..]) != read_u32(fixed) {
-        return Err("the block's checksum does not hold");
+        return Err("the block's checksum does not match");
     }
     let count = usize::from(u16::from_le_bytes([fixed[4], fixed[5]]));
     let lens_end = FIXED_BYTES + LEN_BYTES * count;
@@ -102,7 +102,7 @@ fn decode_block(bytes: &[u8]) -> Result<impl Iterator<Item = Range<usize>>, &'st
         .ok_or("the block is shorter than its lengths")?;
     let sum: usize = block_lens(lens).sum();
     if lens_end + sum != bytes.len() {
-        return Err("the block has another length than its items");
+        return Err("the block's length does not match its items");
     }
     let mut end = lens_end;
     Ok(block_lens(lens).map(move |len| {

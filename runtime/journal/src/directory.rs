@@ -140,7 +140,7 @@ pub(crate) fn prepare_copy(path: &Path, role: &str) -> Result<Directory, Error> 
     if format?.is_none_or(|format| format.making) {
         return Err(Error::Corrupted {
             what: path.display().to_string(),
-            why: "it was never made to its end, or has no `format` file".to_owned(),
+            why: "its creation never finished, or it has no `format` file".to_owned(),
         });
     }
     let log_path = path.join(LOG_FILE);

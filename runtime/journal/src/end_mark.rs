@@ -44,7 +44,8 @@ impl fmt::Display for LostTail {
         let first = ends_at + 1;
         write!(
             f,
-            "the log ends at record {ends_at}, but record {forced} was forced in it: records {first} to {forced} are gone"
+            "the log ends at record {ends_at}, but record {forced} was written to disk: records {first} to \
+             {forced} are lost"
         )
     }
 }
@@ -75,7 +76,8 @@ impl EndMark {
         if noted == 0 && file.metadata()?.len() > 0 {
             tracing::warn!(
                 path = %path.display(),
-                "the mark of the log's end does not decode; a lost tail would not be found by this start"
+                "the file that marks the log's end is corrupt, so this start cannot detect whether the last \
+                 records were lost"
             );
         }
         Ok(Self {

@@ -88,7 +88,7 @@ fn lengths(bytes: &[u8], count: u16) -> Result<(Vec<u16>, usize), &'static str> 
     let crc_start = FIXED_BYTES + 2 * usize::from(stored_count);
     let crc = bytes.get(crc_start..crc_start + CRC_BYTES).ok_or(SHORT)?;
     if crc32c::crc32c(&bytes[..crc_start]) != read_u32(crc) {
-        return Err("the entry header's checksum does not hold");
+        return Err("the entry header's checksum does not match");
     }
     if version != VERSION {
         return Err("the entry was written by an unknown version");

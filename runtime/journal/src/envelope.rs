@@ -228,11 +228,11 @@ pub fn decode(bytes: &[u8]) -> Result<Envelope, Damaged> {
     if payload.len() != body.payload_len {
         return Err(damaged(
             Some(head),
-            "the payload has another length than the head says",
+            "the payload's length does not match the head",
         ));
     }
     if crc32c::crc32c(payload) != body.payload_crc {
-        return Err(damaged(Some(head), "the payload's checksum does not hold"));
+        return Err(damaged(Some(head), "the payload's checksum does not match"));
     }
     Ok(Envelope {
         head,
@@ -264,7 +264,7 @@ pub(crate) fn find(bytes: &[u8]) -> Option<(usize, u64, Result<Envelope, Damaged
                 head: Some(head),
                 bytes: Vec::new(),
                 records: 1,
-                why: "its payload is cut or damaged",
+                why: "its payload is truncated or corrupt",
             };
             Some((body.payload_start, !content, Err(damaged)))
         }
@@ -287,7 +287,7 @@ fn decode_head(bytes: &[u8]) -> Result<(Head, Body), &'static str> {
     let payload_start = head_end + 2 * CRC_BYTES;
     let crcs = bytes.get(head_end..payload_start).ok_or(SHORT)?;
     if crc32c::crc32c(&bytes[..head_end]) != read_u32(&crcs[..CRC_BYTES]) {
-        return Err("the head's checksum does not hold");
+        return Err("the head's checksum does not match");
     }
     if version != VERSION {
         return Err("written by an unknown version");
@@ -296,7 +296,8 @@ fn decode_head(bytes: &[u8]) -> Result<(Head, Body), &'static str> {
         .first_chunk::<XID_BYTES>()
         .copied()
         .filter(|_| xid_len > 0);
-    let id = std::str::from_utf8(&bytes[head_end - id_len..head_end]).map_err(|_| "the id is no UTF-8")?;
+    let id =
+        std::str::from_utf8(&bytes[head_end - id_len..head_end]).map_err(|_| "the id is not valid UTF-8")?;
     let transaction_id = (flags & FLAG_TRANSACTION_ID != 0).then(|| id.into());
     let body = Body {
         payload_start,

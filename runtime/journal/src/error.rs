@@ -45,8 +45,8 @@ pub enum Error {
     },
     /// A newer version of Covenant wrote the directory.
     #[error(
-        "data directory {} has format {found}, this program knows formats up to {supported}; \
-         start a newer version of Covenant",
+        "data directory {} has format {found}, but this program reads only formats up to {supported}; start \
+         a newer version of Covenant",
         path.display()
     )]
     NewerFormat {
@@ -110,9 +110,9 @@ pub enum Error {
     },
     /// Pages of the log file stayed in the page cache, so what replay would read may not be on the disk.
     #[error(
-        "{pages} pages of {} stayed in the page cache after {attempts} attempts, so it cannot be told whether \
-         they are durable; end other programs that have the file open, and name a directory on a disk \
-         (tmpfs keeps nothing durable)",
+        "{pages} pages of {} stayed in the page cache after {attempts} attempts, so it is not known whether \
+         they are on disk; stop other programs that have the file open, and name a directory on a disk (tmpfs \
+         keeps nothing durable)",
         path.display()
     )]
     StillCached {
@@ -125,7 +125,7 @@ pub enum Error {
     },
     /// The file system cannot report whether a page is in the page cache; tmpfs is an example.
     #[error(
-        "the file system of {} cannot tell whether what is read is on a disk (tmpfs keeps nothing durable); \
+        "the file system of {} cannot report whether data is read from a disk (tmpfs keeps nothing durable); \
          name a directory on a disk",
         path.display()
     )]
@@ -157,7 +157,7 @@ pub enum Error {
     },
     /// Opening did not end in time.
     #[error(
-        "opening {what} did not end within {timeout:?}: its bytes are probably damaged; keep the directory \
+        "opening {what} did not finish within {timeout:?}, so it is probably corrupt; keep the directory \
          (nothing was overwritten on purpose), copy it, and restore from a backup"
     )]
     OpenHung {
@@ -168,7 +168,7 @@ pub enum Error {
     },
     /// Opening panicked.
     #[error(
-        "{what} is damaged: a page of its file `db` does not decode ({why}); keep the directory, copy it, \
+        "{what} is corrupt: a page of its file `db` does not decode ({why}); keep the directory, copy it, \
          and restore from a backup"
     )]
     OpenPanicked {
@@ -178,7 +178,7 @@ pub enum Error {
         why: String,
     },
     /// The store says that its bytes are damaged.
-    #[error("{what} is damaged ({why}); keep the directory, copy it, and restore from a backup")]
+    #[error("{what} is corrupt ({why}); keep the directory, copy it, and restore from a backup")]
     Corrupted {
         /// What is damaged.
         what: String,
@@ -197,7 +197,10 @@ pub enum Error {
         found: u64,
     },
     /// Forced records are missing from the end of the log; see `Opened::lost_tail`.
-    #[error("{0}; start nothing on what is left: keep the directory, copy it, and restore from a backup")]
+    #[error(
+        "{0}; do not start a server on the remaining records: keep the directory, copy it, and \
+         restore from a backup"
+    )]
     TailLost(LostTail),
     /// Records of the current checkpoint are missing.
     #[error(
@@ -214,7 +217,8 @@ pub enum Error {
     },
     /// Archive items are missing or do not decode; the items around them are readable.
     #[error(
-        "archive items {first} to {last} are damaged ({why}); keep the directory, and restore them from a backup"
+        "archive items {first} to {last} are corrupt ({why}); keep the directory, and restore them from a \
+         backup"
     )]
     ArchiveDamaged {
         /// First damaged index.
@@ -225,7 +229,7 @@ pub enum Error {
         why: &'static str,
     },
     /// A checkpoint was asked for while another one runs.
-    #[error("the checkpoint at record {lsn} still runs; wait for it before the next")]
+    #[error("the checkpoint at record {lsn} is still running; wait for it before you start the next")]
     CheckpointBusy {
         /// The LSN of the running checkpoint.
         lsn: u64,
@@ -243,7 +247,8 @@ pub enum Error {
         why: String,
     },
     /// A call to the operating system failed.
-    #[error("cannot {action} {}: {source}; check that the path exists and its owner and mode, and that its disk has room", path.display())]
+    #[error("cannot {action} {}: {source}; check that the path exists, that its owner and mode allow \
+         access, and that its disk has room", path.display())]
     Io {
         /// What was tried.
         action: &'static str,

@@ -73,10 +73,10 @@ impl Manifest {
 
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         let Some((body @ [version, ..], crc)) = bytes.split_last_chunk::<4>() else {
-            return Err("it has another length");
+            return Err("it has the wrong length");
         };
         if crc32c::crc32c(body) != read_u32(crc) {
-            return Err("its checksum does not hold");
+            return Err("its checksum does not match");
         }
         let fields = body[1..].as_chunks::<8>().0;
         if !MANIFEST_VERSIONS.contains(&(*version, fields.len())) {
@@ -101,7 +101,7 @@ impl Manifest {
         match image.get(Space::Meta, &Self::key())? {
             None => Ok(Self::default()),
             Some(bytes) => Self::decode(&bytes).map_err(|why| Error::Corrupted {
-                what: "the checkpoint's switch".to_owned(),
+                what: "the checkpoint's manifest".to_owned(),
                 why: why.to_owned(),
             }),
         }

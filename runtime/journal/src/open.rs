@@ -121,7 +121,7 @@ pub(crate) fn open_directory(directory: Directory, options: Options) -> Result<O
         if begun && survey.last_lsn == 0 && survey.manifest.generation == 0 {
             return Err(Error::Corrupted {
                 what: log.display().to_string(),
-                why: "no record can be read, although records were forced here".to_owned(),
+                why: "no record can be read, although records were written to disk here".to_owned(),
             });
         }
         Ok((image, survey))

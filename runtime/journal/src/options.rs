@@ -37,22 +37,29 @@ impl Options {
 #[derive(Debug, thiserror::Error)]
 pub enum FatalCause {
     /// Writing to the image failed.
-    #[error("writing the journal failed: {0}; the process must end, the next start decides")]
+    #[error(
+        "writing the journal failed: {0}; the process must exit, and the next start recovers from the log"
+    )]
     Write(#[source] ImageError),
     /// The force failed.
-    #[error("forcing the journal failed: {0}; the process must end, the next start decides")]
+    #[error(
+        "fsync of the journal failed: {0}; the process must exit, and the next start recovers from the log"
+    )]
     Force(#[source] ImageError),
     /// Writing and forcing took longer than the bound.
     #[error(
-        "forcing the journal took longer than {timeout:?}; the process must end, the next start decides; \
-         look at the disk"
+        "fsync of the journal took longer than {timeout:?}; the process must exit, and the next start \
+         recovers from the log; check the disk"
     )]
     TimedOut {
         /// The bound, `Options::force_timeout`.
         timeout: Duration,
     },
     /// The committer panicked.
-    #[error("the journal's committer panicked ({why}); the process must end, the next start decides")]
+    #[error(
+        "the journal's committer panicked ({why}); the process must exit, and the next start \
+         recovers from the log"
+    )]
     Panicked {
         /// The panic's message.
         why: String,
@@ -83,6 +90,6 @@ pub type OnFatal = Arc<dyn Fn(FatalCause) + Send + Sync>;
 
 /// The default of `Options::on_fatal`.
 fn abort_process(cause: FatalCause) {
-    tracing::error!(%cause, "the journal cannot go on");
+    tracing::error!(%cause, "the journal cannot continue");
     std::process::abort();
 }

@@ -102,14 +102,14 @@ impl BackupFile {
             let key = Key::new(&reader.take(head[1].into())?);
             let value = reader.take(u16::from_le_bytes([head[2], head[3]]).into())?;
             let (Some(space), Some(key), ..=CHUNK_BYTES) = (space, key, value.len()) else {
-                return Err(bad(path, "it is damaged: a frame does not decode"));
+                return Err(bad(path, "it is corrupt: a frame does not decode"));
             };
             let value = Some(&value[..]);
             take(Change { space, key, value }, reader.bytes)?;
         }
         let expected = reader.hash.clone().finalize();
         if reader.take(expected.len())? != expected[..] {
-            return Err(bad(path, "it is damaged: its checksum does not hold"));
+            return Err(bad(path, "it is corrupt: its checksum does not match"));
         }
         if reader.take(1).is_ok() {
             return Err(bad(path, "other bytes follow its end"));
@@ -148,7 +148,7 @@ impl Reader<'_> {
         self.file
             .read_exact(&mut bytes)
             .map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => bad(self.path, "it is cut short"),
+                io::ErrorKind::UnexpectedEof => bad(self.path, "it is truncated"),
                 _ => Error::io("read", self.path)(error),
             })?;
         Ok(self.counted(bytes))
@@ -184,7 +184,7 @@ impl Reader<'_> {
             return Err(bad(self.path, why));
         }
         let header: BackupHeader = serde_json::from_slice(&self.line()?)
-            .map_err(|_| bad(self.path, "it is damaged: its header does not decode"))?;
+            .map_err(|_| bad(self.path, "it is corrupt: its header does not decode"))?;
         if header.format > FORMAT_WITH_SAGAS {
             return Err(bad(self.path, "a newer version of Covenant wrote it"));
         }

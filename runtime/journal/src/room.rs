@@ -57,7 +57,7 @@ impl Room {
             if self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
                 let path = self.path.display();
                 if is_full {
-                    tracing::error!(%path, min_bytes = MIN_ROOM_BYTES, "the disk is full: no new work is taken until it has room");
+                    tracing::error!(%path, min_bytes = MIN_ROOM_BYTES, "the disk is full: new work is refused until it has room");
                 } else {
                     tracing::info!(%path, "the disk has room again");
                 }

@@ -257,7 +257,7 @@ impl Image for SledImage {
             .map_err(|source| ImageError::caused("syncing the log file", source))?;
         if !self.begun.load(Ordering::Acquire) {
             directory::note_begun(&self.path)
-                .map_err(|source| ImageError::caused("noting the first force", source))?;
+                .map_err(|source| ImageError::caused("recording the first fsync", source))?;
             self.begun.store(true, Ordering::Release);
         }
         Ok(())
@@ -266,7 +266,7 @@ impl Image for SledImage {
     fn note_end(&self, lsn: u64) -> Result<(), ImageError> {
         self.end
             .note(lsn)
-            .map_err(|source| ImageError::caused("noting the log's end", source))
+            .map_err(|source| ImageError::caused("recording the log's end", source))
     }
 
     fn force_end(&self) -> Result<(), ImageError> {

@@ -105,7 +105,7 @@ impl TailCopy {
         if let Err(error) = File::create_new(&path).and_then(write)
             && error.kind() != io::ErrorKind::AlreadyExists
         {
-            tracing::warn!(path = %path.display(), %error, "the end of the damaged log was not saved");
+            tracing::warn!(path = %path.display(), %error, "the end of the corrupt log was not saved");
         }
     }
 }

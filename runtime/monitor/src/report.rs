@@ -55,11 +55,11 @@ impl LogFigures {
             Some(took) => {
                 let seconds = took.as_secs_f64();
                 Err(format!(
-                    "the log has been writing for {seconds:.1} s; look at the disk"
+                    "the log has been writing for {seconds:.1} s; check the disk"
                 ))
             }
             None if self.is_backlogged => {
-                Err("too much waits to be written to the log; look at the disk".to_owned())
+                Err("too much data is waiting to be written to the log; check the disk".to_owned())
             }
             None => Ok(()),
         }
@@ -71,14 +71,14 @@ impl Report {
     #[must_use]
     pub fn new(version: &'static str) -> Self {
         let mut report = Self::default();
-        let help = "Always 1; which version runs.";
+        let help = "Always 1; the labels say which version is running.";
         report.gauges("covenant_build_info", help, "version", [(version, 1.0)]);
         report
     }
 
     /// Adds a metric that shows where the process keeps its state. `location` must hold no password.
     pub fn store(&mut self, location: &str) {
-        let help = "Always 1; where the process keeps its state.";
+        let help = "Always 1; the labels say where the process keeps its state.";
         self.gauges("covenant_store_info", help, "store", [(location, 1.0)]);
     }
 
@@ -154,9 +154,9 @@ impl Report {
         );
         let help = "Bytes of log above the last checkpoint, which the next start reads.";
         self.gauge("covenant_log_size_bytes", help, log.replay_bytes as f64);
-        let help = "How long each force of the log took.";
+        let help = "How long each fsync of the log took.";
         self.histogram("covenant_log_force_duration_seconds", help, 1e-6, &log.force_us);
-        let help = "How many records were forced together.";
+        let help = "How many records each fsync wrote to disk.";
         self.histogram("covenant_log_batch_records", help, 1.0, &log.batch_records);
     }
 
@@ -200,7 +200,7 @@ impl Report {
     pub(crate) fn metrics(mut self) -> Result<String, fmt::Error> {
         let checks = std::mem::take(&mut self.checks);
         let value = |check: Check| (check.name, f64::from(u8::from(check.failed.is_none())));
-        let help = "1 if this check of /readyz holds, 0 if not.";
+        let help = "1 if this check of /readyz passes, 0 if it fails.";
         self.gauges("covenant_ready", help, "check", checks.into_iter().map(value));
         let mut page = String::new();
         prometheus_text::encode(&mut page, &self.registry)?;

@@ -34,8 +34,8 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Anonymous probes share one cached result for this long, so that they cannot keep the process busy.
 const PROBE_PERIOD: Duration = Duration::from_millis(100);
 
-const PAGES: &str = "/metrics for Prometheus; /livez: does it run; /readyz: does it do its work, and if not why \
-                     (/readyz?verbose: every check)\n";
+const PAGES: &str = "/metrics has the metrics for Prometheus. /livez says whether the process is running. /readyz \
+     says whether it is ready for work, and why not; /readyz?verbose lists every check.\n";
 
 /// A process that can report its state.
 pub trait Monitored: Clone + Send + Sync + 'static {
@@ -89,7 +89,7 @@ impl<M: Monitored> Pages<M> {
             (_, Some((_, true))) => text(StatusCode::OK, "ready\n".to_owned()),
             _ => text(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "not ready; the role monitor is told why\n".to_owned(),
+                "not ready; a client with the role monitor can see why\n".to_owned(),
             ),
         }
     }
@@ -107,7 +107,7 @@ async fn connection(stream: Connection, pages: Arc<Pages<impl Monitored>>) {
         .serve_connection(TokioIo::new(stream), service_fn(answer))
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "a request for the metrics broke");
+        tracing::debug!(%error, "a request for the metrics failed");
     }
 }
 
@@ -139,7 +139,10 @@ async fn answer(
     }
     let _place = pages.places.acquire().await;
     let Ok(mut report) = timeout(REPORT_TIMEOUT, pages.monitored.report()).await else {
-        let why = format!("it did not say within {} s how it is\n", REPORT_TIMEOUT.as_secs());
+        let why = format!(
+            "the process did not report its state within {} s\n",
+            REPORT_TIMEOUT.as_secs()
+        );
         return text(StatusCode::SERVICE_UNAVAILABLE, why);
     };
     match path {
@@ -172,7 +175,8 @@ fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
 }
 
 fn security(report: &mut Report, gate: Overview) {
-    let help = "1 if --insecure, or a port off loopback without TLS, lets anybody in over clear text.";
+    let help = "1 if anybody can connect without encryption, because of --insecure or a port off loopback \
+         without TLS.";
     report.gauge("covenant_insecure", help, f64::from(gate.insecure));
     let help = "1 if a changed certificate, key or access file cannot be used.";
     report.gauge(

@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_excuses_an_end_and_no_panic() {
-        let quiet = ["the journal cannot go on".to_owned()];
+        let quiet = ["the journal cannot continue".to_owned()];
         let panics = ["thread 'main' panicked at store.rs:1:1:".to_owned()];
         for (was_ended_by_us, starved) in [(false, false), (false, true), (true, false), (true, true)] {
             let by_itself = wrong_end("ledger-1", &quiet, was_ended_by_us, starved);

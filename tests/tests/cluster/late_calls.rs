@@ -217,7 +217,7 @@ async fn h6_a_former_owner_whose_clock_stood_still_answers_nothing() -> Result<(
     ensure!(asked.await?.is_err());
     cluster
         .coordinator
-        .says(&["DEPOSED", "another has taken it"])
+        .says(&["DEPOSED", "another coordinator has taken over"])
         .await
 }
 

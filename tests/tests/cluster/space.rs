@@ -174,7 +174,7 @@ async fn a_filling_etcd_is_reported_and_then_refuses_work_and_the_log_keeps_its_
     cluster.commits(&Transfer::new("T", 1)).await?;
 
     fill_to(&etcd, &cluster, 0.91).await?;
-    needs(&cluster, "ETCD_FULL", &["nothing new is run"]).await?;
+    needs(&cluster, "ETCD_FULL", &["new work is refused"]).await?;
     cluster.coordinator.wait_readiness(503, "its quota is").await?;
     let refused = cluster
         .execute(&Transfer::new("U", 1).within(Duration::from_secs(2)))

@@ -157,7 +157,7 @@ async fn a_name_that_is_joined_cannot_be_taken_by_another_lineage() -> Result<()
         for connection in 1..=200 {
             let taken = Rogue::join(&cluster.coordinator.url(), hello(LEDGER_A, connection)).await;
             let refused = taken.err().context("it joined")?;
-            contains(&format!("{refused:#}"), &["of this name", "is joined"])?;
+            contains(&format!("{refused:#}"), &["of this name", "is already connected"])?;
         }
         Ok(())
     })

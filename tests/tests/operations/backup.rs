@@ -145,7 +145,7 @@ async fn nothing_is_overwritten_and_a_failure_leaves_no_file() -> Result<()> {
     for (line, why) in [
         (&*restore, "1025 bytes"),
         (&*relocate, "1025 bytes"),
-        ("restore --from cut", "cut short"),
+        ("restore --from cut", "truncated"),
         ("restore --from missing", "cannot open"),
         ("move --from file", "is a backup"),
     ] {

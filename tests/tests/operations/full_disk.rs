@@ -42,7 +42,7 @@ async fn a_full_disk_loses_nothing_and_is_left_without_a_hand_as_root() -> Resul
     cluster.coordinator.kill()?;
     disk.fill()?;
     cluster.coordinator.respawn()?;
-    let waits = "the start waits until it has room";
+    let waits = "the coordinator cannot start until it has room";
     cluster.coordinator.says(&[waits]).await?;
     let status = cluster.json(1, "status").await?;
     status.has("state=DISK_FULL needs.0.code=DISK_FULL")?;
@@ -89,7 +89,10 @@ async fn a_ledger_on_a_full_disk_is_not_ready_and_is_again_when_there_is_room_as
     cluster.ledger_b.respawn()?;
     cluster
         .ledger_b
-        .wait_readiness(503, "[-] disk_has_room: the disk is full, and the start waits")
+        .wait_readiness(
+            503,
+            "[-] disk_has_room: the disk is full, and the coordinator cannot start",
+        )
         .await?;
     disk.free()?;
     cluster.ledger_b.wait_readiness(200, "[+] disk_has_room").await

@@ -196,7 +196,7 @@ async fn what_cannot_be_meant_is_refused_and_never_looks_like_success() -> Resul
     listed.says(&["aborted with NOSUCH"])?;
     let retried = cluster.covenant("tx retry --participant ledger-b --reason r --yes");
     let retried = retried.await?.exits(0)?;
-    retried.prints(&["it is away"])?;
+    retried.prints(&["it is disconnected"])?;
     // Nobody is there to ask, and nothing to ask about.
     let nothing = cluster.covenant("tx retry --older-than 1h --reason r");
     let nothing = nothing.await?.exits(0)?;

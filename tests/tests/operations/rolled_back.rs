@@ -12,7 +12,7 @@ const STARTS: usize = 3;
 
 /// Waits until this ledger was told that it is too old, and sees that it has not joined.
 async fn is_refused(cluster: &Cluster, older: &mut Server) -> Result<()> {
-    let why = ["that it does not know any more"];
+    let why = ["lacks commits that it acknowledged"];
     older.says(&why).await?;
     let shown = cluster.json(0, "participant show ledger-b").await?;
     shown.has("joined=false")?;

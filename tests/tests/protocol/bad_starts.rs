@@ -154,7 +154,7 @@ async fn a_ledger_whose_log_lost_its_newest_records_does_not_start() -> Result<(
     let newer = fs::read(&log)?;
 
     fs::write(&log, older)?;
-    let words = ["the log ends at record", "are gone", "restore from a backup"];
+    let words = ["the log ends at record", "are lost", "restore from a backup"];
     for _ in 0..2 {
         refuses(LEDGER, &directory, 70, &words).await?;
     }

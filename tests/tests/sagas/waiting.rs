@@ -65,7 +65,7 @@ async fn a_step_that_a_drain_holds_up_says_so_and_loses_no_attempt() -> Result<(
         cluster
             .exits(0, "saga list")
             .await?
-            .prints(&["an operator drains ledger-b"])
+            .prints(&["an operator is draining ledger-b"])
     })
     .await?;
     cluster.json(1, "status").await?.has("services=[]")?;

@@ -82,7 +82,7 @@ async fn a_client_takes_up_a_new_role_and_a_damaged_access_file_lets_nobody_back
     covenant_tests::process::signal(server.process().id(), rustix::process::Signal::HUP)?;
     server.says(&["reloaded the TLS"]).await?;
     server.covenant("status").tls(&client).exits(5).await?;
-    assert!(!server.process().tail().contains("retention is as it was"));
+    assert!(!server.process().tail().contains("retention was not changed"));
     Ok(())
 }
 

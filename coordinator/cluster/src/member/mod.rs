@@ -181,14 +181,14 @@ impl Member {
             ));
         }
         let hangs = self.replica.hangs(self.settings.lease());
-        hangs.then_some(("DATA_DIRECTORY", "a write to its disk hangs; look at the disk"))
+        hangs.then_some(("DATA_DIRECTORY", "a write to its disk hangs; check the disk"))
     }
 
     pub(crate) fn own_problem(&self) -> Option<(&'static str, &'static str)> {
         let full = || {
             self.replica
                 .is_full()
-                .then_some(("DISK_FULL", "its disk is full; make room"))
+                .then_some(("DISK_FULL", "its disk is full; free some space"))
         };
         self.unfitness().or_else(full)
     }
@@ -236,11 +236,14 @@ impl Member {
 
 fn address(settings: &Settings, about: &About) -> Result<String, Error> {
     let scheme = about.credentials.certificate().map_or("http", |_| "https");
-    let way = format!("give --advertise {scheme}://HOST:PORT, as other machines reach this coordinator");
+    let way = format!(
+        "give --advertise {scheme}://HOST:PORT with the address at which other machines reach this \
+         coordinator"
+    );
     let Some(address) = given(&settings.advertise) else {
         if about.listen.ip().is_unspecified() {
             return Err(Error::Settings(format!(
-                "nobody can dial {}; {way}",
+                "other machines cannot connect to {}; {way}",
                 about.listen
             )));
         }

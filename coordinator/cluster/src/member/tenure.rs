@@ -22,8 +22,8 @@ const MAX_PENDING_BYTES: usize = 512 * 1024;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-const TOO_FEW_COPIES: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than etcd.copies coordinators have \
-    it on their disks; nothing new is run. Start a standby, or lower etcd.copies";
+const TOO_FEW_COPIES: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than etcd.copies coordinators \
+     have it on their disks. New work is refused. Start a standby, or lower etcd.copies";
 
 /// One period of owning the log. Once it has ended, it never resumes.
 ///
@@ -78,7 +78,7 @@ impl Tenure {
     /// Whether the tenure is still valid, by this process's clock.
     pub fn lasts(&self) -> bool {
         if Instant::now() >= *lock(&self.until) {
-            self.end("etcd did not confirm it within the lease");
+            self.end("etcd did not confirm its ownership within the lease");
         }
         !*self.is_over.borrow()
     }
@@ -194,9 +194,9 @@ impl Tenure {
             state = answered => state,
         };
         if !state.is_owned_by(&self.owner) {
-            self.end("another has taken it, or it was closed");
+            self.end("another coordinator has taken over, or the log was closed");
         } else if state.end() < known {
-            self.end("etcd has lost what it committed");
+            self.end("etcd has lost data that it had committed");
         }
         self.lasts().then_some(state)
     }

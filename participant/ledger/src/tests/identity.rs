@@ -25,7 +25,7 @@ async fn a_log_that_ends_below_what_was_forced_is_refused_at_every_start() {
     ledger.close().unwrap();
     image.note_end(last + 2).unwrap();
     for _ in 0..2 {
-        let gone = format!("records {} to {} are gone", last + 1, last + 2);
+        let gone = format!("records {} to {} are lost", last + 1, last + 2);
         says(refusal(&image, "bank-a").await, &gone);
     }
     image.note_end(last).unwrap();
