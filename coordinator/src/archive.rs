@@ -18,7 +18,7 @@ use covenant_rules::coordinator::Archived;
 use covenant_rules::{AbortReason, Outcome, TransactionId, UnixMillis, Xid};
 
 use crate::Error;
-use crate::corruption::{Damage, DamagedItem, shown};
+use crate::corruption::{CorruptItem, CorruptItems, shown};
 use crate::unconfirmed::UnconfirmedAborts;
 use attempts::Attempts;
 
@@ -31,14 +31,14 @@ type Waiting = VecDeque<Vec<u8>>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Item {
     Outcome(Arc<Outcome>),
-    Damaged(DamagedItem),
+    Corrupt(CorruptItem),
 }
 
-/// The result of a look-up: the outcome, and damaged items that may be the wanted one.
+/// The result of a lookup: the outcome, and corrupt items that may be the wanted one.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Found {
     pub(crate) outcome: Option<Arc<Outcome>>,
-    pub(crate) damaged: Vec<DamagedItem>,
+    pub(crate) corrupt: Vec<CorruptItem>,
 }
 
 /// The fields of an outcome that the scan at startup needs.
@@ -71,7 +71,7 @@ pub(crate) struct OutcomeArchive {
     reader: ArchiveReader,
     ids: IdIndex,
     attempts: Attempts,
-    damage: Damage,
+    corrupt_items: CorruptItems,
     /// The aborts found by the scan at startup. The loop takes them over.
     pub(crate) aborts_at_start: UnconfirmedAborts,
     /// Number of the first item that is not expired.
@@ -90,7 +90,7 @@ impl OutcomeArchive {
         let mut archive = Self {
             ids: IdIndex::new(start),
             attempts: Attempts::default(),
-            damage: Damage::default(),
+            corrupt_items: CorruptItems::default(),
             aborts_at_start: UnconfirmedAborts::default(),
             start,
             written: reader.end(),
@@ -149,7 +149,7 @@ impl OutcomeArchive {
     ) -> Result<(), Error> {
         let (index, seen) = match item {
             Ok(item) => item,
-            Err(damaged) => return self.quarantine_run(damaged),
+            Err(corrupt) => return self.quarantine_run(corrupt),
         };
         match seen {
             Ok(seen) => {
@@ -175,19 +175,19 @@ impl OutcomeArchive {
 
     fn quarantine_item(&mut self, index: u64, bytes: Option<&[u8]>, why: impl ToString) -> Result<(), Error> {
         let (shows, why) = (shown(bytes, None, None), why.to_string());
-        self.quarantine(&DamagedItem { index, shows, why })
+        self.quarantine(&CorruptItem { index, shows, why })
     }
 
     /// Records an item that does not decode, once. It stays until the items around it expire.
     ///
     /// # Errors
     /// [`Error::TooManyQuarantined`].
-    pub(crate) fn quarantine(&mut self, damaged: &DamagedItem) -> Result<(), Error> {
-        self.damage.insert(damaged)
+    pub(crate) fn quarantine(&mut self, corrupt: &CorruptItem) -> Result<(), Error> {
+        self.corrupt_items.insert(corrupt)
     }
 
-    pub(crate) fn damage(&self) -> &Damage {
-        &self.damage
+    pub(crate) fn corrupt_items(&self) -> &CorruptItems {
+        &self.corrupt_items
     }
 
     fn end(&self) -> u64 {
@@ -227,33 +227,33 @@ impl OutcomeArchive {
                 .cloned()),
             None => self.reader.get(index),
         };
-        let damaged = |bytes: Option<&[u8]>, why: String| {
+        let corrupt = |bytes: Option<&[u8]>, why: String| {
             let shows = shown(bytes, xid, id);
-            Ok(Some(Item::Damaged(DamagedItem { index, shows, why })))
+            Ok(Some(Item::Corrupt(CorruptItem { index, shows, why })))
         };
         match read {
             Ok(None) => Ok(None),
             Ok(Some(bytes)) => match decode_outcome(&bytes) {
                 Ok(outcome) => Ok(Some(Item::Outcome(Arc::new(outcome)))),
-                Err(why) => damaged(Some(&bytes), why.to_string()),
+                Err(why) => corrupt(Some(&bytes), why.to_string()),
             },
-            Err(JournalError::ArchiveDamaged { why, .. }) => damaged(None, why.to_owned()),
+            Err(JournalError::ArchiveDamaged { why, .. }) => corrupt(None, why.to_owned()),
             Err(other) => Err(other.into()),
         }
     }
 
     /// The outcome of this id. A COMMIT wins over an ABORT, and a later outcome over an earlier one (R2).
     ///
-    /// An ABORT is not returned if a damaged item may belong to the same id.
+    /// An ABORT is not returned if a corrupt item may belong to the same id.
     pub(crate) fn by_id(&self, id: &TransactionId) -> Result<Found, Error> {
         let mut best: Option<(bool, u64, Arc<Outcome>)> = None;
-        let mut damaged = Vec::new();
+        let mut corrupt = Vec::new();
         for index in self.ids.candidates(id.as_str().as_bytes()) {
             let outcome = match self.get_for(index, None, Some(id))? {
                 Some(Item::Outcome(outcome)) if outcome.transaction_id == *id => outcome,
-                Some(Item::Damaged(item)) => {
+                Some(Item::Corrupt(item)) => {
                     if item.shows.transaction_id.as_ref().is_none_or(|shown| shown == id) {
-                        damaged.push(item);
+                        corrupt.push(item);
                     }
                     continue;
                 }
@@ -267,10 +267,10 @@ impl OutcomeArchive {
                 best = Some((rank.0, rank.1, outcome));
             }
         }
-        let best = best.filter(|(committed, ..)| *committed || damaged.is_empty());
+        let best = best.filter(|(committed, ..)| *committed || corrupt.is_empty());
         Ok(Found {
             outcome: best.map(|(_, _, outcome)| outcome),
-            damaged,
+            corrupt,
         })
     }
 
@@ -280,7 +280,7 @@ impl OutcomeArchive {
         if let Some(index) = self.attempts.get(xid, self.start) {
             match self.get_for(index, Some(xid), None)? {
                 Some(Item::Outcome(outcome)) => found.outcome = Some(outcome).filter(|o| o.xid == xid),
-                Some(Item::Damaged(item)) => found.damaged.push(item),
+                Some(Item::Corrupt(item)) => found.corrupt.push(item),
                 None => {}
             }
         }
@@ -303,8 +303,8 @@ impl OutcomeArchive {
     /// Items are only roughly in time order, so an unexpired one delays those behind it. Answers stay exact, because
     /// the machine checks each outcome's time itself (R2).
     pub(crate) fn expire(&mut self) -> Result<bool, Error> {
-        // A damaged item has no time to compare, so it expires with the next readable item.
-        let from = self.damage.step_over(self.start);
+        // A corrupt item has no time to compare, so it expires with the next readable item.
+        let from = self.corrupt_items.step_over(self.start);
         let reader = self.reader.clone();
         let mut looked_at = 0;
         for item in reader.scan(from).take(EXPIRE_SLICE) {
@@ -313,8 +313,8 @@ impl OutcomeArchive {
                 // Waiting items never expire, even if a checkpoint has just written them.
                 Ok((index, _)) if index >= self.written => return Ok(false),
                 Ok(item) => item,
-                Err(damaged) => {
-                    self.quarantine_run(damaged)?;
+                Err(corrupt) => {
+                    self.quarantine_run(corrupt)?;
                     continue;
                 }
             };
@@ -327,10 +327,10 @@ impl OutcomeArchive {
         Ok(looked_at == EXPIRE_SLICE)
     }
 
-    /// Drops this item and the damaged items before it.
+    /// Drops this item and the corrupt items before it.
     fn forget(&mut self, index: u64, outcome: &Outcome) {
         for index in self.start..index {
-            if let Some(shown) = self.damage.remove(index) {
+            if let Some(shown) = self.corrupt_items.remove(index) {
                 if let Some(id) = shown.transaction_id {
                     self.ids.remove(id.as_str().as_bytes(), index);
                 }

@@ -138,7 +138,7 @@ impl Default for Sagas {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// The timeout for opening the log. A log that takes longer is probably damaged.
+    /// The timeout for opening the log. A log that takes longer is probably corrupt.
     pub open_timeout_ms: u64,
     /// A force that takes longer ends the process: its result is unknown.
     pub force_timeout_ms: u64,

@@ -15,19 +15,19 @@ use crate::Error;
 pub(crate) const MAX_QUARANTINED: usize = 10_000;
 
 #[derive(Default)]
-pub(crate) struct Damage {
+pub(crate) struct CorruptItems {
     items: BTreeMap<u64, Quarantined>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct DamagedItem {
+pub(crate) struct CorruptItem {
     pub(crate) index: u64,
     /// Its xid and id, if they are known.
     pub(crate) shows: Quarantined,
     pub(crate) why: String,
 }
 
-/// Reads the xid and id of a damaged item. If they are unreadable, assumes the `xid` and `id` that were looked up.
+/// Reads the xid and id of a corrupt item. If they are unreadable, assumes the `xid` and `id` that were looked up.
 pub(crate) fn shown(bytes: Option<&[u8]>, xid: Option<Xid>, id: Option<&TransactionId>) -> Quarantined {
     let summary = bytes.and_then(|bytes| summarize_outcome(bytes).ok());
     let (xid, transaction_id) = match summary {
@@ -44,13 +44,13 @@ pub(crate) fn shown(bytes: Option<&[u8]>, xid: Option<Xid>, id: Option<&Transact
     }
 }
 
-impl Damage {
+impl CorruptItems {
     /// Records an item, and logs an error the first time.
     ///
     /// # Errors
     /// [`Error::TooManyQuarantined`] beyond [`MAX_QUARANTINED`].
-    pub(crate) fn insert(&mut self, item: &DamagedItem) -> Result<(), Error> {
-        let DamagedItem { index, shows, why } = item;
+    pub(crate) fn insert(&mut self, item: &CorruptItem) -> Result<(), Error> {
+        let CorruptItem { index, shows, why } = item;
         if self.items.contains_key(index) {
             return Ok(());
         }
@@ -74,7 +74,7 @@ impl Damage {
         Ok(())
     }
 
-    /// The number of the first item from `start` on that is not known to be damaged.
+    /// The number of the first item from `start` on that is not known to be corrupt.
     pub(crate) fn step_over(&self, start: u64) -> u64 {
         let run = self.items.range(start..).zip(start..);
         start
@@ -91,7 +91,7 @@ impl Damage {
         self.items.len()
     }
 
-    /// The xid and id of each damaged item, if they are known.
+    /// The xid and id of each corrupt item, if they are known.
     pub(crate) fn shown(&self) -> impl Iterator<Item = &Quarantined> {
         self.items.values()
     }

@@ -1,12 +1,12 @@
-//! Computes etags: hashes of the state on which an operator bases an order. An order with an outdated etag is refused.
+//! Computes etags: hashes of the state on which an admin command is based. A command with an outdated etag is refused.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use covenant_rules::coordinator::{HeuristicEntry, Order, ParticipantView, View};
 use covenant_rules::{Control, Coordinator, Name, Xid};
 
-/// The etag of what an order would change.
-pub(crate) fn of_order(machine: &Coordinator, order: &Order) -> Option<String> {
+/// The etag of what an admin command would change.
+pub(crate) fn of_command(machine: &Coordinator, order: &Order) -> Option<String> {
     match order {
         Order::Forget { xid, participant } => {
             let entry = machine.fold().heuristic_entry(*xid, participant)?;
@@ -33,8 +33,8 @@ pub(crate) fn of_transaction(view: &View) -> String {
 pub(crate) fn of_server(machine: &Coordinator) -> String {
     let fold = machine.fold();
     let dismissed = fold.dismissed.as_ref().map(|(count, _)| *count);
-    let damage = (fold.known_lost(), fold.resolved.len(), dismissed);
-    hashed((machine.is_suspect(), fold.drained.get(&None), damage))
+    let quarantine = (fold.known_lost(), fold.resolved.len(), dismissed);
+    hashed((machine.is_suspect(), fold.drained.get(&None), quarantine))
 }
 
 pub(crate) fn of_heuristic(xid: Xid, participant: &Name, entry: &HeuristicEntry) -> String {

@@ -242,14 +242,17 @@ async fn wait_for_room(config: &Config, phase: &watch::Sender<Phase>) {
         return;
     }
     phase.send_replace(Phase::NoRoom);
-    tracing::error!(data_dir = %config.data_dir.display(), "the disk is full: the coordinator cannot start until it has room");
+    tracing::error!(
+        data_dir = %config.data_dir.display(),
+        "the disk is full: the coordinator cannot start until it has room"
+    );
     while !room.lets_start() {
         tokio::time::sleep(ROOM_PERIOD).await;
     }
     phase.send_replace(Phase::Recovering);
 }
 
-/// Gives each new retention to the machine as an order, so that it is recorded and audited.
+/// Gives each new retention to the machine as an admin command, so that it is recorded and audited.
 async fn retain(handle: Handle, mut config: Config, mut retention: watch::Receiver<Retention>) {
     while retention.changed().await.is_ok() {
         config.retention = retention.borrow_and_update().clone();
@@ -258,12 +261,12 @@ async fn retain(handle: Handle, mut config: Config, mut retention: watch::Receiv
         if in_force.is_ok_and(|old| old == limits) {
             continue;
         }
-        let order = Order::Control(Control::Retain(limits));
+        let command = Order::Control(Control::Retain(limits));
         let by = Operator {
             who: "SIGHUP".into(),
             why: "the configuration was read again".into(),
         };
-        let given = handle.call(|driver| Ok(driver.operate(order, by))).await;
+        let given = handle.call(|driver| Ok(driver.operate(command, by))).await;
         match async { given?.wait().await }.await {
             Ok(()) => tracing::info!(retention = ?config.retention, "the new retention is in effect"),
             Err(why) => tracing::warn!("the retention was not changed: {}", why.message()),
@@ -284,7 +287,7 @@ async fn recover(
         checkpoint = recovered.checkpoint,
         open = recovered.machine.fold().open.len(),
         quarantined = recovered.machine.fold().quarantined.len(),
-        quarantined_outcomes = recovered.archive.damage().len(),
+        quarantined_outcomes = recovered.archive.corrupt_items().len(),
         snapshots_removed = recovered.report.snapshots_removed,
         pages_dropped = recovered.report.pages_dropped,
         drop_attempts = recovered.report.drop_attempts,

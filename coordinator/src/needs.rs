@@ -81,7 +81,7 @@ impl Needs {
             services: services::all(driver, too_long_ms),
         };
         needs.of_server(driver);
-        needs.of_orders(&driver.machine);
+        needs.of_manual_changes(&driver.machine);
         for participant in participants {
             needs.of_participant(driver, participant, now, too_long_ms);
         }
@@ -269,7 +269,7 @@ impl Needs {
             );
             add("UNDECIDABLE", &detail);
         }
-        if let Some(since) = driver.away.get(name).filter(|since| is_old(**since)) {
+        if let Some(since) = driver.disconnected.get(name).filter(|since| is_old(**since)) {
             let detail = format!(
                 "disconnected for {} s: check whether it is stopped, frozen or unreachable. Committed \
                  transactions finish when it reconnects; those that lack its vote abort at their deadline",
@@ -279,18 +279,18 @@ impl Needs {
         }
     }
 
-    fn of_orders(&mut self, machine: &Coordinator) {
+    fn of_manual_changes(&mut self, machine: &Coordinator) {
         for ((xid, participant), entry) in &machine.fold().heuristics {
             let judged = match (&entry.forget, entry.damage) {
                 (None, Some(true)) => "against the decision",
                 (None, None) => "and the decision is not known yet",
                 _ => continue,
             };
-            let by_hand = |how| format!("its branch was {how} manually, {judged}");
+            let manually = |how| format!("its branch was {how} manually, {judged}");
             let lost = "its branch was lost, and it is not known whether it committed or aborted";
             let (code, detail) = match entry.what {
-                Heuristic::Commit => ("HEURISTIC_DAMAGE", by_hand("committed")),
-                Heuristic::Abort => ("HEURISTIC_DAMAGE", by_hand("aborted")),
+                Heuristic::Commit => ("HEURISTIC_DAMAGE", manually("committed")),
+                Heuristic::Abort => ("HEURISTIC_DAMAGE", manually("aborted")),
                 Heuristic::Mixed | Heuristic::Hazard => ("HAZARD", lost.to_owned()),
             };
             if let Some(need) = self.list(code, &detail, Some(participant), machine.transaction_id(*xid)) {
@@ -309,10 +309,10 @@ impl Needs {
     }
 }
 
-/// How many damaged records, of the log and of the archive, wait for an operator.
+/// How many corrupt records, of the log and of the archive, wait for an operator.
 pub(crate) fn quarantined(driver: &Driver) -> usize {
     let fold = driver.machine.fold();
-    let archived = driver.archive.damage().shown();
+    let archived = driver.archive.corrupt_items().shown();
     fold.waiting_quarantined().count() + archived.filter(|one| fold.is_waiting(usize::MAX, one)).count()
 }
 

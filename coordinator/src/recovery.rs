@@ -61,7 +61,7 @@ impl Indexes {
         })
     }
 
-    /// Moves on to the archives of a later checkpoint. Fails on any damage.
+    /// Moves on to the archives of a later checkpoint. Fails on any corruption.
     pub(crate) fn follow(mut self, (outcomes, sagas): (ArchiveReader, ArchiveReader)) -> Result<Self, Error> {
         self.archive.follow(outcomes, &mut self.archived)?;
         self.sagas.follow(sagas)?;
@@ -120,7 +120,7 @@ pub(crate) fn recover(
         started: unix_millis(),
         archived,
         tail_lost: opened.lost_tail.map(|lost| lost.forced),
-        quarantined: archive.damage().shown().cloned().collect(),
+        quarantined: archive.corrupt_items().shown().cloned().collect(),
     };
     // Stream the records, so that a log of millions is never in memory as a whole.
     let mut reader = Reader::with_sagas(opened.replay, &opened.journal, sagas);
@@ -196,9 +196,9 @@ impl Reader {
             self.failed = Some(Error::TooManyQuarantined { found, bound });
             return;
         }
-        self.sagas.replay_damaged(head);
+        self.sagas.replay_corrupt(head);
         if lsns.is_some() {
-            self.feed.replay_damaged(head.map(|head| head.kind));
+            self.feed.replay_corrupt(head.map(|head| head.kind));
         }
         let xid = head.and_then(|head| head.xid.as_ref()).map(Xid::from_bytes);
         let shown = head.and_then(|head| head.transaction_id.as_deref());

@@ -78,7 +78,8 @@ pub(crate) fn disk_full_text(path: &Path) -> String {
 pub(crate) fn by_machine(why: Refusal) -> Status {
     match why {
         Refusal::Recovering => {
-            let message = "the coordinator is replaying its log, or waiting for room on its disk; send the same id again";
+            let message = "the coordinator is replaying its log, or waiting for room on its disk; \
+                           send the same id again";
             new(Code::Unavailable, "RECOVERING", message)
         }
         Refusal::OtherContent => {

@@ -18,7 +18,7 @@ use crate::recovery::{Reader, random};
 /// It blocks on the disk, so nothing else should run on the caller's task.
 ///
 /// # Errors
-/// The errors that starting on a damaged log would give.
+/// The errors that starting on a corrupt log would give.
 pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> {
     let (mut reader, journal) = (Reader::new(opened.replay, &opened.journal)?, opened.journal);
     let (mut fold, last) = (Fold::default(), journal.durable_lsn());

@@ -1,7 +1,7 @@
 //! Queues the messages for one participant until its socket takes them.
 //!
-//! A session with more than [`max_send_queue_bytes`] queued is cut. The participant joins again and gets all that is due at
-//! once, which always fits.
+//! A session with more than [`max_send_queue_bytes`] queued is cut. The participant joins again and gets all that is
+//! due at once, which always fits.
 
 use std::collections::VecDeque;
 use std::task::Poll;
@@ -53,7 +53,7 @@ pub(crate) struct State {
     messages: VecDeque<(ToParticipant, usize)>,
     bytes: usize,
     questions: Vec<HistoryQuestion>,
-    floor: Option<Floor>,
+    low_water_mark: Option<Floor>,
     position: u64,
     /// The status with which the coordinator ended the session. Queued messages are not sent any more.
     end: Option<Status>,
@@ -76,11 +76,12 @@ impl SendQueue {
         Self { queue, max_bytes }
     }
 
-    /// Queues messages, with the floor and position that apply after them. On an error the caller must end the session.
+    /// Queues messages, with the low-water mark and position that apply after them. On an error the caller must end
+    /// the session.
     pub(crate) fn push(
         &self,
         sends: &mut Vec<ToParticipant>,
-        floor: Floor,
+        low_water_mark: Floor,
         position: u64,
     ) -> Result<(), Status> {
         let mut state = self.queue.lock();
@@ -93,7 +94,7 @@ impl SendQueue {
             state.bytes += bytes;
             state.messages.push_back((message, bytes));
         }
-        state.floor = Some(floor);
+        state.low_water_mark = Some(low_water_mark);
         state.position = position;
         state.wake();
         let bound = self.max_bytes;
@@ -178,8 +179,12 @@ impl Source for State {
         let frame = JoinResponse {
             welcome: self.welcome.take(),
             messages: messages.map(|(one, _)| frame::to_participant(&one)).collect(),
-            // Floor and position apply only after the last message. Earlier, the floor could pass a queued one.
-            floor: self.floor.filter(|_| all).map(covenant_codec::ids::floor),
+            // The low-water mark and position apply only after the last message. Earlier, the mark could pass a
+            // queued one.
+            floor: self
+                .low_water_mark
+                .filter(|_| all)
+                .map(covenant_codec::ids::floor),
             position: if all { self.position } else { 0 },
             questions: Vec::new(),
         };
@@ -219,30 +224,30 @@ mod tests {
 
     const MAX_BYTES: usize = 64 * 1024 * 1024;
 
-    const FLOOR: Floor = Floor { counter: 1, seq: 9 };
+    const MARK: Floor = Floor { counter: 1, seq: 9 };
 
     #[tokio::test]
-    async fn what_waits_becomes_one_frame_with_floor_and_position() {
+    async fn what_waits_becomes_one_frame_with_low_water_mark_and_position() {
         let send_queue = SendQueue::new(MAX_BYTES);
         let mut stream = send_queue.stream();
         let mut frame = tokio_test::task::spawn(stream.next());
         tokio_test::assert_pending!(frame.poll());
         assert!(
             send_queue
-                .push(&mut vec![prepare(10), prepare(10)], FLOOR, 5)
+                .push(&mut vec![prepare(10), prepare(10)], MARK, 5)
                 .is_ok()
         );
         assert!(frame.is_woken());
         let frame = tokio_test::assert_ready!(frame.poll()).unwrap().unwrap();
         assert_eq!((frame.messages.len(), frame.position), (2, 5));
-        assert_eq!(frame.floor, Some(covenant_codec::ids::floor(FLOOR)));
+        assert_eq!(frame.floor, Some(covenant_codec::ids::floor(MARK)));
     }
 
     #[tokio::test]
-    async fn frames_stay_below_their_bound_and_only_the_last_carries_the_floor() {
+    async fn frames_stay_below_their_bound_and_only_the_last_carries_the_low_water_mark() {
         let send_queue = SendQueue::new(MAX_BYTES);
         let mut messages = vec![prepare(32 * 1024); 100];
-        assert!(send_queue.push(&mut messages, FLOOR, 5).is_ok());
+        assert!(send_queue.push(&mut messages, MARK, 5).is_ok());
         let mut stream = send_queue.stream();
         let mut got = 0;
         while got < 100 {
@@ -258,7 +263,7 @@ mod tests {
     async fn a_session_that_does_not_drain_is_to_be_cut() {
         let send_queue = SendQueue::new(MAX_BYTES);
         let mut within = 0;
-        while send_queue.push(&mut vec![prepare(32 * 1024)], FLOOR, 5).is_ok() {
+        while send_queue.push(&mut vec![prepare(32 * 1024)], MARK, 5).is_ok() {
             within += 1;
             assert!(within < 10_000, "no bound");
         }
@@ -272,12 +277,12 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_is_gone_ended_nothing_and_nothing_waits_for_it() {
         let send_queue = SendQueue::new(MAX_BYTES);
-        assert!(send_queue.push(&mut vec![prepare(10)], FLOOR, 5).is_ok());
+        assert!(send_queue.push(&mut vec![prepare(10)], MARK, 5).is_ok());
         drop(send_queue.stream());
         assert!(!send_queue.has_ended(), "what came over it is still to be heard");
         let mut messages = vec![prepare(10)];
         assert!(
-            send_queue.push(&mut messages, FLOOR, 6).is_ok(),
+            send_queue.push(&mut messages, MARK, 6).is_ok(),
             "its reader says when it is over"
         );
         assert!(messages.is_empty());
@@ -300,7 +305,7 @@ mod tests {
             ToParticipant::Forget(Xid::from_bytes(&[0xff; 40]));
             limits.max_heuristics
         ]);
-        assert!(send_queue.push(&mut messages, FLOOR, 5).is_ok());
+        assert!(send_queue.push(&mut messages, MARK, 5).is_ok());
         let margin = send_queue.max_bytes - send_queue.queue.lock().bytes;
         assert!(
             margin >= MAX_UNDRAINED_BYTES,

@@ -27,12 +27,12 @@ pub(crate) fn all(driver: &Driver, too_long_ms: Millis) -> Vec<Service> {
         let found = match seen.failing.get(name) {
             _ if waiting == 0 => None,
             _ if replicas == 0 => {
-                let away_ms = seen.left.get(name).map_or(driver.now(), |at| age_ms(*at));
+                let disconnected_ms = seen.left.get(name).map_or(driver.now(), |at| age_ms(*at));
                 let why = match driver.sagas.barriers.contains_key(name) {
                     true => "it is not connected; start it",
                     false => "it has never connected; start it, or check the name in the saga's definition",
                 };
-                Some(("SERVICE_AWAY", away_ms, why.to_owned()))
+                Some(("SERVICE_AWAY", disconnected_ms, why.to_owned()))
             }
             Some(failures) if failures.last.elapsed() < OUTAGE_GAP => {
                 let why = format!("its actions fail: {}", failures.why);

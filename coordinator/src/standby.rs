@@ -1,4 +1,4 @@
-//! Waits as a standby, and keeps the indexes of the archives up to date meanwhile, so that a take-over reads no history.
+//! Waits as a standby, and keeps the indexes of the archives up to date meanwhile, so that a takeover reads no history.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::Error;
 use crate::recovery::Indexes;
 
 struct Warm {
-    /// After an error, the take-over builds the indexes from scratch and deals with the damage.
+    /// After an error, the takeover builds the indexes from scratch and deals with the corruption.
     indexes: Option<Result<Indexes, Error>>,
     waiting: Option<oneshot::Sender<()>>,
 }

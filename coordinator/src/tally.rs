@@ -30,7 +30,7 @@ pub(crate) struct Tally {
     pub(crate) refused: [u64; REFUSALS.len()],
     /// COMMIT and FORGET that were sent again because no answer came.
     pub(crate) retries: u64,
-    /// Branches that were found decided by hand, or lost.
+    /// Branches that were found decided manually, or lost.
     pub(crate) heuristics: u64,
     pub(crate) alarms: BTreeMap<AlarmCode, u64>,
     /// The time and detail of each participant's last RESOURCE_EXHAUSTED vote, within the last minute.

@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 use crate::log::Presence;
 use crate::member::Task;
 use crate::pulse::Pulse;
-use crate::view::{ANNOUNCE_PERIOD, AWAY_AFTER, Seen};
+use crate::view::{ANNOUNCE_PERIOD, DISCONNECTED_AFTER, Seen};
 use crate::{Error, Member, lock};
 
 /// How long a member waits for etcd to answer about a pulse. If its own is not confirmed, it writes its key instead.
@@ -99,6 +99,6 @@ fn check_address(member: &Member, clashed: &mut Option<Instant>) {
             member.address
         ))
     };
-    let is_recent = |at: &Instant| at.elapsed() < AWAY_AFTER;
+    let is_recent = |at: &Instant| at.elapsed() < DISCONNECTED_AFTER;
     member.note(Task::CheckAddress, clashed.filter(is_recent).map(clash).as_ref());
 }

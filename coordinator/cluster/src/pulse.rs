@@ -4,7 +4,7 @@
 //! the lease's remaining time tells when it was last renewed. A *pulse* is such a lease, with no key attached. It fences
 //! nothing: that is still the job of the owner's key.
 //!
-//! etcd renews every lease when it elects a leader, which can delay a take-over by the time of that election. So a
+//! etcd renews every lease when it elects a leader, which can delay a takeover by the time of that election. So a
 //! busy cluster does not use pulses.
 
 use std::time::Duration;

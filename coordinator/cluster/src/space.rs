@@ -1,6 +1,6 @@
 //! Compares the size of etcd's database with its quota, and says what an operator must do about it.
 //!
-//! At its quota etcd refuses every write, also a take-over, until an operator has repaired it. So new work is refused a
+//! At its quota etcd refuses every write, also a takeover, until an operator has repaired it. So new work is refused a
 //! little earlier, while what is running can still finish.
 
 use crate::wire::Size;

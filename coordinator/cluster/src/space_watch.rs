@@ -15,7 +15,7 @@ const SIZE_PERIOD: Duration = Duration::from_secs(1);
 const RIGHT_PERIOD: Duration = Duration::from_secs(60);
 
 /// Keeps a member's [`Space`] up to date, and logs each problem when it begins. Standbys do this too, so that a wrong
-/// set-up shows at their start and not at a take-over.
+/// setup shows at their start and not at a takeover.
 pub(crate) async fn run(member: Weak<Member>) {
     let (mut right_checked, mut has_warned) = (None::<Instant>, false);
     while let Some(member) = member
@@ -59,7 +59,7 @@ pub(crate) async fn run(member: Weak<Member>) {
     }
 }
 
-/// What is unwise about the set-up, although nothing is wrong yet.
+/// What is unwise about the setup, although nothing is wrong yet.
 fn warning(space: &Space, settings: &Settings, is_size_denied: bool) -> Option<String> {
     if is_size_denied {
         let why = "this release of etcd reports its size only to the role root, so there is no warning \

@@ -26,7 +26,7 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// A copy logs its progress after this many pieces.
 const PROGRESS_PIECES: u64 = 64;
 
-/// Callbacks with which a standby maintains in-memory state, so that a take-over need not read history.
+/// Callbacks with which a standby maintains in-memory state, so that a takeover need not read history.
 pub trait Follower {
     /// The replica is consistent and at the log's end. Called after every such poll.
     fn caught_up(&mut self, _image: &Arc<dyn Image>) {}

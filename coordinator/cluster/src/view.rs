@@ -10,8 +10,8 @@ use crate::log::{Owner, Presence, State};
 /// How often a member announces that it is alive.
 pub(crate) const ANNOUNCE_PERIOD: Duration = Duration::from_millis(500);
 
-/// A member that has been silent for longer is away.
-pub(crate) const AWAY_AFTER: Duration = Duration::from_secs(3);
+/// A member that has been silent for longer counts as disconnected.
+pub(crate) const DISCONNECTED_AFTER: Duration = Duration::from_secs(3);
 
 /// When the log has not grown for this long, heartbeats become pulses.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
@@ -28,12 +28,12 @@ pub(crate) struct Seen {
 
 impl Seen {
     pub(crate) fn is_live(&self) -> bool {
-        (self.has_changed || self.pulsed.is_some()) && self.silence() < AWAY_AFTER
+        (self.has_changed || self.pulsed.is_some()) && self.silence() < DISCONNECTED_AFTER
     }
 
     /// Whether its key was rewritten just now. A recent pulse could also be that of a process that has just ended.
     pub(crate) fn is_written(&self) -> bool {
-        self.has_changed && self.since.elapsed() < AWAY_AFTER
+        self.has_changed && self.since.elapsed() < DISCONNECTED_AFTER
     }
 
     pub(crate) fn silence(&self) -> Duration {
@@ -97,7 +97,7 @@ impl View {
     }
 
     /// How long the owner had been silent at the last update. The time since then does not count: a pulse leaves the
-    /// owner's key unchanged, so etcd would not refuse a take-over that rests on an old read.
+    /// owner's key unchanged, so etcd would not refuse a takeover that rests on an old read.
     pub(crate) fn owner_silence(&self) -> Duration {
         let times = self.updated.zip(self.owner_heard());
         times.map_or(Duration::ZERO, |(updated, heard)| {

@@ -119,7 +119,7 @@ async fn expired_outcomes_go_in_slices_and_the_rest_stays() {
     assert_eq!(journal.archive().start(), count - 2);
 }
 
-const DAMAGED: &[u8] = &[0xff; 9];
+const CORRUPT: &[u8] = &[0xff; 9];
 
 /// A journal whose archive holds these items.
 async fn holding(items: Vec<Vec<u8>>) -> MemoryImage {
@@ -145,15 +145,19 @@ fn shown_only(seq: u64, id: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn an_item_that_does_not_decode_is_quarantined_and_the_rest_is_served() {
-    let items = vec![stored(1, "T1", 1_000), DAMAGED.to_vec(), shown_only(3, "T3")];
+    let items = vec![stored(1, "T1", 1_000), CORRUPT.to_vec(), shown_only(3, "T3")];
     let image = holding(items).await;
     let (_journal, archive, archived) = open(&image);
     assert_eq!(seq_of(archive.by_id(&id("T1"))), 1);
     assert_eq!(archived.last_decided, 2_000);
-    assert_eq!(archive.damage().len(), 1, "one shows nothing, from the start on");
+    assert_eq!(
+        archive.corrupt_items().len(),
+        1,
+        "one shows nothing, from the start on"
+    );
     let found = archive.by_id(&id("T3")).unwrap();
     assert_eq!(found.outcome, None);
-    let shows = &found.damaged[0].shows;
+    let shows = &found.corrupt[0].shows;
     assert_eq!(shows.transaction_id, Some(id("T3")));
     assert_eq!(shows.xid, Some(xid(3)));
     assert_eq!(archive.by_xid(xid(3)).unwrap(), found);
@@ -162,8 +166,8 @@ async fn an_item_that_does_not_decode_is_quarantined_and_the_rest_is_served() {
 
 #[tokio::test]
 async fn expiry_steps_over_what_does_not_decode_when_the_item_behind_it_goes() {
-    let items = vec![DAMAGED.to_vec(), stored(2, "T2", 2_000), shown_only(3, "T3")];
-    let more = vec![stored(4, "T4", 4_000), DAMAGED.to_vec()];
+    let items = vec![CORRUPT.to_vec(), stored(2, "T2", 2_000), shown_only(3, "T3")];
+    let more = vec![stored(4, "T4", 4_000), CORRUPT.to_vec()];
     let image = holding([items, more].concat()).await;
     let (journal, mut archive, _) = open(&image);
     archive.expire_before(1_500);
@@ -175,13 +179,13 @@ async fn expiry_steps_over_what_does_not_decode_when_the_item_behind_it_goes() {
     archive.expire_before(5_000);
     while archive.expire().unwrap() {}
     assert_eq!(archive.bounds(), (4, 5), "the last one has none behind it");
-    assert_eq!(archive.damage().len(), 1);
+    assert_eq!(archive.corrupt_items().len(), 1);
     checkpoint(&journal, &mut archive).await;
     assert_eq!(journal.archive().start(), 4);
 }
 
 #[tokio::test]
-async fn beside_damage_of_the_same_id_an_abort_is_not_told_and_a_commit_is() {
+async fn beside_corruption_of_the_same_id_an_abort_is_not_told_and_a_commit_is() {
     let abort = encode_outcome(&outcome(1, "T1", 1_000, false));
     let items = vec![
         abort,
@@ -191,12 +195,12 @@ async fn beside_damage_of_the_same_id_an_abort_is_not_told_and_a_commit_is() {
     ];
     let (_journal, archive, _) = open(&holding(items).await);
     let found = archive.by_id(&id("T1")).unwrap();
-    assert!(found.outcome.is_none() && found.damaged.len() == 1);
+    assert!(found.outcome.is_none() && found.corrupt.len() == 1);
     assert!(archive.by_id(&id("T2")).unwrap().outcome.is_some());
 }
 
 #[tokio::test]
-async fn a_block_that_is_damaged_on_disk_is_quarantined_too() {
+async fn a_block_that_is_corrupt_on_disk_is_quarantined_too() {
     let image = holding(vec![stored(1, "T1", 1_000), stored(2, "T2", 2_000)]).await;
     let (_journal, live, _) = open(&image);
     let key = |item: covenant_journal::Item| item.unwrap().0;
@@ -206,13 +210,13 @@ async fn a_block_that_is_damaged_on_disk_is_quarantined_too() {
         .collect();
     assert_eq!(blocks.len(), 1);
     let mut batch = Batch::new();
-    batch.put(Space::Archive, blocks[0], DAMAGED);
+    batch.put(Space::Archive, blocks[0], CORRUPT);
     image.apply(&batch).unwrap();
     let found = live.by_xid(xid(2)).unwrap();
-    assert_eq!(found.damaged[0].shows.xid, Some(xid(2)));
+    assert_eq!(found.corrupt[0].shows.xid, Some(xid(2)));
     drop((_journal, live));
     let (_journal, archive, _) = open(&image);
-    assert_eq!(archive.damage().len(), 2);
+    assert_eq!(archive.corrupt_items().len(), 2);
 }
 
 #[tokio::test]

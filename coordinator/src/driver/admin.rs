@@ -1,4 +1,4 @@
-//! Gives an operator's order to the machine, and writes its entry for the audit.
+//! Gives an admin command to the machine, and writes its entry for the audit.
 
 use covenant_codec::Audited;
 use covenant_rules::coordinator::{Event, Order};
@@ -9,20 +9,24 @@ use super::handle::{Caller, Pending};
 use crate::clock::unix_millis;
 
 impl Driver {
-    /// The result comes when the order is durable and carried out, or refused.
-    pub(crate) fn operate(&mut self, order: Order, by: Operator) -> Pending<()> {
+    /// The result comes when the command is durable and carried out, or refused.
+    pub(crate) fn operate(&mut self, command: Order, by: Operator) -> Pending<()> {
         let (sender, pending) = Pending::new();
         let request = self.register(Caller::Operator(sender));
-        self.audit_entry = Some(audit_entry(&self.machine, &order, &by));
-        self.step(Event::Operate { request, order, by });
-        // An order that wrote no record gets no entry.
+        self.audit_entry = Some(audit_entry(&self.machine, &command, &by));
+        self.step(Event::Operate {
+            request,
+            order: command,
+            by,
+        });
+        // An admin command that wrote no record gets no entry.
         self.audit_entry = None;
         pending
     }
 }
 
-fn audit_entry(machine: &Coordinator, order: &Order, by: &Operator) -> Vec<u8> {
-    let (xid, participants) = match order {
+fn audit_entry(machine: &Coordinator, command: &Order, by: &Operator) -> Vec<u8> {
+    let (xid, participants) = match command {
         Order::Forget { xid, participant } => (Some(*xid), std::slice::from_ref(participant)),
         Order::Decide {
             xid, participants, ..
@@ -32,10 +36,10 @@ fn audit_entry(machine: &Coordinator, order: &Order, by: &Operator) -> Vec<u8> {
         Order::Control(Control::Retire(name)) => (None, std::slice::from_ref(name)),
         Order::Control(control) => (control.xid(), &[][..]),
     };
-    let case = machine.case(order);
+    let case = machine.case(command);
     let (name, before) = case.words();
     let (_, after) = case.after().words();
-    let (before, after) = match order {
+    let (before, after) = match command {
         Order::Control(Control::Retain(limits)) => (retention(machine.retention()), retention(*limits)),
         Order::Decide { decision, .. } => (before, format!("{after}({decision:?})")),
         _ => (before, after),

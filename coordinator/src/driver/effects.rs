@@ -90,9 +90,9 @@ impl Driver {
         }
         push_record(&mut self.records, record, force, self.feed.appended(lsn, record));
         if record.by().is_some()
-            && let Some(order) = self.audit_entry.take()
+            && let Some(entry) = self.audit_entry.take()
         {
-            self.records.keep(order);
+            self.records.keep(entry);
         }
     }
 

@@ -24,7 +24,7 @@ impl Driver {
         }
     }
 
-    /// Appends a change of a consumer, with its entry for the audit if an operator ordered it.
+    /// Appends a change of a consumer, with its entry for the audit if an admin command caused it.
     pub(crate) fn change_consumer(&mut self, consumer: &str, change: Change, audit: Option<Vec<u8>>) {
         let record = ConsumerRecord {
             consumer: consumer.to_owned(),

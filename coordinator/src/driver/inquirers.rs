@@ -18,7 +18,7 @@ const MAX_NOTED: usize = Limits::DEFAULT.max_participant_branches;
 pub(crate) struct Inquirers(BTreeMap<Name, BTreeSet<(Xid, Lineage)>>);
 
 impl Inquirers {
-    /// Who has asked about this attempt, and has not decided it by hand since.
+    /// Who has asked about this attempt, and has not decided it manually since.
     pub(crate) fn of(&self, xid: Xid) -> impl Iterator<Item = (&Name, Lineage)> {
         self.0.iter().flat_map(move |(name, asked)| {
             let of_attempt = asked.range((xid, Lineage(0))..=(xid, Lineage(u128::MAX)));

@@ -53,7 +53,7 @@ pub(crate) use sessions::{FromSession, Session};
 pub use stopping::Unfinished;
 use traced::Traced;
 
-/// By default, a branch in doubt or an absent participant needs an operator after this time.
+/// By default, a branch in doubt or an disconnected participant needs an operator after this time.
 pub(crate) const TOO_LONG_MS: Millis = 60_000;
 
 /// How many inputs of one kind one round of the loop takes.
@@ -84,8 +84,8 @@ pub(crate) struct Driver {
     pub(crate) sessions: HashMap<SessionId, Session>,
     /// When and how the last session of each known participant failed.
     pub(crate) session_errors: HashMap<Name, (UnixMillis, Status)>,
-    /// When each absent participant left; never earlier than this start.
-    pub(crate) away: BTreeMap<Name, UnixMillis>,
+    /// When each disconnected participant left; never earlier than this start.
+    pub(crate) disconnected: BTreeMap<Name, UnixMillis>,
     pub(crate) unconfirmed: UnconfirmedAborts,
     pub(crate) inquirers: inquirers::Inquirers,
     pub(crate) tally: Tally,
@@ -97,7 +97,7 @@ pub(crate) struct Driver {
     pub(crate) gate: covenant_net::Gate,
     /// Only in a cluster.
     pub(crate) tenure: Option<std::sync::Arc<covenant_cluster::Tenure>>,
-    /// The standby that takes over at the stop, and the audit entry if an operator ordered the hand-over.
+    /// The standby that takes over at the stop, and the audit entry if an operator asked for the handover.
     successor: Option<(String, Option<Vec<u8>>)>,
     crash: Crash,
     /// The session whose message ends the process once it is sent. No further effects are performed while this is set.
@@ -108,7 +108,7 @@ pub(crate) struct Driver {
     step_time: Millis,
     /// Appends of this round.
     records: Records,
-    /// The audit entry of the order that is being given; it is written with the order's record.
+    /// The audit entry of the running admin command; it is written with the command's record.
     audit_entry: Option<Vec<u8>>,
     /// Sessions with sends of this round.
     touched: Vec<SessionId>,
@@ -171,7 +171,7 @@ impl Driver {
             touched: Vec::new(),
             callers: HashMap::new(),
             session_errors: HashMap::new(),
-            away: BTreeMap::new(),
+            disconnected: BTreeMap::new(),
             lines: RepeatedLines::new(),
             last_request: 0,
             unconfirmed: UnconfirmedAborts::default(),
@@ -264,7 +264,7 @@ impl Driver {
 
     /// Warns, at startup and then periodically, while the log is ahead of the clock. Nothing new runs then, because
     /// `retained_since` may not fall (section 6).
-    fn complain_of_clock(&mut self, wall: UnixMillis) {
+    fn warn_if_clock_is_behind(&mut self, wall: UnixMillis) {
         let retained_since = self.machine.fold().retained_since;
         if retained_since > wall && self.now() >= self.clock_line_at {
             self.clock_line_at = self.now() + RepeatedLines::<Line>::PERIOD_MS;
@@ -279,7 +279,7 @@ impl Driver {
 
     fn every_second(&mut self) {
         let wall = unix_millis();
-        self.complain_of_clock(wall);
+        self.warn_if_clock_is_behind(wall);
         self.feed.store.expire(wall);
         self.sagas_expiring = true;
         self.update_participants(wall);
@@ -291,10 +291,10 @@ impl Driver {
         self.step(Event::Clock(wall));
     }
 
-    /// Updates the list of absent participants, and drops outdated entries about participants.
+    /// Updates the list of disconnected participants, and drops outdated entries about participants.
     pub(crate) fn update_participants(&mut self, wall: UnixMillis) {
-        let since = |name: &Name| (name.clone(), self.away.get(name).copied().unwrap_or(wall));
-        self.away = self.machine.away().map(since).collect();
+        let since = |name: &Name| (name.clone(), self.disconnected.get(name).copied().unwrap_or(wall));
+        self.disconnected = self.machine.away().map(since).collect();
         self.unconfirmed.drop_replaced(&self.machine);
         let exhausted = &mut self.tally.exhausted;
         exhausted.retain(|_, (at, _)| wall.saturating_sub(*at) < TOO_LONG_MS);

@@ -122,16 +122,16 @@ impl Driver {
         Some(Reported::new(Box::new(view), &self.unconfirmed, &self.machine))
     }
 
-    /// Unwraps a look-up in the archive. Damaged items are reported to the machine first (R3, Q5). An unreadable
+    /// Unwraps a lookup in the archive. Corrupt items are reported to the machine first (R3, Q5). An unreadable
     /// archive ends the loop.
     pub(crate) fn check_lookup(
         &mut self,
         found: Result<Found, Error>,
     ) -> Result<Option<Arc<Outcome>>, Status> {
         let outcome = found.and_then(|found| {
-            for damaged in found.damaged {
-                self.archive.quarantine(&damaged)?;
-                self.step(Event::Quarantined(damaged.shows));
+            for corrupt in found.corrupt {
+                self.archive.quarantine(&corrupt)?;
+                self.step(Event::Quarantined(corrupt.shows));
             }
             Ok(found.outcome)
         });
@@ -172,7 +172,7 @@ impl Driver {
             }
             (Some(caller), Reply::Refused(why)) => caller.answer(Err(refusal::by_machine(why))),
             (Some(Caller::Operator(sender)), Reply::Forgotten | Reply::Done) => drop(sender.send(Ok(()))),
-            // Only orders are answered without a transaction.
+            // Only admin commands are answered without a transaction.
             (Some(_), Reply::Forgotten | Reply::Done) | (None, _) => {}
         }
     }

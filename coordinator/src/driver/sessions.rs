@@ -186,8 +186,10 @@ impl Driver {
         let Some(session) = self.sessions.get_mut(&id) else {
             return Ok(());
         };
-        let (floor, position) = (self.machine.floor(&session.name), self.machine.position());
-        session.send_queue.push(&mut session.sends, floor, position)
+        let (low_water_mark, position) = (self.machine.floor(&session.name), self.machine.position());
+        session
+            .send_queue
+            .push(&mut session.sends, low_water_mark, position)
     }
 
     /// Ends the process once the session's messages have left through its socket.

@@ -129,7 +129,7 @@ impl Traced {
         self.calls.insert(request, called);
     }
 
-    /// The caller went away before there was an answer.
+    /// The caller disconnected before there was an answer.
     pub(crate) fn left(&mut self, request: RequestId) {
         if let Some(called) = self.calls.remove(&request) {
             self.spans

@@ -1,6 +1,6 @@
 //! Finds the consumers that have stopped delivering, from their own reports and from their acknowledgements.
 //!
-//! Nothing here is stored. Consumers repeat their reports, so a restart or a take-over loses them only for seconds.
+//! Nothing here is stored. Consumers repeat their reports, so a restart or a takeover loses them only for seconds.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

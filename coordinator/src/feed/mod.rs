@@ -98,8 +98,8 @@ impl Feed {
         Ok(())
     }
 
-    /// A damaged COMMIT may have had events. They get one position, unless a later record shows how many (E6).
-    pub(crate) fn replay_damaged(&mut self, kind: Option<u8>) {
+    /// A corrupt COMMIT may have had events. They get one position, unless a later record shows how many (E6).
+    pub(crate) fn replay_corrupt(&mut self, kind: Option<u8>) {
         if self.journal.has_feed() && kind.is_none_or(|kind| kind == Kind::Commit as u8) {
             self.last_position = self.last_position.max(self.store.end() + 1);
         }

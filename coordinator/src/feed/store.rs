@@ -109,7 +109,7 @@ impl Store {
         }
     }
 
-    /// Keeps the positions of events whose COMMIT is damaged, so that no later event takes them.
+    /// Keeps the positions of events whose COMMIT is corrupt, so that no later event takes them.
     pub(super) fn lose_up_to(&mut self, position: u64) {
         while self.end() < position {
             self.push(0, |_| ());
@@ -238,7 +238,7 @@ impl Page {
         let events: Vec<_> = decoded.by_ref().map_while(|event| event).collect();
         if events.is_empty() {
             let more = decoded.take_while(Option::is_none).count() as u64;
-            return Err(damaged(position, position + 1 + more));
+            return Err(corrupt(position, position + 1 + more));
         }
         Ok(events)
     }
@@ -249,7 +249,7 @@ fn read(disk: &ArchiveReader, position: u64) -> Result<Vec<Bytes>, Status> {
     match scan.peek() {
         // A checkpoint may delete items at any time, and a scan would silently skip them.
         _ if position < disk.start() => Err(expired(position, disk.start())),
-        Some(Err(Error::ArchiveDamaged { last, .. })) => Err(damaged(position, last + 1)),
+        Some(Err(Error::ArchiveDamaged { last, .. })) => Err(corrupt(position, last + 1)),
         Some(Err(error)) => Err(refusal::unreadable(error)),
         _ => {
             let numbered = scan.map_while(Result::ok).zip(position..);
@@ -275,7 +275,7 @@ fn expired(position: u64, last: u64) -> Status {
     gap(Code::OutOfRange, "EVENTS_EXPIRED", position + 1, last, why)
 }
 
-fn damaged(position: u64, last: u64) -> Status {
+fn corrupt(position: u64, last: u64) -> Status {
     gap(
         Code::DataLoss,
         "EVENTS_DAMAGED",

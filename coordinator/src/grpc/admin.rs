@@ -1,4 +1,4 @@
-//! Reads an operator's order from its request, and checks it against the state that the operator looked at.
+//! Reads an admin command from its request, and checks it against the state that the operator read.
 
 use std::sync::Arc;
 
@@ -14,14 +14,14 @@ use crate::driver::{Driver, Pending};
 use crate::etag;
 use crate::refusal::{self, invalid};
 
-/// Stands for a transaction that is not running: no log ever minted this attempt, so the machine refuses the order.
+/// Stands for a transaction that is not running: no log ever minted this attempt, so the machine refuses the command.
 const NO_ATTEMPT: Xid = Xid {
     lineage: Lineage::NOBODY,
     incarnation: Incarnation { counter: 0, bits: 0 },
     seq: 0,
 };
 
-/// Returns the order's consequences and, unless it is a dry run, its pending result.
+/// Returns the command's consequences and, unless it is a dry run, its pending result.
 pub(super) fn operate(
     driver: &mut Driver,
     request: v1::OperateRequest,
@@ -32,33 +32,33 @@ pub(super) fn operate(
         return Err(invalid("etag", why));
     }
     let given = request.order.ok_or_else(|| invalid("order", "it is required"))?;
-    let order = order(driver, given)?;
-    let allowed = driver.machine.may(&order);
+    let command = command(driver, given)?;
+    let allowed = driver.machine.may(&command);
     allowed.map_err(|denial| refusal::by_machine(Refusal::Denied(denial)))?;
     if let Order::Decide {
         xid,
         decision,
         participants,
         ..
-    } = &order
+    } = &command
     {
         super::decide::check(driver, *xid, *decision, participants)?;
     }
-    if !request.etag.is_empty() && etag::of_order(&driver.machine, &order) != Some(request.etag) {
-        return Err(other_state());
+    if !request.etag.is_empty() && etag::of_command(&driver.machine, &command) != Some(request.etag) {
+        return Err(etag_mismatch());
     }
-    let consequences = consequences::of(&driver.machine, &order);
-    let result = (!request.validate_only).then(|| driver.operate(order, by));
+    let consequences = consequences::of(&driver.machine, &command);
+    let result = (!request.validate_only).then(|| driver.operate(command, by));
     Ok((consequences, result))
 }
 
-pub(super) fn other_state() -> Status {
+pub(super) fn etag_mismatch() -> Status {
     let why = "its state changed since you read it (etag mismatch), and nothing was done; read it again before you \
          decide";
     refusal::new(Code::FailedPrecondition, "OTHER_STATE", why)
 }
 
-/// The actor to record for an order: the authenticated peer, together with the name that was typed.
+/// The actor to record for an admin command: the authenticated peer, together with the name that was typed.
 pub(super) fn actor<T>(request: &tonic::Request<T>, typed: &str) -> Result<String, Status> {
     covenant_codec::actor(covenant_net::Peer::of(request).operator(), typed)
         .map_err(|why| invalid("actor", why))
@@ -83,7 +83,7 @@ fn words_of(field: &str, text: &str, max: usize) -> Result<Arc<str>, Status> {
     Ok(Arc::from(text))
 }
 
-fn order(driver: &mut Driver, given: Given) -> Result<Order, Status> {
+fn command(driver: &mut Driver, given: Given) -> Result<Order, Status> {
     let running = |id: &str| -> Result<Xid, Status> {
         let view = driver.machine.find_view(&transaction_id(id)?);
         Ok(view.and_then(|view| view.xid).unwrap_or(NO_ATTEMPT))

@@ -49,7 +49,7 @@ impl ClusterService for ClusterApi {
         let (request, cluster) = (request.into_inner(), member.cluster());
         let by = admin::operator(&actor, &request.reason)?;
         if request.term != cluster.term {
-            return Err(admin::other_state());
+            return Err(admin::etag_mismatch());
         }
         let is_meant = |one: &ClusterMember| ["", &one.name, &one.address].contains(&&*request.to);
         let Some(successor) = member.standbys().into_iter().find(is_meant) else {

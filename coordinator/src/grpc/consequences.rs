@@ -1,4 +1,4 @@
-//! Says in words what an operator's order will do to each participant, for dry runs and confirmations.
+//! Says in words what an admin command will do to each participant, for dry runs and confirmations.
 
 use covenant_proto::v1::Consequence;
 use covenant_rules::coordinator::{BranchView, Order};
@@ -6,11 +6,11 @@ use covenant_rules::{BranchState, Control, Coordinator, Heuristic, Name};
 
 use super::convert::text;
 
-/// The most participants that are listed for an order that concerns all of them.
+/// The most participants that are listed for an admin command that concerns all of them.
 const MAX_LISTED: usize = 127;
 
-pub(super) fn of(machine: &Coordinator, order: &Order) -> Vec<Consequence> {
-    match order {
+pub(super) fn of(machine: &Coordinator, command: &Order) -> Vec<Consequence> {
+    match command {
         Order::Control(control) => of_control(machine, control),
         Order::Forget { xid, participant } => {
             let entry = machine.fold().heuristic_entry(*xid, participant);
@@ -27,11 +27,11 @@ pub(super) fn of(machine: &Coordinator, order: &Order) -> Vec<Consequence> {
             let named = participants.iter().map(committed);
             let unheard =
                 "it is disconnected and not named: if it holds a branch of the attempt, that branch aborts";
-            let away = machine
+            let disconnected = machine
                 .away()
                 .filter(|name| !participants.is_empty() && !participants.contains(name));
-            let away = away.take(MAX_LISTED).map(|name| to(Some(name), unheard));
-            named.chain(away).chain([to(None, others)]).collect()
+            let disconnected = disconnected.take(MAX_LISTED).map(|name| to(Some(name), unheard));
+            named.chain(disconnected).chain([to(None, others)]).collect()
         }
         Order::ClearSuspect => {
             let stays = "if it has a branch in doubt whose decision was lost, that branch stays in doubt \

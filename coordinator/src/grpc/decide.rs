@@ -46,7 +46,7 @@ pub(super) fn check(driver: &Driver, xid: Xid, decision: Decision, named: &[Name
 fn check_attempt(driver: &Driver, xid: Xid) -> Result<(), Status> {
     let fold = driver.machine.fold();
     let is_own = xid.lineage == driver.machine.lineage() || fold.former.contains(&xid.lineage);
-    // The record of the start may be the damaged one.
+    // The record of the start may be the corrupt one.
     let is_seen = fold.starts.contains(&xid.incarnation)
         || fold.quarantined.iter().any(|one| one.xid == Some(xid))
         || driver.inquirers.of(xid).next().is_some();

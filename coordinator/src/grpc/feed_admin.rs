@@ -1,4 +1,4 @@
-//! Checks an operator's order about a consumer, and turns it into audited changes (section 12).
+//! Checks an admin command about a consumer, and turns it into audited changes (section 12).
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ pub(super) fn operate(
         &request.consumer,
     );
     convert::name("consumer", name)?;
-    let order = request.order.ok_or_else(|| invalid("order", "it is required"))?;
+    let command = request.order.ok_or_else(|| invalid("order", "it is required"))?;
     let unknown = || {
         not_found(format!(
             "there is no consumer {name}; see `covenant event consumer list`"
@@ -55,14 +55,14 @@ pub(super) fn operate(
         .get(name)
         .or(unstored.as_ref())
         .ok_or_else(unknown)?;
-    let (word, ends) = match order {
+    let (word, ends) = match command {
         Order::Reset(_) => ("ResetConsumer", Some((Code::Unavailable, "CONSUMER_RESET"))),
         Order::Delete(_) => ("DeleteConsumer", Some((Code::Aborted, "CONSUMER_DELETED"))),
         Order::Retry(_) => ("RetryLetter", None),
         Order::Drop(_) => ("DropLetter", None),
     };
     let mut changes = Vec::new();
-    for (change, before, after) in steps(&driver.feed.store, consumer, &order)? {
+    for (change, before, after) in steps(&driver.feed.store, consumer, &command)? {
         let before = format!("{name}: {before}");
         if !request.validate_only {
             let entry = Audited {
@@ -89,18 +89,18 @@ pub(super) fn operate(
     Ok(OperateFeedResponse { changes })
 }
 
-fn steps(store: &Store, consumer: &Consumer, order: &Order) -> Result<Vec<Step>, Status> {
+fn steps(store: &Store, consumer: &Consumer, command: &Order) -> Result<Vec<Step>, Status> {
     let position = || {
         consumer
             .position
             .ok_or_else(|| other_state("this consumer reads another source, and has no position in the feed"))
     };
-    let (change, after) = match order {
+    let (change, after) = match command {
         Order::Retry(given) | Order::Drop(given) => {
             check_ids("ids", &given.ids, 1)?;
             let mut seen = BTreeSet::new();
             let ids = given.ids.iter().filter(|id| seen.insert(*id));
-            return ids.map(|id| letter_step(consumer, id, order)).collect();
+            return ids.map(|id| letter_step(consumer, id, command)).collect();
         }
         Order::Delete(_) if consumer.letters().next().is_some() => {
             return Err(other_state(
@@ -130,7 +130,7 @@ fn steps(store: &Store, consumer: &Consumer, order: &Order) -> Result<Vec<Step>,
     Ok(vec![(change, format!("at position {}", position()?), after)])
 }
 
-fn letter_step(consumer: &Consumer, id: &str, order: &Order) -> Result<Step, Status> {
+fn letter_step(consumer: &Consumer, id: &str, command: &Order) -> Result<Step, Status> {
     let unknown = || {
         not_found(format!(
             "there is no dead letter {id:.160}; see `covenant event dead list`"
@@ -138,7 +138,7 @@ fn letter_step(consumer: &Consumer, id: &str, order: &Order) -> Result<Step, Sta
     };
     let mut letter = consumer.letter(id).ok_or_else(unknown)?.clone();
     let before = format!("event {id} is {:?}", letter.state());
-    if matches!(order, Order::Drop(_)) {
+    if matches!(command, Order::Drop(_)) {
         return Ok((
             Change::Removed(id.to_owned()),
             before,

@@ -151,7 +151,7 @@ fn archived(Driver { machine, archive, .. }: &Driver, index: u64) -> Result<Opti
                 !machine.fold().open.contains_key(&outcome.xid) && archive.is_latest(outcome.xid, index);
             (is_here && outcome.retained_by() >= since).then(|| machine.view_of_outcome(&outcome))
         }
-        Some(Item::Damaged(item)) => item.shows.transaction_id.map(|id| {
+        Some(Item::Corrupt(item)) => item.shows.transaction_id.map(|id| {
             let resolved = machine.resolved_view(&id);
             resolved.unwrap_or_else(|| View::unknown(id, UnknownCause::Quarantined, since))
         }),

@@ -349,15 +349,19 @@ pub(super) fn heuristics(
     })
 }
 
-/// The damaged records of the log, then those of the archive.
+/// The corrupt records of the log, then those of the archive.
 pub(super) fn quarantined(
     driver: &mut Driver,
     request: v1::ListQuarantinedRequest,
 ) -> Result<v1::ListQuarantinedResponse> {
     let skip = page::decode(&request.page_token, |token| token.parse().ok())?.unwrap_or(0);
     let fold = driver.machine.fold();
-    // Damage in the archive expires by itself and is never dismissed, so it needs no index among the log's records.
-    let archived = driver.archive.damage().shown().map(|one| (usize::MAX, one));
+    // Corruption in the archive expires by itself and is never dismissed, so it needs no index among the log's records.
+    let archived = driver
+        .archive
+        .corrupt_items()
+        .shown()
+        .map(|one| (usize::MAX, one));
     let all = fold.quarantined.iter().enumerate().chain(archived).skip(skip);
     let token = |_: &_| (skip + page::size(request.page_size)).to_string();
     let (found, next_page_token) = page::take(all, request.page_size, token);

@@ -1,4 +1,4 @@
-//! ParticipantService: the participant dials in and keeps one stream.
+//! ParticipantService: the participant connects and keeps one stream.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -161,18 +161,18 @@ impl SagaService for SagaApi {
             saga_id(&request.saga_id)?,
             admin::operator(&request.actor, &request.reason)?,
         );
-        let mut order = order(&request)?;
+        let mut command = command(&request)?;
         self.handle.call(|driver| check_log_is_whole(driver)).await?;
         let mut saga = self.get(id.clone()).await?;
-        if matches!(order.what, SagaOrder::Retry | SagaOrder::TurnBack) {
-            order.memory = self.memory(&id, &saga, timeout).await?;
+        if matches!(command.what, SagaOrder::Retry | SagaOrder::TurnBack) {
+            command.memory = self.memory(&id, &saga, timeout).await?;
         }
-        if let Some(memory) = &mut order.memory {
+        if let Some(memory) = &mut command.memory {
             memory.is_vouched_for = !request.evidence.trim().is_empty();
         }
-        let consequence = saga.consequence(&order).map_err(|why| refused(&id, &why))?;
+        let consequence = saga.consequence(&command).map_err(|why| refused(&id, &why))?;
         if !request.etag.is_empty() && request.etag != saga.etag() {
-            return Err(admin::other_state());
+            return Err(admin::etag_mismatch());
         }
         if !request.validate_only {
             let evidence = if request.evidence.is_empty() {
@@ -183,18 +183,18 @@ impl SagaService for SagaApi {
             let entry = Audited {
                 at: unix_millis(),
                 by: &by,
-                order: &format!("Saga{:?}", order.what),
+                order: &format!("Saga{:?}", command.what),
                 transaction_id: Some(&convert::transaction_id(&id)?),
                 xid: None,
                 participants: &[],
                 before: &format!("STUCK: {}", saga.problem().1),
                 after: &format!("{consequence}{evidence}{}", request.evidence),
             };
-            let prepared = Prepared(Ask::Order(order), Some(entry.encode()));
+            let prepared = Prepared(Ask::Order(command), Some(entry.encode()));
             let prepare = move |driver: &mut Driver, latest: Option<&SagaRecord>| {
                 check_log_is_whole(driver)?;
                 let is_same = latest.is_some_and(|latest| Saga::of(latest).etag() == request.etag);
-                is_same.then_some(prepared).ok_or_else(admin::other_state)
+                is_same.then_some(prepared).ok_or_else(admin::etag_mismatch)
             };
             saga = Saga::of(&self.ask(&id, false, prepare).await?);
         }
@@ -210,7 +210,7 @@ impl SagaService for SagaApi {
     }
 }
 
-fn order(request: &ResolveSagaRequest) -> Result<Order, Status> {
+fn command(request: &ResolveSagaRequest) -> Result<Order, Status> {
     let ResolveSagaRequest {
         actor,
         reason,

@@ -38,18 +38,18 @@ impl Ended {
             waiting: VecDeque::new(),
             retained_since: 0,
         };
-        let mut is_damaged = false;
+        let mut is_corrupt = false;
         for index in start..written {
             let Some(record) = ended.get(index)? else {
-                is_damaged = true;
+                is_corrupt = true;
                 continue;
             };
             ended.ids.insert(record.saga_id.as_bytes(), index);
-            if std::mem::take(&mut is_damaged) {
+            if std::mem::take(&mut is_corrupt) {
                 ended.lost_before(record.time_unix_ms);
             }
         }
-        if is_damaged {
+        if is_corrupt {
             ended.lost_before(crate::clock::unix_millis());
         }
         Ok(ended)
@@ -61,7 +61,7 @@ impl Ended {
             ended
                 .get(index)?
                 .map(|record| record.saga_id)
-                .ok_or_else(|| damaged(index))
+                .ok_or_else(|| corrupt(index))
         };
         for index in self.start..next.start().min(self.written) {
             self.ids.remove(id(self, index)?.as_bytes(), index);
@@ -75,10 +75,10 @@ impl Ended {
         Ok(())
     }
 
-    /// Damaged items count as expired, so that their ids are not run again.
+    /// Corrupt items count as expired, so that their ids are not run again.
     fn lost_before(&mut self, time: UnixMillis) {
         tracing::error!(until = %crate::clock::timestamp(time), "ended sagas are corrupt, and count as expired");
-        // A damaged saga's `created` may have been ahead of the clock (R5).
+        // A corrupt saga's `created` may have been ahead of the clock (R5).
         self.raise_mark(time + covenant_rules::Limits::DEFAULT.max_created_ahead_ms + 1);
     }
 
@@ -100,7 +100,7 @@ impl Ended {
         self.waiting.push_back(record.encode_to_vec().into());
     }
 
-    /// `None` if it is damaged.
+    /// `None` if it is corrupt.
     pub(crate) fn get(&self, index: u64) -> Result<Option<SagaRecord>, Error> {
         let bytes = match index.checked_sub(self.written) {
             Some(place) => self.waiting.get(place as usize).cloned(),
@@ -121,7 +121,7 @@ impl Ended {
             .collect();
         candidates.sort_unstable();
         for index in candidates.into_iter().rev() {
-            let record = self.get(index)?.ok_or_else(|| damaged(index))?;
+            let record = self.get(index)?.ok_or_else(|| corrupt(index))?;
             if record.saga_id == id {
                 return Ok(Some((index, record)));
             }
@@ -138,7 +138,7 @@ impl Ended {
                 _ => config.retention_ms,
             };
             let Some(oldest) = self.get(self.start)? else {
-                self.drop_damaged(now)?;
+                self.drop_corrupt(now)?;
                 continue;
             };
             if oldest.time_unix_ms + keep_ms > now {
@@ -152,8 +152,8 @@ impl Ended {
         Ok(true)
     }
 
-    /// Drops the damaged items at the start. They ended no later than the next readable one.
-    fn drop_damaged(&mut self, now: UnixMillis) -> Result<(), Error> {
+    /// Drops the corrupt items at the start. They ended no later than the next readable one.
+    fn drop_corrupt(&mut self, now: UnixMillis) -> Result<(), Error> {
         let mut until = now;
         while !self.numbers().is_empty() {
             if let Some(next) = self.get(self.start)? {
@@ -183,7 +183,7 @@ impl Ended {
     }
 }
 
-fn damaged(index: u64) -> Error {
+fn corrupt(index: u64) -> Error {
     Error::ArchiveDamaged {
         first: index,
         last: index,
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn g12_a_saga_that_is_damaged_while_the_server_runs_counts_as_expired() {
+    async fn g12_a_saga_that_is_corrupt_while_the_server_runs_counts_as_expired() {
         let opened = Journal::open_image(Arc::new(MemoryImage::new()), Options::new("test"));
         let journal = opened.unwrap().journal;
         let (mut ended, config) = (Ended::open(journal.sagas()).unwrap(), config::Sagas::default());
@@ -211,9 +211,9 @@ mod tests {
                 ..SagaRecord::default()
             });
         }
-        // In the second round nothing readable follows the damage.
-        for (damaged, kept, since) in [(0..1, 1..3, 60_021), (1..3, 3..3, 60_041)] {
-            damaged.for_each(|index| ended.waiting[index] = Bytes::from_static(b"\xff"));
+        // In the second round nothing readable follows the corruption.
+        for (corrupt, kept, since) in [(0..1, 1..3, 60_021), (1..3, 3..3, 60_041)] {
+            corrupt.for_each(|index| ended.waiting[index] = Bytes::from_static(b"\xff"));
             ended.expire(40, &config).unwrap();
             assert_eq!((ended.numbers(), ended.retained_since()), (kept, since));
         }

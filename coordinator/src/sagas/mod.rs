@@ -82,7 +82,7 @@ impl Sagas {
         Ok(())
     }
 
-    pub(crate) fn replay_damaged(&mut self, head: Option<&Head>) {
+    pub(crate) fn replay_corrupt(&mut self, head: Option<&Head>) {
         if head.is_none_or(|head| head.kind == SAGA_KIND) {
             let id = head.and_then(|head| head.transaction_id.as_deref());
             self.replay.get_or_insert_default().damaged(id, unix_millis());
@@ -149,7 +149,7 @@ impl Sagas {
 
     /// Adds the open sagas to a checkpoint's records, and returns those that ended since the last one.
     pub(crate) fn checkpoint(&mut self, records: &mut Records) -> FeedUpdate {
-        // Only a restore checkpoints before the machine runs. Its log is SUSPECT, which covers any damage.
+        // Only a restore checkpoints before the machine runs. Its log is SUSPECT, which covers any corruption.
         for (record, _) in self.replay.take().into_iter().flat_map(Replay::into_open) {
             push(records, &record, false);
         }

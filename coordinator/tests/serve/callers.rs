@@ -73,7 +73,7 @@ async fn a_watcher_of_one_id_is_shown_its_present_state_first() {
 }
 
 #[tokio::test]
-async fn callers_that_went_away_keep_no_place_from_one_that_is_there() {
+async fn callers_that_disconnected_keep_no_place_from_one_that_is_there() {
     let (coordinator, mut a) = start().await;
     let asked = request("T1", &["a"]);
     let caller = coordinator.caller();

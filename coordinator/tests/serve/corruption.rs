@@ -1,4 +1,4 @@
-//! Tests damaged archived outcomes and a log that lost its tail. The server starts, answers UNKNOWN for what may be
+//! Tests corrupt archived outcomes and a log that lost its tail. The server starts, answers UNKNOWN for what may be
 //! lost, and serves the rest.
 
 use std::path::Path;
@@ -41,7 +41,7 @@ async fn archive(dir: &Path, archive: Vec<Vec<u8>>) {
 }
 
 /// An encoded outcome with a readable xid and id, and a branch that does not decode.
-fn damaged(id: &str) -> Vec<u8> {
+fn corrupt(id: &str) -> Vec<u8> {
     const BRANCHES: u8 = 8 << 3 | 2;
     let mut bytes = encode_outcome(&covenant_rules::Outcome {
         xid: Xid::from_bytes(&[9; 40]),
@@ -63,7 +63,7 @@ async fn an_archived_outcome_that_does_not_decode_is_unknown_and_the_server_goes
     let (coordinator, mut a) = start().await;
     coordinator.commit("T1", &mut a).await;
     let dir = coordinator.stop().await;
-    archive(dir.path(), vec![damaged("T2")]).await;
+    archive(dir.path(), vec![corrupt("T2")]).await;
 
     let coordinator = Coordinator::start(dir).await;
     for _ in 0..2 {

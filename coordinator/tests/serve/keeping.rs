@@ -8,10 +8,10 @@ const TRANSACTIONS: u64 = 250;
 #[tokio::test]
 async fn one_in_doubt_over_many_checkpoints_is_kept_and_keeps_nothing_else() {
     let (coordinator, mut a) = start().await;
-    let mut away = coordinator.join("away", 1).await;
-    let (owed, told) = coordinator.decide("OWED", &mut away, Vote::Yes).await;
+    let mut absent = coordinator.join("absent", 1).await;
+    let (owed, told) = coordinator.decide("OWED", &mut absent, Vote::Yes).await;
     assert_eq!(told.outcome(), Outcome::Committed);
-    drop(away);
+    drop(absent);
     for number in 0..TRANSACTIONS {
         coordinator.commit(&format!("T{number}"), &mut a).await;
     }
@@ -26,7 +26,7 @@ async fn one_in_doubt_over_many_checkpoints_is_kept_and_keeps_nothing_else() {
         TransactionState::Committing
     );
     assert_eq!(coordinator.get("T0").await.outcome(), Outcome::Committed);
-    let mut away = coordinator.join("away", 2).await;
-    away.commit(owed).await;
+    let mut absent = coordinator.join("absent", 2).await;
+    absent.commit(owed).await;
     coordinator.stop().await;
 }

@@ -16,7 +16,7 @@ use covenant_journal::{
 };
 
 /// The size of a checkpoint's record and archive item: so small that sled frees even the segment before the last one.
-const FOLD_BYTES: usize = 200;
+const SUMMARY_BYTES: usize = 200;
 
 const HEAD: HeadRef<'_> = HeadRef {
     kind: 1,
@@ -34,7 +34,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     for replayed in opened.replay {
         let replayed = replayed?;
-        let bytes = replayed.record.map_err(|damaged| damaged.why)?.payload.len();
+        let bytes = replayed.record.map_err(|corrupt| corrupt.why)?.payload.len();
         if let Some(lsns) = replayed.lsns {
             println!("{} {bytes}", lsns.start());
         }
@@ -87,12 +87,12 @@ async fn begin_checkpoint(journal: &Journal) -> Result<u64, Box<dyn Error>> {
     drop(ended);
     let lsn = journal.durable_lsn();
     let mut records = Records::new();
-    records.push(HEAD, Force::Now, &[lsn as u8; FOLD_BYTES]);
+    records.push(HEAD, Force::Now, &[lsn as u8; SUMMARY_BYTES]);
     journal.start_checkpoint(
         Checkpoint {
             lsn,
             records,
-            archive: vec![vec![first as u8; FOLD_BYTES]],
+            archive: vec![vec![first as u8; SUMMARY_BYTES]],
             archive_drop_before: first,
         },
         Default::default(),

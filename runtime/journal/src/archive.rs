@@ -232,7 +232,7 @@ impl ArchiveReader {
     }
 
     fn block_with(&self, index: u64) -> Result<CachedBlock, Error> {
-        let damaged = |why| Error::ArchiveDamaged {
+        let corrupt = |why| Error::ArchiveDamaged {
             first: index,
             last: index,
             why,
@@ -243,26 +243,26 @@ impl ArchiveReader {
         let (key, value) = back
             .next()
             .transpose()?
-            .ok_or_else(|| damaged("its block is missing"))?;
-        let (block, part) = BlockKey::parse(&key).ok_or_else(|| damaged("its block has a foreign key"))?;
+            .ok_or_else(|| corrupt("its block is missing"))?;
+        let (block, part) = BlockKey::parse(&key).ok_or_else(|| corrupt("its block has a foreign key"))?;
         let bytes = if part == 0 {
             value
         } else {
             let mut parts = Assembler::<BlockKey>::new(self.image.scan(self.space, &block.key(0)));
             match parts.next().transpose()? {
                 Some(found) if found.key == block && found.whole => found.bytes,
-                _ => return Err(damaged("a part of its block is missing")),
+                _ => return Err(corrupt("a part of its block is missing")),
             }
         };
         let bytes = unpack(self.space, bytes);
-        let items = decode_block(&bytes).map_err(damaged)?.collect();
+        let items = decode_block(&bytes).map_err(corrupt)?.collect();
         let found = CachedBlock {
             first: block.first,
             bytes,
             items,
         };
         if found.item(index).is_none() {
-            return Err(damaged("its block is missing"));
+            return Err(corrupt("its block is missing"));
         }
         Ok(found)
     }
@@ -270,8 +270,8 @@ impl ArchiveReader {
     /// Reads every item in ascending order. `see` converts each item on a worker thread, and `take` receives the
     /// results on the calling thread.
     ///
-    /// At start-up, reading, decoding and indexing a million items each cost about the same, so they run in parallel.
-    /// Damage is reported as by [`ArchiveReader::scan`].
+    /// At startup, reading, decoding and indexing a million items each cost about the same, so they run in parallel.
+    /// Corruption is reported as by [`ArchiveReader::scan`].
     ///
     /// # Errors
     /// The first error that `take` returns, which ends the reading.
@@ -303,7 +303,7 @@ impl ArchiveReader {
 
     /// Iterates over the items from number `from` on, ascending. Items that are dropped meanwhile may be skipped.
     ///
-    /// A run of damaged items yields one [`Error::ArchiveDamaged`] and the scan continues after it. [`Error::Image`]
+    /// A run of corrupt items yields one [`Error::ArchiveDamaged`] and the scan continues after it. [`Error::Image`]
     /// ends the scan.
     pub fn scan(&self, from: u64) -> ArchiveScan {
         let next = from.max(self.start());
@@ -357,7 +357,7 @@ fn see_all<T>(blocks: Vec<Result<Block, Error>>, see: impl Fn(&[u8]) -> T) -> Ve
                     seen.push(Ok((index, see(item))));
                 }
             }
-            Err(damaged) => seen.push(Err(damaged)),
+            Err(corrupt) => seen.push(Err(corrupt)),
         }
     }
     seen
@@ -380,7 +380,7 @@ pub struct ArchiveScan {
 }
 
 impl ArchiveScan {
-    fn damaged_up_to(&mut self, next: u64, why: &'static str) -> Error {
+    fn corrupt_up_to(&mut self, next: u64, why: &'static str) -> Error {
         let first = std::mem::replace(&mut self.next, next);
         Error::ArchiveDamaged {
             first,
@@ -420,7 +420,7 @@ impl ArchiveScan {
             .max(self.bounds.start.load(Ordering::Acquire).min(first));
         if first > self.next {
             self.pending = Some(found);
-            return Err(self.damaged_up_to(first, "their block is missing or does not decode"));
+            return Err(self.corrupt_up_to(first, "their block is missing or does not decode"));
         }
         let skipped = usize::try_from(self.next - first).unwrap_or(usize::MAX);
         let wanted = usize::try_from(self.end - self.next).unwrap_or(usize::MAX);
@@ -438,7 +438,7 @@ impl ArchiveScan {
         self.ended = true;
         self.next = self.next.max(self.bounds.start.load(Ordering::Acquire));
         if self.next < self.end {
-            return Err(self.damaged_up_to(self.end, "their block is missing or does not decode"));
+            return Err(self.corrupt_up_to(self.end, "their block is missing or does not decode"));
         }
         Ok(None)
     }

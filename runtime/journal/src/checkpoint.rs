@@ -1,7 +1,7 @@
 //! Writes checkpoints, in bounded slices between forced groups.
 //!
-//! A checkpoint replaces the log up to an LSN, L, by its *fold*: records with which the caller sums up that part of the
-//! log. The order is *forced before dropped*:
+//! A checkpoint replaces the log up to an LSN, L, by a *summary*: records with which the caller sums up that part of
+//! the log. The order is *forced before dropped*:
 //! 1. Write the archive blocks, and the records under a new generation.
 //! 2. Force them.
 //! 3. Write and force the *switch*, one key that names the generation, L and the archives' bounds.
@@ -25,7 +25,7 @@ use crate::sweep::Sweep;
 pub struct Checkpoint {
     /// The last LSN that `records` replace. It must be durable.
     pub lsn: u64,
-    /// The fold: every later replay starts with these records, in this order.
+    /// The summary: every later replay starts with these records, in this order.
     pub records: Records,
     /// Items to append to the archive, each at most `MAX_ITEM_BYTES`.
     pub archive: Vec<Vec<u8>>,

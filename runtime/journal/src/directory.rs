@@ -25,7 +25,7 @@ pub(crate) const LOCK: &str = "lock";
 const FORMAT_FILE: &str = "format";
 const FORMAT_TEMPORARY: &str = "format.tmp";
 const CONF: &str = "conf";
-/// Created at the first force. From then on an empty log means damage, not a new directory.
+/// Created at the first force. From then on an empty log means corruption, not a new directory.
 const BEGUN: &str = "begun";
 /// How far the log was forced (`end_mark`).
 pub(crate) const END: &str = "end";
@@ -266,7 +266,7 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(Error::io("read", &format_path)(error)),
     };
-    let damaged = |why: serde_json::Error| Error::FormatDamaged {
+    let corrupt = |why: serde_json::Error| Error::FormatDamaged {
         path: format_path.clone(),
         why: why.to_string(),
     };
@@ -275,7 +275,7 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
     struct Number {
         format: u32,
     }
-    let Number { format: found } = serde_json::from_slice(&text).map_err(damaged)?;
+    let Number { format: found } = serde_json::from_slice(&text).map_err(corrupt)?;
     if found > FORMAT_WITH_SAGAS {
         return Err(Error::NewerFormat {
             path: path.to_path_buf(),
@@ -283,7 +283,7 @@ fn any_format(path: &Path) -> Result<Option<Format>, Error> {
             supported: FORMAT_WITH_SAGAS,
         });
     }
-    serde_json::from_slice(&text).map(Some).map_err(damaged)
+    serde_json::from_slice(&text).map(Some).map_err(corrupt)
 }
 
 /// Durably changes the role of a fully created directory. The caller must hold its lock.

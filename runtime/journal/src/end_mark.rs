@@ -1,6 +1,6 @@
 //! Keeps the end mark, a file with the last forced LSN, to tell a lost tail from a torn write.
 //!
-//! sled takes a damaged byte near the end of its log for a torn write, and silently drops what follows. So after each
+//! sled takes a corrupt byte near the end of its log for a torn write, and silently drops what follows. So after each
 //! force, before any waiter is notified, the committer writes the last durable LSN to `<dir>/end`. Opening a log that
 //! ends below the mark reports a [`LostTail`].
 //!
@@ -143,7 +143,7 @@ mod tests {
 
     /// Every mix of an old and a new mark that a torn write can leave is one of the two, or unknown.
     #[test]
-    fn a_torn_or_damaged_mark_is_unknown_and_never_another_number() {
+    fn a_torn_or_corrupt_mark_is_unknown_and_never_another_number() {
         let (old, new) = (encode(255), encode(256));
         assert_eq!((decode(&old), decode(&new)), (Some(255), Some(256)));
         for torn in 0..=MARK_BYTES {

@@ -3,8 +3,8 @@
 //!
 //! An entry is a header (version, count, body length, record lengths, crc32c of all that) and the records. It is stored
 //! in chunks of at most `CHUNK_BYTES` under keys (first, count, part); a log entry's chunks are one atomic batch. Later
-//! damage is quarantined record by record if the header is intact, otherwise as one run of `count` records, taken from
-//! the key.
+//! corruption is quarantined record by record if the header is intact, otherwise as one run of `count` records, taken
+//! from the key.
 
 use crate::envelope::{Damaged, Envelope, decode, read_u32};
 use crate::image::{Batch, ImageError, Key, Scan, Space};

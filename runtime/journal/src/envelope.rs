@@ -1,6 +1,6 @@
 //! Encodes and decodes records: a checksummed envelope (kind, xid, transaction_id) around an opaque payload.
 //!
-//! The head and the payload each have a crc32c. So a record with a damaged payload still names its transaction, and a
+//! The head and the payload each have a crc32c. So a record with a corrupt payload still names its transaction, and a
 //! head is trusted only if its own checksum is right (section 2, quarantine). Decoding never panics.
 //!
 //! Layout, little endian: version u8, kind u8, flags u8 (1: xid, 2: transaction_id), transaction_id length u8,
@@ -56,7 +56,7 @@ pub struct Envelope {
 /// Bytes that do not decode. The caller quarantines them: it shows them, counts them and carries them into checkpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damaged {
-    /// The record's head; `None` if that is damaged too, so kind, xid and id are unknown.
+    /// The record's head; `None` if that is corrupt too, so kind, xid and id are unknown.
     pub head: Option<Head>,
     /// The bytes found, at most one entry. Above [`MAX_RECORD_BYTES`] they must be stored again in pieces.
     pub bytes: Vec<u8>,
@@ -214,7 +214,7 @@ impl Records {
 
 /// Decodes one record. Bytes that do not decode are returned for quarantine.
 pub fn decode(bytes: &[u8]) -> Result<Envelope, Damaged> {
-    let damaged = |head, why| Damaged {
+    let corrupt = |head, why| Damaged {
         head,
         bytes: bytes.to_vec(),
         records: 1,
@@ -222,17 +222,17 @@ pub fn decode(bytes: &[u8]) -> Result<Envelope, Damaged> {
     };
     let (head, body) = match decode_head(bytes) {
         Ok(parts) => parts,
-        Err(why) => return Err(damaged(None, why)),
+        Err(why) => return Err(corrupt(None, why)),
     };
     let payload = &bytes[body.payload_start..];
     if payload.len() != body.payload_len {
-        return Err(damaged(
+        return Err(corrupt(
             Some(head),
             "the payload's length does not match the head",
         ));
     }
     if crc32c::crc32c(payload) != body.payload_crc {
-        return Err(damaged(Some(head), "the payload's checksum does not match"));
+        return Err(corrupt(Some(head), "the payload's checksum does not match"));
     }
     Ok(Envelope {
         head,
@@ -241,7 +241,7 @@ pub fn decode(bytes: &[u8]) -> Result<Envelope, Damaged> {
 }
 
 /// Looks for a record at the start of `bytes`. Returns its length, a hash of its content, and the record, or only its
-/// head if the payload is damaged.
+/// head if the payload is corrupt.
 pub(crate) fn find(bytes: &[u8]) -> Option<(usize, u64, Result<Envelope, Damaged>)> {
     // Most offsets hold no record, and this test is cheaper than a checksum.
     if bytes.first() != Some(&VERSION) || bytes.get(2).is_none_or(|flags| *flags > 3) {
@@ -260,13 +260,13 @@ pub(crate) fn find(bytes: &[u8]) -> Option<(usize, u64, Result<Envelope, Damaged
             Some((body.payload_start + body.payload_len, content, Ok(record)))
         }
         None => {
-            let damaged = Damaged {
+            let corrupt = Damaged {
                 head: Some(head),
                 bytes: Vec::new(),
                 records: 1,
                 why: "its payload is truncated or corrupt",
             };
-            Some((body.payload_start, !content, Err(damaged)))
+            Some((body.payload_start, !content, Err(corrupt)))
         }
     }
 }

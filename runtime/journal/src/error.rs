@@ -177,12 +177,12 @@ pub enum Error {
         /// The panic's message.
         why: String,
     },
-    /// The store says that its bytes are damaged.
+    /// The store says that its bytes are corrupt.
     #[error("{what} is corrupt ({why}); keep the directory, copy it, and restore from a backup")]
     Corrupted {
-        /// What is damaged.
+        /// What is corrupt.
         what: String,
-        /// The store's description of the damage.
+        /// The store's description of the corruption.
         why: String,
     },
     /// Durable records are missing between two that are there.
@@ -221,9 +221,9 @@ pub enum Error {
          backup"
     )]
     ArchiveDamaged {
-        /// First damaged index.
+        /// First corrupt index.
         first: u64,
-        /// Last damaged index.
+        /// Last corrupt index.
         last: u64,
         /// What is wrong.
         why: &'static str,
@@ -263,7 +263,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether stored records are damaged or missing.
+    /// Whether stored records are corrupt or missing.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(

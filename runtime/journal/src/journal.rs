@@ -170,7 +170,7 @@ impl Journal {
     /// [`Error::CheckpointBusy`] while one runs, [`Error::Stopped`] after close or a fatal failure.
     ///
     /// # Panics
-    /// If its LSN is not durable (*a checkpoint is the fold of durable records*) or is below the current checkpoint's,
+    /// If its LSN is not durable (*a checkpoint summarises durable records*) or is below the current checkpoint's,
     /// or if it drops archive items that do not exist.
     pub fn start_checkpoint(&self, checkpoint: Checkpoint, updates: ArchiveUpdates) -> Result<(), Error> {
         if !updates.sagas.items.is_empty() {
@@ -219,7 +219,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Watches checkpoints: `lsn` rises when one is durable, and `running` becomes `None` when its clean-up is done.
+    /// Watches checkpoints: `lsn` rises when one is durable, and `running` becomes `None` when its cleanup is done.
     pub fn checkpoints(&self) -> watch::Receiver<CheckpointStatus> {
         self.inner.shared.checkpoints.subscribe()
     }

@@ -10,7 +10,7 @@
 //! *archive*. The *feed* and the ended *sagas* are two more archives, each with its own numbers and retention. Data
 //! that must be kept for ever is a [`Link`] of the *chain*, written with its record.
 //!
-//! Start-up reads only what is certainly on disk, and reports forced records missing from the log's end ([`LostTail`]).
+//! Startup reads only what is certainly on disk, and reports forced records missing from the log's end ([`LostTail`]).
 //! Payloads are opaque: the caller decides what records mean, which make a lineage or an incarnation, and when to
 //! checkpoint.
 //!

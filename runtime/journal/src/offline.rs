@@ -14,7 +14,7 @@ use crate::files::names;
 use crate::open::{Opened, open_directory};
 use crate::options::Options;
 
-/// The role that owns a directory's journal; `None` if its `format` file is missing or damaged.
+/// The role that owns a directory's journal; `None` if its `format` file is missing or corrupt.
 ///
 /// # Errors
 /// [`Error::NotADirectory`], [`Error::NewerFormat`], [`Error::Io`].

@@ -1,7 +1,7 @@
 //! Opens a journal, in the order that section 2 requires.
 //!
 //! 1. Lock the directory, sync the log file, drop it from the page cache, and pick a snapshot (`directory`, `tail`).
-//! 2. Open sled under a watchdog, because damaged bytes can make it panic or spin for ever.
+//! 2. Open sled under a watchdog, because corrupt bytes can make it panic or spin for ever.
 //! 3. Scan the checkpoint, the log and the archive, and refuse a gap before anything is changed.
 //! 4. Delete the stale keys that a crash left.
 //!
@@ -60,7 +60,7 @@ impl Journal {
     /// After [`Error::OpenHung`] a thread of this process may spin and keep the lock: end the process.
     ///
     /// # Errors
-    /// Any error of [`Error`] about directories or damaged data.
+    /// Any error of [`Error`] about directories or corrupt data.
     pub fn open(path: &Path, options: Options) -> Result<Opened, Error> {
         let directory = directory::prepare(path, &options.role)?;
         let tail = TailCopy::read(&directory.log_file).map_err(Error::io("read", path))?;

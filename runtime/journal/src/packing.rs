@@ -20,7 +20,7 @@ pub(crate) fn pack(space: Space, block: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Damaged bytes give a block that does not decode, because its checksum is inside the compressed data.
+/// Corrupt bytes give a block that does not decode, because its checksum is inside the compressed data.
 pub(crate) fn unpack(space: Space, stored: Vec<u8>) -> Vec<u8> {
     if space == Space::Archive {
         return stored;

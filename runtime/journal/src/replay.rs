@@ -20,7 +20,7 @@ use crate::options::{Probe, Stage};
 /// One record of the replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replayed {
-    /// Its LSN, or all LSNs of a damaged entry; `None` for the checkpoint's records.
+    /// Its LSN, or all LSNs of a corrupt entry; `None` for the checkpoint's records.
     pub lsns: Option<RangeInclusive<u64>>,
     /// The record, or what is left of it.
     pub record: Result<Envelope, Damaged>,
@@ -58,7 +58,7 @@ impl Replay {
         }
     }
 
-    /// The number of records, including damaged ones.
+    /// The number of records, including corrupt ones.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -86,7 +86,7 @@ impl Replay {
         };
         let mut first = entry.key.first;
         for record in decode_records(entry.bytes, entry.key.count, entry.whole) {
-            let records = record.as_ref().map_or_else(|damaged| damaged.records, |_| 1);
+            let records = record.as_ref().map_or_else(|corrupt| corrupt.records, |_| 1);
             let last = first + records - 1;
             // An entry may span the checkpoint's LSN.
             if last > self.manifest.lsn {
@@ -133,7 +133,7 @@ impl Iterator for Replay {
                 self.given += replayed
                     .record
                     .as_ref()
-                    .map_or_else(|damaged| damaged.records, |_| 1);
+                    .map_or_else(|corrupt| corrupt.records, |_| 1);
             }
             Some(Err(_)) | None => self.ended = true,
         }
@@ -150,7 +150,7 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Scans the checkpoint, the log and the archive, so that their damage shows under the open's watchdog. Refuses
+    /// Scans the checkpoint, the log and the archive, so that their corruption shows under the open's watchdog. Refuses
     /// gaps.
     pub(crate) fn of(image: &Arc<dyn Image>) -> Result<Self, Error> {
         let manifest = Manifest::load(&**image)?;

@@ -129,7 +129,7 @@ fn bad(path: &Path, why: &'static str) -> Error {
     Error::BadBackup { path, why }
 }
 
-/// Reports a failed write as an I/O error, not as a damaged log: usually the disk is full.
+/// Reports a failed write as an I/O error, not as a corrupt log: usually the disk is full.
 fn unwritten(path: &Path, error: crate::image::ImageError) -> Error {
     Error::io("write to", path)(io::Error::other(error))
 }

@@ -1,4 +1,4 @@
-//! Finds records in a damaged log file by their checksums, without sled.
+//! Finds records in a corrupt log file by their checksums, without sled.
 //!
 //! They come in the order of the file, not of the log, and include records that a checkpoint dropped long ago. A record that
 //! crosses the end of a stored value (4 KiB) is found without its payload, or not at all.
@@ -23,7 +23,7 @@ const WINDOW_BYTES: usize = 1024 * 1024;
 pub struct Salvaged {
     /// Its byte offset. Saved tails count as if they were appended to the log file.
     pub position: u64,
-    /// The record, or only its head if the payload is damaged.
+    /// The record, or only its head if the payload is corrupt.
     pub record: Result<Envelope, Damaged>,
 }
 

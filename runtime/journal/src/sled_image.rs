@@ -2,7 +2,7 @@
 //!
 //! sled's `flush` ends in `sync_file_range`, which makes nothing durable, so `sync` calls fdatasync on `<dir>/db`. The
 //! handle is opened before sled's first write, so it sees the error of any later write. All spaces share one tree (the
-//! space is the key's first byte), because sled's batches are atomic per tree. A panic inside sled, which damaged bytes
+//! space is the key's first byte), because sled's batches are atomic per tree. A panic inside sled, which corrupt bytes
 //! can cause, is returned as an error.
 
 use std::any::Any;
@@ -45,7 +45,7 @@ pub struct SledImage {
 impl SledImage {
     /// Opens sled in a prepared directory; for a new one, makes its files durable and then marks it ready.
     ///
-    /// Damaged bytes can make this panic inside sled or never return: `Journal::open` runs it under a watchdog.
+    /// Corrupt bytes can make this panic inside sled or never return: `Journal::open` runs it under a watchdog.
     ///
     /// # Errors
     /// [`Error::Corrupted`] where sled says so, [`Error::BlobFound`], [`Error::Io`].
@@ -153,8 +153,8 @@ fn item_of((key, value): (IVec, IVec)) -> Item {
     Ok((key, value.to_vec()))
 }
 
-/// Keeps panics inside sled off stderr, for the whole process. Damaged bytes cause them, and the journal reports each as an
-/// error or a time-out. Other panics are printed as before.
+/// Keeps panics inside sled off stderr, for the whole process. Corrupt bytes cause them, and the journal reports each as an
+/// error or a timeout. Other panics are printed as before.
 pub fn quiet_store_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -1,4 +1,4 @@
-//! Makes sled's start-up snapshot durable before sled clears any segment.
+//! Makes sled's startup snapshot durable before sled clears any segment.
 //!
 //! When sled opens a log, it writes a snapshot and then clears the segments without live data. The cleared log may be
 //! unreadable without that snapshot (`tail`), but sled syncs no directory, so a power cut could keep the clearing and

@@ -1,4 +1,4 @@
-//! Checks, before sled opens its log, that sled would find the log's end. It also saves the end of a damaged log.
+//! Checks, before sled opens its log, that sled would find the log's end. It also saves the end of a corrupt log.
 //!
 //! sled takes the highest *stable LSN* in any segment header, and expects every segment from the one with that LSN to
 //! the last. It treats everything after a missing segment as torn and drops it, up to the whole log. That is right
@@ -82,7 +82,7 @@ pub(crate) const SAVED_TAIL_PREFIX: &str = "damaged-tail.";
 /// How many of the newest segments a [`TailCopy`] holds.
 const SAVED_SEGMENTS: usize = 4;
 
-/// The newest segments as they were before the open. sled overwrites what follows a damaged byte in them, and they hold
+/// The newest segments as they were before the open. sled overwrites what follows a corrupt byte in them, and they hold
 /// the decisions that an operator needs most.
 pub(crate) struct TailCopy(Vec<u8>);
 

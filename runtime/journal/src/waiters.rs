@@ -30,7 +30,7 @@ pub(crate) struct Woken(BTreeMap<(u64, u64), oneshot::Sender<()>>);
 impl Woken {
     pub(crate) fn complete(self) {
         for waiter in self.0.into_values() {
-            // A waiter that went away needs no answer.
+            // A waiter that disconnected needs no answer.
             let _ = waiter.send(());
         }
     }

@@ -229,7 +229,7 @@ impl Member {
     /// Ends [`Member::stand_by`], and removes this member from the list on etcd.
     pub async fn leave(&self) {
         self.has_left.store(true, Ordering::Release);
-        // If this fails, the other members show this one as away.
+        // If this fails, the other members show this one as disconnected.
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, self.log.forget(&self.address)).await;
     }
 }

@@ -22,8 +22,8 @@ const MAX_PENDING_BYTES: usize = 512 * 1024;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-const TOO_FEW_COPIES: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than etcd.copies coordinators \
-     have it on their disks. New work is refused. Start a standby, or lower etcd.copies";
+const TOO_FEW_COPIES: &str = "etcd holds eight times etcd.keep_bytes of the log, because fewer than \
+     etcd.copies coordinators have it on their disks. New work is refused. Start a standby, or lower etcd.copies";
 
 /// One period of owning the log. Once it has ended, it never resumes.
 ///

@@ -39,7 +39,7 @@ fn advance(journal: &Journal, lsn: u64) {
     record.keep(lsn.to_le_bytes().to_vec());
     force(journal, &record);
     if lsn.is_multiple_of(10) {
-        let mut work = up_to(lsn, fold(1..=lsn), (lsn - 10..lsn).map(item).collect());
+        let mut work = up_to(lsn, numbered(1..=lsn), (lsn - 10..lsn).map(item).collect());
         work.archive_drop_before = lsn.saturating_sub(50);
         checkpoint(journal, work);
     }
@@ -49,10 +49,10 @@ fn advance(journal: &Journal, lsn: u64) {
 fn check_whole(backup: Backup) -> u64 {
     let store = Store::on_disk();
     let opened = restored(backup, &store);
-    let (last, folded) = (opened.journal.durable_lsn(), opened.replay.checkpoint_lsn());
+    let (last, checkpointed) = (opened.journal.durable_lsn(), opened.replay.checkpoint_lsn());
     assert_eq!(numbers(opened.replay), Vec::from_iter(1..=last));
     let items = opened.archive.scan(0).map(|found| found.unwrap().1);
-    assert!(items.eq((folded.saturating_sub(50)..folded).map(item)));
+    assert!(items.eq((checkpointed.saturating_sub(50)..checkpointed).map(item)));
     let links = opened.journal.chain().read(0, usize::MAX).unwrap();
     let expected = (1..=last)
         .map(|lsn| lsn.to_le_bytes().to_vec())

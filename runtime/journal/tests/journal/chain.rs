@@ -45,7 +45,7 @@ fn links_last_over_checkpoints_and_starts(store: &Store) {
         }
         assert_eq!(links(&opened.journal), expected);
         let lsn = opened.journal.durable_lsn();
-        checkpoint(&opened.journal, up_to(lsn, fold([1]), vec![]));
+        checkpoint(&opened.journal, up_to(lsn, numbered([1]), vec![]));
         assert_eq!(links(&opened.journal), expected);
         opened.journal.close().unwrap();
     }

@@ -11,7 +11,7 @@ use covenant_journal::{
 };
 
 /// Timeout for anything that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) const ROLE: &str = "tester";
 
@@ -159,7 +159,7 @@ pub(crate) fn number_of(envelope: &Envelope) -> u64 {
     number
 }
 
-/// All numbers of a replay without damage, those of the checkpoint first; LSNs must rise by one.
+/// All numbers of a replay without corruption, those of the checkpoint first; LSNs must rise by one.
 pub(crate) fn numbers(replay: Replay) -> Vec<u64> {
     let mut next = replay.checkpoint_lsn() + 1;
     let total = replay.total();
@@ -183,7 +183,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
         .build()
         .unwrap();
     runtime.block_on(async {
-        tokio::time::timeout(PATIENCE, future)
+        tokio::time::timeout(TIMEOUT, future)
             .await
             .expect("it must end in time")
     })
@@ -230,7 +230,7 @@ pub(crate) fn probed(probe: impl Fn(Stage, u64, u64) + Send + Sync + 'static) ->
 }
 
 /// One lazy record for each number.
-pub(crate) fn fold(numbers: impl IntoIterator<Item = u64>) -> Records {
+pub(crate) fn numbered(numbers: impl IntoIterator<Item = u64>) -> Records {
     let mut records = Records::new();
     for number in numbers {
         push(&mut records, number, 10, Force::Lazy);

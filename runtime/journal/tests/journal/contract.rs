@@ -78,7 +78,7 @@ fn reopen_goes_on_at_the_next_lsn(store: &Store) {
 
 fn close_forces_what_waits_and_takes_no_more(store: &Store) {
     let journal = store.open().journal;
-    let last = journal.append(&fold(1..=100));
+    let last = journal.append(&numbered(1..=100));
     let waiter = journal.wait_durable(last);
     journal.close().unwrap();
     block_on(waiter);
@@ -125,7 +125,7 @@ fn records_of_every_size_come_back(store: &Store) {
 
 fn a_large_append_is_cut_into_bounded_forces_and_entries(store: &Store) {
     let journal = store.open().journal;
-    let records = fold(1..=20_000);
+    let records = numbered(1..=20_000);
     force(&journal, &records);
     let stats = journal.stats();
     for (what, counted, bytes) in [
@@ -149,7 +149,7 @@ fn thousands_of_waiters_all_complete(store: &Store) {
     let journal = store.open().journal;
     // They wait before the records are appended, in falling order.
     let waiters: Vec<_> = (1..=5_000).rev().map(|lsn| journal.wait_durable(lsn)).collect();
-    journal.append(&fold(1..=5_000));
+    journal.append(&numbered(1..=5_000));
     block_on(async {
         for waiter in waiters {
             waiter.await;
@@ -162,7 +162,7 @@ fn a_checkpoint_replaces_the_log_below_it(store: &Store) {
     let journal = store.open().journal;
     force_all(&journal, 1..=2_000);
     let before = journal.log_bytes();
-    checkpoint(&journal, up_to(2_000, fold([1, 2, 3]), vec![]));
+    checkpoint(&journal, up_to(2_000, numbered([1, 2, 3]), vec![]));
     assert!(
         before > 0 && journal.log_bytes() == 0,
         "{before} bytes, then {}",
@@ -188,13 +188,13 @@ fn a_checkpoint_replaces_the_log_below_it(store: &Store) {
 
 fn a_checkpoint_may_end_inside_an_entry(store: &Store) {
     let journal = store.open().journal;
-    force(&journal, &fold(1..=10));
-    checkpoint(&journal, up_to(4, fold([100]), vec![]));
+    force(&journal, &numbered(1..=10));
+    checkpoint(&journal, up_to(4, numbered([100]), vec![]));
     drop(journal);
     assert_eq!(reopened_numbers(store), [100, 5, 6, 7, 8, 9, 10]);
     let journal = store.open().journal;
     assert_eq!(journal.next_lsn(), 11);
-    checkpoint(&journal, up_to(10, fold([]), vec![]));
+    checkpoint(&journal, up_to(10, numbered([]), vec![]));
     assert_eq!(journal.log_bytes(), 0);
     drop(journal);
     let opened = store.open();
@@ -218,7 +218,7 @@ fn archived(reader: &ArchiveReader, from: u64) -> Vec<(u64, Vec<u8>)> {
 fn archive_items_of_every_size_come_back(store: &Store) {
     let items = items();
     let opened = store.open();
-    let work = up_to(0, fold([]), items.clone());
+    let work = up_to(0, numbered([]), items.clone());
     checkpoint(&opened.journal, work);
     let expected: Vec<(u64, Vec<u8>)> = (0..).zip(items).collect();
     assert_eq!(archived(&opened.archive, 0), expected);
@@ -274,7 +274,7 @@ fn a_second_checkpoint_at_once_is_refused() {
     let journal = store.open().journal;
     store.memory.hang();
     journal
-        .start_checkpoint(up_to(0, fold([1]), vec![]), Default::default())
+        .start_checkpoint(up_to(0, numbered([1]), vec![]), Default::default())
         .unwrap();
     fails(
         journal.start_checkpoint(Checkpoint::default(), Default::default()),

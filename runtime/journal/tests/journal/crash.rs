@@ -86,7 +86,7 @@ fn run((told, inner): (u64, MemoryImage), rounds: u64, appends: u64, items: u64)
     for round in 0..rounds {
         append(appends);
         let (lsn, end) = (journal.durable_lsn(), opened.archive.end());
-        let mut work = up_to(lsn, fold(1..=lsn), (end..end + items).map(item).collect());
+        let mut work = up_to(lsn, numbered(1..=lsn), (end..end + items).map(item).collect());
         work.archive_drop_before = round * items / 2;
         // The feed gets one item for each record that leaves the log.
         let feed = covenant_journal::FeedUpdate {
@@ -109,9 +109,9 @@ fn is_whole((told, image): (u64, MemoryImage)) {
     let opened = store.open();
     assert_eq!(opened.lost_tail, None, "a crash loses nothing that was forced");
     let last = opened.journal.durable_lsn().max(told);
-    let folded = opened.replay.checkpoint_lsn();
+    let checkpointed = opened.replay.checkpoint_lsn();
     let feed = opened.journal.feed().scan(0).map(Result::unwrap);
-    assert!(feed.eq((folded / 2..folded).map(|index| (index, item(index)))));
+    assert!(feed.eq((checkpointed / 2..checkpointed).map(|index| (index, item(index)))));
     assert_eq!(numbers(opened.replay), Vec::from_iter(1..=last));
     let (start, end) = (opened.archive.start(), opened.archive.end());
     let kept = opened.archive.scan(0).map(Result::unwrap);
@@ -122,7 +122,7 @@ fn is_whole((told, image): (u64, MemoryImage)) {
     let slices = store.stored(Space::Checkpoint);
     assert_eq!(slices.first().map(number), slices.last().map(number));
     assert!(store.stored(Space::Archive).last().map(number) < Some(end));
-    assert!(store.stored(Space::Feed).last().map(number) < Some(folded));
+    assert!(store.stored(Space::Feed).last().map(number) < Some(checkpointed));
 }
 
 #[test]
@@ -161,27 +161,27 @@ fn nothing_completes_before_its_force() {
     let (written, reached) = mpsc::channel();
     let options = probed(move |stage, first, last| written.send((stage, first, last)).unwrap());
     let journal = Store::of(&image).open_with(options).unwrap().journal;
-    assert_eq!(reached.recv_timeout(PATIENCE).unwrap().0, Stage::StartSynced);
+    assert_eq!(reached.recv_timeout(TIMEOUT).unwrap().0, Stage::StartSynced);
     image.hang();
     let lsn = journal.append(&one(1, 0, Force::Now));
-    assert_eq!(reached.recv_timeout(PATIENCE).unwrap(), (Stage::Written, 1, 1));
+    assert_eq!(reached.recv_timeout(TIMEOUT).unwrap(), (Stage::Written, 1, 1));
     let waiter = journal.wait_durable(lsn);
     let mut waiter = pin!(waiter);
     assert!(waits(waiter.as_mut()));
     assert_eq!(journal.durable_lsn(), 0);
     assert!(journal.backlog_bytes() > 0);
     // The next group fills meanwhile.
-    assert_eq!(journal.append(&fold(2..=4)), 4);
+    assert_eq!(journal.append(&numbered(2..=4)), 4);
     let crashed = Journal::open_image(Arc::new(image.crash(0)), Options::new(ROLE)).unwrap();
     assert!(crashed.created);
     image.resume();
     block_on(waiter);
-    assert_eq!(reached.recv_timeout(PATIENCE).unwrap(), (Stage::Forced, 1, 1));
+    assert_eq!(reached.recv_timeout(TIMEOUT).unwrap(), (Stage::Forced, 1, 1));
     block_on(journal.wait_durable(4));
-    assert_eq!(reached.recv_timeout(PATIENCE).unwrap(), (Stage::Written, 2, 4));
+    assert_eq!(reached.recv_timeout(TIMEOUT).unwrap(), (Stage::Written, 2, 4));
 }
 
-fn impatient() -> Options {
+fn short_timeout() -> Options {
     Options {
         force_timeout: Duration::from_millis(200),
         ..options()
@@ -202,7 +202,7 @@ fn is_fatal(cause: &str, options: Options, break_it: fn(&MemoryImage)) {
     force_all(&journal, [1, 2]);
     break_it(&image);
     let early = journal.wait_durable(journal.append(&one(3, 0, Force::Now)));
-    let reported = causes.recv_timeout(PATIENCE).unwrap();
+    let reported = causes.recv_timeout(TIMEOUT).unwrap();
     assert!(reported.starts_with(cause), "{reported}");
     image.resume();
     assert_eq!(journal.append(&one(4, 0, Force::Now)), 4);
@@ -225,7 +225,7 @@ fn a_failed_write_is_fatal_once_and_completes_nobody() {
 
 #[test]
 fn a_force_that_hangs_is_fatal_once_and_completes_nobody() {
-    is_fatal("TimedOut", impatient(), MemoryImage::hang);
+    is_fatal("TimedOut", short_timeout(), MemoryImage::hang);
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_checkpoint_does_not_hold_back_forced_records() {
     let journal = Store::default().open_with(options).unwrap().journal;
     force_all(&journal, [1]);
     *handle.lock().unwrap() = Some(journal.clone());
-    checkpoint(&journal, up_to(1, fold(1..=10_000), vec![]));
+    checkpoint(&journal, up_to(1, numbered(1..=10_000), vec![]));
     drop(handle.lock().unwrap().take());
     let slices = durable_at_slices.lock().unwrap();
     assert!(slices.len() > 10, "only {} slices", slices.len());
@@ -281,7 +281,7 @@ fn the_backlog_is_counted_and_does_not_refuse() {
 
 #[test]
 fn close_ends_in_time_although_a_force_hangs() {
-    let (image, journal, _) = surviving(impatient());
+    let (image, journal, _) = surviving(short_timeout());
     image.hang();
     journal.append(&one(1, 0, Force::Now));
     fails(journal.close(), "CloseTimedOut");
@@ -305,5 +305,5 @@ fn probes_of_the_open_come_in_order() {
 fn a_checkpoint_above_the_durable_end_panics() {
     let journal = Store::default().open().journal;
     force_all(&journal, [1]);
-    let _ = journal.start_checkpoint(up_to(2, fold([]), vec![]), Default::default());
+    let _ = journal.start_checkpoint(up_to(2, numbered([]), vec![]), Default::default());
 }

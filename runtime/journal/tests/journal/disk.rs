@@ -74,7 +74,7 @@ fn a_directory_of_somebody_else_is_refused_and_left_alone() {
 }
 
 #[test]
-fn a_newer_format_another_role_and_a_damaged_format_are_refused() {
+fn a_newer_format_another_role_and_a_corrupt_format_are_refused() {
     fails(used().open_with(Options::new("other")), "OtherRole");
     let newer = br#"{"format": 4, "something": "new"}"#;
     is_refused_with("format", Some(newer), "found: 4, supported: 3");
@@ -146,7 +146,7 @@ fn the_log_file_is_out_of_the_page_cache_before_it_is_read() {
     let store = Store::on_disk();
     let first = store.open();
     assert_eq!((first.report.pages_dropped, first.report.drop_attempts), (0, 0));
-    force(&first.journal, &fold(1..=10_000));
+    force(&first.journal, &numbered(1..=10_000));
     drop(first);
     let length = fs::read(store.path.join("db")).unwrap().len() as u64;
     let (sender, stages) = std::sync::mpsc::channel();

@@ -1,4 +1,4 @@
-//! A damaged log file never loses forced records silently: an open has them all, reports the loss, or fails.
+//! A corrupt log file never loses forced records silently: an open has them all, reports the loss, or fails.
 //!
 //! After a power cut the end mark may be older than the log; a loss after that mark is not detected.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::common::*;
 use covenant_journal::{Error, Force, Image, Journal, LostTail, MemoryImage, Opened, Options, Space, Stage};
 
-/// Positions to damage in each of the last segments.
+/// Positions to corrupt in each of the last segments.
 const PARTS: usize = 40;
 const RECORDS: u64 = 3_000;
 /// Items that each of the two checkpoints adds to the archive.
@@ -41,7 +41,7 @@ fn killed() -> Store {
         }
         if last < RECORDS {
             let items = (opened.archive.end()..).take(ITEMS).map(item).collect();
-            checkpoint(journal, up_to(last, fold(1..=last), items));
+            checkpoint(journal, up_to(last, numbered(1..=last), items));
         }
     }
     living.copy()
@@ -61,11 +61,11 @@ fn last_segments(db: &[u8], count: usize) -> Vec<std::ops::Range<usize>> {
         .collect()
 }
 
-/// What became of the records: all there or marked as damaged, a loss that was reported, or a refusal.
+/// What became of the records: all there or marked as corrupt, a loss that was reported, or a refusal.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Found {
     Everything,
-    Damage,
+    Corruption,
     Loss,
     Refusal,
 }
@@ -85,37 +85,41 @@ fn found(opened: Result<Opened, Error>) -> Found {
         return Found::Loss;
     }
     let mut next = 1;
-    let mut damage = false;
+    let mut corruption = false;
     for replayed in opened.replay {
         match replayed.unwrap().record {
             Ok(envelope) => {
                 assert_eq!(number_of(&envelope), next);
                 next += 1;
             }
-            Err(damaged) => {
-                damage = true;
-                next += damaged.records;
+            Err(corrupt) => {
+                corruption = true;
+                next += corrupt.records;
             }
         }
     }
     assert_eq!(next, RECORDS + 1, "records are gone and nobody said so");
     let items: Vec<_> = opened.archive.scan(0).collect();
     assert!(items.iter().flatten().all(|(n, bytes)| *bytes == item(*n)));
-    damage |= items.iter().any(Result::is_err);
-    assert!(damage || items.len() == 2 * ITEMS, "{} items", items.len());
-    if damage { Found::Damage } else { Found::Everything }
+    corruption |= items.iter().any(Result::is_err);
+    assert!(corruption || items.len() == 2 * ITEMS, "{} items", items.len());
+    if corruption {
+        Found::Corruption
+    } else {
+        Found::Everything
+    }
 }
 
 #[test]
 fn a_flipped_bit_near_the_end_of_the_log_loses_nothing_in_silence() {
     let killed = killed();
-    assert_eq!(damaged(&killed, |_| ()), Found::Everything);
+    assert_eq!(corrupted(&killed, |_| ()), Found::Everything);
     let db = fs::read(killed.path.join("db")).unwrap();
     let mut seen = BTreeSet::new();
     for segment in last_segments(&db, 3) {
         for part in 0..PARTS {
             let at = segment.start + (segment.len() - 1) * part / (PARTS - 1);
-            seen.insert(damaged(&killed, |db| db[at] ^= 1 << (part % 8)));
+            seen.insert(corrupted(&killed, |db| db[at] ^= 1 << (part % 8)));
         }
     }
     assert!(seen.contains(&Found::Loss), "no tail was lost: {seen:?}");
@@ -128,19 +132,19 @@ fn flipped_bytes_end_in_an_error_or_in_what_is_right() {
     let length = fs::read(killed.path.join("db")).unwrap().len();
     for part in 0..16 {
         let at = length * part / 16 + 31;
-        damaged(&killed, |db| db[at..][..4].iter_mut().for_each(|b| *b ^= 0xA5));
+        corrupted(&killed, |db| db[at..][..4].iter_mut().for_each(|b| *b ^= 0xA5));
         if part % 4 == 0 {
-            damaged(&killed, |db| db[at & !4095..][..4096].fill(0));
-            damaged(&killed, |db| db.truncate(at - 24));
+            corrupted(&killed, |db| db[at & !4095..][..4096].fill(0));
+            corrupted(&killed, |db| db.truncate(at - 24));
         }
     }
 }
 
-/// Applies `damage` to the log file in a copy of the directory, and opens the copy.
-fn damaged(killed: &Store, damage: impl Fn(&mut Vec<u8>)) -> Found {
+/// Applies `corruption` to the log file in a copy of the directory, and opens the copy.
+fn corrupted(killed: &Store, corruption: impl Fn(&mut Vec<u8>)) -> Found {
     let store = killed.copy();
     let mut db = fs::read(store.path.join("db")).unwrap();
-    damage(&mut db);
+    corruption(&mut db);
     fs::write(store.path.join("db"), db).unwrap();
     let options = Options {
         open_timeout: Duration::from_secs(5),
@@ -168,7 +172,7 @@ fn a_log_file_from_an_older_copy_is_no_whole_log() {
 }
 
 #[test]
-fn a_mark_that_is_missing_or_damaged_is_unknown_and_written_anew() {
+fn a_mark_that_is_missing_or_corrupt_is_unknown_and_written_anew() {
     for ruin in [
         None,
         Some(Vec::new()),
@@ -244,7 +248,7 @@ fn the_mark_is_forced_at_checkpoints_at_a_clean_stop_and_where_it_falls() {
     let opened = store.open();
     force_all(&opened.journal, 1..=3);
     assert_eq!((image.noted_end(), image.forced_end()), (Some(3), None));
-    let work = up_to(2, fold(1..=2), vec![]);
+    let work = up_to(2, numbered(1..=2), vec![]);
     checkpoint(&opened.journal, work);
     assert_eq!(image.forced_end(), Some(3));
     force_all(&opened.journal, 4..=5);

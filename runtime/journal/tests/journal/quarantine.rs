@@ -1,21 +1,21 @@
-//! A stored value that is missing or altered is refused or quarantined. `lost_tail` damages sled's own bytes.
+//! A stored value that is missing or altered is refused or quarantined. `lost_tail` corrupts sled's own bytes.
 
 use crate::common::*;
 use covenant_journal::{Error, Force, Records, Space, limits};
 
 on_both!(
-    a_damaged_archive_block_hides_only_its_items,
-    damaged_records_are_quarantined_and_a_gap_is_refused,
+    a_corrupt_archive_block_hides_only_its_items,
+    corrupt_records_are_quarantined_and_a_gap_is_refused,
     a_missing_chunk_quarantines_its_entry,
-    a_checkpoint_with_a_missing_slice_or_a_damaged_switch_is_refused
+    a_checkpoint_with_a_missing_slice_or_a_corrupt_switch_is_refused
 );
 
-fn a_damaged_archive_block_hides_only_its_items(store: &Store) {
+fn a_corrupt_archive_block_hides_only_its_items(store: &Store) {
     /// Six items of this size fill a block.
     const ITEM_BYTES: usize = limits::CHUNK_BYTES * 2 / 13;
     let opened = store.open();
     let archive = (0..100_u8).map(|item| vec![item; ITEM_BYTES]).collect();
-    checkpoint(&opened.journal, up_to(0, fold([]), archive));
+    checkpoint(&opened.journal, up_to(0, numbered([]), archive));
     drop(opened);
     store.alter(Space::Archive, 3, Some(50));
     store.alter(Space::Archive, 9, None);
@@ -58,13 +58,13 @@ fn a_damaged_archive_block_hides_only_its_items(store: &Store) {
     }
 }
 
-/// Replays the store, then appends 77. Returns each record's number or, for damage, its LSNs and any readable id.
+/// Replays the store, then appends 77. Returns each record's number or, for corruption, its LSNs and any readable id.
 fn replayed(store: &Store) -> String {
     let opened = store.open();
     let shown = opened.replay.map(Result::unwrap).map(|one| match one.record {
         Ok(envelope) => number_of(&envelope).to_string(),
-        Err(damaged) => {
-            let id = damaged.head.and_then(|head| head.transaction_id);
+        Err(corrupt) => {
+            let id = corrupt.head.and_then(|head| head.transaction_id);
             format!("{:?}({})", one.lsns.unwrap_or(0..=0), id.unwrap_or_default())
         }
     });
@@ -73,11 +73,11 @@ fn replayed(store: &Store) -> String {
     shown
 }
 
-fn damaged_records_are_quarantined_and_a_gap_is_refused(store: &Store) {
+fn corrupt_records_are_quarantined_and_a_gap_is_refused(store: &Store) {
     let journal = store.open().journal;
-    checkpoint(&journal, up_to(0, fold([20, 21]), vec![]));
+    checkpoint(&journal, up_to(0, numbered([20, 21]), vec![]));
     for entry in [1..=2, 3..=4, 5..=8, 9..=9] {
-        force(&journal, &fold(entry));
+        force(&journal, &numbered(entry));
     }
     drop(journal);
     store.alter(Space::Checkpoint, 0, Some(-1)); // a payload
@@ -104,7 +104,7 @@ fn a_missing_chunk_quarantines_its_entry(store: &Store) {
     assert_eq!(replayed(store), "1..=1() 2..=2() 3..=3() 4");
 }
 
-fn a_checkpoint_with_a_missing_slice_or_a_damaged_switch_is_refused(store: &Store) {
+fn a_checkpoint_with_a_missing_slice_or_a_corrupt_switch_is_refused(store: &Store) {
     let mut records = Records::new();
     (0..3).for_each(|_| push(&mut records, 5, 48_000, Force::Lazy));
     checkpoint(&store.open().journal, up_to(0, records, vec![]));

@@ -66,7 +66,7 @@ fn with_a_dead_segment(store: &Store) -> Opened {
             append(&opened.journal, LARGE);
         }
         let lsn = opened.journal.durable_lsn();
-        let records = fold([lsn]);
+        let records = numbered([lsn]);
         checkpoint(&opened.journal, up_to(lsn, records, vec![]));
     }
     panic!("no segment before the last one died");

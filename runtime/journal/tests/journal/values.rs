@@ -1,4 +1,4 @@
-//! Property tests of record encoding, damage detection, the index and keys.
+//! Property tests of record encoding, corruption detection, the index and keys.
 
 use std::collections::BTreeSet;
 
@@ -38,15 +38,15 @@ proptest! {
         prop_assert_eq!(envelope.payload, payload);
     }
 
-    /// Any one damaged byte is seen, and a head that is shown is the one that was written.
+    /// Any one corrupt byte is seen, and a head that is shown is the one that was written.
     #[test]
-    fn damage_is_seen_and_never_invents_a_head(payload in vec(any::<u8>(), 1..200), at: prop::sample::Index, bit in 0..8_u8) {
+    fn corruption_is_seen_and_never_invents_a_head(payload in vec(any::<u8>(), 1..200), at: prop::sample::Index, bit in 0..8_u8) {
         let whole = encoded(9, Some([4; 40]), Some("T100"), &payload);
         let mut bytes = whole.clone();
         bytes[at.index(whole.len())] ^= 1 << bit;
-        let damaged = decode(&bytes).unwrap_err();
-        prop_assert_eq!(&damaged.bytes, &bytes);
-        if let Some(head) = damaged.head {
+        let corrupt = decode(&bytes).unwrap_err();
+        prop_assert_eq!(&corrupt.bytes, &bytes);
+        if let Some(head) = corrupt.head {
             prop_assert_eq!(head, decode(&whole).unwrap().head);
         }
     }
@@ -57,7 +57,7 @@ proptest! {
     }
 
     #[test]
-    fn a_truncated_record_is_damaged(payload in vec(any::<u8>(), 0..100), at: prop::sample::Index) {
+    fn a_truncated_record_is_corrupt(payload in vec(any::<u8>(), 0..100), at: prop::sample::Index) {
         let whole = encoded(9, None, Some("T100"), &payload);
         prop_assert!(decode(&whole[..at.index(whole.len())]).is_err());
     }
