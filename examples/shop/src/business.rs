@@ -2,8 +2,9 @@
 
 use covenant_client::Branch;
 use covenant_client::v1::Event;
-use covenant_kit::operation;
 use rusqlite::Connection;
+
+use crate::ledger;
 
 /// The price of a meal, in minor units of THB.
 pub const PRICE: i64 = 300;
@@ -48,7 +49,7 @@ pub(crate) const GIVE_CREDIT: Transfer = Transfer(SHOP, CUSTOMER, CREDIT);
 impl Transfer {
     pub(crate) fn branches(self) -> Vec<Branch> {
         let Self((source, from), (target, to), amount) = self;
-        let branch = |ledger, legs: &[_]| Branch::new(ledger, operation::post(legs, "THB"));
+        let branch = |name, legs: &[_]| Branch::new(name, ledger::post(legs));
         if source == target {
             return vec![branch(source, &[(from, -amount), (to, amount)])];
         }
@@ -59,7 +60,16 @@ impl Transfer {
     }
 
     pub(crate) fn event(self) -> Event {
-        let [from, to] = [self.0, self.1].map(|(ledger, account)| format!("{ledger}/{account}"));
-        operation::transfer_completed(&from, &to, self.2, "THB")
+        let [from, to] = [self.0, self.1].map(|(name, account)| format!("{name}/{account}"));
+        let (amount, currency) = (self.2, ledger::CURRENCY);
+        // The names are constants of this file, so they need no escaping.
+        let data = format!(r#"{{"from":"{from}","to":"{to}","amount":{amount},"currency":"{currency}"}}"#);
+        Event {
+            r#type: "TransferCompleted".into(),
+            subject: from,
+            content_type: "application/json".into(),
+            data: data.into(),
+            ..Event::default()
+        }
     }
 }

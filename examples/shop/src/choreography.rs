@@ -10,13 +10,12 @@ use covenant_client::v1::{CommittedEvent, Event, SubscribeRequest};
 use covenant_client::{
     Branch, Client, Outcome, Subscription, Transaction, UnixMillis, Wait, from_timestamp, unix_now,
 };
-use covenant_kit::operation;
 use covenant_outbox::sqlite::once;
 use rusqlite::{Connection, TransactionBehavior};
 
 use crate::business::{GIVE_CREDIT, PAY, REFUND, SETTLE, SHOP, Transfer, add};
 use crate::services::{Shop, reply_to};
-use crate::{Error, PATIENCE};
+use crate::{Error, PATIENCE, ledger};
 
 /// The attribute that ties all events of an order together.
 const CORRELATION: &str = "correlationid";
@@ -34,7 +33,7 @@ const FORWARD: &[Reaction] = &[
     ("messages", "PaymentSettled", 1, "CustomerNotified"),
 ];
 
-const BACK: &[Reaction] = &[
+const COMPENSATIONS: &[Reaction] = &[
     ("orders", "OrderFailed", -1, "OrderCancelled"),
     ("orders", "CancelRequested", -1, "OrderCancelled"),
     ("payments", "OrderCancelled", -1, "PaymentReleased"),
@@ -65,7 +64,7 @@ fn react(tx: &Connection, order: &str, reaction: &Reaction) -> Result<&'static s
     if is("cancelled")? {
         return Ok("");
     }
-    if BACK.contains(reaction) {
+    if COMPENSATIONS.contains(reaction) {
         mark("cancelled")?;
         return Ok(if is("done")? && add(tx, change)? { next } else { "" });
     }
@@ -138,7 +137,7 @@ impl<'a> Choreography<'a> {
         let kind = event.event.as_ref().map_or("", |event| &event.r#type);
         let millis = event.time.as_ref().and_then(from_timestamp).unwrap_or(0);
         let (time, mut lines) = (UNIX_EPOCH + Duration::from_millis(millis), Vec::new());
-        for reaction @ (service, ..) in FORWARD.iter().chain(BACK).filter(|one| one.1 == kind) {
+        for reaction @ (service, ..) in FORWARD.iter().chain(COMPENSATIONS).filter(|one| one.1 == kind) {
             let mut db = self.shop.connect(service)?;
             let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
             let effect = || react(&tx, self.order, reaction).map(Vec::from);
@@ -165,7 +164,7 @@ impl<'a> Choreography<'a> {
         }];
         events.extend(transfer(kind).map(Transfer::event));
         // Events reach the feed only with a transaction, and that needs a branch.
-        let read = || vec![Branch::new(SHOP.0, operation::read(SHOP.1, "THB"))];
+        let read = || vec![Branch::new(SHOP.0, ledger::read(SHOP.1))];
         let transaction = Transaction {
             id: format!("{}/{kind}", self.order),
             created,

@@ -4,12 +4,11 @@
 
 mod business;
 mod choreography;
+mod ledger;
 mod saga;
 mod services;
 
 use std::time::Duration;
-
-use covenant_kit::exit::Failure;
 
 pub use business::{CREDIT, PRICE, STOCK};
 pub use choreography::Choreography;
@@ -37,10 +36,4 @@ pub enum Error {
     /// A service's database failed.
     #[error("SQLite: {0}")]
     Sqlite(#[from] rusqlite::Error),
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        Self::internal("SHOP", error.to_string())
-    }
 }

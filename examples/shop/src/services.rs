@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use covenant_action::sqlite::{Handler, complete, serve};
 use covenant_action::{Action, Answer, Failure};
 use covenant_client::Link;
-use covenant_kit::ledger_client;
 use futures_util::future::try_join_all;
 use rusqlite::{Connection, OptionalExtension, TransactionBehavior};
 
 use crate::business::{SERVICES, add};
-use crate::{Error, PATIENCE};
+use crate::{Error, PATIENCE, ledger};
 
 /// Each `id` is an order's. Only the saga uses `waiting`, and only the choreography uses `marks`.
 const TABLES: &str = "
@@ -78,8 +77,8 @@ impl Shop {
             let count = db.query_one("SELECT count FROM books", [], |row| row.get(0))?;
             books.insert(name.into(), count);
         }
-        for ledger in ledgers {
-            let accounts = ledger_client::accounts(ledger, false).await?.items;
+        for link in ledgers {
+            let accounts = ledger::accounts(link).await?;
             books.extend(accounts.into_iter().map(|one| (one.account, one.posted)));
         }
         Ok(books)

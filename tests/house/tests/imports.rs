@@ -41,7 +41,7 @@ const CRATES: &str = "
     sim: codec fault ledger rules
     bench: rules
     client: net proto
-    kit: net client codec journal ledger postgres-server proto rules
+    kit: net client codec journal ledger postgres-server proto rules shop
     loadtest: net pki client codec fault journal kit monitor postgres-server proto
     operator: client codec kit proto saga
     page: client kit net notify operator reconcile

@@ -190,6 +190,12 @@ impl From<Error> for Failure {
     }
 }
 
+impl From<covenant_shop::Error> for Failure {
+    fn from(error: covenant_shop::Error) -> Self {
+        Self::internal("SHOP", error.to_string())
+    }
+}
+
 impl From<covenant_postgres_server::Error> for Failure {
     fn from(error: covenant_postgres_server::Error) -> Self {
         if matches!(error, covenant_postgres_server::Error::NotInstalled(_)) {
