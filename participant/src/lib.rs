@@ -7,11 +7,7 @@
 //!
 //! The SDK has no log of its own; it relies on the resource's.
 //!
-//! `docs/guides/participants.md` has a complete example.
-
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/participants.md")]
-struct JoiningGuide;
+//! The guide is `docs/guides/participants.md`, and `examples/rust/flight.rs` is a complete program.
 
 mod admin;
 pub mod config;

@@ -253,16 +253,14 @@ async fn e7_dead_letters_keep_their_order_their_bound_and_what_operators_ordered
 
 #[tokio::test]
 async fn the_python_consumer_of_the_guide_goes_on_after_a_restart() -> Result<()> {
-    let guide = std::fs::read_to_string(repository().join("docs/guides/events.md"))?;
-    let code = guide
-        .split("```")
-        .find_map(|block| block.strip_prefix("python\n"))
-        .context("no code")?;
+    let script = repository().join("examples/python/consumer.py");
+    let text = std::fs::read_to_string(&script)?;
+    let (_docstring, code) = text.rsplit_once("\"\"\"\n\n").context("no docstring")?;
     ensure!(code.lines().count() <= 30);
     let python = Cmd::new(covenant_tests::python::python().await?);
     let mut cluster = Cluster::start().await?;
     let address = cluster.coordinator.launch().address().to_string();
-    let consumer = python.args(["-c", code, &address]).spawn()?;
+    let consumer = python.arg(script).arg(address).spawn()?;
     for n in 1..=2 {
         cluster
             .exits(0, &format!("{TRANSFER} --event --amount {n} --id T{n}"))

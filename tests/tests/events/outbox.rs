@@ -249,19 +249,15 @@ fn many(suffix: &str) -> String {
 const BAD_ROW: &str = "INSERT INTO covenant_outbox (id, time_ms, event) VALUES ('bad/1', 0, 'rubbish')";
 
 #[tokio::test]
-async fn a_table_in_sqlite_is_published_as_its_readme_says() -> Result<()> {
+async fn a_table_in_sqlite_is_published_as_its_guide_says() -> Result<()> {
     let directory = scratch()?;
-    let readme = std::fs::read_to_string(repository().join("docs/guides/outbox.md"))?;
-    let block = |language| {
-        readme
-            .split("```")
-            .find_map(|part| part.strip_prefix(language))
-            .unwrap()
-    };
-    let relay = || covenant(block("sh\ncovenant")).dir(directory.path());
+    let guide = std::fs::read_to_string(repository().join("docs/guides/outbox.md"))?;
+    let line = guide.lines().find_map(|line| line.strip_prefix("covenant "));
+    let line = line.context("the guide has no command")?;
+    let relay = || covenant(line).dir(directory.path());
     relay().exits(2).await?.says(&["shop.db\" does not open"])?;
     for answer in ["repeat=False", "repeat=True"] {
-        let example = Cmd::new(python().await?).args(["-c", block("python\n")]);
+        let example = Cmd::new(python().await?).arg(repository().join("examples/python/sale.py"));
         example.dir(directory.path()).exits(0).await?.prints(&[answer])?;
     }
     let mut relay = relay().words("--crash-at e.event.acknowledged").spawn()?;

@@ -1,4 +1,5 @@
-//! The conformance suite, and the participant in Python.
+//! The conformance suite, the examples, and the participant in Python.
 
 mod conformance;
+mod examples;
 mod python;

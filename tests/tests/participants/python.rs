@@ -4,7 +4,7 @@
 //! All of them share one virtual environment below `target/`, which the first one makes. What a power cut does to SQLite is
 //! not shown here, only that it was asked to force.
 
-use covenant_client::{Branch, Client, Link, Outcome, Transaction};
+use covenant_client::Link;
 use covenant_proto::ledger::v1::GetFiguresRequest;
 use covenant_proto::ledger::v1::ledger_service_client::LedgerServiceClient;
 use covenant_proto::v1::{JoinRequest, VoteKind, participant_message::Content};
@@ -210,53 +210,6 @@ async fn a_branch_in_doubt_in_python_is_decided_by_hand_only_when_nobody_answers
     eventually(async || ledger.exits(0, "branch forget T1 --reason settled --yes").await).await?;
     shows(0, "audit list", "entries.1.order=ForgetBranch").await?;
     ledger.exits(0, "audit verify").await.map(drop)
-}
-
-/// The one block of this language in a page.
-fn block(page: &str, language: &str) -> Result<String> {
-    let text = std::fs::read_to_string(repository().join(page))?;
-    let (_, rest) = text
-        .split_once(&format!("```{language}\n"))
-        .with_context(|| format!("{page} has no {language}"))?;
-    Ok(rest.split("```").next().unwrap_or_default().to_owned())
-}
-
-#[tokio::test]
-async fn the_guides_participant_and_caller_in_python_sell_a_seat_once() -> Result<()> {
-    let directory = scratch()?;
-    let coordinator = Launch::coordinator(&directory.path().join("c1"))?.start().await?;
-    let script = directory.path().join("flight.py");
-    std::fs::write(&script, block("docs/guides/participants.md", "python")?)?;
-    let flight = run_python("flight.py").await?.arg(coordinator.url());
-    let flight = flight.dir(&directory).spawn()?;
-    let listed = async || {
-        coordinator
-            .exits(0, "participant list")
-            .await?
-            .prints(&["flight-7"])
-    };
-    eventually(listed).await.with_context(|| flight.tail())?;
-    let address = coordinator.launch().address().to_string();
-    let caller = block("docs/guides/python.md", "python")?.replace("127.0.0.1:7400", &address);
-    let booked = run_python("-c").await?.arg(caller).exits(0).await?;
-    booked.prints(&["booking-1 OUTCOME_COMMITTED"])?;
-    let again = Transaction {
-        branches: vec![Branch::new("flight-7", b"12A".to_vec())],
-        ..Transfer::new("booking-2", 1).transaction()
-    };
-    let outcome = Client::new(&coordinator.url())?.execute(&again, PATIENCE).await?;
-    ensure!(matches!(outcome, Outcome::Aborted(_)), "the seat is sold twice");
-    contains(&format!("{outcome:?}"), &["SEAT_TAKEN"])
-}
-
-#[tokio::test]
-async fn the_guides_participant_passes_the_guides_check() -> Result<()> {
-    let (guide, directory) = ("docs/guides/participants.md", scratch()?);
-    std::fs::write(directory.path().join("flight.py"), block(guide, "python")?)?;
-    let (programs, line) = (python().await?.with_file_name(""), block(guide, "sh")?);
-    let line = format!("PATH='{}':$PATH; {} --hold 1s", programs.display(), line.trim());
-    let check = shell(line).dir(&directory).timeout(PYTHON_TIMEOUT);
-    check.exits(0).await?.says(&["0 fail"])
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -245,7 +245,7 @@ async fn waiting_outlives_the_coordinator_and_a_cancelled_saga_is_no_success() -
     cluster.ends_with(0).await
 }
 
-/// A block that begins with `# NAME` is saved as that file. Commands and exit codes are written as in the README.
+/// Commands and exit codes are written as in the README.
 #[tokio::test]
 async fn the_guide_works_from_an_empty_directory() -> Result<()> {
     let (directory, coordinator, ledger) = (scratch()?, free_port()?, free_port()?);
@@ -253,6 +253,7 @@ async fn the_guide_works_from_an_empty_directory() -> Result<()> {
     let python = covenant_tests::python::python().await?;
     let guide = fs::read_to_string(repository().join("docs/guides/sagas.md"))?
         .replace("127.0.0.1:7400", &coordinator_at.to_string())
+        .replace("/path/to/covenant", &format!("'{}'", repository().display()))
         .replace("$ python", &format!("$ {}", python.display()))
         .replace(
             "covenant serve",
@@ -264,10 +265,6 @@ async fn the_guide_works_from_an_empty_directory() -> Result<()> {
         );
     let mut running = Vec::new();
     for block in guide.split("```").skip(1).step_by(2) {
-        let (_, body) = block.split_once('\n').unwrap();
-        if let Some(name) = body.lines().next().unwrap().strip_prefix("# ") {
-            fs::write(directory.path().join(name), body)?;
-        }
         for step in block.split("\n$ ").skip(1) {
             let (line, shown) = step.split_once('\n').unwrap_or((step, ""));
             let command = shell(format!("exec {}", line.trim_end_matches('&'))).dir(&directory);

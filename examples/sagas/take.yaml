@@ -1,0 +1,5 @@
+# Takes one item from the service `stock`.
+steps:
+  - name: take
+    do: {action: stock, text: take}
+    undo: {action: stock, text: release}

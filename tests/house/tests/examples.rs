@@ -1,0 +1,87 @@
+//! Checks that the code in the guides is the code of examples/, which other tests run.
+//!
+//! A block of Rust, Python or YAML in a guide quotes the example that the guide linked last.
+
+use anyhow::{Context, Result, ensure};
+
+use crate::{repository, sources};
+
+const LANGUAGES: [&str; 3] = ["rust", "python", "yaml"];
+
+/// How a guide's link to an example begins.
+const LINK: &str = "](../../examples/";
+
+/// Stands before a block that quotes nothing.
+const FRAGMENT: &str = "<!-- A fragment, not from examples/. -->";
+
+/// Whether the block is a run of whole lines of the file. The block may leave out their common indentation.
+fn quotes(file: &str, block: &str) -> bool {
+    let (file, block) = (Vec::from_iter(file.lines()), Vec::from_iter(block.lines()));
+    file.windows(block.len()).any(|run| {
+        let indent = run[0].strip_suffix(block[0]).unwrap_or_default();
+        let is_same = |(line, quoted): (&&str, &&str)| line.strip_prefix(indent).unwrap_or(line) == *quoted;
+        indent.trim().is_empty() && run.iter().zip(&block).all(is_same)
+    })
+}
+
+#[test]
+fn the_guides_quote_the_examples_exactly() -> Result<()> {
+    let mut quoted = 0;
+    for guide in sources(&[".md"])?
+        .iter()
+        .filter(|page| page.name.starts_with("docs/guides/"))
+    {
+        let mut linked = None;
+        for pair in Vec::from_iter(guide.text.split("```")).chunks_exact(2) {
+            let (prose, block) = (pair[0], pair[1]);
+            let last_link = prose
+                .rsplit_once(LINK)
+                .and_then(|(_, rest)| rest.split(')').next());
+            linked = last_link.or(linked);
+            let (language, code) = block.split_once('\n').unwrap();
+            if !LANGUAGES.iter().any(|one| language.starts_with(one)) || prose.trim_end().ends_with(FRAGMENT)
+            {
+                continue;
+            }
+            let name = linked.with_context(|| format!("{} links no example before:\n{code}", guide.name))?;
+            let file =
+                std::fs::read_to_string(repository().join("examples").join(name)).context(name.to_owned())?;
+            ensure!(
+                quotes(&file, code),
+                "{} differs from examples/{name} in:\n{code}",
+                guide.name
+            );
+            quoted += 1;
+        }
+    }
+    ensure!(quoted >= 10, "only {quoted} blocks were found");
+    Ok(())
+}
+
+#[test]
+fn the_index_lists_every_example() -> Result<()> {
+    let index = std::fs::read_to_string(repository().join("examples/README.md"))?;
+    for source in sources(&[".rs", ".py", ".yaml"])? {
+        if let Some(name) = source
+            .name
+            .strip_prefix("examples/")
+            .filter(|name| !name.contains("/src/"))
+        {
+            ensure!(
+                index.contains(&format!("]({name})")),
+                "examples/README.md lacks {name}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_quote_is_whole_adjacent_lines_with_their_relative_indentation() {
+    let file = "impl A {\n    fn a() {\n\n        b();\n    }\n}\n";
+    assert!(quotes(file, file));
+    assert!(quotes(file, "fn a() {\n\n    b();\n}\n"));
+    for wrong in ["a() {\n", "fn a() {\n    b();\n", "fn a() {\n\nb();\n", "c();\n"] {
+        assert!(!quotes(file, wrong), "{wrong}");
+    }
+}
