@@ -8,6 +8,7 @@ pub(super) mod lost;
 mod payload;
 mod pitfalls;
 mod recover;
+mod resolution;
 mod resolve;
 mod resume;
 mod start;

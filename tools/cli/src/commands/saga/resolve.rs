@@ -1,30 +1,15 @@
 //! `covenant saga resolve`: gives one order to STUCK sagas, after a dry run of all of them.
 
 use std::collections::BTreeSet;
-use std::sync::Once;
-use std::time::{Duration, Instant};
 
-use covenant_client::v1::{ResolveSagaRequest, ResolveSagaResponse, SagaOrder, SagaState};
-use covenant_client::{Error, Sagas};
-use covenant_kit::object::Object;
-use covenant_kit::table::{Column, column};
+use covenant_client::Sagas;
+use covenant_client::v1::{ResolveSagaRequest, SagaOrder, SagaState};
 
+use super::resolution::{COLUMNS, row, when_cleared};
 use super::{command, saga_id};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
 use crate::output::say;
-
-/// How long to wait for the minute after `clear-suspect` to end, and how often to try meanwhile.
-const CLEARED_TIMEOUT: Duration = Duration::from_secs(300);
-const CLEARED_PAUSE: Duration = Duration::from_secs(1);
-
-pub(super) const COLUMNS: &[Column] = &[
-    column("ID", "saga_id"),
-    column("STATE", "state"),
-    column("BY-HAND", "by_hand"),
-    column("ETAG", "etag").wide(),
-    column("WHAT", "what"),
-];
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Order {
@@ -179,35 +164,4 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
 async fn has_turned_back(sagas: &Sagas, id: &str) -> bool {
     let found = sagas.get(id, PATIENCE).await;
     found.is_ok_and(|(saga, _)| matches!(saga.state(), SagaState::Compensating | SagaState::Compensated))
-}
-
-/// Sends the request, and again until the minute after `clear-suspect` is over. If a turn back were refused in that minute,
-/// an operator could go on to resume the saga, and so charge a cancelled order.
-pub(super) async fn when_cleared(
-    sagas: &Sagas,
-    request: &ResolveSagaRequest,
-) -> Result<ResolveSagaResponse, Error> {
-    static SAID: Once = Once::new();
-    let began = Instant::now();
-    loop {
-        match sagas.resolve(request, PATIENCE).await {
-            Err(Error::Refused(why))
-                if why.reason == "SUSPECT_CLEARED" && began.elapsed() < CLEARED_TIMEOUT =>
-            {
-                SAID.call_once(|| say("waiting for the minute after `clear-suspect` to end"));
-                tokio::time::sleep(CLEARED_PAUSE).await;
-            }
-            answer => return answer,
-        }
-    }
-}
-
-pub(super) fn row(answer: ResolveSagaResponse) -> Object {
-    let saga = answer.saga.unwrap_or_default();
-    Object::default()
-        .with("saga_id", &saga.saga_id)
-        .with("state", covenant_saga::word(saga.state()))
-        .with("by_hand", saga.by_hand)
-        .with("etag", saga.etag)
-        .with("what", answer.consequence)
 }

@@ -11,7 +11,7 @@ use covenant_client::{Error, Sagas};
 use covenant_kit::progress::Progress;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::resolve::{COLUMNS, row, when_cleared};
+use super::resolution::{COLUMNS, row, when_cleared};
 use crate::exit::{Exit, Failure};
 use crate::order::{CoordinatorOrder, PATIENCE, answered};
 use crate::output::say;
