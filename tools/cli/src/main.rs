@@ -43,7 +43,7 @@ fn runtime() -> io::Result<Runtime> {
 
 fn main() -> ExitCode {
     covenant_kit::secrets::protect();
-    let (command, output) = commands::parse();
+    let (command, output) = commands::read_command_line();
     covenant_journal::quiet_store_panics();
     let runtime = match runtime() {
         Ok(runtime) => runtime,

@@ -163,7 +163,7 @@ pub(crate) enum Command {
 }
 
 /// Reads the command line, or exits with a usage message. Also returns the format in which to report a failure.
-pub(crate) fn parse() -> (Command, Output) {
+pub(crate) fn read_command_line() -> (Command, Output) {
     let matches = Cli::command()
         .try_get_matches()
         .unwrap_or_else(|error| exit_masked(&error));
