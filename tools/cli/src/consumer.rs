@@ -20,7 +20,8 @@ use serde_json::json;
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
 use crate::logging::LogArgs;
-use crate::servers::{self, Stop, StopArgs};
+use crate::servers;
+use crate::stop::{Stop, StopArgs};
 use crate::{output, parse};
 
 /// How long a stop waits for attempts under way, and for their acknowledgement.

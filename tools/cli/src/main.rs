@@ -13,6 +13,7 @@ mod renew;
 mod server_kind;
 mod servers;
 mod settings;
+mod stop;
 mod tls;
 
 use std::io;

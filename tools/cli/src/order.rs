@@ -17,7 +17,7 @@ use crate::args::{EndpointArgs, READ_PATIENCE, tx_command};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::parse::quoted;
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 use crate::view::text;
 
 /// Who gives an order, and how it is confirmed.
@@ -93,14 +93,6 @@ pub(crate) fn agrees(what: &str) -> Result<bool, Failure> {
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);
     Ok(read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes"))
-}
-
-/// Awaits `answer`. Returns `None` if a signal comes first.
-pub(crate) async fn unless_stopped<T>(stop: Stop, answer: impl Future<Output = T>) -> Option<T> {
-    tokio::select! {
-        answer = answer => Some(answer),
-        () = stop.wait() => None,
-    }
 }
 
 /// Waits for the answer to an order. `look` is the command that shows the order's result.

@@ -17,10 +17,10 @@ use tonic::{Code, Status};
 use super::offline::{DirectoryArgs, interrupted};
 use crate::args::{EndpointArgs, talking_to};
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
 use crate::output::{Output, Table, say};
 use crate::progress::Progress;
-use crate::servers::{Stop, damaged_log};
+use crate::servers::damaged_log;
+use crate::stop::{Stop, unless_stopped};
 
 /// How long the server may take to begin a backup, and to send each piece of it.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -9,10 +9,9 @@ use covenant_loadtest::Options;
 
 use crate::args::READ_PATIENCE;
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
 use crate::output::{Output, say};
 use crate::participant_client::check_name;
-use crate::servers::{Stop, StopArgs};
+use crate::stop::{Stop, StopArgs, unless_stopped};
 
 #[derive(clap::Args)]
 #[command(after_help = "\

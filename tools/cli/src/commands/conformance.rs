@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use covenant_conformance::{Check, Options, Verdict, tables};
 
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
 use crate::output::{Output, say};
-use crate::servers::{Stop, bind};
+use crate::servers::bind;
+use crate::stop::{Stop, unless_stopped};
 
 #[derive(clap::Args)]
 #[command(after_help = "\

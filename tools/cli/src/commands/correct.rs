@@ -10,7 +10,7 @@ use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::parse;
-use crate::servers::Stop;
+use crate::stop::Stop;
 
 /// How long the command waits for the outcome.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -13,10 +13,10 @@ use covenant_operator::search;
 
 use crate::args::{EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, PATIENCE, answered, unless_stopped};
+use crate::order::{CoordinatorOrder, PATIENCE, answered};
 use crate::output::{Output, Reader, say};
 use crate::parse;
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 use crate::view::event::{EVENTS, LETTERS, event};
 use crate::view::status::{CONSUMERS, consumer};
 

@@ -27,7 +27,8 @@ use self::monitor::{LedgerMonitor, Store};
 use crate::exit::{Exit, Failure};
 use crate::init::InitArgs;
 use crate::logging::LogArgs;
-use crate::servers::{self, Stop, StopArgs};
+use crate::servers;
+use crate::stop::{Stop, StopArgs};
 
 /// How long the ready line waits for the first join. After that it says `"joined": false`.
 const JOIN_WAIT_MS: u64 = 3_000;

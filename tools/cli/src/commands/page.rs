@@ -10,7 +10,8 @@ use covenant_page::Site;
 use crate::exit::{Exit, Failure};
 use crate::logging::LogArgs;
 use crate::parse::{self, NamedUrl};
-use crate::servers::{self, StopArgs};
+use crate::servers;
+use crate::stop::StopArgs;
 
 #[derive(clap::Args)]
 #[command(after_help = "\

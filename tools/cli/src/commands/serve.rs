@@ -13,8 +13,9 @@ use tokio::sync::watch;
 use crate::exit::{Exit, Failure};
 use crate::init::InitArgs;
 use crate::logging::LogArgs;
-use crate::servers::{self, StopArgs};
+use crate::servers;
 use crate::settings::{ConfigArgs, refused};
+use crate::stop::StopArgs;
 
 /// Run a coordinator.
 #[derive(clap::Args)]

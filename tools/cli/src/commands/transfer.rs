@@ -11,7 +11,7 @@ use crate::args::{EndpointArgs, tx_command};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::parse::{self, AccountPath, CLEARING, duration_text, option, quoted, time_text};
-use crate::servers::Stop;
+use crate::stop::Stop;
 use crate::view::NOT_CONFIRMED;
 
 /// How much longer than the transaction's deadline the command waits for an answer, in milliseconds.

@@ -12,10 +12,9 @@ use super::request::{self, Target};
 use super::select::{Index, Selection};
 use crate::args::participant_link;
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
 use crate::output::say;
 use crate::participant_client;
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 
 const COLUMNS: &[Column] = &[
     column("TRANSACTION", "transaction_id"),

@@ -16,9 +16,8 @@ mod story;
 mod timeline;
 
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
 use crate::output::Output;
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 use cluster::Cluster;
 use ledger_kind::Kind;
 use timeline::Timeline;

@@ -15,8 +15,8 @@ use super::cluster::Node::{Coordinator, LedgerA, LedgerB};
 use super::ledger_kind::Kind;
 use super::timeline::Timeline;
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
-use crate::servers::{StopArgs, print_ready};
+use crate::servers::print_ready;
+use crate::stop::{StopArgs, unless_stopped};
 
 type Result<T = ()> = std::result::Result<T, Failure>;
 

@@ -11,11 +11,12 @@ use crate::commands::backup::{NewFile, Summary, mebibytes};
 use crate::commands::offline::{DirectoryArgs, INTERRUPTED, Report, Scratch};
 use crate::commands::restore::AuditArgs;
 use crate::exit::{Exit, Failure};
-use crate::order::{agrees, unless_stopped};
+use crate::order::agrees;
 use crate::output::{Output, Table, say};
 use crate::parse::option;
-use crate::servers::{Stop, cluster_failure};
+use crate::servers::cluster_failure;
 use crate::settings::ConfigArgs;
+use crate::stop::{Stop, unless_stopped};
 
 /// Move a coordinator's log from a directory to etcd or back, or copy it from etcd to a backup.
 #[derive(clap::Args)]

@@ -12,8 +12,8 @@ use covenant_journal::{
 use super::record::{Place, RecordView, Role};
 use super::scratch::Scratch;
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
-use crate::servers::{Stop, journal_failure, one_line};
+use crate::servers::{journal_failure, one_line};
+use crate::stop::{Stop, unless_stopped};
 
 /// The failure code of a command that a signal interrupted.
 pub(crate) const INTERRUPTED: &str = "INTERRUPTED";

@@ -11,10 +11,9 @@ use super::view::{self, COLUMNS};
 use super::{command, saga_id};
 use crate::args::{self, EndpointArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
-use crate::order::unless_stopped;
 use crate::output::{Output, Reader, Table, say};
 use crate::renew;
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 
 #[derive(clap::Args)]
 pub(crate) struct GetArgs {

@@ -10,10 +10,10 @@ use super::inspect::{GetArgs, follow, is_settled};
 use super::{command, file, saga_id, view};
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
-use crate::order::{PATIENCE, answered, unless_stopped};
+use crate::order::{PATIENCE, answered};
 use crate::output::{Output, say};
 use crate::parse::{self, quoted, time_text};
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -11,7 +11,7 @@ use crate::exit::{Exit, Failure};
 use crate::order::{ConfirmArgs, CoordinatorOrder, OrderArgs};
 use crate::output::Output;
 use crate::parse;
-use crate::servers::Stop;
+use crate::stop::Stop;
 
 #[derive(clap::Args)]
 #[command(after_help = "\

@@ -7,11 +7,10 @@ use tonic::Status;
 
 use crate::args::{EndpointArgs, tx_command};
 use crate::exit::Failure;
-use crate::order::unless_stopped;
 use crate::output::{Output, say};
 use crate::parse::{quoted, time_text};
 use crate::server_kind::{self, ServerKind};
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 use crate::view::transaction;
 
 /// Advice for an outcome that the coordinator no longer retains.

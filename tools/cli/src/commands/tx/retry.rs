@@ -11,10 +11,10 @@ use covenant_operator::search;
 use super::filter::{FilterArgs, State};
 use crate::args::READ_PATIENCE;
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, consequences, unless_stopped};
+use crate::order::{CoordinatorOrder, consequences};
 use crate::output::say;
 use crate::parse;
-use crate::servers::Stop;
+use crate::stop::{Stop, unless_stopped};
 
 const COLUMNS: &[Column] = &[
     column("TRANSACTION", "transaction_id"),
