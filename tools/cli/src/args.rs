@@ -105,6 +105,17 @@ pub(crate) struct ListArgs {
     pub(crate) output: Output,
 }
 
+/// All options of a command that lists something at a ledger.
+#[derive(Args)]
+pub(crate) struct LedgerListArgs {
+    #[command(flatten)]
+    pub(crate) ledger: LedgerArgs,
+    #[command(flatten)]
+    pub(crate) page: PageArgs,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
 /// The command line `covenant tx VERB` for a transaction id.
 pub(crate) fn tx_command(
     verb: &str,

@@ -6,10 +6,9 @@ use covenant_kit::table::{Column, cell, column, joined};
 use covenant_proto::ledger::v1::Effect;
 use covenant_reconcile::{effect_legs, leg_text};
 
-use crate::args::{LedgerArgs, PageArgs};
+use crate::args::{LedgerListArgs, PageArgs};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
-use crate::output::Output;
 use crate::progress::Progress;
 use crate::view::{text, time, xid};
 
@@ -40,16 +39,13 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PREFIX", value_parser = crate::parse::transaction_id)]
     id_prefix: Option<String>,
     #[command(flatten)]
-    ledger: LedgerArgs,
-    #[command(flatten)]
-    page: PageArgs,
-    #[command(flatten)]
-    output: Output,
+    list: LedgerListArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
+    let list = args.list;
     let prefix = args.id_prefix.unwrap_or_default();
-    let (effects, next) = search(&args.ledger.link()?, &prefix, args.page).await?;
+    let (effects, next) = search(&list.ledger.link()?, &prefix, list.page).await?;
     let rows = effects.iter().map(|one| {
         Object::default()
             .with("transaction_id", &one.transaction_id)
@@ -58,7 +54,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             .with("prepared_at", time(one.prepared_at))
             .with("xid", xid(one.xid))
     });
-    args.output.rows("effects", COLUMNS, rows, &next)
+    list.output.rows("effects", COLUMNS, rows, &next)
 }
 
 /// One page of the effects with this prefix, and the token of the next.

@@ -3,10 +3,9 @@
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 
-use crate::args::{LedgerArgs, PageArgs, READ_PATIENCE};
+use crate::args::{LedgerListArgs, READ_PATIENCE};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
-use crate::output::Output;
 use crate::view::{millis, text, time, xid};
 
 const COLUMNS: &[Column] = &[
@@ -31,17 +30,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ACCOUNT")]
     account: String,
     #[command(flatten)]
-    ledger: LedgerArgs,
-    #[command(flatten)]
-    page: PageArgs,
-    #[command(flatten)]
-    output: Output,
+    list: LedgerListArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    let (size, token) = (args.page.page_size, args.page.page_token.clone());
+    let list = args.list;
+    let (size, token) = (list.page.page_size, list.page.page_token.clone());
     let page =
-        ledger_client::entries_page(&args.ledger.link()?, &args.account, size, token, READ_PATIENCE).await?;
+        ledger_client::entries_page(&list.ledger.link()?, &args.account, size, token, READ_PATIENCE).await?;
     let rows = page.entries.iter().map(|one| {
         Object::default()
             .with("transaction_id", text(&one.transaction_id))
@@ -53,5 +49,5 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             .with("held_for_ms", one.held_for.as_ref().map(millis))
             .with("xid", xid(one.xid))
     });
-    args.output.rows("entries", COLUMNS, rows, &page.next_page_token)
+    list.output.rows("entries", COLUMNS, rows, &page.next_page_token)
 }

@@ -3,10 +3,9 @@
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 
-use crate::args::{LedgerArgs, PageArgs};
+use crate::args::LedgerListArgs;
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
-use crate::output::Output;
 use crate::view::{text, time};
 
 const COLUMNS: &[Column] = &[
@@ -32,17 +31,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PREFIX", value_parser = crate::parse::transaction_id)]
     id_prefix: Option<String>,
     #[command(flatten)]
-    ledger: LedgerArgs,
-    #[command(flatten)]
-    page: PageArgs,
-    #[command(flatten)]
-    output: Output,
+    list: LedgerListArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
-    let (link, prefix) = (args.ledger.link()?, args.id_prefix.unwrap_or_default());
+    let list = args.list;
+    let (link, prefix) = (list.ledger.link()?, args.id_prefix.unwrap_or_default());
     let page =
-        ledger_client::reservations_page(&link, &prefix, args.page.page_size, args.page.page_token).await?;
+        ledger_client::reservations_page(&link, &prefix, list.page.page_size, list.page.page_token).await?;
     let rows = page.reservations.iter().map(|one| {
         Object::default()
             .with("account", &one.account)
@@ -53,6 +49,6 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             .with("transaction_id", text(&one.transaction_id))
             .with("in_use", one.in_use)
     });
-    args.output
+    list.output
         .rows("reservations", COLUMNS, rows, &page.next_page_token)
 }
