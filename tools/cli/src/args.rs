@@ -2,7 +2,7 @@
 
 use clap::Args;
 use covenant_client::{Client, Link, Role, UnixMillis};
-pub(crate) use covenant_kit::READ_PATIENCE;
+pub(crate) use covenant_kit::READ_TIMEOUT;
 
 use crate::exit::Failure;
 use crate::output::{Output, say};

@@ -3,13 +3,13 @@
 //! Each command has a module in `commands`. Data goes to stdout in the format of `--output`, messages go to stderr, and the
 //! exit code is an [`exit::Exit`].
 
+mod admin;
 mod args;
 mod commands;
 mod consumer;
 mod init;
 mod logging;
-mod order;
-mod renew;
+mod reconnect;
 mod server_kind;
 mod servers;
 mod settings;

@@ -12,7 +12,7 @@ use crate::exit::{Failure, WRONG_SERVER};
 use crate::ledger_client;
 
 /// The timeout of each probe.
-const PATIENCE_MS: u64 = 500;
+const PROBE_TIMEOUT_MS: u64 = 500;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ServerKind {
@@ -33,15 +33,15 @@ impl fmt::Display for ServerKind {
 
 /// Probes which kind of server listens at `endpoint`.
 pub(crate) async fn at(endpoint: &str) -> ServerKind {
-    let patience = Duration::from_millis(PATIENCE_MS);
+    let timeout = Duration::from_millis(PROBE_TIMEOUT_MS);
     let Ok(link) = Link::new(endpoint) else {
         return ServerKind::Other;
     };
     let client = Client::with_link(link.clone());
-    if is_answer(&client.participants(1, "", patience).await) {
+    if is_answer(&client.participants(1, "", timeout).await) {
         return ServerKind::Coordinator;
     }
-    let page = ledger_client::entries_page(&link, "-", 1, String::new(), patience).await;
+    let page = ledger_client::entries_page(&link, "-", 1, String::new(), timeout).await;
     if is_answer(&page) {
         return ServerKind::Ledger;
     }
@@ -52,7 +52,7 @@ async fn lacks_feed(endpoint: &str) -> bool {
     let asked = async {
         Client::new(endpoint)?
             .feed()
-            .get(Duration::from_millis(PATIENCE_MS))
+            .get(Duration::from_millis(PROBE_TIMEOUT_MS))
             .await
     };
     matches!(asked.await, Err(Error::WrongServer { .. }))

@@ -81,7 +81,7 @@ pub(crate) async fn bind(flag: &str, listen: SocketAddr) -> Result<TcpListener, 
 }
 
 /// Adds the number of readable records, and the offline recovery commands, to the failure of a damaged log.
-pub(crate) fn damaged_log(mut failure: Failure, directory: &Path) -> Failure {
+pub(crate) fn corrupt_log(mut failure: Failure, directory: &Path) -> Failure {
     let found = covenant_journal::Salvage::of(directory)
         .into_iter()
         .flatten()

@@ -78,8 +78,9 @@ impl Runner {
                 return Ok(());
             }
             // Only the coordinator that began an attempt may decide it, so act as each of those in turn.
-            let away = left.iter().filter(|xid| xid.lineage != self.home.lineage);
-            for (lineage, incarnation) in BTreeSet::from_iter(away.map(|xid| (xid.lineage, xid.incarnation)))
+            let foreign = left.iter().filter(|xid| xid.lineage != self.home.lineage);
+            for (lineage, incarnation) in
+                BTreeSet::from_iter(foreign.map(|xid| (xid.lineage, xid.incarnation)))
             {
                 let other = Coordinator { lineage, incarnation };
                 self.join_as(other, &[], None).await?;

@@ -68,7 +68,7 @@ pub(crate) struct Runner {
     /// The address that the participant joins.
     url: String,
     /// Sessions that have not been welcomed or refused yet.
-    dialled: mpsc::Receiver<Session>,
+    connected: mpsc::Receiver<Session>,
     /// The rest of the last frame.
     unread: VecDeque<ParticipantMessage>,
     /// The prefix of every transaction id, so that two runs never share one.
@@ -123,7 +123,7 @@ impl Runner {
             command,
             log: log.to_owned(),
             url,
-            dialled: listener::accept(listener),
+            connected: listener::accept(listener),
             unread: VecDeque::new(),
             run,
             home,
@@ -246,7 +246,7 @@ impl Runner {
 
     /// The next message, whatever it is about.
     pub(crate) async fn receive(&mut self, until: Instant, what: &str) -> Checked<Received> {
-        let patience = self.options.patience;
+        let timeout = self.options.patience;
         loop {
             let Some(session) = &mut self.session else {
                 return broken(format!("there is no session; expected {what}"));
@@ -270,7 +270,7 @@ impl Runner {
                     let why = format!("broke the session off ({}); expected {what}", status.message());
                     return broken(self.lost(&why));
                 }
-                Err(_) => return broken(format!("nothing came within {patience:?}; expected {what}")),
+                Err(_) => return broken(format!("nothing came within {timeout:?}; expected {what}")),
             }
         }
     }
@@ -310,7 +310,7 @@ impl Runner {
     /// Starts the participant again after its process has ended.
     pub(crate) fn respawn(&mut self) -> Checked {
         self.session = None;
-        while self.dialled.try_recv().is_ok() {}
+        while self.connected.try_recv().is_ok() {}
         let spawned = Child::spawn(&mut self.command, &self.log);
         self.process = spawned.map_err(|failure| Halt::Broken(failure.message))?;
         Ok(())
@@ -363,10 +363,10 @@ impl Runner {
     }
 
     /// Refuses the next session with UNAVAILABLE, as a recovering coordinator does.
-    pub(crate) async fn turn_away(&mut self) -> Checked<Hello> {
+    pub(crate) async fn refuse_session(&mut self) -> Checked<Hello> {
         let (hello, session) = self.hello().await?;
         self.note(Who::Coordinator, "UNAVAILABLE", "come again");
-        // The participant may have hung up already; it must dial again either way.
+        // The participant may have hung up already; it must reconnect either way.
         let _ = session
             .out
             .send(Err(Status::unavailable("recovering; come again")))
@@ -382,16 +382,16 @@ impl Runner {
         let until = Instant::now() + self.options.patience;
         let probe = async || {
             // The participant has given up all but its newest session.
-            let newest = std::iter::from_fn(|| self.dialled.try_recv().ok()).last();
+            let newest = std::iter::from_fn(|| self.connected.try_recv().ok()).last();
             Ok(newest.map(Ok).or_else(|| self.process.ended().map(Err)))
         };
         let mut session = match poll(self.options.patience, probe).await {
             Ok(Some(Ok(session))) => session,
             Ok(Some(Err(status))) => return broken(format!("its process ended before it joined: {status}")),
             Ok(None) | Err(_) => {
-                let (url, patience) = (&self.url, self.options.patience);
+                let (url, timeout) = (&self.url, self.options.patience);
                 let way = "its command gets that address by {coordinator}";
-                return broken(format!("it did not join {url} within {patience:?}; {way}"));
+                return broken(format!("it did not join {url} within {timeout:?}; {way}"));
             }
         };
         let first = match timeout_at(until, session.frames.message()).await {

@@ -11,7 +11,6 @@ use covenant_codec::MAX_OPERATION_BYTES;
 use covenant_kit::child::Child;
 use covenant_kit::exit::Failure;
 use covenant_kit::{ledger_client, operation};
-use tokio::time::timeout;
 
 use crate::Options;
 
@@ -50,7 +49,7 @@ pub(crate) struct Samples {
     probe: Option<String>,
     /// A ledger's accounts with their opening balances; empty for another participant.
     accounts: Vec<(String, i64)>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Samples {
@@ -70,7 +69,7 @@ impl Samples {
             operations,
             accounts,
             probe: options.probe.clone(),
-            patience: options.patience,
+            timeout: options.patience,
         })
     }
 
@@ -95,7 +94,7 @@ impl Samples {
     /// The visible effect of all commits; empty without a probe.
     pub(crate) async fn effects(&self, process: &mut Child) -> Result<String, String> {
         if let Some(command) = &self.probe {
-            return shell("--probe", command, self.patience).await;
+            return shell("--probe", command, self.timeout).await;
         }
         if self.accounts.is_empty() {
             return Ok(String::new());
@@ -109,7 +108,7 @@ impl Samples {
 
     async fn ledger(&self, process: &mut Child) -> Result<Link, String> {
         let way = "no ready line of a ledger came; for another participant give --yes and --no";
-        let url = process.url(self.patience).await;
+        let url = process.url(self.timeout).await;
         let url = url.map_err(|failure| format!("{way}: {}", failure.message))?;
         Link::new(&url).map_err(|error| error.to_string())
     }
@@ -130,15 +129,15 @@ fn read(file: &Path) -> Result<Arc<[u8]>, Failure> {
 }
 
 /// Runs the shell command that the user gave with `option`, and returns its output.
-pub(crate) async fn shell(option: &str, command: &str, patience: Duration) -> Result<String, String> {
+pub(crate) async fn shell(option: &str, command: &str, timeout: Duration) -> Result<String, String> {
     let output = tokio::process::Command::new("sh")
         .args(["-c", command])
         .stdin(std::process::Stdio::null())
         .kill_on_drop(true)
         .output();
-    let output = timeout(patience, output)
+    let output = tokio::time::timeout(timeout, output)
         .await
-        .map_err(|_| format!("{option} did not end within {patience:?}"))?
+        .map_err(|_| format!("{option} did not end within {timeout:?}"))?
         .map_err(|error| format!("{option}: {error}"))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);

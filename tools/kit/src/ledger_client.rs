@@ -15,7 +15,7 @@ use covenant_proto::v1::{AuditEntry, LogFigures};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::READ_PATIENCE;
+use crate::READ_TIMEOUT;
 
 type Service = LedgerServiceClient<Channel>;
 
@@ -41,7 +41,7 @@ pub async fn accounts(link: &Link, include_system: bool) -> Result<Listed<Accoun
             page_token,
             include_system,
         };
-        let page = ask(link, READ_PATIENCE, Service::list_accounts, request).await?;
+        let page = ask(link, READ_TIMEOUT, Service::list_accounts, request).await?;
         Ok((page.accounts, page.next_page_token))
     })
     .await
@@ -52,7 +52,7 @@ pub async fn account(link: &Link, account: &str) -> Result<Account, Error> {
     let request = GetAccountRequest {
         account: account.to_owned(),
     };
-    let found = ask(link, READ_PATIENCE, Service::get_account, request).await?;
+    let found = ask(link, READ_TIMEOUT, Service::get_account, request).await?;
     Ok(found.account.unwrap_or_default())
 }
 
@@ -81,7 +81,7 @@ pub async fn reservations_page(
         let mut service = ReservationServiceClient::new(channel);
         service.list_reservations(bounded(request.clone(), until)).await
     };
-    Ok(link.ask(READ_PATIENCE, call).await?.into_inner())
+    Ok(link.ask(READ_TIMEOUT, call).await?.into_inner())
 }
 
 /// All holds of prepared branches, oldest first.
@@ -99,7 +99,7 @@ pub async fn holds_page(link: &Link, page_size: u32, page_token: String) -> Resu
         page_size,
         page_token,
     };
-    ask(link, READ_PATIENCE, Service::list_holds, request).await
+    ask(link, READ_TIMEOUT, Service::list_holds, request).await
 }
 
 /// One page of transactions' effects, newest first. A non-empty `attempts` (at most 256) limits it to those attempts.
@@ -114,13 +114,13 @@ pub async fn effects_page(
         page_size,
         page_token,
     };
-    ask(link, READ_PATIENCE, Service::list_effects, request).await
+    ask(link, READ_TIMEOUT, Service::list_effects, request).await
 }
 
 /// All entries of one account, newest first.
 pub async fn entries(link: &Link, account: &str) -> Result<Listed<Entry>, Error> {
     all(async |page_token| {
-        let page = entries_page(link, account, PAGE_SIZE, page_token, READ_PATIENCE).await?;
+        let page = entries_page(link, account, PAGE_SIZE, page_token, READ_TIMEOUT).await?;
         Ok((page.entries, page.next_page_token))
     })
     .await
@@ -132,14 +132,14 @@ pub async fn entries_page(
     account: &str,
     page_size: u32,
     page_token: String,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<ListEntriesResponse, Error> {
     let request = ListEntriesRequest {
         account: account.to_owned(),
         page_size,
         page_token,
     };
-    ask(link, patience, Service::list_entries, request).await
+    ask(link, timeout, Service::list_entries, request).await
 }
 
 /// Opens an account unless it exists, so the call is safe to repeat.
@@ -149,7 +149,7 @@ pub async fn open_account(link: &Link, account: String, currency: &str, amount: 
         currency: currency.to_owned(),
         opening_amount: amount,
     };
-    ask(link, READ_PATIENCE, Service::open_account, request).await?;
+    ask(link, READ_TIMEOUT, Service::open_account, request).await?;
     Ok(())
 }
 
@@ -157,7 +157,7 @@ pub async fn open_account(link: &Link, account: String, currency: &str, amount: 
 pub async fn audit(link: &Link, from: u64, page_size: u32) -> Result<Vec<AuditEntry>, Error> {
     Ok(ask(
         link,
-        READ_PATIENCE,
+        READ_TIMEOUT,
         Service::list_audit,
         ListAuditRequest { from, page_size },
     )
@@ -172,7 +172,7 @@ pub async fn log_figures(link: &Link) -> Result<LogFigures, Error> {
 
 /// The same counters, with the name of the log if other ledgers share it.
 pub async fn figures(link: &Link) -> Result<GetFiguresResponse, Error> {
-    ask(link, READ_PATIENCE, Service::get_figures, GetFiguresRequest {}).await
+    ask(link, READ_TIMEOUT, Service::get_figures, GetFiguresRequest {}).await
 }
 
 async fn all<T>(page: impl AsyncFn(String) -> Result<(Vec<T>, String), Error>) -> Result<Listed<T>, Error> {
@@ -191,7 +191,7 @@ async fn all<T>(page: impl AsyncFn(String) -> Result<(Vec<T>, String), Error>) -
 
 async fn ask<Q: Clone, A>(
     link: &Link,
-    patience: Duration,
+    timeout: Duration,
     method: impl AsyncFn(&mut Service, Request<Q>) -> Result<Response<A>, Status>,
     request: Q,
 ) -> Result<A, Error> {
@@ -199,7 +199,7 @@ async fn ask<Q: Clone, A>(
         let mut service = Service::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
         method(&mut service, bounded(request.clone(), until)).await
     };
-    Ok(link.ask(patience, call).await?.into_inner())
+    Ok(link.ask(timeout, call).await?.into_inner())
 }
 
 #[cfg(test)]

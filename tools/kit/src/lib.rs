@@ -16,4 +16,7 @@ pub mod text_file;
 use std::time::Duration;
 
 /// How long a call that only reads is retried.
-pub const READ_PATIENCE: Duration = Duration::from_secs(2);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The former name of [`READ_TIMEOUT`].
+pub const READ_PATIENCE: Duration = READ_TIMEOUT;

@@ -25,7 +25,7 @@ use crate::workload::Workload;
 const CONNECTIONS: usize = 4;
 
 /// How long a caller waits for one outcome.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const PROGRESS_PERIOD: Duration = Duration::from_millis(500);
 
@@ -66,7 +66,7 @@ pub(crate) async fn run(servers: &Servers, options: &Options, phase: Phase) -> R
         };
         let mut child = servers.spawn_job(&format!("{letter}{unique:.12}-{number}"), &job)?;
         loop {
-            let line = child.line_with("done", duration + 2 * PATIENCE).await?;
+            let line = child.line_with("done", duration + 2 * TIMEOUT).await?;
             if let Ok(tally) = Tally::deserialize(&line["tally"]) {
                 return Ok::<_, Failure>(tally);
             }
@@ -94,18 +94,14 @@ pub(crate) async fn run_job(name: &str, job: Job) -> Result<(), Failure> {
             let client = &clients[number as usize % CONNECTIONS];
             if in_sagas {
                 // Boxed, so that the futures of plain transfers stay small.
-                let saga = Box::pin(async {
-                    client
-                        .sagas()
-                        .start(&workload.saga(&name, number), PATIENCE)
-                        .await
-                })
-                .await;
+                let saga =
+                    Box::pin(async { client.sagas().start(&workload.saga(&name, number), TIMEOUT).await })
+                        .await;
                 return lock(&tally).record_saga(saga, start.elapsed());
             }
             let (intent, transaction) = workload.transaction(&name, number);
             let outcome = client
-                .execute_with_events(&transaction, workload.events(number), PATIENCE)
+                .execute_with_events(&transaction, workload.events(number), TIMEOUT)
                 .await;
             let latency = start.elapsed();
             lock(&tally).record(intent, outcome, latency);

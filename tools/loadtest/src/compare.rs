@@ -2,11 +2,11 @@
 //!
 //! | reference | what |
 //! |---|---|
-//! | floor | the same messages and forced bytes, record by record, through the shipped transport and journal, no protocol |
+//! | baseline | the same messages and forced bytes, record by record, through the shipped transport and journal, no protocol |
 //! | file | the same with a bare file in place of the journal |
 //! | postgres | the transfer as two branches in two databases of one server, PREPARE TRANSACTION and COMMIT PREPARED |
 //!
-//! Record sizes are read from the log that Covenant has just written. At each concurrency, Covenant, the floor and the
+//! Record sizes are read from the log that Covenant has just written. At each concurrency, Covenant, the baseline and the
 //! file run back to back, so that drift in the machine's speed affects all three. Only the ratios are comparable
 //! between machines.
 
@@ -21,8 +21,8 @@ use covenant_proto::log::v1::CoordinatorRecordKind::{Commit, End};
 use covenant_proto::log::v1::LedgerRecordKind::{Committed, Prepared};
 use serde::Serialize;
 
+use crate::baseline::{Job, LogKind, Sizes};
 use crate::callers::{self, Phase};
-use crate::floor::{Job, LogKind, Sizes};
 use crate::options::Options;
 use crate::report::{PROFILE, measure_on};
 use crate::servers::Servers;
@@ -43,7 +43,8 @@ pub struct Comparison {
     #[serde(flatten)]
     ratios: Object,
     product: Vec<Measured>,
-    floor: Vec<Measured>,
+    #[serde(rename = "floor")]
+    baseline: Vec<Measured>,
     file: Vec<Measured>,
     postgres: Vec<Measured>,
     postgres_version: String,
@@ -101,12 +102,13 @@ pub async fn compare(options: &Options) -> Result<Comparison, Failure> {
             transfers_per_second: report.transactions_per_second,
             latency_us: report.latency_us,
         });
-        all.floor.push(floor(&options, LogKind::Journal, sizes).await?);
-        all.file.push(floor(&options, LogKind::File, sizes).await?);
+        all.baseline
+            .push(baseline(&options, LogKind::Journal, sizes).await?);
+        all.file.push(baseline(&options, LogKind::File, sizes).await?);
     }
     let tallies = postgres::measure(&installed, &options).await?;
     all.postgres = tallies.into_iter().map(Measured::of).collect();
-    let [floor, file, postgres] = all.ratios();
+    let [baseline, file, postgres] = all.ratios();
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpuinfo.lines().find_map(|line| line.strip_prefix("model name"));
     Ok(Comparison {
@@ -117,10 +119,10 @@ pub async fn compare(options: &Options) -> Result<Comparison, Failure> {
         },
         ratios: Object::default()
             .with("ratio_to_postgres", postgres.0)
-            .with("ratio_to_floor", floor.0)
+            .with("ratio_to_floor", baseline.0)
             .with("ratio_to_file", file.0)
             .with("p50_ratio_to_postgres", postgres.1)
-            .with("p50_ratio_to_floor", floor.1)
+            .with("p50_ratio_to_floor", baseline.1)
             .with("p50_ratio_to_file", file.1),
         postgres_version: installed.version,
         record_sizes: Object::default()
@@ -132,8 +134,8 @@ pub async fn compare(options: &Options) -> Result<Comparison, Failure> {
     })
 }
 
-/// Runs the load on a floor, with the record sizes of a coordinator and of a ledger.
-async fn floor(options: &Options, log: LogKind, sizes: [Sizes; 2]) -> Result<Measured, Failure> {
+/// Runs the load on a baseline, with the record sizes of a coordinator and of a ledger.
+async fn baseline(options: &Options, log: LogKind, sizes: [Sizes; 2]) -> Result<Measured, Failure> {
     let mut servers = Servers::empty()?;
     for (name, role) in [("coordinator", 0), ("ledger-0", 1), ("ledger-1", 1)] {
         let job = Job {
@@ -163,7 +165,7 @@ fn record_sizes(directory: &str, role: &str, forced: u8, lazy: u8) -> Result<Siz
         // A checkpoint's records have no LSN.
         if let (Some(_), Ok(record)) = (replayed.lsns, replayed.record) {
             let (count, bytes) = &mut by_kind[usize::from(record.head.kind)];
-            // The floor's lazy records have no transaction id, so the real record's id counts as payload.
+            // The baseline's lazy records have no transaction id, so the real record's id counts as payload.
             let id = record.head.transaction_id.filter(|_| record.head.kind == lazy);
             *count += 1;
             *bytes += record.payload.len() + id.map_or(0, |id| id.len());
@@ -183,7 +185,7 @@ fn record_sizes(directory: &str, role: &str, forced: u8, lazy: u8) -> Result<Siz
 
 impl Comparison {
     fn series(&self) -> [&[Measured]; 4] {
-        [&self.product, &self.floor, &self.file, &self.postgres]
+        [&self.product, &self.baseline, &self.file, &self.postgres]
     }
 
     /// The product divided by each reference: the best rate, and the p50 of one transfer at a time.

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use covenant_client::Client;
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::object::Object;
 use covenant_kit::output::say;
@@ -81,7 +81,7 @@ async fn consume(client: &Client) -> Result<u64, Failure> {
         ..SubscribeRequest::default()
     };
     let (feed, mut count) = (client.feed(), 0);
-    let mut frames = feed.subscribe(&request, READ_PATIENCE).await?;
+    let mut frames = feed.subscribe(&request, READ_TIMEOUT).await?;
     loop {
         let frame = frames.next().await?;
         count += frame.events.len() as u64;
@@ -90,7 +90,7 @@ async fn consume(client: &Client) -> Result<u64, Failure> {
             subscription: frame.subscription,
             position: frame.position,
         };
-        feed.acknowledge(&done, READ_PATIENCE).await?;
+        feed.acknowledge(&done, READ_TIMEOUT).await?;
         if frame.position == frame.newest {
             return Ok(count);
         }

@@ -5,10 +5,10 @@
 //!
 //! The callers share the machine with the servers, so the rates are lower than those of servers alone.
 
+mod baseline;
 mod callers;
 mod compare;
 mod events;
-mod floor;
 mod options;
 mod pace;
 mod plot;
@@ -35,6 +35,6 @@ pub async fn run_child(name: &str, job: &str) -> Result<(), Failure> {
         return callers::run_job(name, job).await;
     }
     let job = serde_json::from_str(job).map_err(|error| Failure::usage("CHILD", error.to_string()))?;
-    let ended = floor::serve(name, job).await;
+    let ended = baseline::serve(name, job).await;
     ended.map_err(|error| Failure::internal("FLOOR", format!("{error:#}")))
 }

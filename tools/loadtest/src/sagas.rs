@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use covenant_client::{Client, Link, Role};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::child::poll;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::object::Object;
@@ -24,7 +24,7 @@ use crate::servers::Servers;
 use crate::workload::Workload;
 
 const SERVICE: &str = "bench";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const COLUMNS: &[Column] = &[
     column("TRANSFERS/S", "plain_per_second").right(),
@@ -116,13 +116,13 @@ async fn wait(options: &Options, count: u32) -> Result<[ProcessFigures; 2], Fail
         if number.is_multiple_of(1_000) {
             progress.show(&format!("{number} started"));
         }
-        sagas.start(&request, PATIENCE).await.map(drop)
+        sagas.start(&request, TIMEOUT).await.map(drop)
     };
     iter(0..count).map(Ok).try_for_each_concurrent(64, start).await?;
     let all_wait = async || {
         let (mut request, mut found) = (ListSagasRequest::default(), 0);
         loop {
-            let page = sagas.list(&request, READ_PATIENCE).await?;
+            let page = sagas.list(&request, READ_TIMEOUT).await?;
             let runs = page
                 .sagas
                 .iter()
@@ -134,7 +134,7 @@ async fn wait(options: &Options, count: u32) -> Result<[ProcessFigures; 2], Fail
             }
         }
     };
-    poll(PATIENCE, all_wait)
+    poll(TIMEOUT, all_wait)
         .await?
         .ok_or_else(|| miscounted(format!("not all {count} sagas came to wait")))?;
     let figures = || {
@@ -168,7 +168,7 @@ async fn accept_all(url: &str) -> Result<(), Failure> {
         ))
     };
     let link = Link::new(url)?.expecting(Role::Coordinator);
-    let (sender, mut frames) = link.ask(READ_PATIENCE, join).await?;
+    let (sender, mut frames) = link.ask(READ_TIMEOUT, join).await?;
     let answer = Some(ActionAnswer {
         outcome: ActionOutcome::Accepted.into(),
         ..ActionAnswer::default()

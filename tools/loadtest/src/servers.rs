@@ -9,7 +9,7 @@ use covenant_client::{Client, Link};
 use covenant_kit::child::{self, Child, START_TIMEOUT, poll};
 use covenant_kit::exit::Failure;
 use covenant_kit::parse::NamedUrl;
-use covenant_kit::{READ_PATIENCE, ledger_client, temp_dir};
+use covenant_kit::{READ_TIMEOUT, ledger_client, temp_dir};
 use covenant_monitor::ProcessFigures;
 use covenant_net::{Credentials, Files, Role};
 use covenant_pki::{Authority, Request};
@@ -131,7 +131,7 @@ impl Servers {
         }
         let client = Client::with_link(self.link(Role::Coordinator, &url)?);
         let have_joined = async || {
-            let page = client.participants(0, "", READ_PATIENCE).await?;
+            let page = client.participants(0, "", READ_TIMEOUT).await?;
             let joined = page.participants.iter().filter(|one| one.joined).count();
             Ok((joined == usize::from(options.branches)).then_some(()))
         };
@@ -209,7 +209,7 @@ impl Servers {
 
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, Failure> {
         let figures = Client::with_link(self.link(Role::Coordinator, &self.all[0].url)?)
-            .figures(READ_PATIENCE)
+            .figures(READ_TIMEOUT)
             .await?;
         let mut logs = vec![figures.log.unwrap_or_default()];
         let mut names = vec![String::new()];

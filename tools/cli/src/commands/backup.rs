@@ -19,11 +19,11 @@ use crate::args::{EndpointArgs, talking_to};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
 use crate::progress::Progress;
-use crate::servers::damaged_log;
+use crate::servers::corrupt_log;
 use crate::stop::{Stop, unless_stopped};
 
 /// How long the server may take to begin a backup, and to send each piece of it.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Write the data of a coordinator or a ledger to one file, while it runs.
 #[derive(clap::Args)]
@@ -125,7 +125,7 @@ impl<'a> NewFile<'a> {
             },
             self.writer()?,
         );
-        let copied = source.read(move |log| match (&log.opened, log.damage()) {
+        let copied = source.read(move |log| match (&log.opened, log.corruption()) {
             (Ok(opened), None) => {
                 let backup = opened.journal.backup()?;
                 let mut pieces = if is_final { backup.into_final() } else { backup };
@@ -133,7 +133,7 @@ impl<'a> NewFile<'a> {
             }
             (_, why) => {
                 let failure = Failure::internal("DATA_DIRECTORY", why.unwrap_or_default());
-                Err(damaged_log(failure, &log.original))
+                Err(corrupt_log(failure, &log.original))
             }
         });
         copied.await?;
@@ -154,9 +154,9 @@ impl<'a> NewFile<'a> {
             }
         };
         let received = async move {
-            let mut pieces = link.ask(PATIENCE, call).await?.map_err(failed)?.into_inner();
+            let mut pieces = link.ask(TIMEOUT, call).await?.map_err(failed)?.into_inner();
             loop {
-                let piece = tokio::time::timeout(PATIENCE, pieces.message()).await;
+                let piece = tokio::time::timeout(TIMEOUT, pieces.message()).await;
                 let silent = |_| Err(Status::deadline_exceeded("the server stopped sending"));
                 match piece.unwrap_or_else(silent).map_err(failed)? {
                     Some(piece) => write(&piece.data)?,

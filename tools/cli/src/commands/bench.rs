@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use covenant_client::{Client, Link};
 use covenant_loadtest::Options;
 
-use crate::args::READ_PATIENCE;
+use crate::args::READ_TIMEOUT;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::participant_client::check_name;
@@ -95,7 +95,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
 async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
     // Wrong addresses must be found before any money moves.
     if let Some(endpoint) = &options.endpoint {
-        Client::new(endpoint)?.figures(READ_PATIENCE).await?;
+        Client::new(endpoint)?.figures(READ_TIMEOUT).await?;
     }
     for ledger in &options.ledger {
         let link = Link::new(&ledger.url)?.expecting(covenant_net::Role::Participant);

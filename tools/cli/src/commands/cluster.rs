@@ -9,9 +9,9 @@ use covenant_operator::orders::next_owner;
 use covenant_proto::v1::cluster_service_client::ClusterServiceClient;
 use covenant_proto::v1::{ClusterMember, ClusterView, GetClusterRequest, HandOverRequest, MemberRole};
 
-use crate::args::{EndpointArgs, READ_PATIENCE};
+use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered, with_next_step};
+use crate::args::{EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
 use crate::output::{Output, Table, say};
 use crate::view::status::{ETCD, MEMBERS, cluster};
 
@@ -37,7 +37,7 @@ Exit codes: 0 done; 1 not confirmed, or another coordinator took the log; 6 no s
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         to: Option<String>,
         #[command(flatten)]
-        args: CoordinatorOrder,
+        args: AdminCommandArgs,
     },
 }
 
@@ -76,12 +76,12 @@ async fn view(link: &Link) -> Result<ClusterView, Error> {
             .get_cluster(bounded(GetClusterRequest {}, until))
             .await
     };
-    let answer = link.ask(READ_PATIENCE, call).await?;
+    let answer = link.ask(READ_TIMEOUT, call).await?;
     Ok(answer.into_inner().cluster.unwrap_or_default())
 }
 
-async fn hand_over(to: Option<String>, args: &CoordinatorOrder) -> Result<Exit, Failure> {
-    let (link, confirm) = (args.endpoint.client()?.link().clone(), &args.order.confirm);
+async fn hand_over(to: Option<String>, args: &AdminCommandArgs) -> Result<Exit, Failure> {
+    let (link, confirm) = (args.endpoint.client()?.link().clone(), &args.admin.confirm);
     let look = format!("covenant cluster list{}", args.endpoint.to_option());
     let term = match &confirm.etag {
         Some(etag) => etag.parse().map_err(|_| {
@@ -95,7 +95,7 @@ async fn hand_over(to: Option<String>, args: &CoordinatorOrder) -> Result<Exit, 
     let call = |to: String, validate_only| {
         let request = HandOverRequest {
             actor: confirm.actor(),
-            reason: args.order.reason.clone(),
+            reason: args.admin.reason.clone(),
             to,
             term,
             validate_only,
@@ -105,8 +105,8 @@ async fn hand_over(to: Option<String>, args: &CoordinatorOrder) -> Result<Exit, 
             async move { ClusterServiceClient::new(channel).hand_over(request).await }
         }
     };
-    let planned = link.ask(READ_PATIENCE, call(to.unwrap_or_default(), true)).await;
-    let planned = planned.map_err(|error| pointing(error.into(), &look))?;
+    let planned = link.ask(READ_TIMEOUT, call(to.unwrap_or_default(), true)).await;
+    let planned = planned.map_err(|error| with_next_step(error.into(), &look))?;
     let successor = planned.into_inner().successor.unwrap_or_default();
     if confirm.dry_run {
         say("nothing was done; this would be the owner");
@@ -118,10 +118,10 @@ async fn hand_over(to: Option<String>, args: &CoordinatorOrder) -> Result<Exit, 
         return Ok(Exit::Negative);
     }
     let began = Instant::now();
-    let order = link.order(PATIENCE, call(successor.address.clone(), false));
+    let order = link.order(COMMAND_TIMEOUT, call(successor.address.clone(), false));
     let now = answered(&look, next_owner(&link, term, order))
         .await?
-        .map_err(|failure| pointing(failure, &look))?;
+        .map_err(|failure| with_next_step(failure, &look))?;
     if now.answered_by != successor.address {
         say(&format!("{address} did not take the log in time; see its log"));
     }

@@ -13,7 +13,7 @@ use crate::parse;
 use crate::stop::Stop;
 
 /// How long the command waits for the outcome.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -57,7 +57,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     let client = args.endpoint.client()?;
     let transaction = correction_transaction(&args.id, &args.participant, &args.legs, "");
-    let outcome = tx::unless_interrupted(Stop::on_signal()?, client.execute(&transaction, PATIENCE)).await?;
+    let outcome = tx::unless_interrupted(Stop::on_signal()?, client.execute(&transaction, TIMEOUT)).await?;
     tx::show(
         args.output,
         &outcome,

@@ -3,7 +3,7 @@
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 
-use crate::args::{LedgerListArgs, READ_PATIENCE};
+use crate::args::{LedgerListArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
 use crate::view::{millis, text, time, xid};
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let list = args.list;
     let (size, token) = (list.page.page_size, list.page.page_token.clone());
     let page =
-        ledger_client::entries_page(&list.ledger.link()?, &args.account, size, token, READ_PATIENCE).await?;
+        ledger_client::entries_page(&list.ledger.link()?, &args.account, size, token, READ_TIMEOUT).await?;
     let rows = page.entries.iter().map(|one| {
         Object::default()
             .with("transaction_id", text(&one.transaction_id))

@@ -11,9 +11,9 @@ use covenant_kit::table::{Table, column};
 use covenant_operator::orders;
 use covenant_operator::search;
 
-use crate::args::{EndpointArgs, READ_PATIENCE};
+use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered};
+use crate::args::{EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, PATIENCE, answered};
 use crate::output::{Output, Reader, say};
 use crate::parse;
 use crate::stop::{Stop, unless_stopped};
@@ -21,8 +21,8 @@ use crate::view::event::{EVENTS, LETTERS, event};
 use crate::view::status::{CONSUMERS, consumer};
 
 /// How long `tail --follow` waits for a restart or a take-over.
-const RENEW_PATIENCE: Duration = Duration::from_secs(30);
-const RENEW_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -72,10 +72,10 @@ pub(crate) enum ConsumerVerb {
         #[arg(long, value_name = "PLACE", value_parser = orders::place)]
         to: FeedPlace,
         #[command(flatten)]
-        about: ConsumerOrder,
+        about: ConsumerCommandArgs,
     },
     /// Forget a consumer that is gone for good.
-    Delete(ConsumerOrder),
+    Delete(ConsumerCommandArgs),
 }
 
 #[derive(clap::Subcommand)]
@@ -97,18 +97,18 @@ pub(crate) enum DeadVerb {
 
 #[derive(clap::Args)]
 #[command(mut_arg("etag", |etag| etag.hide(true)))]
-pub(crate) struct ConsumerOrder {
+pub(crate) struct ConsumerCommandArgs {
     /// The consumer's name.
     #[arg(value_parser = parse::name)]
     consumer: String,
     #[command(flatten)]
-    options: CoordinatorOrder,
+    options: AdminCommandArgs,
 }
 
 #[derive(clap::Args)]
 pub(crate) struct LetterArgs {
     #[command(flatten)]
-    about: ConsumerOrder,
+    about: ConsumerCommandArgs,
     /// The ids of the events.
     #[arg(value_name = "ID", required_unless_present = "all")]
     ids: Vec<String>,
@@ -124,28 +124,28 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
             .unwrap_or(Ok(Exit::Done)),
         Verb::Tail(args) => tail(args).await,
         Verb::Consumer(ConsumerVerb::List(args)) => {
-            let feed = args.endpoint.client()?.feed().get(READ_PATIENCE).await?;
+            let feed = args.endpoint.client()?.feed().get(READ_TIMEOUT).await?;
             args.output
                 .rows("consumers", CONSUMERS, feed.consumers.iter().map(consumer), "")
         }
         Verb::Consumer(ConsumerVerb::Reset { to, about }) => {
-            let feed = about.options.endpoint.client()?.feed().get(READ_PATIENCE).await?;
+            let feed = about.options.endpoint.client()?.feed().get(READ_TIMEOUT).await?;
             about
-                .give(Order::Reset(orders::within_feed(to, feed.newest)?), "consumer")
+                .send(Order::Reset(orders::within_feed(to, feed.newest)?), "consumer")
                 .await
         }
         Verb::Consumer(ConsumerVerb::Delete(about)) => {
-            about.give(Order::Delete(v1::DeleteConsumer {}), "consumer").await
+            about.send(Order::Delete(v1::DeleteConsumer {}), "consumer").await
         }
         Verb::Dead(DeadVerb::List { consumer, read }) => list_letters(consumer, read).await,
-        Verb::Dead(DeadVerb::Retry(args)) => args.give(Order::Retry).await,
-        Verb::Dead(DeadVerb::Drop(args)) => args.give(Order::Drop).await,
+        Verb::Dead(DeadVerb::Retry(args)) => args.send(Order::Retry).await,
+        Verb::Dead(DeadVerb::Drop(args)) => args.send(Order::Drop).await,
     }
 }
 
 async fn tail(args: TailArgs) -> Result<Exit, Failure> {
     let (feed, output) = (args.read.endpoint.client()?.feed(), args.read.output);
-    let kept = feed.get(READ_PATIENCE).await?;
+    let kept = feed.get(READ_TIMEOUT).await?;
     let place = Some(Place::After(kept.newest.saturating_sub(10).max(kept.expired)));
     let from = args.from.unwrap_or(FeedPlace { place });
     let mut request = v1::SubscribeRequest {
@@ -156,21 +156,21 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
         }),
         start: Some(orders::within_feed(from, kept.newest)?),
     };
-    let mut subscription = feed.subscribe(&request, READ_PATIENCE).await?;
+    let mut subscription = feed.subscribe(&request, READ_TIMEOUT).await?;
     let is_one_list = output.is_one_object() && !args.follow;
     let (mut list, mut is_first) = (Vec::new(), true);
     loop {
         let frame = match subscription.next().await {
             Err(error) if args.follow && may_pass(&error) => {
                 say("the stream was cut; it goes on where it was, once a coordinator answers");
-                tokio::time::sleep(RENEW_PAUSE).await;
-                subscription = feed
-                    .subscribe(&request, RENEW_PATIENCE)
-                    .await
-                    .map_err(|why| match why {
-                        Error::Refused(refusal) if !refusal.is_transient() => refusal.into(),
-                        _ => error,
-                    })?;
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+                subscription =
+                    feed.subscribe(&request, RECONNECT_TIMEOUT)
+                        .await
+                        .map_err(|why| match why {
+                            Error::Refused(refusal) if !refusal.is_transient() => refusal.into(),
+                            _ => error,
+                        })?;
                 continue;
             }
             frame => frame?,
@@ -208,19 +208,19 @@ async fn list_letters(only: Option<String>, args: ReadArgs) -> Result<Exit, Fail
 }
 
 impl LetterArgs {
-    async fn give(self, order: fn(EventIds) -> Order) -> Result<Exit, Failure> {
+    async fn send(self, order: fn(EventIds) -> Order) -> Result<Exit, Failure> {
         let (about, mut ids) = (self.about, self.ids);
         if self.all {
             ids = search::dead_ids(&about.options.endpoint.client()?, &about.consumer).await?;
         }
-        about.give(order(EventIds { ids }), "dead").await
+        about.send(order(EventIds { ids }), "dead").await
     }
 }
 
-impl ConsumerOrder {
+impl ConsumerCommandArgs {
     /// `list` is `consumer` or `dead`: the subcommand whose list shows the order's result.
-    async fn give(self, order: Order, list: &str) -> Result<Exit, Failure> {
-        let (endpoint, confirm) = (self.options.endpoint, self.options.order.confirm);
+    async fn send(self, order: Order, list: &str) -> Result<Exit, Failure> {
+        let (endpoint, confirm) = (self.options.endpoint, self.options.admin.confirm);
         if confirm.etag.is_some() {
             return Err(Failure::usage(
                 "INVALID_ARGUMENT",
@@ -229,20 +229,20 @@ impl ConsumerOrder {
         }
         let mut request = v1::OperateFeedRequest {
             actor: confirm.actor(),
-            reason: self.options.order.reason,
+            reason: self.options.admin.reason,
             validate_only: true,
             consumer: self.consumer,
             order: Some(order),
         };
         let feed = endpoint.client()?.feed();
-        let mut changes = feed.operate(&request, READ_PATIENCE).await?;
+        let mut changes = feed.operate(&request, READ_TIMEOUT).await?;
         let lines = orders::changes(&changes);
         if confirm.dry_run {
             say("nothing was done; these would be the changes");
         } else if confirm.agrees(&lines.join("\n"))? {
             request.validate_only = false;
             let look = format!("covenant event {list} list{}", endpoint.to_option());
-            changes = answered(&look, feed.operate(&request, PATIENCE)).await?;
+            changes = answered(&look, feed.operate(&request, COMMAND_TIMEOUT)).await?;
         } else {
             say("nothing was done");
             return Ok(Exit::Negative);

@@ -6,9 +6,9 @@ use covenant_operator::orders::is_unjudged;
 use covenant_operator::search;
 use covenant_operator::view::lists;
 
-use crate::args::{ListArgs, READ_PATIENCE};
+use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT};
+use crate::args::{ListArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, PATIENCE};
 use crate::output::say;
 use crate::parse;
 use crate::progress::Progress;
@@ -42,7 +42,7 @@ Examples:
         #[arg(long, conflicts_with_all = ["id", "etag"])]
         unjudged: bool,
         #[command(flatten)]
-        args: CoordinatorOrder,
+        args: AdminCommandArgs,
     },
 }
 
@@ -67,18 +67,18 @@ async fn list(args: ListArgs) -> Result<Exit, Failure> {
         page_token: args.page.page_token,
     };
     let operators = args.endpoint.client()?.operators();
-    let page = operators.heuristics(&request, READ_PATIENCE).await?;
+    let page = operators.heuristics(&request, READ_TIMEOUT).await?;
     let rows = page.heuristics.iter().map(lists::heuristic);
     args.output
         .rows("heuristics", lists::HEURISTICS, rows, &page.next_page_token)
 }
 
-async fn forget(id: &str, participant: String, args: CoordinatorOrder) -> Result<Exit, Failure> {
+async fn forget(id: &str, participant: String, args: AdminCommandArgs) -> Result<Exit, Failure> {
     let is_it = |one: &HeuristicStatus| {
         one.participant == participant && (one.transaction_id == id || xid(one.xid).as_deref() == Some(id))
     };
     let operators = args.endpoint.client()?.operators();
-    let all = operators.all_heuristics(READ_PATIENCE).await?;
+    let all = operators.all_heuristics(READ_TIMEOUT).await?;
     let Some(HeuristicStatus { xid, etag, .. }) = all.into_iter().find(is_it) else {
         let why = format!(
             "no heuristic of {id} at {participant} is known; if the list shows no TRANSACTION, give the XID"
@@ -87,14 +87,14 @@ async fn forget(id: &str, participant: String, args: CoordinatorOrder) -> Result
         failure.next = vec![format!("covenant heuristic list{}", args.endpoint.to_option())];
         return Err(failure);
     };
-    args.give(Order::Forget(ForgetOrder { xid, participant }), etag)
+    args.send(Order::Forget(ForgetOrder { xid, participant }), etag)
         .await
 }
 
 /// Gives one order per branch. It stops at the first failure; running it again goes on with the rest.
-async fn forget_unjudged(only: Option<String>, args: CoordinatorOrder) -> Result<Exit, Failure> {
-    let (operators, confirm) = (args.endpoint.client()?.operators(), &args.order.confirm);
-    let mut all = operators.all_heuristics(READ_PATIENCE).await?;
+async fn forget_unjudged(only: Option<String>, args: AdminCommandArgs) -> Result<Exit, Failure> {
+    let (operators, confirm) = (args.endpoint.client()?.operators(), &args.admin.confirm);
+    let mut all = operators.all_heuristics(READ_TIMEOUT).await?;
     all.retain(|one| is_unjudged(one) && only.iter().all(|only| *only == one.participant));
     let count = all.len();
     if let Some(name) = only.as_deref().filter(|_| count == 0) {
@@ -109,7 +109,7 @@ async fn forget_unjudged(only: Option<String>, args: CoordinatorOrder) -> Result
             progress.show(&format!("{done} of {count} forgotten"));
             let (xid, participant) = (one.xid, one.participant.clone());
             let request = args.request(Order::Forget(ForgetOrder { xid, participant }), one.etag.clone());
-            operators.operate(&request, PATIENCE).await?;
+            operators.operate(&request, COMMAND_TIMEOUT).await?;
             one.forgetting = true;
         }
     } else {

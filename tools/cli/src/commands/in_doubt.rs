@@ -4,7 +4,7 @@ use covenant_client::Error;
 use covenant_operator::{in_doubt, search};
 
 use super::tx::{FilterArgs, State};
-use crate::args::{EndpointArgs, PageArgs, READ_PATIENCE, participant_link};
+use crate::args::{EndpointArgs, PageArgs, READ_TIMEOUT, participant_link};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::participant_client;
@@ -52,7 +52,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let client = args.endpoint.client()?;
     let mut request = args.filter.request(Some(State::InDoubt));
     (request.page_size, request.page_token) = (args.page.page_size, args.page.page_token.clone());
-    let page = in_doubt::page(&client, request, READ_PATIENCE).await?;
+    let page = in_doubt::page(&client, request, READ_TIMEOUT).await?;
     let is_nothing_found = page.is_empty() && args.page.page_token.is_empty();
     args.filter.check(&client, is_nothing_found).await?;
     let participant = args.filter.participant.as_deref();

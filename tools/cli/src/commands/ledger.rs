@@ -217,7 +217,7 @@ async fn serve_directory(directory: &Path, start: Start) -> Result<(), Failure> 
     let ledger = Ledger::open(directory, options)
         .await
         .map_err(|error| match &error {
-            damage if damage.is_damage() => servers::damaged_log(failure(damage), directory),
+            corrupt if corrupt.is_damage() => servers::corrupt_log(failure(corrupt), directory),
             other => failure(other),
         })?;
     let store = Store::Directory(ledger.clone());
@@ -395,7 +395,7 @@ fn postgres_failure(error: &covenant_postgres::Error) -> Failure {
     let message = servers::one_line(error);
     match error {
         Pg::ReadOnly => Failure::new(Exit::WrongState, "POSTGRES", message),
-        away if away.is_away() => {
+        down if down.is_away() => {
             let why = format!("{message}; start it, or correct --postgres");
             Failure::new(Exit::NeverSent, "POSTGRES", why)
         }

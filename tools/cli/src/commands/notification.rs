@@ -8,17 +8,17 @@ use covenant_kit::table::{Column, column};
 use covenant_notify::{CHANNELS, Filter, Notification, Recipients, State, Store};
 use covenant_operator::view::event::NOTIFICATIONS as COLUMNS;
 
+use crate::admin::{agrees, default_actor};
 use crate::args::PageArgs;
 use crate::consumer::misconfigured;
 use crate::exit::{Exit, Failure};
-use crate::order::{agrees, default_actor};
 use crate::output::{Output, say};
 use crate::parse::{self, time_text};
 
 /// The most messages that one order by filter changes.
-const MAX_ORDERED: u32 = 100_000;
+const MAX_CHANGED: u32 = 100_000;
 /// This many changes share a commit. The service waits for each commit.
-const ORDERS_PER_COMMIT: usize = 500;
+const CHANGES_PER_COMMIT: usize = 500;
 
 const RECIPIENTS: &[Column] = &[
     column("ACCOUNT", "account"),
@@ -88,9 +88,9 @@ pub(crate) enum Verb {
 Examples:
   covenant notification resend T1/1 --channel push --reason \"the customer asked\"
   covenant notification resend --state failed --channel email --detail 5.7.1 --reason \"the server is fixed\" --dry-run")]
-    Resend(OrderArgs),
+    Resend(ChangeArgs),
     /// Close messages without sending them.
-    Settle(OrderArgs),
+    Settle(ChangeArgs),
     /// Check a recipients file, and show how it is read.
     Recipients {
         /// The CSV file.
@@ -101,7 +101,7 @@ Examples:
 }
 
 #[derive(clap::Args)]
-pub(crate) struct OrderArgs {
+pub(crate) struct ChangeArgs {
     /// The events, such as T1/1; they need --channel. Without events, --state and the other filters choose the messages.
     #[arg(
         value_name = "EVENT_ID",
@@ -155,8 +155,8 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
                 .map(|last| last.id.to_string());
             output.rows("notifications", COLUMNS, rows, &next.unwrap_or_default())
         }
-        Verb::Resend(args) => order(args, "resend", State::Pending).await,
-        Verb::Settle(args) => order(args, "settle", State::SettledByHand).await,
+        Verb::Resend(args) => change(args, "resend", State::Pending).await,
+        Verb::Settle(args) => change(args, "settle", State::SettledByHand).await,
         Verb::Recipients { file, output } => {
             let recipients = Recipients::read(&file).map_err(misconfigured)?;
             output.rows("recipients", RECIPIENTS, recipients.0.values(), "")
@@ -189,7 +189,7 @@ async fn named(
     Ok(rows)
 }
 
-async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> {
+async fn change(args: ChangeArgs, verb: &str, to: State) -> Result<Exit, Failure> {
     let (store, filter) = (Store::new(&args.database.database), args.filter.read()?);
     let refuse = |why| Err(Failure::new(Exit::WrongState, "NOTIFICATION_STATE", why));
     let mut rows = match filter.state {
@@ -202,7 +202,7 @@ async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> 
             )
             .await?
         }
-        Some(state) if state.may_become(to) => store.search(&filter, 0, MAX_ORDERED).await?,
+        Some(state) if state.may_become(to) => store.search(&filter, 0, MAX_CHANGED).await?,
         Some(state) => {
             let state = serde_json::json!(state);
             return refuse(format!(
@@ -211,9 +211,9 @@ async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> 
         }
     };
     let what = format!("This will {verb} {} message(s)", rows.len());
-    if rows.len() == MAX_ORDERED as usize {
+    if rows.len() == MAX_CHANGED as usize {
         say(&format!(
-            "One command takes the oldest {MAX_ORDERED} messages; repeat it for the rest."
+            "One command takes the oldest {MAX_CHANGED} messages; repeat it for the rest."
         ));
     }
     if rows.is_empty() {
@@ -227,7 +227,7 @@ async fn order(args: OrderArgs, verb: &str, to: State) -> Result<Exit, Failure> 
         );
         let record = format!("{verb} by {actor} at {}: {}", time_text(now), args.reason);
         let seen = std::mem::take(&mut rows);
-        for chunk in seen.chunks(ORDERS_PER_COMMIT) {
+        for chunk in seen.chunks(CHANGES_PER_COMMIT) {
             rows.extend(store.order_all(chunk, to, &record).await?);
         }
         if rows.len() < seen.len() {

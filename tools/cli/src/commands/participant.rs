@@ -9,9 +9,9 @@ use covenant_kit::object::Object;
 use covenant_operator::search;
 use covenant_operator::view::lists;
 
-use crate::args::{EndpointArgs, ListArgs, READ_PATIENCE};
+use crate::admin::AdminCommandArgs;
+use crate::args::{EndpointArgs, ListArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::order::CoordinatorOrder;
 use crate::output::{Output, Table, say};
 use crate::parse;
 
@@ -73,7 +73,7 @@ pub(crate) struct Args {
     #[arg(value_parser = parse::name)]
     name: String,
     #[command(flatten)]
-    order: CoordinatorOrder,
+    common: AdminCommandArgs,
 }
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
@@ -96,9 +96,9 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
             Ok(Exit::Done)
         }
         Verb::History(args) => super::saga::lost::history(args).await,
-        Verb::Drain(args) => give(args, |participant| Order::Drain(DrainOrder { participant })).await,
-        Verb::Undrain(args) => give(args, |participant| Order::Undrain(DrainOrder { participant })).await,
-        Verb::Retire(args) => give(args, Order::Retire).await,
+        Verb::Drain(args) => send(args, |participant| Order::Drain(DrainOrder { participant })).await,
+        Verb::Undrain(args) => send(args, |participant| Order::Undrain(DrainOrder { participant })).await,
+        Verb::Retire(args) => send(args, Order::Retire).await,
     }
 }
 
@@ -106,7 +106,7 @@ async fn services(client: &Client) -> Result<Vec<Object>, Failure> {
     // The threshold only concerns the needs, which are not shown.
     let status = client
         .operators()
-        .status(Duration::from_secs(60), READ_PATIENCE)
+        .status(Duration::from_secs(60), READ_TIMEOUT)
         .await?;
     if status.sagas.is_none() {
         say("this coordinator does not list services; it is an older version, or has not opened its log");
@@ -123,7 +123,7 @@ async fn list(
 ) -> Result<Exit, Failure> {
     let client = endpoint.client()?;
     let page = client
-        .participants(page.page_size, &page.page_token, READ_PATIENCE)
+        .participants(page.page_size, &page.page_token, READ_TIMEOUT)
         .await?;
     let rows = page.participants.iter().map(lists::participant);
     if output.is_for_lines() || !page.next_page_token.is_empty() {
@@ -140,7 +140,7 @@ async fn list(
     Ok(Exit::Done)
 }
 
-async fn give(args: Args, order: fn(String) -> Order) -> Result<Exit, Failure> {
-    let seen = search::participant(&args.order.endpoint.client()?, &args.name).await?;
-    args.order.give(order(seen.name), seen.etag).await
+async fn send(args: Args, order: fn(String) -> Order) -> Result<Exit, Failure> {
+    let seen = search::participant(&args.common.endpoint.client()?, &args.name).await?;
+    args.common.send(order(seen.name), seen.etag).await
 }

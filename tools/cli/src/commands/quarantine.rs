@@ -4,9 +4,9 @@ use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{DecideOrder, Decision, DismissOrder, ListQuarantinedRequest, Xid};
 use covenant_operator::view::lists;
 
-use crate::args::{ListArgs, READ_PATIENCE};
+use crate::admin::AdminCommandArgs;
+use crate::args::{ListArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::order::CoordinatorOrder;
 use crate::parse;
 
 /// The value of one `--commit`. Without the alias, clap would take each name for a value of its own.
@@ -31,7 +31,7 @@ Exit codes: 0 done; 1 not confirmed; 6 there is no such record; 7 it may have be
 
 Examples:
   covenant quarantine dismiss --reason 'all that was in doubt is decided'")]
-    Dismiss(CoordinatorOrder),
+    Dismiss(AdminCommandArgs),
 }
 
 #[derive(clap::Args)]
@@ -59,13 +59,13 @@ pub(crate) struct ResolveArgs {
     #[arg(long)]
     abort: bool,
     #[command(flatten)]
-    order: CoordinatorOrder,
+    common: AdminCommandArgs,
 }
 
 pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     match verb {
         Verb::List(args) => list(args).await,
-        Verb::Dismiss(args) => args.give_now(Order::Dismiss(DismissOrder {})).await,
+        Verb::Dismiss(args) => args.send_now(Order::Dismiss(DismissOrder {})).await,
         Verb::Resolve(args) => {
             let decision = if args.abort {
                 Decision::Abort
@@ -77,7 +77,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
                 decision: decision.into(),
                 participants: args.commit.concat(),
             };
-            args.order.give_now(Order::Decide(order)).await
+            args.common.send_now(Order::Decide(order)).await
         }
     }
 }
@@ -88,7 +88,7 @@ async fn list(args: ListArgs) -> Result<Exit, Failure> {
         page_token: args.page.page_token,
     };
     let operators = args.endpoint.client()?.operators();
-    let page = operators.quarantined(&request, READ_PATIENCE).await?;
+    let page = operators.quarantined(&request, READ_TIMEOUT).await?;
     let rows = page.records.iter().map(lists::quarantined);
     args.output
         .rows("records", lists::QUARANTINED, rows, &page.next_page_token)

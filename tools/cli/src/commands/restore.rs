@@ -11,8 +11,8 @@ use serde_json::json;
 
 use super::backup::{NewFile, Summary, mebibytes};
 use super::offline::DirectoryArgs;
+use crate::admin::{agrees, default_actor};
 use crate::exit::{Exit, Failure};
-use crate::order::{agrees, default_actor};
 use crate::output::{Output, Table, say};
 use crate::parse::{option, time_text};
 
@@ -259,7 +259,7 @@ pub(crate) async fn retire(args: RetireArgs) -> Result<Exit, Failure> {
     if !args.force && !stopped.is_retired() {
         let read = args
             .directory
-            .read(|log| Ok((log.damage(), log.unfinished(false)?)));
+            .read(|log| Ok((log.corruption(), log.unfinished(false)?)));
         let found = match read.await? {
             (Some(_), _) | (_, (_, true)) => Some("is damaged".to_owned()),
             (_, (open, _)) => (!open.is_empty()).then(|| format!("has unfinished work ({})", open.len())),

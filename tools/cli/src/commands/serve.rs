@@ -187,13 +187,13 @@ fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failure {
     if let Some(why) = wrong_kind(error, data_dir) {
         return Failure::usage("DATA_DIRECTORY", why);
     }
-    let is_damage = match (error.of_cluster(), error) {
+    let is_corrupt = match (error.of_cluster(), error) {
         (Some(covenant_cluster::Error::Replica(cause)), _) | (None, Error::Journal(cause)) => {
             cause.is_damage()
         }
         _ => false,
     };
-    if is_damage && is_on_etcd {
+    if is_corrupt && is_on_etcd {
         let error = error
             .to_string()
             .replace("keep the directory, copy it, and restore from a backup", "");
@@ -211,10 +211,10 @@ fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failure {
         Error::Config(error) => refused(error),
         Error::CrashPlan(error) => Failure::usage("CRASH_AT", format!("--crash-at: {error}")),
         Error::Journal(error) if error.is_damage() => {
-            servers::damaged_log(servers::journal_failure(error), data_dir)
+            servers::corrupt_log(servers::journal_failure(error), data_dir)
         }
         Error::TooManyQuarantined { .. } | Error::NoLineage { .. } => {
-            servers::damaged_log(Failure::internal("COORDINATOR", error.to_string()), data_dir)
+            servers::corrupt_log(Failure::internal("COORDINATOR", error.to_string()), data_dir)
         }
         Error::Journal(error) => servers::journal_failure(error),
         other => Failure::internal("COORDINATOR", servers::one_line(other)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::args::{EndpointArgs, READ_PATIENCE};
+use crate::args::{EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::parse;
@@ -31,7 +31,7 @@ pub(crate) struct Args {
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let operators = args.endpoint.client()?.operators();
-    let answer = operators.status(args.in_doubt_after, READ_PATIENCE).await?;
+    let answer = operators.status(args.in_doubt_after, READ_TIMEOUT).await?;
     if args.recent {
         let rows = answer.recent.iter().map(view::lists::activity);
         return args.output.rows("periods", view::lists::ACTIVITY, rows, "");

@@ -128,12 +128,12 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         time_text(created)
     ));
     let again = again(&args, &id, created);
-    let patience = args.timeout.saturating_add(Duration::from_millis(GRACE_MS));
+    let timeout = args.timeout.saturating_add(Duration::from_millis(GRACE_MS));
     let (from, to) = (args.from.to_string(), args.to.to_string());
     let event = args
         .event
         .then(|| operation::transfer_completed(&from, &to, args.amount, args.currency.as_str()));
-    let executed = client.execute_with_events(&transaction, event.as_slice(), patience);
+    let executed = client.execute_with_events(&transaction, event.as_slice(), timeout);
     let outcome = match tx::unless_interrupted(stop, executed).await {
         Ok(outcome) => confirmed(&client, &id, outcome).await,
         Err(error) => {

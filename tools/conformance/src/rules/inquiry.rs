@@ -39,7 +39,7 @@ pub(crate) async fn q2(runner: &mut Runner) -> Checked {
         lineage: Lineage(!runner.home.lineage.0),
         ..runner.home
     };
-    kept_while_away(runner, another).await
+    kept_while_disconnected(runner, another).await
 }
 
 /// The branch is kept while the coordinator runs from an older copy of its log and answers UNKNOWN.
@@ -53,10 +53,10 @@ pub(crate) async fn q4(runner: &mut Runner) -> Checked {
         incarnation: earlier,
         ..runner.home
     };
-    kept_while_away(runner, stale).await
+    kept_while_disconnected(runner, stale).await
 }
 
-async fn kept_while_away(runner: &mut Runner, other: Coordinator) -> Checked {
+async fn kept_while_disconnected(runner: &mut Runner, other: Coordinator) -> Checked {
     let branch = runner.holding().await?;
     runner.join_as(other, &[], None).await?;
     // The fence also answers the participant's inquiries.

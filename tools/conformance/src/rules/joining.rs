@@ -15,7 +15,7 @@ pub(crate) async fn hello(runner: &mut Runner) -> Checked {
         let now = if is_welcome {
             runner.join().await?
         } else {
-            runner.turn_away().await?
+            runner.refuse_session().await?
         };
         if (now.lineage, now.incarnation) != (before.lineage, before.incarnation) {
             return broken("it did not restart, and came with another lineage or incarnation");

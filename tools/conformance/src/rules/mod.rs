@@ -2,8 +2,8 @@
 //!
 //! A rule is named after its row in protocol.md, or after its section and a keyword.
 
-mod by_hand;
 mod decisions;
+mod heuristics;
 mod inquiry;
 mod joining;
 mod preparing;
@@ -75,7 +75,7 @@ rules! {
     "P13" "no decision comes: nothing is released, and it asks again and again",
         needs ["P10" "P12"], inquiry::p13;
     "P14" "an operator resolves a prepared branch: it is done, and reported",
-        needs ["P10" "P12"], by_hand::p14;
+        needs ["P10" "P12"], heuristics::p14;
     "P15" "ACK leaves when effect and COMMITTED are durable: both outlive kill -9",
         needs ["P12"], decisions::p15;
     "P17" "COMMIT or PREPARE again after COMMITTED: ACK, no second effect",
@@ -83,11 +83,11 @@ rules! {
     "P16" "PREPARE or COMMIT twice at once: as if it came once",
         needs ["P11" "P17"], decisions::p16;
     "P18" "a heuristic is reported again and again until FORGET, whatever the decision is",
-        needs ["P14"], by_hand::p18;
+        needs ["P14"], heuristics::p18;
     "P19" "FORGET of a heuristic is acknowledged when FORGOTTEN is durable",
-        needs ["P14"], by_hand::p19;
+        needs ["P14"], heuristics::p19;
     "P20" "a forgotten heuristic answers FORGET, and COMMIT with what was done",
-        needs ["P14"], by_hand::p20;
+        needs ["P14"], heuristics::p20;
     "P21" "what fits no row changes nothing",
         needs ["P17"], decisions::p21;
     "Q1" "asked after a restart, COMMIT is the answer: the operation was kept, and is applied",

@@ -10,7 +10,7 @@ use clap::Subcommand;
 
 use covenant_client::v1::ListAuditRequest;
 
-use crate::args::{EndpointArgs, READ_PATIENCE, participant_link};
+use crate::args::{EndpointArgs, READ_TIMEOUT, participant_link};
 use crate::exit::{Exit, Failure};
 use crate::ledger_client;
 use crate::output::{self, Output, Reader, Table, say};
@@ -114,7 +114,7 @@ impl Source {
         loop {
             let page = match &ledger {
                 Some(link) => ledger_client::audit(link, request.from, PAGE_SIZE).await?,
-                None => operators.clone()?.audit(&request, READ_PATIENCE).await?.entries,
+                None => operators.clone()?.audit(&request, READ_TIMEOUT).await?.entries,
             };
             let Some(last) = page.last() else { return Ok(()) };
             request.from = last.number + 1;

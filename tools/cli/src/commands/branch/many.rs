@@ -33,7 +33,7 @@ pub(super) async fn run(
     peers: &[String],
     else_abort: bool,
 ) -> Result<Exit, Failure> {
-    if target.order.confirm.etag.is_some() && selection.single().is_none() {
+    if target.admin.confirm.etag.is_some() && selection.single().is_none() {
         let why = "--etag names the state of one branch: give one id, or leave it out";
         return Err(Failure::usage("ETAG", why));
     }
@@ -83,7 +83,7 @@ async fn select(link: &Link, selection: &Selection, wanted: Option<Action>) -> R
 
 /// Sends in rounds. All branches of a round wait for the coordinator at the same time.
 async fn send(target: &Target, link: &Link, rows: &mut [Row]) {
-    let done = if target.order.confirm.dry_run {
+    let done = if target.admin.confirm.dry_run {
         "DRY_RUN"
     } else {
         "DONE"

@@ -10,7 +10,7 @@ use covenant_operator::branches::Action;
 
 use crate::exit::{Exit, Failure};
 use crate::output::say;
-use crate::{order, participant_client};
+use crate::{admin, participant_client};
 use request::Target;
 use select::Selection;
 
@@ -125,8 +125,8 @@ async fn one(target: &Target, name: &str, action: Action) -> Result<Exit, Failur
         say("nothing was done");
         return Ok(Exit::Negative);
     }
-    let what = order::answered(&target.look(), target.send(&link, &branch, action)).await?;
-    let shown = request::view(&branch, Some(action), !target.order.confirm.dry_run, &what);
+    let what = admin::answered(&target.look(), target.send(&link, &branch, action)).await?;
+    let shown = request::view(&branch, Some(action), !target.admin.confirm.dry_run, &what);
     let tables = |wide| vec![Table::of(COLUMNS, [&shown], wide)];
     target.output.one(&shown, tables).map(|()| Exit::Done)
 }

@@ -5,9 +5,9 @@ use covenant_kit::object::Object;
 use covenant_operator::branches::{self, Action};
 use covenant_proto::v1::LocalBranch;
 
+use crate::admin::AdminArgs;
 use crate::args::ParticipantArgs;
 use crate::exit::Failure;
-use crate::order::OrderArgs;
 use crate::output::{Output, say};
 use crate::parse::option;
 
@@ -17,7 +17,7 @@ pub(crate) struct Target {
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(super) parallel: u16,
     #[command(flatten)]
-    pub(super) order: OrderArgs,
+    pub(super) admin: AdminArgs,
     #[command(flatten)]
     pub(super) participant: ParticipantArgs,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub(crate) struct Target {
 impl Target {
     /// Asks for confirmation, except in a dry run.
     pub(super) fn confirm(&self, question: &str, action: Option<Action>) -> Result<bool, Failure> {
-        let agrees = self.order.confirm.dry_run || self.order.confirm.agrees(question)?;
+        let agrees = self.admin.confirm.dry_run || self.admin.confirm.agrees(question)?;
         if agrees && action != Some(Action::Forget) {
             say("the participant asks the coordinator first, and waits up to 5 s for its answer");
         }
@@ -41,7 +41,7 @@ impl Target {
         branch: &LocalBranch,
         action: Action,
     ) -> Result<String, Error> {
-        branches::send(link, branch, action, self.order.terms(branch.etag.clone())).await
+        branches::send(link, branch, action, self.admin.terms(branch.etag.clone())).await
     }
 
     /// The command that shows whether an unanswered order was carried out.

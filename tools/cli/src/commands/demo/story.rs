@@ -8,7 +8,7 @@ use covenant_client::{
 };
 use covenant_kit::child::{Child, poll};
 use covenant_kit::progress::Progress;
-use covenant_kit::{READ_PATIENCE, ledger_client, operation};
+use covenant_kit::{READ_TIMEOUT, ledger_client, operation};
 use covenant_notify::{State, amount_text};
 use covenant_proto::ledger::v1::Account;
 
@@ -32,10 +32,10 @@ const TOO_MUCH: i64 = 9_999_900;
 const DEADLINE_MS: u64 = 3_000;
 
 /// The longest wait for an answer or a condition.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of a call during which the coordinator crashes.
-const SHORT_PATIENCE: Duration = Duration::from_millis(800);
+const CRASH_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The signal with which a crash point ends a process.
 const SIGABRT: i32 = 6;
@@ -123,7 +123,7 @@ impl Story<'_> {
         self.check(&text, word == "COMMITTED");
         self.settled(2).await?;
         t100.branches = transfer("T100", 2 * AMOUNT).branches;
-        let (told, refused) = match self.client()?.execute(&t100, PATIENCE).await {
+        let (told, refused) = match self.client()?.execute(&t100, TIMEOUT).await {
             Err(Error::Refused(refusal)) => (refusal.reason, refusal.kind == RefusalKind::AlreadyExists),
             Err(error) => (error.to_string(), false),
             Ok(outcome) => (outcome.word().to_owned(), false),
@@ -199,12 +199,12 @@ impl Story<'_> {
         let client = self.client()?;
         for (id, amount, expected) in [("T399", TOO_MUCH, "ABORTED"), ("T400", AMOUNT, "COMMITTED")] {
             let word = client
-                .execute_with_events(&transfer(id, amount), &events, PATIENCE)
+                .execute_with_events(&transfer(id, amount), &events, TIMEOUT)
                 .await?
                 .word();
             self.check(&format!("{id} is sent with an event: {word}"), word == expected);
         }
-        let count = client.feed().get(PATIENCE).await?.newest;
+        let count = client.feed().get(TIMEOUT).await?.newest;
         self.check(
             &format!("the feed has {count} event: an abort leaves none"),
             count == 1,
@@ -247,7 +247,7 @@ impl Story<'_> {
     async fn deliver_twice(&mut self, name: &str, flags: &str) -> Result<Child> {
         let feed = self.client()?.feed();
         let lag = async || -> Result<Option<u64>> {
-            let consumers = feed.get(PATIENCE).await?.consumers;
+            let consumers = feed.get(TIMEOUT).await?.consumers;
             Ok(consumers.iter().find(|one| one.name == name).map(|one| one.lag))
         };
         let mut dying = self
@@ -282,7 +282,7 @@ impl Story<'_> {
             self.check(&format!("{name}: {holds} holds are left"), holds == 0);
         }
         let client = self.client()?;
-        let page = client.list(v1::StateFilter::InDoubt, 0, "", PATIENCE).await?;
+        let page = client.list(v1::StateFilter::InDoubt, 0, "", TIMEOUT).await?;
         let count = page.transactions.len();
         self.check(&format!("{count} transactions are in doubt"), count == 0);
         Ok(())
@@ -319,11 +319,11 @@ impl Story<'_> {
 
     async fn send(&mut self, sent: &Transaction, amount: i64) -> Result<Outcome> {
         self.note(&format!("{} is sent: alice pays bob {}", sent.id, baht(amount)));
-        Ok(self.client()?.execute(sent, PATIENCE).await?)
+        Ok(self.client()?.execute(sent, TIMEOUT).await?)
     }
 
     async fn get(&self, sent: &Transaction) -> Result<Outcome> {
-        Ok(self.client()?.get(&sent.id, Some(sent.created), PATIENCE).await?)
+        Ok(self.client()?.get(&sent.id, Some(sent.created), TIMEOUT).await?)
     }
 
     /// Sends a transfer that triggers the coordinator's crash point, and returns the time of the crash.
@@ -331,7 +331,7 @@ impl Story<'_> {
         let (id, client) = (&sent.id, self.client()?);
         self.note(&format!("{id} is sent: alice pays bob {}", baht(AMOUNT)));
         let death = self.death(Coordinator, "the coordinator is dead");
-        let (outcome, died) = tokio::join!(client.execute(sent, SHORT_PATIENCE), death);
+        let (outcome, died) = tokio::join!(client.execute(sent, CRASH_TIMEOUT), death);
         let (word, died) = (outcome?.word(), died?);
         let text = format!("{id}: the caller is told {word}, neither success nor failure");
         self.check(&text, word == "UNKNOWN");
@@ -361,7 +361,7 @@ impl Story<'_> {
     async fn rejoined(&mut self, ledger: Node, dead: Node, died: UnixMillis) -> Result {
         let operators = self.client()?.operators();
         let joined = async || {
-            let found = operators.participant(ledger.name(), READ_PATIENCE).await?;
+            let found = operators.participant(ledger.name(), READ_TIMEOUT).await?;
             let since = found.and_then(|one| from_timestamp(&one.joined_since?).filter(|_| one.joined));
             Ok(since.filter(|since| *since >= died))
         };
@@ -432,8 +432,8 @@ async fn wait_for<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<Option<T
         let remember = |failure: Failure| last = format!("; last error: {}", failure.message);
         Ok(probe().await.map_err(remember).unwrap_or(None))
     };
-    let found = poll(PATIENCE, tolerant).await?;
-    let why = format!("waited {PATIENCE:?} in vain for: {what}{last}");
+    let found = poll(TIMEOUT, tolerant).await?;
+    let why = format!("waited {TIMEOUT:?} in vain for: {what}{last}");
     found.ok_or_else(|| Failure::internal("DEADLINE", why))
 }
 

@@ -7,11 +7,11 @@ use covenant_cluster::{Copier, Error};
 use covenant_kit::table::column;
 use serde_json::json;
 
+use crate::admin::agrees;
 use crate::commands::backup::{NewFile, Summary, mebibytes};
 use crate::commands::offline::{DirectoryArgs, INTERRUPTED, Report, Scratch};
 use crate::commands::restore::AuditArgs;
 use crate::exit::{Exit, Failure};
-use crate::order::agrees;
 use crate::output::{Output, Table, say};
 use crate::parse::option;
 use crate::servers::cluster_failure;

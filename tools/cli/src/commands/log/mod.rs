@@ -87,14 +87,14 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
 
 /// Returns false if it found damage.
 fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
-    let (output, damage) = (args.output, log.damage());
-    if let Some(why) = &damage {
+    let (output, corruption) = (args.output, log.corruption());
+    if let Some(why) = &corruption {
         say(&format!("{why}\nwhat is still readable:"));
     }
-    let (search, mut is_whole) = (args.search || damage.is_some(), damage.is_none());
+    let (search, mut is_whole) = (args.search || corruption.is_some(), corruption.is_none());
     let records: Box<dyn Iterator<Item = _>> = if args.unfinished {
-        let (records, is_damaged) = log.unfinished(search)?;
-        is_whole &= !is_damaged;
+        let (records, is_corrupt) = log.unfinished(search)?;
+        is_whole &= !is_corrupt;
         Box::new(records.into_iter().map(Ok))
     } else {
         Box::new(log.records(search)?)
@@ -102,7 +102,7 @@ fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
     let (mut together, mut is_read) = (Vec::new(), true);
     for (number, record) in records.enumerate() {
         let record = record?;
-        is_whole &= !record.is_damaged();
+        is_whole &= !record.is_corrupt();
         if output.is_one_object() {
             together.push(record);
         } else if is_read {

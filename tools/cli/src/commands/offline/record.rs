@@ -88,7 +88,8 @@ pub(crate) struct RecordView {
     /// A summary of the content. Of payloads, only a ledger's movements are shown.
     detail: String,
     /// The damage; null if the record is intact.
-    pub(crate) damage: Option<String>,
+    #[serde(rename = "damage")]
+    pub(crate) corruption: Option<String>,
     /// The content, if this is a record of the coordinator's transaction machine.
     #[serde(skip)]
     pub(crate) decoded: Option<Record>,
@@ -100,7 +101,7 @@ impl RecordView {
             Ok(Envelope { head, payload }) => (Some(head), detail(role, head, payload)),
             Err(Damaged { head, why, .. }) => (head.as_ref(), Err((*why).to_owned())),
         };
-        let (detail, damage) = match read {
+        let (detail, corruption) = match read {
             Ok(detail) => (detail, None),
             Err(why) => (String::new(), Some(why)),
         };
@@ -130,13 +131,13 @@ impl RecordView {
             transaction_id: head.and_then(|head| head.transaction_id.as_deref().map(str::to_owned)),
             xid: head.and_then(|head| head.xid.as_ref().map(|xid| Xid::from_bytes(xid).to_string())),
             detail,
-            damage,
+            corruption,
             decoded,
         }
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.damage.is_some()
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.corruption.is_some()
     }
 
     pub(crate) fn is_salvaged(&self) -> bool {
@@ -199,7 +200,7 @@ impl RecordView {
             self.place(),
             self.kind().to_owned(),
             self.transaction_id.clone().unwrap_or_default(),
-            match &self.damage {
+            match &self.corruption {
                 Some(why) => format!("DAMAGED: {why}"),
                 None => self.detail.clone(),
             },

@@ -64,7 +64,7 @@ impl Report {
         let mut report = Self {
             role: Some(log.role),
             opens: journal.is_some(),
-            why: log.damage(),
+            why: log.corruption(),
             replica_offset: log.replica_offset,
             last: journal.as_ref().map(Journal::durable_lsn),
             ..Self::default()
@@ -130,7 +130,7 @@ impl Report {
     }
 
     fn take(&mut self, record: &RecordView, what: &str) {
-        match &record.damage {
+        match &record.corruption {
             None => *self.records.entry(record.kind().to_owned()).or_default() += 1,
             Some(why) => {
                 let place = format!("{what} {}", record.place().trim_start_matches('@'));

@@ -123,7 +123,7 @@ pub(crate) struct StoppedLog {
 
 impl StoppedLog {
     /// Why the log does not open, or which of its last records are gone.
-    pub(crate) fn damage(&self) -> Option<String> {
+    pub(crate) fn corruption(&self) -> Option<String> {
         match &self.opened {
             Ok(opened) => opened.lost_tail.map(|lost| lost.to_string()),
             Err(why) => Some(why.clone()),
@@ -165,18 +165,18 @@ impl StoppedLog {
 
     /// Returns the records that begin work with no matching end, and whether any record is damaged.
     pub(crate) fn unfinished(self, search: bool) -> Result<(Vec<RecordView>, bool), Failure> {
-        let (mut open, mut ended, mut is_damaged) = (BTreeMap::new(), HashSet::new(), false);
+        let (mut open, mut ended, mut is_corrupt) = (BTreeMap::new(), HashSet::new(), false);
         let (role, original) = (self.role, self.original.clone());
         for record in self.records(search)? {
             let record = record?;
-            is_damaged |= record.is_damaged();
+            is_corrupt |= record.is_corrupt();
             if let Some(what) = record.ends() {
                 open.remove(&what);
                 // A search finds records in any order.
                 ended.extend(search.then_some(what));
             } else if let Some(what) = record.begins()
                 && !(record.is_salvaged() && ended.contains(&what))
-                && open.get(&what).is_none_or(RecordView::is_damaged)
+                && open.get(&what).is_none_or(RecordView::is_corrupt)
             {
                 open.insert(what, record);
             }
@@ -187,6 +187,6 @@ impl StoppedLog {
             let finish = |item: &[u8]| drop(role.archived(item).map(|what| open.remove(&what)));
             Salvage::of(&original)?.archive(finish).map_err(unreadable)?;
         }
-        Ok((open.into_values().collect(), is_damaged))
+        Ok((open.into_values().collect(), is_corrupt))
     }
 }

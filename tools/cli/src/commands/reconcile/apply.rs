@@ -10,9 +10,9 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::Args;
-use crate::args::READ_PATIENCE;
+use crate::admin::{agrees, default_actor};
+use crate::args::READ_TIMEOUT;
 use crate::exit::{Exit, Failure};
-use crate::order::{agrees, default_actor};
 use crate::output::say;
 use crate::participant_client;
 
@@ -149,10 +149,7 @@ async fn rounds(
 async fn wait_joined(client: &Client, ledger: &Ledger) -> Result<(), Failure> {
     let until = Instant::now() + JOIN_TIMEOUT;
     loop {
-        let there = client
-            .operators()
-            .participant(&ledger.name, READ_PATIENCE)
-            .await?;
+        let there = client.operators().participant(&ledger.name, READ_TIMEOUT).await?;
         let is_joined_here = match participant_client::branches(&ledger.link, 1, "").await {
             Err(Error::WrongServer { .. }) => true,
             page => page?.joined,

@@ -9,10 +9,10 @@ use covenant_operator::search;
 
 use super::view::{self, COLUMNS};
 use super::{command, saga_id};
-use crate::args::{self, EndpointArgs, READ_PATIENCE};
+use crate::args::{self, EndpointArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Reader, Table, say};
-use crate::renew;
+use crate::reconnect;
 use crate::stop::{Stop, unless_stopped};
 
 #[derive(clap::Args)]
@@ -31,7 +31,7 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
         .endpoint
         .client()?
         .sagas()
-        .get(&args.id, READ_PATIENCE)
+        .get(&args.id, READ_TIMEOUT)
         .await?;
     let exit = view::show(args.output, &saga)?;
     if saga.state() == SagaState::Stuck {
@@ -136,9 +136,12 @@ pub(super) async fn follow<T>(
 ) -> Result<T, Failure> {
     loop {
         let mut watch = if has_answered {
-            sagas.watch(id, renew::PATIENCE).await.map_err(renew::failed)?
+            sagas
+                .watch(id, reconnect::TIMEOUT)
+                .await
+                .map_err(reconnect::failed)?
         } else {
-            sagas.watch(id, READ_PATIENCE).await?
+            sagas.watch(id, READ_TIMEOUT).await?
         };
         has_answered = true;
         while let Ok(saga) = watch.next().await {
@@ -146,6 +149,6 @@ pub(super) async fn follow<T>(
                 return Ok(end);
             }
         }
-        renew::after_cut().await;
+        reconnect::after_cut().await;
     }
 }

@@ -10,9 +10,9 @@ use covenant_kit::table::{Column, cell, column};
 use covenant_saga::Key;
 use serde_json::Value;
 
+use crate::admin::COMMAND_TIMEOUT;
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
-use crate::order::PATIENCE;
 use crate::output::{Output, say};
 use crate::parse::time_text;
 use crate::view::saga::{REMEMBERED, remembered};
@@ -90,7 +90,7 @@ pub(super) async fn list(sagas: &Sagas, id_prefix: String, output: Output) -> Re
 async fn all(sagas: &Sagas, mut request: ListHistoryRequest) -> Result<(Vec<HistoryRecord>, Exit), Failure> {
     let (mut records, mut exit, progress) = (Vec::new(), Exit::Done, Progress::default());
     loop {
-        let page = sagas.history(&request, PATIENCE).await?;
+        let page = sagas.history(&request, COMMAND_TIMEOUT).await?;
         records.extend(page.records);
         progress.show(&format!("{} ids found", records.len()));
         if !page.unanswered.is_empty() {

@@ -9,8 +9,8 @@ use covenant_kit::progress::Progress;
 use covenant_kit::table::{Column, column};
 
 use super::{command, file, saga_id};
+use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered};
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, PATIENCE, answered};
 use crate::output::say;
 
 const COLUMNS: &[Column] = &[
@@ -43,14 +43,14 @@ pub(crate) struct Args {
     #[arg(long)]
     allow_old: bool,
     #[command(flatten)]
-    common: CoordinatorOrder,
+    common: AdminCommandArgs,
 }
 
 impl Args {
     /// Reads every file before anything is sent.
     fn dry_runs(&self) -> Result<BTreeMap<String, RecoverSagaRequest>, Failure> {
-        let (order, wrong) = (&self.common.order, |why| Failure::usage("INVALID_ARGUMENT", why));
-        if order.confirm.etag.is_some() {
+        let (admin, wrong) = (&self.common.admin, |why| Failure::usage("INVALID_ARGUMENT", why));
+        if admin.confirm.etag.is_some() {
             return Err(wrong("a lost saga has no etag; leave --etag out".to_owned()));
         }
         let mut requests = BTreeMap::new();
@@ -61,8 +61,8 @@ impl Args {
             let request = RecoverSagaRequest {
                 saga_id: id.clone(),
                 definition: Some(file::read(path)?.definition),
-                actor: order.confirm.actor(),
-                reason: order.reason.clone(),
+                actor: admin.confirm.actor(),
+                reason: admin.reason.clone(),
                 validate_only: true,
                 allow_old: self.allow_old,
             };
@@ -77,12 +77,16 @@ impl Args {
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
-    let (endpoint, confirm) = (&args.common.endpoint, &args.common.order.confirm);
+    let (endpoint, confirm) = (&args.common.endpoint, &args.common.admin.confirm);
     let (requests, sagas, progress) = (args.dry_runs()?, endpoint.client()?.sagas(), Progress::default());
     let (mut rows, mut lost, mut exit) = (Vec::new(), Vec::new(), Exit::Done);
     for (id, request) in requests {
         progress.show(&format!("{} of {} sagas looked up", rows.len(), args.files.len()));
-        let (result, what) = match sagas.recover(&request, PATIENCE).await.map_err(Failure::from) {
+        let (result, what) = match sagas
+            .recover(&request, COMMAND_TIMEOUT)
+            .await
+            .map_err(Failure::from)
+        {
             Ok(RecoverSagaResponse { known: true, .. }) => ("KNOWN", "the coordinator has it".to_owned()),
             Ok(RecoverSagaResponse { remembered, .. }) => {
                 lost.push(request);
@@ -124,7 +128,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             request.validate_only = false;
             answered(
                 &command("get", &request.saga_id, endpoint),
-                sagas.recover(&request, PATIENCE),
+                sagas.recover(&request, COMMAND_TIMEOUT),
             )
             .await?;
         }

@@ -8,7 +8,7 @@ use covenant_client::{Error, Sagas};
 use covenant_kit::object::Object;
 use covenant_kit::table::{Column, column};
 
-use crate::order::PATIENCE;
+use crate::admin::COMMAND_TIMEOUT;
 use crate::output::say;
 
 /// How long to wait for the minute after `clear-suspect` to end, and how often to try meanwhile.
@@ -32,7 +32,7 @@ pub(super) async fn when_cleared(
     static SAID: Once = Once::new();
     let began = Instant::now();
     loop {
-        match sagas.resolve(request, PATIENCE).await {
+        match sagas.resolve(request, COMMAND_TIMEOUT).await {
             Err(Error::Refused(why))
                 if why.reason == "SUSPECT_CLEARED" && began.elapsed() < CLEARED_TIMEOUT =>
             {

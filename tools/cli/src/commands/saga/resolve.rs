@@ -7,8 +7,8 @@ use covenant_client::v1::{ResolveSagaRequest, SagaOrder, SagaState};
 
 use super::resolution::{COLUMNS, row, when_cleared};
 use super::{command, saga_id};
+use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered, with_next_step};
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, PATIENCE, answered, pointing};
 use crate::output::say;
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -59,12 +59,12 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TEXT")]
     result: Option<String>,
     #[command(flatten)]
-    common: CoordinatorOrder,
+    common: AdminCommandArgs,
 }
 
 impl Args {
     fn dry_run(&self, id: &str) -> Result<ResolveSagaRequest, Failure> {
-        let (reason, confirm) = (&self.common.order.reason, &self.common.order.confirm);
+        let (reason, confirm) = (&self.common.admin.reason, &self.common.admin.confirm);
         let wrong = |why| Err(Failure::usage("INVALID_ARGUMENT", why));
         if self.ids.len() > 1 && (confirm.etag.is_some() || self.result.is_some()) {
             return wrong("--etag and --result belong to one saga; give one id");
@@ -90,7 +90,7 @@ impl Args {
 }
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
-    let (endpoint, confirm) = (&args.common.endpoint, &args.common.order.confirm);
+    let (endpoint, confirm) = (&args.common.endpoint, &args.common.admin.confirm);
     let is_particular =
         args.step.is_some() || args.result.is_some() || args.evidence.is_some() || confirm.etag.is_some();
     match (args.order == Order::Resume, args.all) {
@@ -117,12 +117,12 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         if answer.is_err()
             && args.order == Order::TurnBack
             && args.ids.len() > 1
-            && has_turned_back(&sagas, id).await
+            && is_compensating(&sagas, id).await
         {
             say(&format!("{id} has turned back already, and is skipped"));
             continue;
         }
-        let answer = answer.map_err(|error| pointing(error.into(), &look(id)))?;
+        let answer = answer.map_err(|error| with_next_step(error.into(), &look(id)))?;
         request.etag = answer
             .saga
             .as_ref()
@@ -138,7 +138,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         let mut given = Vec::new();
         for (request, answer) in &mut orders {
             let id = &*request.saga_id;
-            *answer = answered(&look(id), sagas.resolve(request, PATIENCE))
+            *answer = answered(&look(id), sagas.resolve(request, COMMAND_TIMEOUT))
                 .await
                 .map_err(|mut failure| {
                     if !given.is_empty() {
@@ -161,7 +161,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
 }
 
 /// Whether the saga is compensated or being compensated, and waits for no operator.
-async fn has_turned_back(sagas: &Sagas, id: &str) -> bool {
-    let found = sagas.get(id, PATIENCE).await;
+async fn is_compensating(sagas: &Sagas, id: &str) -> bool {
+    let found = sagas.get(id, COMMAND_TIMEOUT).await;
     found.is_ok_and(|(saga, _)| matches!(saga.state(), SagaState::Compensating | SagaState::Compensated))
 }

@@ -12,8 +12,8 @@ use covenant_kit::progress::Progress;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::resolution::{COLUMNS, row, when_cleared};
+use crate::admin::{AdminCommandArgs, COMMAND_TIMEOUT, answered};
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, PATIENCE, answered};
 use crate::output::say;
 
 /// How many sagas are handled at a time.
@@ -25,8 +25,8 @@ struct Plan {
     order: Option<SagaOrder>,
 }
 
-pub(super) async fn run(ids: &[String], common: &CoordinatorOrder) -> Result<Exit, Failure> {
-    let (sagas, confirm) = (common.endpoint.client()?.sagas(), &common.order.confirm);
+pub(super) async fn run(ids: &[String], common: &AdminCommandArgs) -> Result<Exit, Failure> {
+    let (sagas, confirm) = (common.endpoint.client()?.sagas(), &common.admin.confirm);
     let ids = match ids {
         [] => with_lost_history(&sagas).await?,
         ids => ids.iter().cloned().collect(),
@@ -39,18 +39,18 @@ pub(super) async fn run(ids: &[String], common: &CoordinatorOrder) -> Result<Exi
     let mut plans: Vec<Plan> = plans.buffered(AT_ONCE).try_collect().await?;
     drop(progress);
     let count = |order| plans.iter().filter(|plan| plan.order == Some(order)).count();
-    let (retried, turned_back) = (count(SagaOrder::Retry), count(SagaOrder::TurnBack));
+    let (retried, compensated) = (count(SagaOrder::Retry), count(SagaOrder::TurnBack));
     let question =
-        format!("let {retried} sagas go on, and turn back {turned_back} that were being compensated");
+        format!("let {retried} sagas go on, and turn back {compensated} that were being compensated");
     if confirm.dry_run {
         say("nothing was done; these would be the consequences");
-    } else if retried + turned_back > 0 {
+    } else if retried + compensated > 0 {
         if !confirm.agrees(&question)? {
             say("nothing was done");
             return Ok(Exit::Negative);
         }
         let progress = Progress::default();
-        let given = stream::iter(plans.iter_mut()).map(|plan| give(&sagas, common, plan, &progress));
+        let given = stream::iter(plans.iter_mut()).map(|plan| send(&sagas, common, plan, &progress));
         let look = format!("covenant saga list --state stuck{}", common.endpoint.to_option());
         answered(&look, given.buffer_unordered(AT_ONCE).try_collect::<()>()).await?;
     }
@@ -77,7 +77,7 @@ async fn with_lost_history(sagas: &Sagas) -> Result<BTreeSet<String>, Failure> {
     };
     let mut ids = BTreeSet::new();
     loop {
-        let page = sagas.list(&request, PATIENCE).await?;
+        let page = sagas.list(&request, COMMAND_TIMEOUT).await?;
         let lost = page
             .sagas
             .into_iter()
@@ -91,7 +91,7 @@ async fn with_lost_history(sagas: &Sagas) -> Result<BTreeSet<String>, Failure> {
 }
 
 async fn plan(sagas: &Sagas, id: &str) -> Result<Plan, Failure> {
-    let (saga, _) = sagas.get(id, PATIENCE).await?;
+    let (saga, _) = sagas.get(id, COMMAND_TIMEOUT).await?;
     // Both options rest on the same answers. Of two calls, the first could be refused for a reason that then passes.
     let option = |order| saga.options.iter().find(|one| one.order() == order);
     let both = [SagaOrder::Retry, SagaOrder::TurnBack]
@@ -112,9 +112,9 @@ async fn plan(sagas: &Sagas, id: &str) -> Result<Plan, Failure> {
     })
 }
 
-async fn give(
+async fn send(
     sagas: &Sagas,
-    common: &CoordinatorOrder,
+    common: &AdminCommandArgs,
     plan: &mut Plan,
     progress: &Progress,
 ) -> Result<(), Error> {
@@ -124,8 +124,8 @@ async fn give(
     let request = ResolveSagaRequest {
         saga_id: saga.saga_id.clone(),
         order: order.into(),
-        actor: common.order.confirm.actor(),
-        reason: common.order.reason.clone(),
+        actor: common.admin.confirm.actor(),
+        reason: common.admin.reason.clone(),
         etag: saga.etag.clone(),
         ..ResolveSagaRequest::default()
     };

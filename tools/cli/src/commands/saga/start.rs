@@ -8,9 +8,9 @@ use covenant_kit::progress::Progress;
 
 use super::inspect::{GetArgs, follow, is_settled};
 use super::{command, file, saga_id, view};
+use crate::admin::{COMMAND_TIMEOUT, answered};
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
-use crate::order::{PATIENCE, answered};
 use crate::output::{Output, say};
 use crate::parse::{self, quoted, time_text};
 use crate::stop::{Stop, unless_stopped};
@@ -59,7 +59,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     say(&format!("saga {}, created {created}", quoted(&id)));
     let again = format!("start --id={} --created {created}{flag}", quoted(&id));
     let again = command(&again, &args.file, &args.endpoint);
-    let mut started = answered(&again, sagas.start(&request, PATIENCE)).await;
+    let mut started = answered(&again, sagas.start(&request, COMMAND_TIMEOUT)).await;
     // The id exists with another definition, so an earlier version may have started it from this file.
     if earlier.is_some()
         && started
@@ -67,7 +67,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             .is_err_and(|failure| failure.exit == Exit::Negative)
     {
         request.definition = earlier;
-        started = answered(&again, sagas.start(&request, PATIENCE)).await;
+        started = answered(&again, sagas.start(&request, COMMAND_TIMEOUT)).await;
     }
     let saga = started.map_err(|mut failure| {
         match failure.exit {
@@ -135,7 +135,7 @@ pub(super) async fn cancel(CancelArgs { reason, args, .. }: CancelArgs) -> Resul
     );
     let saga = answered(
         &look,
-        sagas.cancel(&args.id, &reason.unwrap_or_default(), PATIENCE),
+        sagas.cancel(&args.id, &reason.unwrap_or_default(), COMMAND_TIMEOUT),
     )
     .await?;
     Ok(match view::show(args.output, &saga)? {

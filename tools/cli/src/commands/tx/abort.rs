@@ -6,9 +6,9 @@ use covenant_client::v1::operate_request::Order;
 use covenant_client::{Outcome, UnixMillis};
 
 use super::outcome::{show, unless_interrupted};
+use crate::admin::{AdminArgs, AdminCommandArgs, ConfirmArgs};
 use crate::args::EndpointArgs;
 use crate::exit::{Exit, Failure};
-use crate::order::{ConfirmArgs, CoordinatorOrder, OrderArgs};
 use crate::output::Output;
 use crate::parse;
 use crate::stop::Stop;
@@ -52,12 +52,12 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     if let Some(reason) = args.reason {
         let confirm = args.confirm;
-        let order = CoordinatorOrder {
-            order: OrderArgs { reason, confirm },
+        let order = AdminCommandArgs {
+            admin: AdminArgs { reason, confirm },
             endpoint: args.endpoint,
             output: args.output,
         };
-        return order.give_now(Order::Abort(args.id)).await;
+        return order.send_now(Order::Abort(args.id)).await;
     }
     if args.confirm.dry_run || args.confirm.etag.is_some() {
         let why = "--dry-run and --etag are for an operator's order: give --reason, too";

@@ -8,7 +8,7 @@ use covenant_client::v1::{ListTransactionsRequest, StateFilter};
 use covenant_client::{Client, Error, TransactionPage};
 use covenant_operator::search;
 
-use crate::args::{PageArgs, READ_PATIENCE};
+use crate::args::{PageArgs, READ_TIMEOUT};
 use crate::exit::Failure;
 use crate::parse;
 
@@ -93,5 +93,5 @@ pub(crate) async fn page(
     page: &PageArgs,
 ) -> Result<TransactionPage, Error> {
     (request.page_size, request.page_token) = (page.page_size, page.page_token.clone());
-    search::transactions(client, request, READ_PATIENCE).await
+    search::transactions(client, request, READ_TIMEOUT).await
 }

@@ -5,13 +5,13 @@ use covenant_client::{Error, Outcome, UnixMillis};
 
 use super::filter::{self, FilterArgs, State};
 use super::outcome;
-use crate::args::{EndpointArgs, PageArgs, READ_PATIENCE};
+use crate::args::{EndpointArgs, PageArgs, READ_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, Reader, Table, say};
 use crate::stop::{Stop, unless_stopped};
 use crate::view::in_doubt::{held, holds_text};
 use crate::view::transaction::{self, COLUMNS, WIDTHS};
-use crate::{parse, renew};
+use crate::{parse, reconnect};
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -44,11 +44,11 @@ pub(crate) struct GetArgs {
 
 pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
     let client = args.endpoint.client()?;
-    let found = client.get(&args.id, args.created, READ_PATIENCE).await?;
+    let found = client.get(&args.id, args.created, READ_TIMEOUT).await?;
     outcome::show(args.output, &found, &args.id, args.created, &args.endpoint, None).await?;
     // The outcome is already printed, so a failure to get these details does not change the exit code.
     if !found.unconfirmed_aborts().is_empty()
-        && let Ok(described) = client.operators().describe(&args.id, READ_PATIENCE).await
+        && let Ok(described) = client.operators().describe(&args.id, READ_TIMEOUT).await
     {
         for wait in &described.waits {
             if let Some(holds) = held(wait) {
@@ -90,7 +90,7 @@ pub(crate) struct ShowArgs {
 
 pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
     let operators = args.endpoint.client()?.operators();
-    let answer = operators.describe(&args.id, READ_PATIENCE).await?;
+    let answer = operators.describe(&args.id, READ_TIMEOUT).await?;
     let (shown, tables) = transaction::described(&answer, args.output.is_wide());
     args.output.one(&shown, |_| tables)?;
     let is_known = answer.transaction.is_some_and(|known| known.xid.is_some());
@@ -166,7 +166,7 @@ pub(super) async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
 
 async fn follow(args: &WatchArgs) -> Result<Exit, Failure> {
     let (client, id) = (args.endpoint.client()?, args.id.as_deref());
-    let (mut watch, mut is_first) = (client.watch(id, READ_PATIENCE).await?, true);
+    let (mut watch, mut is_first) = (client.watch(id, READ_TIMEOUT).await?, true);
     loop {
         let change = match watch.next().await {
             Ok(Some(change)) => change,
@@ -175,8 +175,11 @@ async fn follow(args: &WatchArgs) -> Result<Exit, Failure> {
                 return Err(Error::Refused(refusal).into());
             }
             Ok(None) | Err(_) => {
-                renew::after_cut().await;
-                watch = client.watch(id, renew::PATIENCE).await.map_err(renew::failed)?;
+                reconnect::after_cut().await;
+                watch = client
+                    .watch(id, reconnect::TIMEOUT)
+                    .await
+                    .map_err(reconnect::failed)?;
                 continue;
             }
         };

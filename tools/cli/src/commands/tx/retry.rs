@@ -9,9 +9,9 @@ use covenant_kit::table::{Column, column};
 use covenant_operator::search;
 
 use super::filter::{FilterArgs, State};
-use crate::args::READ_PATIENCE;
+use crate::admin::{AdminCommandArgs, consequences};
+use crate::args::READ_TIMEOUT;
 use crate::exit::{Exit, Failure};
-use crate::order::{CoordinatorOrder, consequences};
 use crate::output::say;
 use crate::parse;
 use crate::stop::{Stop, unless_stopped};
@@ -43,7 +43,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = covenant_operator::orders::PACE, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pace: u32,
     #[command(flatten)]
-    common: CoordinatorOrder,
+    common: AdminCommandArgs,
 }
 
 /// `order` makes the order for an id.
@@ -54,9 +54,9 @@ pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, 
             let why = "an id and filters were given: give the id alone, or filters alone for all that fit";
             return Err(Failure::usage("FILTER", why));
         }
-        return args.common.give_now(order(id.clone())).await;
+        return args.common.send_now(order(id.clone())).await;
     }
-    let confirm = &args.common.order.confirm;
+    let confirm = &args.common.admin.confirm;
     if confirm.etag.is_some() {
         let why = "--etag names the state of one transaction: give its id, too";
         return Err(Failure::usage("ETAG", why));
@@ -70,7 +70,7 @@ pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, 
         let rows = ids.iter().map(|id| row(id, "WOULD_BE_DONE", ""));
         (rows.collect(), Exit::Done)
     } else if confirm.agrees(&format!("{} transactions", ids.len()))? {
-        give_each(&args, &ids, order).await?
+        send_each(&args, &ids, order).await?
     } else {
         return Ok(Exit::Negative);
     };
@@ -78,7 +78,7 @@ pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, 
     Ok(exit)
 }
 
-async fn give_each(
+async fn send_each(
     args: &Args,
     ids: &[String],
     order: fn(String) -> Order,
@@ -88,13 +88,13 @@ async fn give_each(
     let stop = Stop::on_signal()?;
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
     for id in ids {
-        let give = async {
+        let send = async {
             pace.tick().await;
-            let seen = operators.describe(id, READ_PATIENCE).await?;
+            let seen = operators.describe(id, READ_TIMEOUT).await?;
             let request = args.common.request(order(id.clone()), seen.etag);
-            Ok::<_, Error>(operators.operate(&request, READ_PATIENCE).await)
+            Ok::<_, Error>(operators.operate(&request, READ_TIMEOUT).await)
         };
-        let (result, why) = match unless_stopped(stop.clone(), give).await {
+        let (result, why) = match unless_stopped(stop.clone(), send).await {
             Some(Ok(Ok(answer))) => {
                 rows.push(row(id, "DONE", &consequences(&answer).join("; ")));
                 continue;

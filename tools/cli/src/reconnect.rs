@@ -8,7 +8,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::say;
 
 /// How long a watch waits for a coordinator that went away.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Keeps a watch from spinning while a coordinator that is stopping ends each stream at once.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -1,9 +1,9 @@
-//! Runs the floor, a baseline that sends and forces the same bytes as a transfer but has no protocol logic.
+//! Runs the baseline, which sends and forces the same bytes as a transfer but has no protocol logic.
 //!
-//! The floor's coordinator takes Execute, sends PREPARE, forces a record of COMMIT's size when the votes are in,
-//! answers, sends COMMIT, and appends a record of END's size after the ACKs. The floor's ledger makes a record of
+//! The baseline's coordinator takes Execute, sends PREPARE, forces a record of COMMIT's size when the votes are in,
+//! answers, sends COMMIT, and appends a record of END's size after the ACKs. The baseline's ledger makes a record of
 //! PREPARED's size durable before it votes, and one of COMMITTED's size before it acknowledges. Services, messages,
-//! frames and connections are the real ones. Nothing is kept, checked or aborted, so the floor measures only transport
+//! frames and connections are the real ones. Nothing is kept, checked or aborted, so the baseline measures only transport
 //! and log.
 
 mod coordinator;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use log::{LogKind, Sizes};
 
-/// What one process of the floor does.
+/// What one process of the baseline does.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Job {
     /// The coordinator that a ledger joins; `None` for the coordinator itself.

@@ -27,7 +27,7 @@ pub(crate) async fn p14(runner: &mut Runner) -> Checked {
 
 /// Every message, even the opposite decision, is answered with the report. Joining repeats it too.
 pub(crate) async fn p18(runner: &mut Runner) -> Checked {
-    let branch = aborted_by_hand(runner).await?;
+    let branch = aborted_manually(runner).await?;
     let xid = branch.xid;
     runner.send(&[ReportRecorded(xid)]).await?;
     for message in [Commit(xid), Abort(xid), branch.prepare()] {
@@ -42,7 +42,7 @@ pub(crate) async fn p18(runner: &mut Runner) -> Checked {
 /// FORGOTTEN is durable before it is acknowledged: killed right after that, the participant has nothing to report.
 pub(crate) async fn p19(runner: &mut Runner) -> Checked {
     runner.unseen.insert(FORCED);
-    let branch = aborted_by_hand(runner).await?;
+    let branch = aborted_manually(runner).await?;
     runner.forget(&branch).await?;
     runner.restart().await?;
     runner.expect_no_inquiry_of(&branch).await?;
@@ -51,7 +51,7 @@ pub(crate) async fn p19(runner: &mut Runner) -> Checked {
 
 /// After FORGET, COMMIT still gets an answer; otherwise a coordinator that lost its records would repeat it for ever.
 pub(crate) async fn p20(runner: &mut Runner) -> Checked {
-    let branch = aborted_by_hand(runner).await?;
+    let branch = aborted_manually(runner).await?;
     let xid = branch.xid;
     runner.forget(&branch).await?;
     runner.forget(&branch).await?;
@@ -71,7 +71,7 @@ pub(crate) async fn p20(runner: &mut Runner) -> Checked {
     runner.one_effect_since(&before).await
 }
 
-async fn aborted_by_hand(runner: &mut Runner) -> Checked<Branch> {
+async fn aborted_manually(runner: &mut Runner) -> Checked<Branch> {
     runner.needs_an_operator()?;
     let branch = runner.prepared(Sample::Yes).await?;
     runner.resolve(&branch, Decision::Abort).await?;

@@ -1,4 +1,4 @@
-//! The floor's ledger: it writes a record for each message, and answers when that is durable.
+//! The baseline's ledger: it writes a record for each message, and answers when that is durable.
 
 use std::io::{Write, stdout};
 
@@ -55,7 +55,7 @@ fn record(messages: Vec<CoordinatorMessage>, log: &mut Log<ParticipantMessage>) 
         let (id, content) = match &content {
             Some(Prepare(prepare)) => (Some(&*prepare.transaction_id), Some(Content::Vote(YES))),
             Some(Commit(_)) => (None, Some(Content::Ack(Ack {}))),
-            other => bail!("the floor does not know {other:?}"),
+            other => bail!("the baseline does not know {other:?}"),
         };
         let answer = ParticipantMessage { xid, content };
         log.push(xid.unwrap_or_default(), id, Some(answer));

@@ -1,4 +1,4 @@
-//! The floor's coordinator: it sends PREPARE, forces a record when the votes are in, answers, and sends COMMIT.
+//! The baseline's coordinator: it sends PREPARE, forces a record when the votes are in, answers, and sends COMMIT.
 
 use std::collections::HashMap;
 use std::io::{Write, stdout};
@@ -52,7 +52,7 @@ struct Session {
     outgoing: mpsc::UnboundedSender<Vec<CoordinatorMessage>>,
 }
 
-struct Floor {
+struct Baseline {
     /// A durable COMMIT releases its sequence number.
     log: Log<u64>,
     sessions: HashMap<String, Session>,
@@ -77,7 +77,7 @@ pub(super) async fn run(log: Log<u64>) -> anyhow::Result<()> {
         .add_service(TransactionServiceServer::new(service.clone()))
         .add_service(ParticipantServiceServer::new(service).max_encoding_message_size(2 * MAX_FRAME_BYTES))
         .serve_with_incoming(metered::incoming(listener));
-    let floor = Floor {
+    let baseline = Baseline {
         log,
         sessions: HashMap::new(),
         running: HashMap::new(),
@@ -86,11 +86,11 @@ pub(super) async fn run(log: Log<u64>) -> anyhow::Result<()> {
     writeln!(stdout(), r#"{{"ready":true,"listen":"{listen}"}}"#)?;
     tokio::select! {
         ended = server => Ok(ended?),
-        ended = tokio::spawn(floor.run(calls_in, frames_in)) => ended?,
+        ended = tokio::spawn(baseline.run(calls_in, frames_in)) => ended?,
     }
 }
 
-impl Floor {
+impl Baseline {
     async fn run(
         mut self,
         mut calls_in: mpsc::Receiver<Call>,
@@ -273,31 +273,31 @@ impl TransactionService for Service {
     }
 
     async fn execute(&self, _: Request<ExecuteRequest>) -> Reply<ExecuteResponse> {
-        Err(Status::unimplemented("the floor only executes streams"))
+        Err(Status::unimplemented("the baseline only executes streams"))
     }
 
     async fn get_transaction(&self, _: Request<GetTransactionRequest>) -> Reply<GetTransactionResponse> {
-        Err(Status::unimplemented("the floor only executes"))
+        Err(Status::unimplemented("the baseline only executes"))
     }
 
     async fn list_transactions(
         &self,
         _: Request<ListTransactionsRequest>,
     ) -> Reply<ListTransactionsResponse> {
-        Err(Status::unimplemented("the floor only executes"))
+        Err(Status::unimplemented("the baseline only executes"))
     }
 
     async fn watch_transactions(
         &self,
         _: Request<WatchTransactionsRequest>,
     ) -> Reply<Self::WatchTransactionsStream> {
-        Err(Status::unimplemented("the floor only executes"))
+        Err(Status::unimplemented("the baseline only executes"))
     }
 
     async fn abort_transaction(
         &self,
         _: Request<AbortTransactionRequest>,
     ) -> Reply<AbortTransactionResponse> {
-        Err(Status::unimplemented("the floor only executes"))
+        Err(Status::unimplemented("the baseline only executes"))
     }
 }

@@ -1,4 +1,4 @@
-//! Forces the floor's records, with the product's journal or with a bare file.
+//! Forces the baseline's records, with the product's journal or with a bare file.
 //!
 //! The bare file is the fastest possible log on this disk: it is preallocated, and all queued records take one write
 //! and one fdatasync. Nothing can be read back from it.

@@ -11,9 +11,9 @@ use covenant_client::v1::{DrainOrder, OperateRequest, operate_request::Order};
 use covenant_kit::object::Object;
 use covenant_kit::table::column;
 use covenant_operator::orders::{self, Terms};
-pub(crate) use covenant_operator::orders::{PATIENCE, consequences};
+pub(crate) use covenant_operator::orders::{PATIENCE as COMMAND_TIMEOUT, consequences};
 
-use crate::args::{EndpointArgs, READ_PATIENCE, tx_command};
+use crate::args::{EndpointArgs, READ_TIMEOUT, tx_command};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::parse::quoted;
@@ -39,7 +39,7 @@ pub(crate) struct ConfirmArgs {
 
 /// The confirmation options, plus the reason for the order.
 #[derive(clap::Args, Clone)]
-pub(crate) struct OrderArgs {
+pub(crate) struct AdminArgs {
     /// The reason, for the audit trail.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
@@ -47,7 +47,7 @@ pub(crate) struct OrderArgs {
     pub(crate) confirm: ConfirmArgs,
 }
 
-impl OrderArgs {
+impl AdminArgs {
     /// `seen` is the etag to use without `--etag`.
     pub(crate) fn terms(&self, seen: String) -> Terms {
         Terms {
@@ -112,11 +112,11 @@ pub(crate) async fn answered<T>(
             Err(Failure::new(Exit::Unknown, "INTERRUPTED", why))
         }
     };
-    answer.map_err(|failure| pointing(failure, look))
+    answer.map_err(|failure| with_next_step(failure, look))
 }
 
 /// Suggests the command `look` if the result is unknown or the state was wrong.
-pub(crate) fn pointing(mut failure: Failure, look: &str) -> Failure {
+pub(crate) fn with_next_step(mut failure: Failure, look: &str) -> Failure {
     if matches!(failure.exit, Exit::Unknown | Exit::WrongState) {
         failure.next.push(look.to_owned());
     }
@@ -147,41 +147,41 @@ fn look(order: &Order, endpoint: &EndpointArgs) -> String {
 
 /// All options of a command that gives the coordinator an order.
 #[derive(clap::Args)]
-pub(crate) struct CoordinatorOrder {
+pub(crate) struct AdminCommandArgs {
     #[command(flatten)]
-    pub(crate) order: OrderArgs,
+    pub(crate) admin: AdminArgs,
     #[command(flatten)]
     pub(crate) endpoint: EndpointArgs,
     #[command(flatten)]
     pub(crate) output: Output,
 }
 
-impl CoordinatorOrder {
+impl AdminCommandArgs {
     /// Builds the request for an order that applies only while the state has this `etag`.
     pub(crate) fn request(&self, order: Order, etag: String) -> OperateRequest {
-        self.order.terms(etag).request(order)
+        self.admin.terms(etag).request(order)
     }
 
     /// Reads the current etag, and gives the order.
-    pub(crate) async fn give_now(&self, order: Order) -> Result<Exit, Failure> {
+    pub(crate) async fn send_now(&self, order: Order) -> Result<Exit, Failure> {
         let etag = orders::etag(&self.endpoint.client()?, &order).await?;
-        self.give(order, etag).await
+        self.send(order, etag).await
     }
 
     /// Gives an order that applies only while the state has this `etag`.
-    pub(crate) async fn give(&self, order: Order, etag: String) -> Result<Exit, Failure> {
+    pub(crate) async fn send(&self, order: Order, etag: String) -> Result<Exit, Failure> {
         let operators = self.endpoint.client()?.operators();
         let look = look(&order, &self.endpoint);
         let mut request = self.request(order, etag);
         request.validate_only = true;
         // Signals are not caught yet, so that Ctrl-C ends the command at the question.
-        let answer = operators.operate(&request, READ_PATIENCE).await;
-        let mut answer = answer.map_err(|error| pointing(error.into(), &look))?;
-        if self.order.confirm.dry_run {
+        let answer = operators.operate(&request, READ_TIMEOUT).await;
+        let mut answer = answer.map_err(|error| with_next_step(error.into(), &look))?;
+        if self.admin.confirm.dry_run {
             say("nothing was done; these would be the consequences");
-        } else if self.order.confirm.agrees(&consequences(&answer).join("\n"))? {
+        } else if self.admin.confirm.agrees(&consequences(&answer).join("\n"))? {
             request.validate_only = false;
-            answer = answered(&look, operators.operate(&request, PATIENCE)).await?;
+            answer = answered(&look, operators.operate(&request, COMMAND_TIMEOUT)).await?;
         } else {
             say("nothing was done");
             return Ok(Exit::Negative);
