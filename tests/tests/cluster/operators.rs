@@ -76,7 +76,7 @@ async fn with_tls_an_operator_lists_and_hands_over_while_a_tail_and_a_watch_go_o
         eventually(async || contains(&tail.stdout().concat(), &[id])).await?;
         ensure!(tail.stdout().len() == printed, "{:?}", tail.stdout());
     }
-    watch.says(&["is being renewed"]).await?;
+    watch.says(&["is reconnecting"]).await?;
     eventually(async || contains(&watch.stdout().concat(), &["\"outcome\":\"COMMITTED\""])).await?;
     watch.interrupt()?;
     watch.finished(PATIENCE).await?.exits(0)?;

@@ -89,10 +89,7 @@ async fn a_ledger_on_a_full_disk_is_not_ready_and_is_again_when_there_is_room_as
     cluster.ledger_b.respawn()?;
     cluster
         .ledger_b
-        .wait_readiness(
-            503,
-            "[-] disk_has_room: the disk is full, and the coordinator cannot start",
-        )
+        .wait_readiness(503, "[-] disk_has_room: the disk is full, and startup is waiting")
         .await?;
     disk.free()?;
     cluster.ledger_b.wait_readiness(200, "[+] disk_has_room").await

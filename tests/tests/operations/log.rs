@@ -183,10 +183,10 @@ async fn nothing_is_copied_of_what_is_no_log() -> Result<()> {
             .dir(&data)
             .exits(2)
     };
-    verify("").await?.says(&["this is no log"])?;
+    verify("").await?.says(&["the directory has no log"])?;
     fs::write(data.path().join("db"), "")?;
     verify("").await?.says(&["give --role"])?;
-    verify("--role ledger").await?.says(&["lies in --data-dir"])?;
+    verify("--role ledger").await?.says(&["is inside --data-dir"])?;
     ensure!(fs::read_dir(&scratch)?.next().is_none(), "nothing is left there");
     Ok(())
 }

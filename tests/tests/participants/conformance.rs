@@ -126,7 +126,7 @@ async fn a_participant_that_breaks_no_rule_passes() -> Result<()> {
 #[tokio::test]
 async fn an_operation_that_can_be_had_once_does_not_fit() -> Result<()> {
     let ran = of_words(None, ["once", "refuse"], &[]).await?.exits(2)?;
-    ran.says(&["NO(SOLD: as asked) came the second time"])
+    ran.says(&["got NO(SOLD: as asked) the second time"])
 }
 
 #[tokio::test]

@@ -242,7 +242,7 @@ async fn a_question_to_another_kind_of_server_is_a_usage_error_that_says_who_ans
     for line in [&format!("{TRANSFER} --amount 5 --id T"), "tx abort T"] {
         let ran = covenant(format!("{line} -o json --endpoint {ledger}")).await?;
         ran.json()?.has("error.code=WRONG_SERVER")?;
-        ran.says(&["a ledger answers there; give the coordinator's with --endpoint"])?;
+        ran.says(&["a ledger answers there; give the coordinator's address with --endpoint"])?;
         ensure!(ran.exits(2)?.next().is_err());
     }
     cluster.outcome("T").await?.is("NOT_FOUND")

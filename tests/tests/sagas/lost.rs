@@ -228,7 +228,7 @@ async fn g15_without_a_backup_sagas_come_back_from_their_definitions() -> Result
     let several = shop
         .run(0, "saga resolve turn-back cancelled waiting --reason r --dry-run")
         .await?;
-    several.says(&["cancelled has turned back already"])?;
+    several.says(&["cancelled is already compensating or compensated"])?;
     shop.resumes_and_balances().await
 }
 

@@ -80,7 +80,7 @@ async fn mistakes_are_refused_with_the_way_out() -> Result<()> {
         6 touch ca.crt; covenant pki init --dir . => empty --dir
         2 covenant pki init; covenant pki issue caller ../a => without space and slash
         2 covenant pki issue caller a --host a.test:7400 => without scheme, port
-        2 covenant pki issue caller a --host 0.0.0.0 => that clients dial
+        2 covenant pki issue caller a --host 0.0.0.0 => that clients connect to
         2 covenant pki issue caller a --host a.test --token => leave out
         2 covenant pki issue caller a --lifetime 0d => above 0
         3 covenant pki revoke caller a => nothing was issued

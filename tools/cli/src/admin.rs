@@ -1,6 +1,6 @@
-//! Gives an operator's order: dry run, confirmation, then the order itself.
+//! Sends an admin command: first a dry run, then a confirmation, then the command itself.
 //!
-//! The order carries the etag of the state that the command saw, so the server refuses it if that state has changed since.
+//! The request carries the etag of the state that was read, so the server refuses it if that state has changed since.
 
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
@@ -20,13 +20,13 @@ use crate::parse::quoted;
 use crate::stop::{Stop, unless_stopped};
 use crate::view::text;
 
-/// Who gives an order, and how it is confirmed.
+/// Who sends an admin command, and how it is confirmed.
 #[derive(clap::Args, Clone)]
 pub(crate) struct ConfirmArgs {
-    /// Who gives the order; it is recorded. By default the user and the host.
+    /// The operator's name, which is recorded. Default: USER@HOST.
     #[arg(long, value_name = "NAME", env = "COVENANT_ACTOR")]
     actor: Option<String>,
-    /// Act only if the state still has this etag. By default, the etag that the command reads first.
+    /// Act only if the state still has this etag. Default: the etag that the command reads just before it acts.
     #[arg(long, value_name = "ETAG")]
     pub(crate) etag: Option<String>,
     /// Show the consequences, and change nothing.
@@ -37,7 +37,7 @@ pub(crate) struct ConfirmArgs {
     yes: bool,
 }
 
-/// The confirmation options, plus the reason for the order.
+/// The confirmation options, plus the reason for the admin command.
 #[derive(clap::Args, Clone)]
 pub(crate) struct AdminArgs {
     /// The reason, for the audit trail.
@@ -89,16 +89,16 @@ pub(crate) fn agrees(what: &str) -> Result<bool, Failure> {
         let why = "stdin is not a terminal: give --yes to confirm, or --dry-run to see the consequences";
         return Err(Failure::usage("CONFIRM", why));
     }
-    let _ = write!(std::io::stderr(), "{what}. Go on? [y/N] ");
+    let _ = write!(std::io::stderr(), "{what}. Continue? [y/N] ");
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);
     Ok(read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Waits for the answer to an order. `look` is the command that shows the order's result.
+/// Waits for the answer to an admin command. `look` is the command line that shows its result.
 ///
 /// # Errors
-/// The call's error, or UNKNOWN after a signal, because the server may still carry out the order.
+/// The call's error, or UNKNOWN after a signal, because the server may still apply the command.
 pub(crate) async fn answered<T>(
     look: &str,
     answer: impl Future<Output = Result<T, Error>>,
@@ -107,8 +107,8 @@ pub(crate) async fn answered<T>(
     let answer = match unless_stopped(Stop::on_signal()?, answer).await {
         Some(answer) => answer.map_err(Failure::from),
         None => {
-            let why =
-                "the command was interrupted before the answer came: it may have been done, or be done yet";
+            let why = "the command was interrupted before the answer arrived: it may have taken effect, or \
+                 may still do so";
             Err(Failure::new(Exit::Unknown, "INTERRUPTED", why))
         }
     };
@@ -123,7 +123,7 @@ pub(crate) fn with_next_step(mut failure: Failure, look: &str) -> Failure {
     failure
 }
 
-/// The command that shows the target of an order.
+/// The command line that shows the target of an admin command.
 fn look(order: &Order, endpoint: &EndpointArgs) -> String {
     let at = endpoint.to_option();
     match order {
@@ -145,7 +145,7 @@ fn look(order: &Order, endpoint: &EndpointArgs) -> String {
     }
 }
 
-/// All options of a command that gives the coordinator an order.
+/// All options of an admin command that is sent to the coordinator.
 #[derive(clap::Args)]
 pub(crate) struct AdminCommandArgs {
     #[command(flatten)]
@@ -157,18 +157,18 @@ pub(crate) struct AdminCommandArgs {
 }
 
 impl AdminCommandArgs {
-    /// Builds the request for an order that applies only while the state has this `etag`.
+    /// Builds the request for an admin command that applies only while the state has this `etag`.
     pub(crate) fn request(&self, order: Order, etag: String) -> OperateRequest {
         self.admin.terms(etag).request(order)
     }
 
-    /// Reads the current etag, and gives the order.
+    /// Reads the current etag, and sends the admin command.
     pub(crate) async fn send_now(&self, order: Order) -> Result<Exit, Failure> {
         let etag = orders::etag(&self.endpoint.client()?, &order).await?;
         self.send(order, etag).await
     }
 
-    /// Gives an order that applies only while the state has this `etag`.
+    /// Sends an admin command that applies only while the state has this `etag`.
     pub(crate) async fn send(&self, order: Order, etag: String) -> Result<Exit, Failure> {
         let operators = self.endpoint.client()?.operators();
         let look = look(&order, &self.endpoint);

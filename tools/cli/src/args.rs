@@ -22,7 +22,8 @@ const DEFAULT_LEDGER: &str = "http://127.0.0.1:7410";
 /// Which coordinator to talk to.
 #[derive(Args, Clone)]
 pub(crate) struct EndpointArgs {
-    /// The coordinator's address, as http://HOST:PORT or https://HOST:PORT; for a cluster, several with commas.
+    /// The coordinator's address, as http://HOST:PORT or https://HOST:PORT. For a cluster, separate several addresses
+    /// with commas.
     #[arg(long, value_name = "URL", env = ENDPOINT_VARIABLE, default_value = DEFAULT_ENDPOINT, value_parser = masked)]
     pub(crate) endpoint: String,
 }
@@ -89,7 +90,8 @@ pub(crate) struct PageArgs {
     /// The maximum number of items per page, 1 to 1000.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) page_size: u32,
-    /// The page to show, as named by the previous page (on stderr, or as next_page_token). Default: the first page.
+    /// Continue a list from this token, which the previous page printed on stderr or as next_page_token. Default: the
+    /// first page.
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     pub(crate) page_token: String,
 }

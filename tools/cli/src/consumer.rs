@@ -30,13 +30,13 @@ const STOP_WAIT: Duration = Duration::from_secs(25);
 /// Options of every process that consumes events.
 #[derive(clap::Args)]
 pub(crate) struct ConsumerArgs {
-    /// The name under which its position and dead letters are kept; each destination needs its own. A relay requires it;
-    /// for `covenant notify` it is notify by default.
+    /// The consumer's name, under which its position and dead letters are stored. Each destination needs its own
+    /// name. It is required for a relay. For `covenant notify` the default is notify.
     #[arg(long, value_name = "NAME", value_parser = consumer_name)]
     pub(crate) consumer: Option<String>,
     #[command(flatten)]
     endpoint: EndpointArgs,
-    /// Whether later events of a subject wait behind its dead letter.
+    /// What to do after a dead letter: hold the later events of its subject, or continue to deliver them.
     #[arg(long, value_name = "WHAT", default_value = "hold-subject", value_parser = on_dead())]
     on_dead: OnDead,
     /// How long an event may fail before it becomes a dead letter. An outage of the receiver does not count.
@@ -49,7 +49,7 @@ pub(crate) struct ConsumerArgs {
     /// are the certificates and keys that it names.
     #[arg(long, value_name = "FILE")]
     kafka_properties: Option<PathBuf>,
-    /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Default: not served.
+    /// The HTTP address for /metrics, /livez and /readyz. Port 0 picks a free port. Default: not served.
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<SocketAddr>,
     /// For tests: abort the process at a crash point.

@@ -10,11 +10,13 @@ use crate::exit::Failure;
 /// The flags that allow or forbid a new store.
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct InitArgs {
-    /// Create a store if there is none, also in a directory that is only a default or whose name looks like a mistake. An
-    /// existing store is opened, never replaced. A coordinator with --log needs it once, to create the log on etcd.
+    /// Create a store if there is none, even in the default directory or in one whose name looks like a mistake. An
+    /// existing store is opened, never replaced. A coordinator with --log needs this flag once, to create the log on
+    /// etcd.
     #[arg(long)]
     pub(crate) init: bool,
-    /// Never create a store. Set it after the first start, so that a volume that is not mounted stops the start.
+    /// Never create a store. Set this after the first start, so that the server fails to start if its volume is not
+    /// mounted.
     #[arg(long, conflicts_with = "init")]
     no_init: bool,
 }

@@ -28,7 +28,8 @@ pub(crate) enum LogFormat {
 /// Options of the log.
 #[derive(Args, Clone, Copy)]
 pub(crate) struct LogArgs {
-    /// How to write the log on stderr; COVENANT_LOG filters it (error, warn, info, debug, or MODULE=LEVEL,...; default info).
+    /// The format of the log on stderr. COVENANT_LOG sets the level: error, warn, info (the default), debug, or
+    /// MODULE=LEVEL,...
     #[arg(
         long,
         value_name = "FORMAT",

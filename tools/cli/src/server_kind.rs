@@ -76,14 +76,14 @@ pub(crate) async fn named(mut failure: Failure) -> Failure {
     };
     let kind = at(&endpoint).await;
     let way = match kind {
-        ServerKind::Ledger => "give the coordinator's with --endpoint http://HOST:PORT",
+        ServerKind::Ledger => "give the coordinator's address with --endpoint http://HOST:PORT",
         ServerKind::Coordinator if is_given("--participant-endpoint") => {
-            "give the participant's with --participant-endpoint http://HOST:PORT"
+            "give the participant's address with --participant-endpoint http://HOST:PORT"
         }
         ServerKind::Coordinator if lacks_feed(&endpoint).await => {
             "it is too old for events, so upgrade it; or if a ledger is meant, give --ledger http://HOST:PORT"
         }
-        ServerKind::Coordinator => "give the ledger's with --ledger http://HOST:PORT",
+        ServerKind::Coordinator => "give the ledger's address with --ledger http://HOST:PORT",
         ServerKind::Other => "correct --endpoint (a coordinator's) or --ledger (a ledger's)",
     };
     failure.message = format!(

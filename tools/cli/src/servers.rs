@@ -35,7 +35,7 @@ pub(crate) async fn wait_for_room(directory: &Path) {
     if room.lets_start() {
         return;
     }
-    tracing::error!(data_dir = %directory.display(), "the disk is full: the start waits until it has room");
+    tracing::error!(data_dir = %directory.display(), "the disk is full: startup is waiting for free space");
     while !room.lets_start() {
         tokio::time::sleep(ROOM_PERIOD).await;
     }
@@ -66,7 +66,7 @@ pub(crate) async fn bind(flag: &str, listen: SocketAddr) -> Result<TcpListener, 
         let (exit, way) = match error.kind() {
             io::ErrorKind::AddrInUse => (
                 Exit::WrongState,
-                format!("stop the process that has it, or {other}"),
+                format!("stop the process that is using it, or {other}"),
             ),
             io::ErrorKind::PermissionDenied => (Exit::NotAllowed, "give a port above 1023".to_owned()),
             io::ErrorKind::AddrNotAvailable => (Exit::Usage, "give an address of this machine".to_owned()),
@@ -80,7 +80,7 @@ pub(crate) async fn bind(flag: &str, listen: SocketAddr) -> Result<TcpListener, 
     })
 }
 
-/// Adds the number of readable records, and the offline recovery commands, to the failure of a damaged log.
+/// Adds the number of readable records, and the offline recovery commands, to the failure of a corrupt log.
 pub(crate) fn corrupt_log(mut failure: Failure, directory: &Path) -> Failure {
     let found = covenant_journal::Salvage::of(directory)
         .into_iter()
@@ -88,7 +88,8 @@ pub(crate) fn corrupt_log(mut failure: Failure, directory: &Path) -> Failure {
         .flatten();
     let readable = found.filter(|found| found.record.is_ok()).count();
     failure.message += &format!(
-        ". {readable} records are still readable. The steps, also without a backup: docs/operating/runbook.md, Corrupt log"
+        ". {readable} records are still readable. For the steps to recover, with or without a backup, \
+         see docs/operating/runbook.md, Corrupt log"
     );
     let directory = crate::parse::option("--data-dir", &directory.to_string_lossy());
     failure.next = vec![

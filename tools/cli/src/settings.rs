@@ -39,33 +39,35 @@ pub(crate) struct ConfigArgs {
     /// A TOML file with any of the keys that `covenant config show` lists; the environment and flags override it.
     #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
     config: Option<PathBuf>,
-    /// The directory of the store, on a disk (not tmpfs); a new store is created if it is missing or empty. Default:
-    /// covenant-data in the current directory, where only `serve --init` creates one.
+    /// The data directory, which must be on a disk (not tmpfs). If it is missing or empty, a new store is created.
+    /// Default: covenant-data in the current directory, where a new store also needs `serve --init`.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Keep the log on etcd, as etcd://HOST:PORT,HOST:PORT/PREFIX; --data-dir then holds this coordinator's replica. Of several
-    /// coordinators with the same log, one owns it and the others stand by. The key is etcd.url.
+    /// Keep the log on etcd, as etcd://HOST:PORT,HOST:PORT/PREFIX. --data-dir then holds this coordinator's replica.
+    /// If several coordinators share a log, one owns it and the others are standbys. The configuration key is
+    /// etcd.url.
     #[arg(long = "log", value_name = "URL")]
     etcd_url: Option<String>,
-    /// With --log: the URL at which others reach this coordinator. Default: that of --listen.
+    /// With --log: the URL at which others reach this coordinator. Default: the --listen address.
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
     /// The coordinator's name in logs. Default: c1.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// The address to listen on; port 0 takes a free one and says which in the ready line. Default: 127.0.0.1:7400.
+    /// The address to listen on. Port 0 picks a free port, which the ready line reports. Default: 127.0.0.1:7400.
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
-    /// The HTTP address of /metrics, /livez and /readyz (port 0 takes a free one), or off. Default: off.
+    /// The HTTP address for /metrics, /livez and /readyz, or off. Port 0 picks a free port. Default: off.
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<String>,
     /// Like --metrics-listen, but the file and the environment override it; for container images.
     #[arg(long, value_name = "ADDRESS")]
     default_metrics_listen: Option<String>,
-    /// The collector of traces, over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: off.
+    /// Where to send traces over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: off.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String>,
-    /// Serve clear text to anybody: off loopback without TLS, or beside TLS while clients move to it.
+    /// Accept clear-text connections from anybody. Use it to listen on an address other than loopback without TLS, or
+    /// alongside TLS while clients migrate.
     #[arg(long, help_heading = "TLS")]
     insecure: bool,
 }

@@ -95,7 +95,7 @@ impl Stop {
         tokio::select! {
             result = server => result.map(|_| Exit::Done),
             () = overdue => {
-                tracing::warn!(?bound, "the server did not stop in time; the next start recovers");
+                tracing::warn!(?bound, "the server did not stop in time; it will recover at its next start");
                 Ok(Exit::Done)
             }
         }

@@ -12,7 +12,8 @@ use crate::parse::option;
 #[derive(clap::Args)]
 #[command(next_help_heading = "TLS")]
 pub(crate) struct TlsArgs {
-    /// A directory from `covenant pki issue`: ca.crt, and tls.crt with tls.key or a token. Also COVENANT_TLS_DIR.
+    /// A directory from `covenant pki issue`. It contains ca.crt, and either tls.crt with tls.key or a token. Also
+    /// COVENANT_TLS_DIR.
     #[arg(long, value_name = "DIR", global = true)]
     tls_dir: Option<PathBuf>,
     /// The trusted authorities, instead of DIR/ca.crt. Also COVENANT_TLS_CA.
@@ -21,7 +22,7 @@ pub(crate) struct TlsArgs {
     /// This process's certificate, instead of DIR/tls.crt. Also COVENANT_TLS_CERT.
     #[arg(long, value_name = "FILE", global = true)]
     tls_cert: Option<PathBuf>,
-    /// Its key, instead of DIR/tls.key. Also COVENANT_TLS_KEY.
+    /// This process's private key, instead of DIR/tls.key. Also COVENANT_TLS_KEY.
     #[arg(long, value_name = "FILE", global = true)]
     tls_key: Option<PathBuf>,
     /// Hashes of tokens and revoked certificates, instead of DIR/access. Also COVENANT_ACCESS_FILE.
@@ -85,7 +86,8 @@ pub(crate) fn unused_for(url: &str) -> Option<String> {
 // `--insecure` for every server except the coordinator, where it is a configuration key.
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct InsecureArgs {
-    /// Serve clear text to anybody: off loopback without TLS, or beside TLS while clients move to it.
+    /// Accept clear-text connections from anybody. Use it to listen on an address other than loopback without TLS, or
+    /// alongside TLS while clients migrate.
     #[arg(long, env = "COVENANT_INSECURE", help_heading = "TLS")]
     insecure: bool,
 }

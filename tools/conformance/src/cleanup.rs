@@ -24,7 +24,7 @@ impl Runner {
         self.over.clear();
         self.first_seq = self.next_seq;
         if let Some(status) = self.process.ended() {
-            self.note(Who::Runner, "starts it again", &status.to_string());
+            self.note(Who::Runner, "restarts the participant", &status.to_string());
             self.respawn()?;
         }
         if !self.is_at_home() {

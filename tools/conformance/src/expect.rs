@@ -18,7 +18,7 @@ impl Runner {
         if reply.is(expected) {
             return Ok(());
         }
-        broken(format!("{reply} came; expected {expected}"))
+        broken(format!("got {reply}; expected {expected}"))
     }
 
     /// The next reply about this attempt. Skips unrequested inquiries, and reports that crossed a FORGET.
@@ -35,7 +35,7 @@ impl Runner {
         loop {
             let reply = self.receive(until, expected).await?;
             if self.over.contains(&reply.xid) {
-                return broken(format!("{reply} came of an attempt that is over"));
+                return broken(format!("got {reply} for an attempt that has ended"));
             }
             if wanted(&reply) {
                 return Ok(reply);
@@ -96,7 +96,7 @@ impl Runner {
         let mut own = self.aside.iter().filter(|reply| reply.xid == branch.xid);
         if let Some(reply) = own.find(|reply| !is_allowed(reply)) {
             let but: String = allowed.iter().map(|kind| format!(" but {kind}")).collect();
-            return broken(format!("{reply} came; expected nothing{but}"));
+            return broken(format!("got {reply}; expected nothing{but}"));
         }
         self.aside.retain(|reply| reply.xid != branch.xid);
         Ok(())
@@ -115,7 +115,9 @@ impl Runner {
         self.fence().await?;
         let asks = |reply: &Received| reply.xid == branch.xid && reply.is(INQUIRY);
         if self.aside.iter().any(asks) {
-            return broken("INQUIRY came of a branch whose end was acknowledged; expected nothing");
+            return broken(
+                "got INQUIRY for a branch whose outcome was already acknowledged; expected nothing",
+            );
         }
         Ok(())
     }
@@ -134,9 +136,12 @@ impl Runner {
         }
         let name = sample.name();
         broken(if vote.is(NO) {
-            format!("{vote} came; expected YES. If it is right to refuse, --{name} does not fit: see --help")
+            format!(
+                "got {vote}; expected YES. If the participant is right to refuse, --{name} is not a \
+                suitable operation: see --help"
+            )
         } else {
-            format!("{vote} came; expected YES")
+            format!("got {vote}; expected YES")
         })
     }
 
@@ -152,7 +157,7 @@ impl Runner {
             }
         }
         self.unseen
-            .insert("several branches at once (another one is refused beside --yes)");
+            .insert("several branches at once (a second one is refused while --yes is prepared)");
         Ok(None)
     }
 
@@ -160,7 +165,7 @@ impl Runner {
     pub(crate) async fn hold(&mut self, branch: &Branch) -> Checked {
         let text = duration_text(self.options.hold);
         self.transcript
-            .add(Who::Runner, "says nothing for", Some(branch.xid), &text);
+            .add(Who::Runner, "sends nothing for", Some(branch.xid), &text);
         let until = Instant::now() + self.options.hold;
         // `receive` is cancel-safe: the timeout loses no message.
         while let Ok(reply) =
@@ -193,13 +198,13 @@ impl Runner {
 
     /// Checks that another transaction cannot take what [`holding`](Self::holding) prepared.
     pub(crate) async fn expect_held(&mut self) -> Checked {
-        let fault = "another transaction got what the prepared one holds";
+        let fault = "another transaction took what the prepared branch holds";
         self.expect_rival_vote(NO, fault).await
     }
 
     /// Checks that another transaction can take what was held.
     pub(crate) async fn expect_free(&mut self) -> Checked {
-        let fault = "what was held is not free for another transaction";
+        let fault = "the hold was not released for another transaction";
         self.expect_rival_vote(YES, fault).await
     }
 
@@ -210,7 +215,7 @@ impl Runner {
                 self.abort(&rival).await?;
             }
             if !vote.is(expected) {
-                return broken(format!("{fault}: {vote} came; expected {expected}"));
+                return broken(format!("{fault}: got {vote}; expected {expected}"));
             }
         }
         Ok(())
@@ -221,9 +226,7 @@ impl Runner {
         if self.samples.has_probe() {
             return Ok(());
         }
-        Err(Halt::NotTested(format!(
-            "without --probe it cannot be seen {what}"
-        )))
+        Err(Halt::NotTested(format!("--probe is needed to see {what}")))
     }
 
     /// Ends the script as not tested if there is no `--resolve`.
@@ -232,11 +235,11 @@ impl Runner {
             return Ok(());
         }
         Err(Halt::NotTested(
-            "it begins with an operator at the participant, and no --resolve is given".to_owned(),
+            "this rule needs a manual decision at the participant, and no --resolve is given".to_owned(),
         ))
     }
 
-    /// Decides this attempt by hand, with the `--resolve` command.
+    /// Decides this attempt manually, with the `--resolve` command.
     pub(crate) async fn resolve(&mut self, branch: &Branch, what: Decision) -> Checked {
         self.needs_an_operator()?;
         let decision = match what {
@@ -292,14 +295,17 @@ impl Runner {
         let now = self.probe().await?;
         match self.step.clone().flatten().zip(Delta::between(before, &now)) {
             _ if !self.samples.has_probe() => Ok(()),
-            _ if now == before => broken("COMMIT was acknowledged, and outsiders see no effect"),
+            _ if now == before => broken("COMMIT was acknowledged, but the probe shows no effect"),
             Some((one, moved)) if one == moved => Ok(()),
             Some(_) => broken(format!(
-                "effects changed by other than one COMMIT from {before:?} to {now:?}"
+                "effects changed from {before:?} to {now:?}, which is not the effect of exactly one \
+                 COMMIT"
             )),
             None => {
-                self.unseen
-                    .insert("one effect from two (not only numbers of the probe's text change)");
+                self.unseen.insert(
+                    "whether an effect was applied once or twice (the probe's output changes in more \
+                        than its numbers)",
+                );
                 Ok(())
             }
         }

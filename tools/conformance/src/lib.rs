@@ -33,35 +33,39 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How to run the participant, and what to send it.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Starts the participant, as a line for sh; {coordinator} stands for the address that it is to join.
+    /// The shell command that starts the participant. {coordinator} is replaced by the address that it must join.
     #[arg(long, value_name = "COMMAND")]
     command: String,
-    /// An operation that votes YES, about 40 times in a row, and each COMMIT of it has an effect; without it the participant is a ledger.
+    /// An operation that gets a YES vote about 40 times in a row, and has an effect each time it commits. Without it,
+    /// the participant must be a ledger.
     #[arg(long, value_name = "FILE", requires = "no")]
     yes: Option<PathBuf>,
-    /// An operation that votes NO, whatever else is prepared.
+    /// An operation that always gets a NO vote, whatever else is prepared.
     #[arg(long, value_name = "FILE", requires = "yes")]
     no: Option<PathBuf>,
-    /// An operation that votes READ_ONLY.
+    /// An operation that gets a READ_ONLY vote.
     #[arg(long, value_name = "FILE", requires = "yes")]
     read_only: Option<PathBuf>,
-    /// An operation that votes YES, and NO for other transactions as long as that one is prepared; it is never committed.
+    /// An operation that gets a YES vote, and then a NO vote in other transactions while the first is prepared. It is
+    /// never committed.
     #[arg(long, value_name = "FILE", requires = "yes")]
     exclusive: Option<PathBuf>,
-    /// A command that prints what COMMITs have done, and nothing of what is only prepared; the same text for the same state.
+    /// A shell command that prints the effects of committed transactions, but not of prepared ones. It must print the
+    /// same text for the same state.
     #[arg(long, value_name = "COMMAND", requires = "yes")]
     probe: Option<String>,
-    /// Decides a prepared branch by hand at the participant, as a line for sh: {xid} stands for the attempt, {transaction} for its id,
-    /// {decision} for commit or abort. It returns when that is done.
+    /// A shell command that decides a prepared branch manually at the participant, and returns when that is done.
+    /// {xid} is replaced by the attempt, {transaction} by its id, and {decision} by commit or abort.
     #[arg(long, value_name = "COMMAND")]
     resolve: Option<String>,
-    /// Look at these rules only, e.g. P8,P17.
+    /// Check only these rules, such as P8,P17.
     #[arg(long, value_name = "RULES", value_delimiter = ',', value_parser = rule_name)]
     only: Vec<&'static str>,
-    /// How long the participant may take for one thing: to join, to answer, to ask again.
+    /// The timeout for each step of the participant, such as joining, answering or repeating an inquiry.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     patience: Duration,
-    /// How long one branch is held without a decision (P13). A participant that lets go later is not found out.
+    /// How long to leave one branch without a decision (P13). If the participant releases it only after this time,
+    /// the check cannot detect that.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     hold: Duration,
 }
@@ -70,7 +74,7 @@ fn rule_name(text: &str) -> Result<&'static str, String> {
     let known = RULES.iter().find(|rule| rule.name.eq_ignore_ascii_case(text));
     known.map(|rule| rule.name).ok_or_else(|| {
         let names: Vec<&str> = RULES.iter().map(|rule| rule.name).collect();
-        format!("there is no such rule; there are {}", names.join(", "))
+        format!("there is no such rule; the rules are {}", names.join(", "))
     })
 }
 
@@ -96,7 +100,7 @@ impl Check {
         for (at, rule) in (1..).zip(&chosen) {
             progress.show(&format!("{at}/{}  {}: {}", chosen.len(), rule.name, rule.asks));
             let ended = if !is_there {
-                Err(Halt::NotTested("the participant does not come back".to_owned()))
+                Err(Halt::NotTested("the participant did not reconnect".to_owned()))
             } else if let Some(need) = rule.needs.iter().find(|need| failed.contains(**need)) {
                 failed.insert(rule.name);
                 Err(Halt::NotTested(format!("it needs {need}")))
@@ -138,7 +142,7 @@ impl Check {
             };
             if let Some(vote) = refusal {
                 let way = "It must vote YES about 40 times in one run, such as \"any free seat\"";
-                let why = format!("--yes does not fit: {vote} came {time}. {way}");
+                let why = format!("--yes is not a suitable operation: got {vote} {time}. {way}");
                 return Err(Failure::usage("SAMPLES", why));
             }
         }

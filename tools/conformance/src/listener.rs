@@ -30,7 +30,7 @@ impl ParticipantService for Service {
     ) -> Result<Response<Self::JoinStream>, Status> {
         let (out, outgoing) = mpsc::channel(MAX_QUEUED);
         let frames = request.into_inner();
-        let full = |_| Status::unavailable(format!("{MAX_QUEUED} sessions wait already; come again"));
+        let full = |_| Status::unavailable(format!("{MAX_QUEUED} sessions are already waiting; try again"));
         self.0.try_send(Session { frames, out }).map_err(full)?;
         Ok(Response::new(outgoing.into()))
     }

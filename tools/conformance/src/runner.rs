@@ -199,7 +199,7 @@ impl Runner {
         self.send_with_floor(messages, None).await
     }
 
-    /// Sends one frame with a floor, which applies after its messages.
+    /// Sends one frame with a low-water mark, which applies after its messages.
     pub(crate) async fn send_with_floor(
         &mut self,
         messages: &[ToParticipant],
@@ -213,8 +213,11 @@ impl Runner {
         };
         match timeout_at(until, session.out.send(Ok(frame))).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => broken(self.lost("took no more frames")),
-            Err(_) => broken(format!("it takes no frames since {:?}", self.options.patience)),
+            Ok(Err(_)) => broken(self.lost("stopped reading frames")),
+            Err(_) => broken(format!(
+                "it has not read any frames for {:?}",
+                self.options.patience
+            )),
         }
     }
 
@@ -253,7 +256,7 @@ impl Runner {
             };
             if let Some(message) = self.unread.pop_front() {
                 let Some(xid) = message.xid.map(ids::from_xid) else {
-                    return broken("a message without an xid came");
+                    return broken("got a message without an xid");
                 };
                 let reply = Received::new(xid, frame::from_participant(message));
                 self.transcript
@@ -262,15 +265,18 @@ impl Runner {
             }
             match timeout_at(until, session.frames.message()).await {
                 Ok(Ok(Some(frame))) if frame.hello.is_some() => {
-                    return broken("it said Hello twice in one session");
+                    return broken("it sent Hello twice in one session");
                 }
                 Ok(Ok(Some(frame))) => self.unread.extend(frame.messages),
                 Ok(Ok(None)) => return broken(self.lost(&format!("ended the session; expected {what}"))),
                 Ok(Err(status)) => {
-                    let why = format!("broke the session off ({}); expected {what}", status.message());
+                    let why = format!(
+                        "ended the session with an error ({}); expected {what}",
+                        status.message()
+                    );
                     return broken(self.lost(&why));
                 }
-                Err(_) => return broken(format!("nothing came within {timeout:?}; expected {what}")),
+                Err(_) => return broken(format!("nothing arrived within {timeout:?}; expected {what}")),
             }
         }
     }
@@ -327,7 +333,7 @@ impl Runner {
         self.join_as(self.home, &[], None).await
     }
 
-    /// Like `join`, but as the coordinator `who`, and with messages and a floor in the Welcome's frame.
+    /// Like `join`, but as the coordinator `who`, and with messages and a low-water mark in the Welcome's frame.
     pub(crate) async fn join_as(
         &mut self,
         who: Coordinator,
@@ -355,7 +361,7 @@ impl Runner {
             ..self.frame(messages, floor)
         };
         if session.out.send(Ok(first)).await.is_err() {
-            return broken("it gave the session up before the Welcome");
+            return broken("it closed the session before the Welcome");
         }
         self.session = Some(session);
         self.unread.clear();
@@ -365,11 +371,11 @@ impl Runner {
     /// Refuses the next session with UNAVAILABLE, as a recovering coordinator does.
     pub(crate) async fn refuse_session(&mut self) -> Checked<Hello> {
         let (hello, session) = self.hello().await?;
-        self.note(Who::Coordinator, "UNAVAILABLE", "come again");
+        self.note(Who::Coordinator, "UNAVAILABLE", "try again");
         // The participant may have hung up already; it must reconnect either way.
         let _ = session
             .out
-            .send(Err(Status::unavailable("recovering; come again")))
+            .send(Err(Status::unavailable("recovering; try again")))
             .await;
         Ok(hello)
     }
@@ -390,14 +396,19 @@ impl Runner {
             Ok(Some(Err(status))) => return broken(format!("its process ended before it joined: {status}")),
             Ok(None) | Err(_) => {
                 let (url, timeout) = (&self.url, self.options.patience);
-                let way = "its command gets that address by {coordinator}";
+                let way = "use {coordinator} in --command to give it that address";
                 return broken(format!("it did not join {url} within {timeout:?}; {way}"));
             }
         };
         let first = match timeout_at(until, session.frames.message()).await {
             Ok(Ok(Some(first))) => first,
-            Ok(Ok(None)) | Err(_) => return broken("it dialled and said no Hello"),
-            Ok(Err(status)) => return broken(format!("it dialled and broke off: {}", status.message())),
+            Ok(Ok(None)) | Err(_) => return broken("it connected but sent no Hello"),
+            Ok(Err(status)) => {
+                return broken(format!(
+                    "it connected, and then the connection failed: {}",
+                    status.message()
+                ));
+            }
         };
         let Some(hello) = &first.hello else {
             return broken("the first frame of its session has no Hello");

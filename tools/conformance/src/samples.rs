@@ -86,7 +86,7 @@ impl Samples {
         for (account, amount) in &self.accounts {
             let link = self.ledger(process).await?;
             let opened = ledger_client::open_account(&link, account.clone(), CURRENCY, *amount).await;
-            opened.map_err(|error| format!("the account {account} was not opened: {error}"))?;
+            opened.map_err(|error| format!("cannot open the account {account}: {error}"))?;
         }
         self.effects(process).await.map(drop)
     }
@@ -100,14 +100,15 @@ impl Samples {
             return Ok(String::new());
         }
         let listed = ledger_client::accounts(&self.ledger(process).await?, false).await;
-        let listed = listed.map_err(|error| format!("the accounts were not shown: {error}"))?;
+        let listed = listed.map_err(|error| format!("cannot list the accounts: {error}"))?;
         let all = listed.items.iter();
         let ours = all.filter(|one| self.accounts.iter().any(|(name, _)| *name == one.account));
         Ok(Vec::from_iter(ours.map(|one| format!("{} {}", one.account, one.posted))).join(", "))
     }
 
     async fn ledger(&self, process: &mut Child) -> Result<Link, String> {
-        let way = "no ready line of a ledger came; for another participant give --yes and --no";
+        let way =
+            "the participant printed no ledger's ready line; if it is not a ledger, give --yes and --no";
         let url = process.url(self.timeout).await;
         let url = url.map_err(|failure| format!("{way}: {}", failure.message))?;
         Link::new(&url).map_err(|error| error.to_string())

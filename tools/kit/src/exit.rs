@@ -36,7 +36,8 @@ pub enum Exit {
     WrongState = 6,
     /// A request may have been sent, and no definite answer came.
     Unknown = 7,
-    /// A coordinator stopped with unfinished transactions; its next start finishes them. Or a saga is STUCK or was settled by hand.
+    /// A coordinator stopped with unfinished transactions; its next start finishes them. Or a saga is STUCK or was
+    /// settled manually.
     Unfinished = 8,
     /// A fault in this program, the server or stored data.
     Internal = 70,
@@ -47,22 +48,22 @@ pub const EXIT_CODES: &str = "\
 Exit codes:
   0   done (transfer: COMMITTED; tx abort: ABORTED; tx get: COMMITTED, ABORTED or IN_PROGRESS; a server was stopped)
   1   the answer is negative (transfer: ABORTED, or the id has other content; tx abort: it was COMMITTED;
-      status: an operator is needed; saga: it turned back)
+      status: an operator is needed; saga: it is compensating or compensated)
   2   usage: a wrong flag, configuration value or argument; another kind of server at the address; a directory that
       belongs to something else or is not on a disk
   3   not found (tx get: NOT_FOUND or EXPIRED)
-  4   surely nothing was run: the server was not reached, or does not serve yet
-  5   not allowed: a refused certificate, token or role, a directory that may not be read, a database user without the rights
-  6   wrong state: a participant never joined, a limit is reached, a port or directory is in use, an order may not be
-      given now
+  4   nothing was run: the server was not reached, or does not serve yet
+  5   not allowed: a refused certificate, token or role, an unreadable directory, missing database privileges
+  6   wrong state: a participant never joined, a limit is reached, a port or directory is in use, or the
+      current state does not allow the admin command
   7   the outcome is UNKNOWN: a request may have been sent and no definite answer came; the safe next step is printed
       (transfer: also EXPIRED)
   8   serve: stopped with unfinished transactions, which are listed; the next start finishes them;
-      saga: it is STUCK, or an operator settled a step by hand
-  70  internal: a fault of this program, of the server or of stored data, such as a damaged log
+      saga: it is STUCK, or an operator settled a step manually
+  70  internal: a bug in this program or the server, or bad stored data such as a corrupt log
 
-With -o json, jsonl or yaml a failure is also printed on stdout, unless the command line itself was wrong: an object `error`
-with `code`, `message`, `exit_code`, `next` and `metadata`.";
+With -o json, jsonl or yaml, a failure is also printed on stdout as an object `error` with `code`, `message`,
+`exit_code`, `next` and `metadata`. An invalid command line is reported only on stderr.";
 
 impl Exit {
     /// `Done` if `yes`, else `Negative`.

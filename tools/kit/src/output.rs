@@ -17,14 +17,14 @@ pub use crate::table::Table;
 /// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Format {
-    /// Columns for people.
+    /// A table.
     #[default]
     Table,
-    /// More columns for people.
+    /// A table with more columns.
     Wide,
     /// One indented JSON object.
     Json,
-    /// One compact JSON object per line and item.
+    /// One compact JSON object per item, each on its own line.
     Jsonl,
     /// YAML, the same object as json.
     Yaml,

@@ -173,7 +173,8 @@ fn record_sizes(directory: &str, role: &str, forced: u8, lazy: u8) -> Result<Siz
     }
     let mean = |kind: u8| {
         let (count, bytes): (usize, usize) = by_kind[usize::from(kind)];
-        let why = format!("the log holds no record of kind {kind} above its checkpoint; run it again");
+        let why =
+            format!("the log has no record of kind {kind} after its checkpoint; run the benchmark again");
         let mean = (bytes + count / 2).checked_div(count);
         mean.ok_or_else(|| Failure::internal("RECORD_SIZES", why))
     };
@@ -202,12 +203,12 @@ impl Comparison {
         let point = |one: &Measured| (f64::from(one.concurrency), one.transfers_per_second);
         let lines = self.series().map(|all| all.iter().map(point).collect());
         let Machine { cores, cpu } = &self.machine;
-        plot::svg(&lines, &format!("{cores} cores, {cpu}; every log forced"))
+        plot::svg(&lines, &format!("{cores} cores, {cpu}; every log fsynced"))
     }
 
     /// The result as tables.
     pub fn tables(&self) -> Vec<Table> {
-        let names = ["covenant", "floor", "file", "postgres"].map(String::from);
+        let names = ["covenant", "baseline", "file", "postgres"].map(String::from);
         let mut rates = Table::new(&["WHAT", "AT A TIME", "PER SECOND", "P50 US", "P99 US"]);
         for (name, all) in names.iter().zip(self.series()) {
             for one in all {

@@ -44,7 +44,7 @@ pub async fn measure_events(options: &Options) -> Result<(Object, Table), Failur
             if with_event { "with" } else { "without" },
         );
         say(&format!(
-            "turn {turn} of {}: {rate:.0} transfers a second {kind} events",
+            "round {turn} of {}: {rate:.0} transfers a second {kind} events",
             TURNS.len()
         ));
         if with_event {
@@ -53,7 +53,8 @@ pub async fn measure_events(options: &Options) -> Result<(Object, Table), Failur
             add(2, events, began.elapsed().as_secs_f64());
             if events != committed {
                 let why = format!(
-                    "{committed} transfers are known to have committed, and the feed gave {events} events"
+                    "{committed} transfers are known to have committed, but the feed delivered \
+                     {events} events"
                 );
                 return Err(Failure::new(Exit::Negative, "EVENT_COUNT", why));
             }

@@ -21,8 +21,8 @@ pub struct Options {
     /// How many processes run the callers.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) caller_processes: u16,
-    /// A coordinator that runs already, as http(s)://HOST:PORT; needs --ledger for each of its ledgers to use. COVENANT_ENDPOINT is
-    /// not read: without this the bench starts its own.
+    /// Use this running coordinator, as http(s)://HOST:PORT, and name its ledgers with --ledger. Default: start new
+    /// servers. COVENANT_ENDPOINT is ignored.
     #[arg(long, value_name = "URL", requires = "ledger")]
     pub endpoint: Option<String>,
     /// A ledger that has joined that coordinator; give at least two.
@@ -36,13 +36,14 @@ pub(crate) struct Load {
     /// How many transfers run at a time; with --rate, the maximum [default: 64, with --rate 1024].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) concurrency: Option<u32>,
-    /// Start this many transfers a second. A start waits only while --concurrency transfers are running.
+    /// Start this many transfers per second. A transfer is delayed only if --concurrency transfers are already
+    /// running.
     #[arg(long, value_name = "PER_SECOND", value_parser = |text: &str| within(text, 0.1, 1e6))]
     pub(crate) rate: Option<f64>,
     /// How long to measure, e.g. 10s.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse::duration)]
     pub(crate) duration: Duration,
-    /// The accounts at each ledger.
+    /// How many accounts to use at each ledger.
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) accounts: u32,
     /// How unevenly accounts are used, as a Zipf exponent from 0 (evenly) to 10.

@@ -13,7 +13,7 @@ const LINE_HEIGHT: f64 = 17.0;
 /// Colours that colour-blind readers can tell apart.
 const COLOURS: [&str; 4] = ["#0072b2", "#999999", "#e69f00", "#d55e00"];
 
-const NAMES: [&str; 4] = ["covenant", "floor", "bare file", "PostgreSQL"];
+const NAMES: [&str; 4] = ["covenant", "baseline", "bare file", "PostgreSQL"];
 
 /// Draws one line of (concurrency, rate) for each of [`NAMES`].
 pub(crate) fn svg(lines: &[Vec<(f64, f64)>; 4], caption: &str) -> String {
@@ -27,7 +27,7 @@ pub(crate) fn svg(lines: &[Vec<(f64, f64)>; 4], caption: &str) -> String {
         "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {WIDTH} {HEIGHT}' font-family='sans-serif' \
          font-size='13' fill='#333'>\n<rect width='{WIDTH}' height='{HEIGHT}' fill='#fff'/>\n"
     );
-    let title = "Durable transfers a second, by how many are under way";
+    let title = "Durable transfers per second, by number of concurrent transfers";
     svg += &text(LEFT, 24.0, "font-size='15'", title);
     for rate in (0..=steps as u32).map(|number| step * f64::from(number)) {
         svg += &format!("<path d='M{LEFT} {:.1}H{RIGHT}' stroke='#ddd'/>", y_of(rate));

@@ -160,7 +160,9 @@ impl MoneyCheck {
         let [had, have] = [before, after].map(|all| all.iter().map(|one| one.customers).sum());
         let mut wrong = Vec::new();
         if had != have {
-            wrong.push(format!("all customers had {had} before and have {have}"));
+            wrong.push(format!(
+                "the customers' accounts added up to {had} before the run, and to {have} after it"
+            ));
         }
         for (at, Money { customers, all }) in after.iter().enumerate() {
             if *all != 0 {
@@ -169,7 +171,7 @@ impl MoneyCheck {
             let (least, most) = paid[usize::from(at == after.len() - 1)];
             let got = customers - before[at].customers;
             if at > 0 && !(least.into()..=most.into()).contains(&got) {
-                wrong.push(format!("ledger {at} got {got}, not {least} to {most}"));
+                wrong.push(format!("ledger {at} received {got}; expected {least} to {most}"));
             }
         }
         Self {
@@ -206,7 +208,7 @@ impl Report {
             row(&format!("  {reason}"), count.to_string());
         }
         let each = |key: &str, digits| rounded(&json!(self.per_transaction)[key], digits);
-        row("forced writes per transaction", each("forced_writes", 3));
+        row("fsyncs per transaction", each("forced_writes", 3));
         row("records per transaction", each("records", 2));
         row("bytes logged per transaction", each("bytes_logged", 0));
         row("messages per transaction", each("messages", 2));

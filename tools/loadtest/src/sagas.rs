@@ -70,7 +70,7 @@ async fn rates(mut options: Options) -> Result<[f64; 2], Failure> {
             if in_sagas { "steps" } else { "transfers" },
         );
         say(&format!(
-            "turn {turn} of {}: {rate:.0} {kind} a second",
+            "round {turn} of {}: {rate:.0} {kind} a second",
             TURNS.len()
         ));
     }
@@ -80,7 +80,7 @@ async fn rates(mut options: Options) -> Result<[f64; 2], Failure> {
     );
     if moved != counted.into() {
         return Err(miscounted(format!(
-            "{counted} transfers and steps are known as done, and {moved} arrived"
+            "{counted} transfers and steps were reported as done, but the ledgers show {moved}"
         )));
     }
     Ok(sums.map(|(count, seconds)| count as f64 / seconds))
@@ -136,7 +136,7 @@ async fn wait(options: &Options, count: u32) -> Result<[ProcessFigures; 2], Fail
     };
     poll(TIMEOUT, all_wait)
         .await?
-        .ok_or_else(|| miscounted(format!("not all {count} sagas came to wait")))?;
+        .ok_or_else(|| miscounted(format!("not all {count} sagas reached the waiting step")))?;
     let figures = || {
         ProcessFigures::of(servers.children[0].id())
             .ok_or_else(|| miscounted("the coordinator is gone".into()))

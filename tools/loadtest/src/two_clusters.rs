@@ -56,7 +56,7 @@ async fn beside_plain(other: Servers, options: &Options) -> Result<([Turns; 2], 
         let report = measure_on(&clusters[at], options).await?;
         let (rate, url) = (report.transactions_per_second, &clusters[at].all[0].url);
         say(&format!(
-            "turn {turn} of {}: {rate:.0} transfers a second at {url}",
+            "round {turn} of {}: {rate:.0} transfers a second at {url}",
             TURNS.len()
         ));
         if !report.adds_up() {

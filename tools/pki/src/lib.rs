@@ -170,7 +170,9 @@ impl Authority {
         } = request;
         Identity::new(*role, name).map_err(invalid)?;
         if *token && !request.hosts.is_empty() {
-            return Err(invalid("a token cannot serve: leave out --host or --token"));
+            return Err(invalid(
+                "a token cannot identify a server: leave out --host or --token",
+            ));
         }
         if *token && also.iter().chain([role]).any(|role| *role == Role::Coordinator) {
             return Err(invalid("a coordinator needs a certificate: leave out --token"));

@@ -108,7 +108,7 @@ fn prepare(facts: &mut Issued) -> Result<(CertificateParams, KeyPair), Error> {
 
 fn random() -> Result<u128, Error> {
     let mut bytes = [0; 16];
-    let failed = |error| Error::WrongState(format!("the system gives no random numbers: {error}"));
+    let failed = |error| Error::WrongState(format!("cannot get random numbers from the system: {error}"));
     getrandom::fill(&mut bytes).map_err(failed)?;
     Ok(u128::from_be_bytes(bytes))
 }
@@ -127,7 +127,8 @@ pub(crate) fn check_host(host: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(invalid(format!(
-        "{host:?} is not a host: give the DNS name (ASCII, up to 253 characters) or IP address that clients dial, \
-         without scheme, port or brackets, for example bank.example.org or 10.0.0.5"
+        "{host:?} is not a host: give the DNS name (ASCII, up to 253 characters) or IP address that \
+         clients connect to, without scheme, port or brackets, for example bank.example.org or \
+         10.0.0.5"
     )))
 }

@@ -185,7 +185,7 @@ pub(crate) fn change<T>(
         // The error's own text might quote a key.
         let (path, line) = (path.display(), error.line());
         Error::WrongState(format!(
-            "{path} is damaged at line {line}: restore it from a backup"
+            "{path} is corrupt at line {line}: restore it from a backup"
         ))
     })?;
     for one in &mut record.issued {

@@ -127,7 +127,7 @@ impl Server {
         let until = Instant::now() + START_TIMEOUT;
         while processes.iter().any(|process| is_alive(*process)) {
             if Instant::now() >= until {
-                return Err(Error::Server("it outlives SIGKILL".to_owned()));
+                return Err(Error::Server("it is still running after SIGKILL".to_owned()));
             }
             sleep(STOP_PAUSE);
         }
@@ -197,7 +197,9 @@ impl Server {
             }
             if Instant::now() >= until {
                 let log = std::fs::read_to_string(self.sockets.path().join(LOG)).unwrap_or_default();
-                return Err(Error::Server(format!("it takes no connections; its log:\n{log}")));
+                return Err(Error::Server(format!(
+                    "it does not accept connections; its log:\n{log}"
+                )));
             }
             sleep(START_PAUSE);
         }

@@ -22,9 +22,9 @@ const COLUMNS: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Amounts are in minor units. POSTED is what committed transfers left; PENDING-DEBIT and PENDING-CREDIT are what prepared
-branches hold; RESERVED is what reservations set aside; AVAILABLE is what a new debit may take. VERSION rises by 1 with
-each transaction that changes POSTED.
+Amounts are in minor units. POSTED is the balance after all committed transfers. PENDING-DEBIT and
+PENDING-CREDIT are held by prepared branches. RESERVED is set aside by reservations. AVAILABLE is the most
+that a new debit can take. VERSION rises by 1 with each transaction that changes POSTED.
 
 Examples:
   covenant accounts

@@ -28,12 +28,19 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Write the data of a coordinator or a ledger to one file, while it runs.
 #[derive(clap::Args)]
 #[command(after_help = "\
-The file holds everything that was durable at one moment, the audit included. It gets its name only when it is complete, checked
-and on the disk, and only its owner can read it. An existing file is never overwritten. The next backup or move into
-the same directory removes what a killed one left.
+The file contains everything that was durable at one moment, including the audit trail. It gets its final name
+only after it has been written to disk and verified. Only its owner can read it, and an existing file is never
+overwritten. If a backup is killed, the next backup or move into the same directory removes its temporary
+files.
 
-Exit codes: 0 written; 2 the file cannot be made there; 4 the server was not reached; 5 not allowed; 6 the file exists, the disk is full,
-or the server cannot take a backup now; 7 cut short, and no file was made; 70 the log is damaged.
+Exit codes:
+  0   the backup was written
+  2   the file cannot be created at that path
+  4   the server was not reached
+  5   permission was denied
+  6   the file exists, the disk is full, or the server cannot take a backup now
+  7   the backup was interrupted, and no file was created
+  70  the log is corrupt
 
 Examples:
   covenant backup --to c1.backup
@@ -48,7 +55,8 @@ pub(crate) struct Args {
     /// Back up the ledger at this address instead of the coordinator.
     #[arg(long, value_name = "URL", conflicts_with = "data_dir")]
     ledger: Option<String>,
-    /// Back up the directory of a stopped server instead; needs room for a copy of it beside the file.
+    /// Back up the data directory of a stopped server instead. This needs free space for a copy of the directory next
+    /// to the file.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -229,7 +237,7 @@ fn failed(status: Status) -> Failure {
     Failure::new(
         refusal(&status).unwrap_or(Exit::Unknown),
         "BACKUP_FAILED",
-        format!("{why}; no file was made"),
+        format!("{why}; no file was created"),
     )
 }
 
@@ -242,7 +250,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
         _ => Exit::Internal,
     };
     let why = format!(
-        "--to {}: {error}; name a new file in a writable directory with room",
+        "--to {}: {error}; name a new file in a writable directory with enough free space",
         path.display()
     );
     Failure::new(exit, "BACKUP_FILE", why)

@@ -15,15 +15,22 @@ use crate::stop::{Stop, StopArgs, unless_stopped};
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Without --rate each caller sends its next transfer when it has the answer to its last (closed loop). With --rate transfers
-start at that rate whatever becomes of them (open loop), and latencies count from when each was meant to start.
+Without --rate, each caller waits for the answer to one transfer before it sends the next (closed loop). With
+--rate, transfers start at a fixed rate (open loop), and latency is measured from the planned start of each
+transfer.
 
-With --endpoint nobody else may move money at these ledgers meanwhile: the sums are compared. The accounts that it opens there,
-named bench-0, bench-1 and so on, stay with their large balances: use ledgers that you can throw away.
-Over https it needs the credentials of an operator.
+With --endpoint, use ledgers that you can throw away. The benchmark opens the accounts bench-0, bench-1 and so
+on, and leaves large balances in them. It compares the totals before and after, so nobody else may move money
+at these ledgers while it runs. Over https it needs an operator's credentials.
 
-Exit codes: 0 measured, and the money adds up; 1 it does not add up, nothing was decided, or interrupted; 2 an argument is wrong;
-4 a server was not reached; 6 there is no directory on a disk; 7 a server was gone after the load; 70 it could not be carried through.
+Exit codes:
+  0   the run finished, and the money adds up
+  1   the money does not add up, nothing was decided, or the run was interrupted
+  2   an argument is wrong
+  4   a server was not reached
+  6   there is no directory on a disk
+  7   a server did not answer after the load
+  70  the benchmark could not finish
 
 Examples:
   covenant bench
@@ -36,24 +43,29 @@ Examples:
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// Measure 1, 64, 256 and 1,024 transfers at a time beside three references in the same run: the floor (the same messages and
-    /// forced bytes without protocol), the floor over a bare file, and PostgreSQL's two-phase commit.
+    /// Compare Covenant with three references at 1, 64, 256 and 1,024 concurrent transfers.
+    ///
+    /// The first is a baseline that sends the same messages and fsyncs the same bytes, but has no protocol logic
+    /// (`floor` in the JSON output). The second is that baseline with a plain file as its log. The third is
+    /// PostgreSQL's own two-phase commit.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "concurrency", "branches", "aborts", "read_only"])]
     compare: bool,
-    /// Measure transfers without and with an event, in eight turns of --duration, and how fast the feed delivers.
+    /// Compare transfers with and without an event, in eight rounds of --duration, and measure how fast the feed
+    /// delivers.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare"])]
     events: bool,
-    /// Measure plain transfers and sagas of five, in eight turns of --duration, and what waiting sagas cost.
+    /// Compare plain transfers with five-step sagas, in eight rounds of --duration, and measure the cost of waiting
+    /// sagas.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "branches", "aborts", "read_only"])]
     sagas: bool,
-    /// Measure transfers in clear text and with mutual TLS, in eight turns of --duration. It makes its own certificates.
+    /// Compare clear text with mutual TLS, in eight rounds of --duration. The benchmark creates its own certificates.
     #[arg(long, conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas"])]
     tls: bool,
-    /// Measure a log on disk beside one on this etcd (etcd://HOST:PORT,...), in eight turns of --duration. Use an etcd that you can
-    /// throw away: keys stay, and its history is compacted.
+    /// Compare a log on disk with a log on this etcd (etcd://HOST:PORT,...), in eight rounds of --duration. Use an
+    /// etcd that you can throw away: the benchmark leaves its keys there and compacts etcd's history.
     #[arg(long, value_name = "URL", conflicts_with_all = ["endpoint", "rate", "compare", "events", "sagas", "tls"])]
     etcd: Option<String>,
-    /// How many sagas wait for a completion.
+    /// With --sagas: how many sagas to leave waiting for a service to complete a step.
     #[arg(long, value_name = "N", requires = "sagas", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     waiting: u32,
     /// Also write the result of --compare as an SVG plot.
@@ -106,7 +118,7 @@ async fn measure(Args { options, output, .. }: Args) -> Result<Exit, Failure> {
     if report.decided() == 0 {
         say("covenant: nothing was decided, so nothing was measured; the reasons are counted above");
     } else if !report.adds_up() && options.endpoint.is_some() {
-        say("covenant: did anybody else move money there meanwhile?");
+        say("covenant: check whether anybody else moved money at these ledgers during the run");
     }
     Ok(Exit::done_if(report.decided() > 0 && report.adds_up()))
 }

@@ -17,23 +17,30 @@ use crate::view::status::{ETCD, MEMBERS, cluster};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Show who owns the log, who follows it, and how far behind. Works without an owner, too.
-    #[command(
-        after_help = "Exit codes: 0 there is an owner; 1 there is none; 4 not reached; 6 the log is not on etcd."
-    )]
+    /// Show which coordinator owns the log, and how far behind each standby is. This also works when there is no
+    /// owner.
+    #[command(after_help = "Exit codes:
+  0   there is an owner
+  1   there is none
+  4   the server was not reached
+  6   the log is not on etcd")]
     List {
         #[command(flatten)]
         endpoint: EndpointArgs,
         #[command(flatten)]
         output: Output,
     },
-    /// Give the log to a standby, and wait until that serves. The old owner becomes a standby.
+    /// Hand the log over to a standby, and wait until that standby is serving. The old owner becomes a standby.
     #[command(after_help = "\
 The etag is the term that `covenant cluster list` shows.
 
-Exit codes: 0 done; 1 not confirmed, or another coordinator took the log; 6 no such standby can take over; 7 it may have been done.")]
+Exit codes:
+  0   done
+  1   you did not confirm, or another coordinator took the log
+  6   the standby does not exist or cannot take over
+  7   no answer: the command may have taken effect")]
     HandOver {
-        /// The standby's name or address. By default the one that is least behind.
+        /// The standby's name or address. Default: the most up-to-date standby.
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         to: Option<String>,
         #[command(flatten)]
@@ -65,7 +72,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     })?;
     let has_owner = seen.members.iter().any(|one| one.role() == MemberRole::Owner);
     if !has_owner {
-        say("no owner is known; if that lasts, see docs/operating/runbook.md, CovenantNoOwner");
+        say("no owner is known; if this continues, see docs/operating/runbook.md, CovenantNoOwner");
     }
     Ok(Exit::done_if(has_owner))
 }
@@ -109,7 +116,7 @@ async fn hand_over(to: Option<String>, args: &AdminCommandArgs) -> Result<Exit, 
     let planned = planned.map_err(|error| with_next_step(error.into(), &look))?;
     let successor = planned.into_inner().successor.unwrap_or_default();
     if confirm.dry_run {
-        say("nothing was done; this would be the owner");
+        say("nothing was done; this coordinator would become the owner");
         return show(args.output, &successor, term + 1, None).map(|()| Exit::Done);
     }
     let ClusterMember { name, address, .. } = &successor;

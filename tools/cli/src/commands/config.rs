@@ -14,13 +14,16 @@ use crate::settings::{ConfigArgs, variable};
 pub(crate) enum Verb {
     /// Print the configuration that `covenant serve` would have, and where each value came from.
     #[command(after_help = "\
-It shows what a coordinator started here with the same flags would use; it does not ask a running one.
+This shows the configuration that a coordinator would use if you started it here with the same flags. It does
+not contact a running coordinator.
 
-Flags override the environment, which overrides the file, which overrides the defaults. The variable of a key is COVENANT_ and
-the key in capitals, with `__` for the dot: COVENANT_TRANSACTIONS__MAX_IN_PROGRESS. An unknown key is refused.
+Flags override the environment, which overrides the file, which overrides the defaults. For example,
+COVENANT_TRANSACTIONS__MAX_IN_PROGRESS sets transactions.max_in_progress: a variable's name is COVENANT_
+followed by the key in capitals, with `__` for the dot. An unknown key is refused.
 
-The output is a valid --config file, with each origin as a comment; -o wide prints a table with the variable of each key.
-The variables with secrets that are set are listed too. Their values, and passwords in URLs, are shown as ***.
+The output is a valid --config file, with each origin as a comment; -o wide prints a table with the variable
+of each key. Variables that hold secrets are also listed if they are set. Their values, and passwords in URLs,
+are shown as ***.
 
 Examples:
   covenant config show > covenant.toml

@@ -11,20 +11,26 @@ use crate::stop::{Stop, unless_stopped};
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-It acts as a coordinator, and also sends what no real one would. It starts the participant with --command, kills it with
-SIGKILL, and starts it again with the same command, which must find the same data. Give it data of its own: commits stay
-there, but nothing stays prepared. Its stdin closes when the check ends.
+This command acts as a coordinator, and also sends messages that a real coordinator would not. It starts the
+participant with --command, kills it with SIGKILL, and restarts it with the same command, which must find the
+same data. Use separate data for the check: it leaves committed transactions behind, but no prepared ones. The
+participant's stdin is closed when the check ends.
 
-Without --yes and --no the participant must be a ledger, with the ready line and the gRPC service of `covenant ledger`. For any
-other participant, give files that hold its operations byte for byte.
+Without --yes and --no the participant must be a ledger, with the ready line and the gRPC service of
+`covenant ledger`. For any other participant, give files that hold its operations byte for byte.
 
-Each rule gets one line: PASS; PARTLY (the observable part holds); FAIL, followed by all messages; NOT TESTED. Rules are named
-after their row (P8, Q6) or section (8.hello) in docs/reference/protocol.md.
+Each rule gets one of four verdicts: PASS, PARTLY (the part that can be observed passed), FAIL (followed by
+all messages) or NOT TESTED. Rules are named after their row (P8, Q6) or section (8.hello) in
+docs/reference/protocol.md.
 
-It cannot see whether a write was forced to disk, because a kill leaves the page cache; P9, P15 and P19 say so. Faults of a
-resource that the participant library hides are found by the library's own suite.
+The check cannot tell whether a write was fsynced, because the page cache survives a kill. P9, P15 and P19 say
+so in their results. The participant library can hide bugs in your resource from this check, so also run the
+library's own test suite.
 
-Exit codes: 0 every rule that was tested holds; 1 one does not, or the participant does not join; 2 usage.
+Exit codes:
+  0   every tested rule passed
+  1   a rule failed, or the participant did not join
+  2   an argument is wrong
 
 Examples:
   covenant conformance --command 'covenant ledger --name l --data-dir data/l --listen 127.0.0.1:0 --coordinator {coordinator}'
@@ -33,10 +39,10 @@ Examples:
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// The address to listen on; port 0 takes a free one.
+    /// The address to listen on. Port 0 picks a free port.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// Allow a --listen off loopback. The check has no TLS.
+    /// Allow a --listen address other than loopback. The check does not use TLS.
     #[arg(long, env = "COVENANT_INSECURE")]
     insecure: bool,
     #[command(flatten)]
@@ -46,12 +52,18 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if !args.insecure && !args.listen.ip().to_canonical().is_loopback() {
         let why = format!(
-            "{} is off loopback, and the check has no TLS; listen on 127.0.0.1, or give --insecure",
+            "{} is not a loopback address, and the check has no TLS; listen on 127.0.0.1, or give \
+             --insecure",
             args.listen
         );
         return Err(Failure::usage("TLS_REQUIRED", why));
     }
-    let failed = |error| Failure::internal("OUTPUT", format!("no file for the participant's log: {error}"));
+    let failed = |error| {
+        Failure::internal(
+            "OUTPUT",
+            format!("cannot create a file for the participant's log: {error}"),
+        )
+    };
     let mut builder = tempfile::Builder::new();
     let log = builder.prefix("covenant-conformance-").suffix(".log").tempfile();
     let mut log = log.map_err(failed)?.into_temp_path();
@@ -60,7 +72,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let result = report(check, stop, args.output).await;
     if !matches!(result, Ok(Exit::Done)) {
         log.disable_cleanup(true);
-        say(&format!("what the participant printed: {}", log.display()));
+        say(&format!("the participant's output is in {}", log.display()));
     }
     result
 }
@@ -70,7 +82,8 @@ async fn report(mut check: Check, stop: Stop, output: Output) -> Result<Exit, Fa
     let cleaned = unless_stopped(Stop::on_signal()?, check.clean_up()).await;
     if let Err(why) = cleaned.unwrap_or(Err("interrupted again".to_owned())) {
         say(&format!(
-            "the participant may hold branches of this run for ever ({why}): decide them there by hand, or remove its data"
+            "the participant may still hold branches of this run ({why}): decide them manually at the \
+             participant, or remove its data"
         ));
     }
     let interrupted = || Failure::new(Exit::Negative, "INTERRUPTED", "the check was interrupted");
@@ -84,7 +97,7 @@ async fn report(mut check: Check, stop: Stop, output: Output) -> Result<Exit, Fa
         .map(|verdict| results.iter().filter(|rule| rule.verdict == verdict).count());
     let all = results.len();
     say(&format!(
-        "{all} rules: {pass} pass, {partly} pass in what can be seen, {fail} fail, {untested} not tested"
+        "{all} rules: {pass} pass, {partly} pass partly, {fail} fail, {untested} not tested"
     ));
     Ok(Exit::done_if(fail == 0))
 }

@@ -6,21 +6,25 @@ use covenant_client::v1::{ClearSuspectOrder, DrainOrder};
 use crate::admin::AdminCommandArgs;
 use crate::exit::{Exit, Failure};
 
-const HELP: &str =
-    "Exit codes: 0 done; 1 not confirmed; 6 refused in the present state; 7 it may have been done.";
+const HELP: &str = "Exit codes:
+  0   done
+  1   you did not confirm
+  6   the current state does not allow the command
+  7   no answer: the command may have taken effect";
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Refuse new transactions and let running ones finish. Lasts until undrain, also across restarts.
+    /// Refuse new transactions and let running ones finish. This lasts until `undrain`, even across restarts.
     #[command(after_help = HELP)]
     Drain(AdminCommandArgs),
     /// Accept new transactions again.
     #[command(after_help = HELP)]
     Undrain(AdminCommandArgs),
-    /// Serve again, although the end of the log was lost.
+    /// Resume serving even though the end of the log was lost.
     ///
-    /// Transactions in the lost part stay UNKNOWN. Resolve their branches at each participant (covenant in-doubt
-    /// --participant-endpoint URL) to match what the other participants did. Restore the log instead if you can.
+    /// Restore the log instead if you can. Transactions in the lost part stay UNKNOWN. Find their branches at each
+    /// participant (covenant in-doubt --participant-endpoint URL), and resolve them to match what the other
+    /// participants did.
     #[command(after_help = HELP)]
     ClearSuspect(AdminCommandArgs),
 }

@@ -17,17 +17,22 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-`covenant reconcile` prints this command for a correction that involves a reservation or more than two accounts, and
-`reconcile --apply` books them all. The ledger books the other side of the legs to @clearing. A leg is one of:
+`covenant reconcile` prints this command for a correction that involves a reservation or more than two
+accounts, and `reconcile --apply` books them all. The ledger books the other side of the legs to @clearing. A
+leg is one of:
 
   debit ACCOUNT AMOUNT CURRENCY
   credit ACCOUNT AMOUNT CURRENCY
-  post ACCOUNT AMOUNT CURRENCY RESERVATION               debits the amount out of the reservation, and frees the rest
-  release ACCOUNT CURRENCY RESERVATION                   frees the reservation, if it is still there
+  post ACCOUNT AMOUNT CURRENCY RESERVATION               debits the amount out of the reservation, and releases the rest
+  release ACCOUNT CURRENCY RESERVATION                   releases the reservation, if it is still there
   reserve ACCOUNT AMOUNT CURRENCY RESERVATION DURATION
 
-Exit codes: 0 COMMITTED; 1 ABORTED, or the id has other content; 2 an argument was refused; 4 surely never sent; 7 UNKNOWN (run
-the same command again).
+Exit codes:
+  0   COMMITTED
+  1   ABORTED, or the id was used with different content
+  2   an argument was refused
+  4   the request was never sent
+  7   UNKNOWN (run the same command again)
 
 Examples:
   covenant correct --participant ledger-a --leg 'post alice 1000 THB order-7' --id correction:ledger-a:order-7/3/do")]
@@ -35,7 +40,7 @@ pub(crate) struct Args {
     /// The ledger's name.
     #[arg(long, value_name = "NAME", value_parser = parse::name)]
     participant: String,
-    /// One leg, in quotes; repeat it for each.
+    /// One leg, in quotes. Repeat the flag for each leg.
     #[arg(long = "leg", value_name = "LEG", required = true, value_parser = parse_leg)]
     legs: Vec<Leg>,
     /// The id that `covenant reconcile` gives. Each id is booked only once.
@@ -50,7 +55,8 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     if !is_correction_at(&args.id, &args.participant) {
         let why = format!(
-            "{} is no id of a correction at this ledger; give the one that `covenant reconcile` proposes, such as correction:{}:ID",
+            "{} is not a valid correction id for this ledger; give the id that `covenant reconcile` \
+             proposes, such as correction:{}:ID",
             args.id, args.participant
         );
         return Err(Failure::usage("INVALID_ARGUMENT", why));

@@ -28,8 +28,9 @@ const MAX_SEARCHED_PAGES: usize = 10_000;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-LEGS has the debits and credits, and what was reserved, posted or released; amounts are in minor units. Effects that an older
-release stored show only debits and credits. NOTE is the reason of a correction. A search by prefix reads the whole ledger.
+LEGS lists the debits and credits, and what was reserved, posted or released. Amounts are in minor units.
+Effects that an older release stored show only debits and credits. NOTE is the reason for a correction. A
+search by prefix reads the whole ledger.
 
 Examples:
   covenant effects --id-prefix order-7/

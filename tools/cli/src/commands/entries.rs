@@ -20,7 +20,7 @@ const COLUMNS: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-HELD-MS is how long the branch held, from PREPARED to COMMITTED. Amounts are in minor units.
+HELD-MS is how long the money was held, from PREPARED to COMMITTED. Amounts are in minor units.
 
 Examples:
   covenant entries --account alice

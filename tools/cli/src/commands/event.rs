@@ -1,4 +1,4 @@
-//! `covenant event`: shows the feed, and lets an operator look after its consumers and dead letters.
+//! `covenant event`: shows the feed, and lets an operator manage its consumers and dead letters.
 
 use std::time::Duration;
 
@@ -20,28 +20,29 @@ use crate::stop::{Stop, unless_stopped};
 use crate::view::event::{EVENTS, LETTERS, event};
 use crate::view::status::{CONSUMERS, consumer};
 
-/// How long `tail --follow` waits for a restart or a take-over.
+/// How long `tail --follow` waits for a restart or a takeover.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Show the newest events; no consumer's position moves.
+    /// Show the newest events. This does not change any consumer's position.
     Tail(TailArgs),
     /// List, reset or delete consumers.
     #[command(subcommand, arg_required_else_help = true)]
     Consumer(ConsumerVerb),
-    /// List, retry or drop the events that consumers have put aside.
+    /// List, retry or drop dead letters: the events that a consumer could not deliver.
     #[command(subcommand, arg_required_else_help = true)]
     Dead(DeadVerb),
 }
 
 #[derive(clap::Args)]
 pub(crate) struct TailArgs {
-    /// Where to begin: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position [default: ten before the end].
+    /// Where to start: oldest, newest, a time (RFC 3339), an age such as 10m, or the position to start after
+    /// [default: the last ten events].
     #[arg(long, value_name = "PLACE", value_parser = orders::place)]
     from: Option<FeedPlace>,
-    /// Wait for more events, until interrupted or no coordinator has answered for 30 s.
+    /// Keep waiting for new events. Stops when interrupted, or when no coordinator has answered for 30 s.
     #[arg(long, short)]
     follow: bool,
     /// Only events of this type; may be repeated.
@@ -64,26 +65,29 @@ pub(crate) struct ReadArgs {
 
 #[derive(clap::Subcommand)]
 pub(crate) enum ConsumerVerb {
-    /// List the consumers, and how far each is behind.
+    /// List the consumers, and how far behind each one is.
     List(ReadArgs),
-    /// Move a consumer back, to get events again under the same ids, or forward, to skip them.
+    /// Move a consumer back to receive events again with the same ids, or forward to skip events.
     Reset {
-        /// Where to continue: oldest, newest, a time (RFC 3339), an age such as 10m, or after a position.
+        /// Where to continue: oldest, newest, a time (RFC 3339), an age such as 10m, or the position to continue
+        /// after.
         #[arg(long, value_name = "PLACE", value_parser = orders::place)]
         to: FeedPlace,
         #[command(flatten)]
         about: ConsumerCommandArgs,
     },
-    /// Forget a consumer that is gone for good.
+    /// Delete a consumer that is no longer used.
     Delete(ConsumerCommandArgs),
 }
 
 #[derive(clap::Subcommand)]
 pub(crate) enum DeadVerb {
-    /// List dead letters. DEAD: refused. WAITING: behind an earlier letter with the same subject. RETRY: about to be
-    /// tried again.
+    /// List dead letters.
+    ///
+    /// A DEAD letter was refused by the receiver. A WAITING letter is queued behind an earlier one with the same
+    /// subject. A RETRY letter is about to be tried again.
     List {
-        /// Only this consumer's letters.
+        /// Only this consumer's dead letters.
         #[arg(value_parser = parse::name)]
         consumer: Option<String>,
         #[command(flatten)]
@@ -91,7 +95,7 @@ pub(crate) enum DeadVerb {
     },
     /// Let the consumer try DEAD letters again.
     Retry(LetterArgs),
-    /// Discard letters; those that waited behind them are then delivered.
+    /// Discard dead letters. The events that were waiting behind them are then delivered.
     Drop(LetterArgs),
 }
 
@@ -162,7 +166,7 @@ async fn tail(args: TailArgs) -> Result<Exit, Failure> {
     loop {
         let frame = match subscription.next().await {
             Err(error) if args.follow && may_pass(&error) => {
-                say("the stream was cut; it goes on where it was, once a coordinator answers");
+                say("the connection was lost; reconnecting to continue from the same position");
                 tokio::time::sleep(RECONNECT_PAUSE).await;
                 subscription =
                     feed.subscribe(&request, RECONNECT_TIMEOUT)
@@ -218,13 +222,13 @@ impl LetterArgs {
 }
 
 impl ConsumerCommandArgs {
-    /// `list` is `consumer` or `dead`: the subcommand whose list shows the order's result.
+    /// `list` is `consumer` or `dead`: the subcommand whose list shows the command's result.
     async fn send(self, order: Order, list: &str) -> Result<Exit, Failure> {
         let (endpoint, confirm) = (self.options.endpoint, self.options.admin.confirm);
         if confirm.etag.is_some() {
             return Err(Failure::usage(
                 "INVALID_ARGUMENT",
-                "a consumer moves all the time and has no etag; leave --etag out",
+                "a consumer has no etag, because its position changes all the time; leave --etag out",
             ));
         }
         let mut request = v1::OperateFeedRequest {

@@ -7,7 +7,7 @@ use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A state, such as PREPARED; without it, all.
+    /// A state, such as PREPARED. Default: all states.
     state: Option<String>,
     #[command(flatten)]
     output: Output,
@@ -18,8 +18,10 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     if let Some(word) = &args.state {
         found.retain(|one| one.state.eq_ignore_ascii_case(&word.replace('-', "_")));
         if found.is_empty() {
-            let why =
-                format!("{word} is no state; `covenant explain` lists them, and the runbook has the codes");
+            let why = format!(
+                "{word} is not a state; `covenant explain` lists the states, and \
+                    docs/operating/runbook.md explains the error codes"
+            );
             return Err(Failure::new(Exit::NotFound, "NOT_FOUND", why));
         }
     }

@@ -1,4 +1,4 @@
-//! `covenant heuristic`: lists and clears branches that were decided by hand or lost.
+//! `covenant heuristic`: lists and clears branches that were decided manually or lost.
 
 use covenant_client::v1::operate_request::Order;
 use covenant_client::v1::{ForgetOrder, HeuristicStatus, ListHeuristicsRequest};
@@ -16,17 +16,23 @@ use crate::view::xid;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
-    /// List branches that were decided by hand or lost, and are not forgotten yet.
+    /// List the branches that were decided manually or lost, and have not been forgotten yet.
     #[command(after_help = "\
-WHAT is what the branch did: COMMIT, ABORT, or HAZARD if its state was lost. DAMAGE says whether that differs from the
-decision; it is empty while that is not known. FORGETTING: the participant has not yet acknowledged `heuristic forget`.")]
+WHAT is the branch's outcome: COMMIT, ABORT, or HAZARD if its state was lost. DAMAGE shows a heuristic
+mismatch: whether that outcome differs from the coordinator's decision. It is empty while that is not known.
+FORGETTING means that the participant has not yet acknowledged `heuristic forget`.")]
     List(ListArgs),
-    /// Remove a heuristic from the list, once its damage is settled.
+    /// Remove a heuristic from the list, after you have corrected any mismatch.
     #[command(after_help = "\
-Settle the damage first: afterwards only the transaction's own record shows it. The participant is told to forget it too,
-unless it is gone for good (HAZARD).
+Correct any heuristic mismatch first, because afterwards only the transaction's own record shows it. The
+participant is told to forget the branch too, unless the participant is permanently gone (HAZARD).
 
-Exit codes: 0 done; 1 not confirmed; 3 no such heuristic; 6 it may not be forgotten yet; 7 it may have been done.
+Exit codes:
+  0   done
+  1   you did not confirm
+  3   no such heuristic
+  6   the heuristic cannot be forgotten yet
+  7   no answer: the command may have taken effect
 
 Examples:
   covenant heuristic forget T100 --participant ledger-b --reason 'corrected by T101'")]
@@ -91,7 +97,7 @@ async fn forget(id: &str, participant: String, args: AdminCommandArgs) -> Result
         .await
 }
 
-/// Gives one order per branch. It stops at the first failure; running it again goes on with the rest.
+/// Sends one admin command per branch. It stops at the first failure; running it again goes on with the rest.
 async fn forget_unjudged(only: Option<String>, args: AdminCommandArgs) -> Result<Exit, Failure> {
     let (operators, confirm) = (args.endpoint.client()?.operators(), &args.admin.confirm);
     let mut all = operators.all_heuristics(READ_TIMEOUT).await?;
@@ -103,7 +109,7 @@ async fn forget_unjudged(only: Option<String>, args: AdminCommandArgs) -> Result
     }
     if confirm.dry_run || count == 0 {
         say(&format!("nothing was done; {count} would be forgotten"));
-    } else if confirm.agrees(&format!("{count} decisions by hand will be forgotten"))? {
+    } else if confirm.agrees(&format!("{count} manual decisions will be forgotten"))? {
         let progress = Progress::default();
         for (done, one) in all.iter_mut().enumerate() {
             progress.show(&format!("{done} of {count} forgotten"));

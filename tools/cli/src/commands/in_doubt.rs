@@ -13,19 +13,22 @@ use crate::view::in_doubt::{self as view, AT_COORDINATOR, AT_PARTICIPANT};
 /// List the branches in doubt: they voted YES, and wait for the decision or have not acknowledged it.
 #[derive(clap::Args)]
 #[command(after_help = "\
-With --participant-endpoint the participant itself is asked, which works while its coordinator is down; branches that were
-decided by hand and are not forgotten are shown, too. AGE is then how long it has been so since the participant's start.
+By default the coordinator is asked, and --page-size counts transactions. AGE is the time since the decision,
+or since the transaction was first requested if there is no decision. ATTEMPTS is how many times COMMIT was
+sent since the coordinator started. HOLDS is the amount that a ledger holds for the branch, in minor units,
+with debits negative. The coordinator forgets HOLDS when it restarts.
 
-HOLDS is what a ledger holds for the branch, in minor units; a debit is negative. The coordinator forgets it when it restarts.
+With --participant-endpoint the participant is asked instead, which works while its coordinator is down. That
+list also includes branches that were decided manually and not yet forgotten. AGE is then the time that the
+branch has been in its state, counted from the participant's start at the earliest.
 
-AGE is the time since the decision or, without one, since the transaction was first asked for; ATTEMPTS how often COMMIT was
-sent since the coordinator's start. A page counts transactions.
+`abort decided, not confirmed` means that the branch will never commit, but its participant has not yet
+confirmed that it released the hold.
 
-`abort decided, not confirmed` is a branch that will never commit, but whose participant has not said that it released it.
-
-UNDECIDABLE is a branch that its participant has asked about, and whose decision is not in this log: the log was lost, restored
-or damaged. These come last. If only the participant knows the transaction's id, the table shows the attempt (XID) instead, and
-filters on ids keep the branch. AGE counts from the first question. NEXT is the command that shows more.
+UNDECIDABLE means that a participant asked about the branch, but the decision is not in this log because the
+log was lost, restored or corrupt. These branches are listed last. Their AGE counts from the participant's
+first inquiry, and NEXT is a command that shows more. If only the participant knows the transaction's id, the
+table shows the attempt (XID) instead, and filters on ids do not hide the branch.
 
 Examples:
   covenant in-doubt
@@ -73,8 +76,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     if page.undecidable.iter().any(|one| !one.quarantined) {
         say(
-            "this log cannot decide the UNDECIDABLE branches. URL is the participant's own address, where you see their ids \
-             and amounts; then follow docs/operating/runbook.md, After a lost log",
+            "this log has no decision for the UNDECIDABLE branches. To see their ids and amounts, \
+             replace URL with the participant's own address; then follow docs/operating/runbook.md, \
+             After a lost log",
         );
     }
     args.output
@@ -86,20 +90,20 @@ async fn at_participant(args: &Args, url: &str) -> Result<Exit, Failure> {
     let page = participant_client::branches(&link, args.page.page_size, &args.page.page_token).await?;
     if !page.joined {
         say(&format!(
-            "{} is away from its coordinator: {}",
+            "{} is disconnected from its coordinator: {}",
             page.participant, page.away
         ));
     }
     let holds = match search::holds(&link, &page.branches).await {
         Ok(holds) => {
             if holds.contains(&None) {
-                say("what some of them hold is not shown: older branches hold too much");
+                say("the holds of some branches are not shown, because older branches have too many holds");
             }
             holds
         }
         Err(error) => {
             if !matches!(error, Error::WrongServer { .. }) {
-                say(&format!("what they hold is not shown: {error}"));
+                say(&format!("the holds are not shown: {error}"));
             }
             vec![None; page.branches.len()]
         }

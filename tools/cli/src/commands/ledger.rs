@@ -51,12 +51,21 @@ const MAX_CONCURRENT_STREAMS: u32 = 256;
 /// Run a ledger, the demo participant.
 #[derive(clap::Args)]
 #[command(after_help = "\
-It dials the coordinator, joins under its name, and comes again by itself when the coordinator was away. When it is ready it
-prints one line on stdout: {\"ready\":true,\"listen\":\"127.0.0.1:7410\",\"joined\":true,...}; `joined` is false if the
-coordinator was not reached within 3 s. SIGTERM and SIGINT stop it; what is prepared stays prepared.
+The ledger connects to the coordinator and joins under its name. If the connection is lost, it reconnects
+automatically. SIGTERM and SIGINT stop it, and prepared branches stay prepared.
 
-Exit codes: 0 stopped; 2 a wrong argument or a directory of something else or in memory; 4 its PostgreSQL was not reached; 5 not allowed; 6 the port or the directory is in
-use, the directory has a newer format, or another process has taken its place in its database; 70 the log is damaged or cannot be made durable.
+When it is ready, it prints one line on stdout:
+{\"ready\":true,\"listen\":\"127.0.0.1:7410\",\"joined\":true,...}. `joined` is false if the coordinator was
+not reached within 3 s.
+
+Exit codes:
+  0   stopped
+  2   an argument is wrong, or the directory is in memory or belongs to something else
+  4   its PostgreSQL was not reached
+  5   permission was denied
+  6   the port or the directory is in use, the directory has a newer format, or another process has taken its
+      place in its database
+  70  the log is corrupt or cannot be written to disk
 
 Examples:
   covenant ledger --name ledger-a --data-dir data/a --open alice=500000:THB
@@ -68,34 +77,36 @@ pub(crate) struct Args {
     /// The name under which the ledger joins. It must stay the same for the life of its data.
     #[arg(long, value_name = "NAME", value_parser = Name::new)]
     name: Name,
-    /// The directory of its store, on a disk (not tmpfs); a new store is created if it is missing or empty.
+    /// The data directory, which must be on a disk (not tmpfs). If it is missing or empty, a new store is created.
     #[arg(long, value_name = "DIR", required_unless_present = "postgres")]
     data_dir: Option<PathBuf>,
     /// Keep the ledger in a PostgreSQL database instead, e.g. postgresql://user@host/database. Its tables are created
-    /// if there are none.
+    /// if they do not exist.
     #[arg(long, value_name = "URL", conflicts_with_all = ["data_dir", "checkpoint_records", "no_init"])]
     postgres: Option<String>,
     #[command(flatten)]
     init: InitArgs,
     #[command(flatten)]
     insecure: crate::tls::InsecureArgs,
-    /// The coordinator to join, as http://HOST:PORT or https://HOST:PORT; for a cluster, several with commas.
+    /// The coordinator to join, as http://HOST:PORT or https://HOST:PORT. For a cluster, separate several addresses
+    /// with commas.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:7400")]
     coordinator: String,
-    /// The address to listen on; port 0 takes a free one and says which in the ready line.
+    /// The address to listen on. Port 0 picks a free port, which the ready line reports.
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 7410)))]
     listen: SocketAddr,
-    /// The HTTP address of /metrics, /livez and /readyz; port 0 takes a free one. Default: not served.
+    /// The HTTP address for /metrics, /livez and /readyz. Port 0 picks a free port. Default: not served.
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<SocketAddr>,
-    /// The collector of traces, over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: that of the variable
+    /// Where to send traces over OTLP/gRPC, such as http://127.0.0.1:4317, or off. Default: the variable
     /// OTEL_EXPORTER_OTLP_ENDPOINT, or off.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String>,
-    /// Open an account with an amount in minor units, unless it exists, e.g. alice=500000:THB; may be repeated.
+    /// Open an account with a balance in minor units, such as alice=500000:THB. An existing account is not changed.
+    /// May be repeated.
     #[arg(long, value_name = "NAME=AMOUNT:CURRENCY")]
     open: Vec<OpenSpec>,
-    /// Write a checkpoint of the journal after this many records, so that the next start replays no more than those.
+    /// Write a checkpoint after this many log records. A restart replays only the records after the last checkpoint.
     #[arg(long, value_name = "N", default_value_t = CHECKPOINT_RECORDS, value_parser = clap::value_parser!(u64).range(1..))]
     checkpoint_records: u64,
     /// For tests: abort the process at a crash point of protocol.md, section 9.
@@ -237,7 +248,10 @@ async fn serve_database(url: &str, start: Start) -> Result<(), Failure> {
         match open_database(url, &start).await {
             Err(error) if error.is_transient() && Instant::now() < until => {
                 let why = Failure::from(error).message;
-                tracing::warn!(why, "the database went away during the start, which begins anew");
+                tracing::warn!(
+                    why,
+                    "the database connection was lost during startup; starting again"
+                );
                 tokio::time::sleep(Duration::from_millis(START_PAUSE_MS)).await;
             }
             opened => return serve(start, opened?).await,
@@ -344,7 +358,7 @@ async fn wait_joined(handle: &Handle) -> Option<String> {
         JoinState::Joined { .. } => return None,
         JoinState::Ended { reason } => reason.to_string(),
     };
-    tracing::warn!(reason, "not joined; it goes on trying");
+    tracing::warn!(reason, "not joined yet; still trying to connect");
     Some(reason)
 }
 
@@ -396,7 +410,7 @@ fn postgres_failure(error: &covenant_postgres::Error) -> Failure {
     match error {
         Pg::ReadOnly => Failure::new(Exit::WrongState, "POSTGRES", message),
         down if down.is_away() => {
-            let why = format!("{message}; start it, or correct --postgres");
+            let why = format!("{message}; start the database, or correct --postgres");
             Failure::new(Exit::NeverSent, "POSTGRES", why)
         }
         Pg::Address(_)

@@ -45,8 +45,8 @@ use crate::output::Output;
 use crate::server_kind;
 
 const TOUR: &str = "\
-A first tour (the three servers run until they are stopped: end each line with &, or give each a terminal):
-  covenant demo                                            the case study, crashes included
+A first tour (the three servers keep running, so end their lines with & or use a terminal for each):
+  covenant demo                                            transfers that survive crashes
   covenant serve --data-dir data/c1                        a coordinator
   covenant ledger --name ledger-a --data-dir data/ledger-a --open alice=500000:THB
   covenant ledger --name ledger-b --data-dir data/ledger-b --listen 127.0.0.1:7411 --open bob=0:THB
@@ -84,14 +84,14 @@ pub(crate) enum Command {
     Status(status::Args),
     /// Serve the operators' web page.
     Page(page::Args),
-    /// Say what a state means.
+    /// Explain what a state means.
     Explain(explain::Args),
     /// List the branches in doubt.
     InDoubt(in_doubt::Args),
     /// Inspect, abort or retry transactions.
     #[command(subcommand, visible_alias = "transaction", arg_required_else_help = true)]
     Tx(tx::Verb),
-    /// Start, follow and resolve sagas: long processes that commit step by step.
+    /// Start, watch and resolve sagas: long processes that commit step by step.
     #[command(subcommand, arg_required_else_help = true)]
     Saga(saga::Verb),
     /// Show the events of committed transactions, their consumers and dead letters.
@@ -100,34 +100,34 @@ pub(crate) enum Command {
     /// List, drain or retire participants.
     #[command(subcommand, arg_required_else_help = true)]
     Participant(participant::Verb),
-    /// Decide a prepared branch by hand at its participant, when the coordinator cannot say.
+    /// Decide a prepared branch manually at its participant, when the coordinator cannot.
     #[command(subcommand, arg_required_else_help = true)]
     Branch(branch::Verb),
-    /// List branches that were decided by hand or lost, and clear them once settled.
+    /// List branches that were decided manually or lost, and clear them once they are corrected.
     #[command(subcommand, arg_required_else_help = true)]
     Heuristic(heuristic::Verb),
     /// List unreadable log records, and decide the transactions that they block.
     #[command(subcommand, arg_required_else_help = true)]
     Quarantine(quarantine::Verb),
     Notify(Box<notify::Args>),
-    /// List notifications, and resend or settle them by hand.
+    /// List notifications, and resend or settle them manually.
     #[command(subcommand, arg_required_else_help = true)]
     Notification(notification::Verb),
-    /// Compare ledgers, events and notifications with what their coordinator decided, and correct the books.
+    /// Compare ledgers, events and notifications with what their coordinator decided, and correct the ledgers.
     Reconcile(reconcile::Args),
     /// Book one correction at one ledger, as `reconcile` proposes it.
     Correct(correct::Args),
-    /// Look at the log of a server that has stopped, check it, or move it to etcd and back.
+    /// Read or verify the log of a stopped server, or move a log to etcd and back.
     #[command(subcommand, arg_required_else_help = true)]
     Log(log::Verb),
     Backup(backup::Args),
     Restore(restore::RestoreArgs),
     Move(restore::MoveArgs),
     Retire(restore::RetireArgs),
-    /// List or verify the audit trail of operators' orders.
+    /// List or verify the audit trail of admin commands.
     #[command(subcommand, arg_required_else_help = true)]
     Audit(audit::Verb),
-    /// Drain a coordinator, or let it serve on a log that lost its end.
+    /// Drain a coordinator, or let it resume after the end of its log was lost.
     #[command(subcommand, arg_required_else_help = true)]
     Coordinator(coordinator::Verb),
     /// List the coordinators that share a log on etcd, or hand the log to a standby.
@@ -141,20 +141,20 @@ pub(crate) enum Command {
     Effects(effects::Args),
     /// Show the open reservations of a ledger.
     Reservations(reservations::Args),
-    /// Look at the coordinator's configuration.
+    /// Show the coordinator's configuration.
     #[command(subcommand, arg_required_else_help = true)]
     Config(config::Verb),
     /// Issue, renew and revoke certificates and tokens with a small private authority.
     Pki(pki::Args),
     /// Print a completion script for a shell.
     Completion(completion::Args),
-    /// Watch transfers survive crashes: real processes on this machine, about ten seconds.
+    /// Watch transfers survive crashes of real processes on this machine. Takes about ten seconds.
     Demo(demo::Args),
-    /// Measure transfers over a coordinator and its ledgers, started here or already running.
+    /// Measure the throughput and latency of transfers, on new servers or on running ones.
     Bench(Box<bench::Args>),
-    /// Check that a participant keeps the rules of the protocol.
+    /// Check that a participant follows the rules of the protocol.
     Conformance(Box<conformance::Args>),
-    /// A child process of `covenant bench`: callers, or a server of the floor.
+    /// A child process of `covenant bench`: callers, or a server of the baseline.
     #[command(hide = true)]
     BenchChild(bench::ChildArgs),
     /// A child process of `covenant demo --orders`: the shop's services.

@@ -1,4 +1,4 @@
-//! `covenant notification` lists notifications, and resends or settles those that wait for a person.
+//! `covenant notification` lists notifications, and resends or settles those that wait for an operator.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, say};
 use crate::parse::{self, time_text};
 
-/// The most messages that one order by filter changes.
+/// The most messages that one command with a filter changes.
 const MAX_CHANGED: u32 = 100_000;
 /// This many changes share a commit. The service waits for each commit.
 const CHANGES_PER_COMMIT: usize = 500;
@@ -83,13 +83,13 @@ pub(crate) enum Verb {
         #[command(flatten)]
         output: Output,
     },
-    /// Let the service try messages again. A held one may then arrive twice.
+    /// Send messages again. A held message may already have been sent, so it can arrive twice.
     #[command(after_help = "\
 Examples:
   covenant notification resend T1/1 --channel push --reason \"the customer asked\"
   covenant notification resend --state failed --channel email --detail 5.7.1 --reason \"the server is fixed\" --dry-run")]
     Resend(ChangeArgs),
-    /// Close messages without sending them.
+    /// Mark messages as settled without sending them.
     Settle(ChangeArgs),
     /// Check a recipients file, and show how it is read.
     Recipients {
@@ -112,10 +112,10 @@ pub(crate) struct ChangeArgs {
     events: Vec<String>,
     #[command(flatten)]
     filter: FilterArgs,
-    /// The reason; it is recorded.
+    /// The reason, which is recorded.
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     reason: String,
-    /// Who gives the order; it is recorded. By default the user and the host.
+    /// The operator's name, which is recorded. Default: USER@HOST.
     #[arg(long, value_name = "NAME", env = "COVENANT_ACTOR")]
     actor: Option<String>,
     /// Show the messages, and change nothing.
@@ -217,7 +217,7 @@ async fn change(args: ChangeArgs, verb: &str, to: State) -> Result<Exit, Failure
         ));
     }
     if rows.is_empty() {
-        say("No message fits the filter. Nothing was changed.");
+        say("No message matches the filter. Nothing was changed.");
     } else if args.dry_run {
         say(&format!("{what}. Nothing was changed."));
     } else if args.yes || agrees(&what)? {

@@ -26,13 +26,20 @@ enum OnUnknown {
 #[derive(clap::Args)]
 #[command(
     mut_arg("on_dead", |arg| arg.default_value("continue")),
-    mut_arg("concurrency", |arg| arg.help("How many messages of a channel are under way at a time, 1 to 256")),
+    mut_arg("concurrency", |arg| arg.help("How many messages each channel sends at a time, 1 to 256")),
     after_help = "\
-A repeated event sends nothing again. But after a crash or a time-out nobody knows whether the server took a message: it is then sent
-again under the same id, or held for `covenant notification`. When the service runs it prints one line on stdout: {\"ready\":true,...}.
+A duplicate event sends no second message. After a crash or a timeout, however, the service cannot know
+whether the server accepted a message. It then either sends the message again with the same id, or holds it
+until an operator uses `covenant notification`.
 
-Exit codes: 0 stopped; 2 a wrong argument, file or database; 4 PostgreSQL was not reached; 5 a wrong role or name (other refused
-credentials are tried again); 6 another process has the database or the consumer's name, or the next events have expired.
+When the service is ready, it prints one line on stdout: {\"ready\":true,...}.
+
+Exit codes:
+  0   stopped
+  2   an argument, a file or the database is wrong
+  4   PostgreSQL was not reached
+  5   the credentials have the wrong role or name (if they are refused for another reason, it keeps trying)
+  6   another process is using the database or the consumer's name, or the next events have expired
 
 Example:
   covenant notify --recipients people.csv --smtp smtp+plain://127.0.0.1:8025 --mail-from bank@example.com")]
@@ -59,13 +66,14 @@ pub(crate) struct Args {
     /// Log in to the mail server as this user.
     #[arg(long, value_name = "NAME", requires = "smtp")]
     smtp_user: Option<String>,
-    /// That user's password. It is read again when it changes. Default: the variable COVENANT_SMTP_PASSWORD.
+    /// A file with that user's password. It is read again when it changes. Default: the variable
+    /// COVENANT_SMTP_PASSWORD.
     #[arg(long, value_name = "FILE", requires = "smtp_user")]
     smtp_password_file: Option<PathBuf>,
     /// The name that this machine gives the mail server in EHLO. Default: the domain of --mail-from.
     #[arg(long, value_name = "HOST", requires = "smtp")]
     smtp_hello: Option<String>,
-    /// The longest wait for an answer of the mail server; five times that after the text of a mail.
+    /// The timeout for each reply from the mail server. The reply to a message's text may take five times as long.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse::duration)]
     smtp_timeout: Duration,
     /// The http or https URL of the push gateway.

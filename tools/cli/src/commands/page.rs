@@ -15,13 +15,15 @@ use crate::stop::StopArgs;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-It prints one line on stdout: {\"ready\":true,\"page\":\"http://127.0.0.1:7480\"}, and keeps working while the coordinator is down.
-With TLS, people sign in with their own tokens; for --tls-dir use `covenant pki issue monitor page --host HOST`.
+It prints one line on stdout: {\"ready\":true,\"page\":\"http://127.0.0.1:7480\"}, and keeps working while the
+coordinator is down. With TLS, people sign in with their own tokens; for --tls-dir use
+`covenant pki issue monitor page --host HOST`.
 
 Examples:
   covenant page --participant ledger-a=http://127.0.0.1:7410 --participant ledger-b=http://127.0.0.1:7411")]
 pub(crate) struct Args {
-    /// The coordinator, as http://HOST:PORT or https://HOST:PORT; several with commas.
+    /// The coordinator's address, as http://HOST:PORT or https://HOST:PORT. For a cluster, separate several addresses
+    /// with commas.
     #[arg(
         long,
         alias = "endpoint",
@@ -33,16 +35,19 @@ pub(crate) struct Args {
     /// Where to serve the page.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7480")]
     listen: SocketAddr,
-    /// A participant's own address, for decisions by hand and the books. Give it for every ledger.
+    /// A participant's own address, which the page needs to decide branches manually and to show balances. Give it
+    /// for every ledger.
     #[arg(long, value_name = "NAME=URL", value_parser = participant)]
     participant: Vec<NamedUrl>,
     /// A host name under which people open the page without TLS; may be repeated.
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
-    /// The database of `covenant notify`, to resend and settle on the page: an SQLite file or a postgresql:// URL.
+    /// The database of `covenant notify`, so that the page can resend and settle notifications: an SQLite file or a
+    /// postgresql:// URL.
     #[arg(long, value_name = "DATABASE")]
     notifications: Option<String>,
-    /// Let anybody sign in off loopback, if the coordinator has no TLS.
+    /// Allow an address other than loopback when the coordinator has no TLS. Anybody who can reach the page can then
+    /// sign in.
     #[arg(long, env = "COVENANT_INSECURE", help_heading = "TLS")]
     insecure: bool,
     #[command(flatten)]
@@ -80,13 +85,15 @@ pub(crate) struct BesideArgs {
     /// Also serve the operators' web page here, such as 127.0.0.1:7480.
     #[arg(long, value_name = "ADDRESS")]
     page: Option<SocketAddr>,
-    /// A participant's own address, for the page's decisions by hand and books. Give it for every ledger.
+    /// A participant's own address, which the page needs to decide branches manually and to show balances. Give it
+    /// for every ledger.
     #[arg(long, value_name = "NAME=URL", requires = "page", value_parser = participant)]
     page_participant: Vec<NamedUrl>,
     /// A host name under which people open the page without TLS; may be repeated.
     #[arg(long, value_name = "NAME", requires = "page")]
     page_host: Vec<String>,
-    /// The database of `covenant notify`, to resend and settle on the page: an SQLite file or a postgresql:// URL.
+    /// The database of `covenant notify`, so that the page can resend and settle notifications: an SQLite file or a
+    /// postgresql:// URL.
     #[arg(long, value_name = "DATABASE", requires = "page")]
     page_notifications: Option<String>,
 }

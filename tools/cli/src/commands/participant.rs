@@ -19,12 +19,15 @@ use crate::parse;
 pub(crate) enum Verb {
     /// List every participant that ever joined, and the services that run the actions of sagas.
     #[command(after_help = "\
-SINCE is when the present session began. IN-PROGRESS and IN-DOUBT count the participant's branches. With `-o wide`, INCARNATION
-counts its starts, VERSION is the protocol version, and it may forget finished attempts below FLOOR. UNDECIDABLE counts
-branches whose decision this log does not have.
+SINCE is when the current session began. IN-PROGRESS and IN-DOUBT count the participant's branches.
+UNDECIDABLE counts the branches whose decision is not in this log.
 
-Services follow the last page, in a second table or under the key `services`; with `-o jsonl`, ask for them with --services.
-WAITING-ACTIONS counts the steps of sagas that wait for the service's answer or for their next try.")]
+With `-o wide`, INCARNATION is the number of times that the participant has started, and VERSION is its
+protocol version. FLOOR is its low-water mark: it may forget finished attempts below that mark.
+
+Services are listed after the last page, in a second table or under the key `services`. With `-o jsonl`, use
+--services to list them. WAITING-ACTIONS counts the saga steps that are waiting for the service's answer or
+for a retry.")]
     List {
         /// List only the services.
         #[arg(long)]
@@ -34,10 +37,13 @@ WAITING-ACTIONS counts the steps of sagas that wait for the service's answer or 
     },
     /// Show one participant in full.
     #[command(after_help = "\
-RETRIES counts branches that were sent COMMIT more than once and have not acknowledged. ROUND-TRIP-MS is the smoothed time from
-PREPARE to the vote, including the participant's own work and forced write.
+RETRIES counts branches that were sent COMMIT more than once and have not acknowledged. ROUND-TRIP-MS is the
+smoothed time from PREPARE to the vote, including the participant's own work and fsync.
 
-Exit codes: 0 shown; 3 no participant of that name ever joined; 4 not reached.")]
+Exit codes:
+  0   shown
+  3   no participant of that name ever joined
+  4   the server was not reached")]
     Show {
         /// The name under which it joined.
         #[arg(value_parser = parse::name)]
@@ -47,23 +53,28 @@ Exit codes: 0 shown; 3 no participant of that name ever joined; 4 not reached.")
         #[command(flatten)]
         output: Output,
     },
-    /// Ask a participant or an action service which steps of sagas it remembers: its commits, or its barrier's rows.
+    /// Ask a participant or an action service which saga steps it has records of.
     History(super::saga::lost::HistoryArgs),
-    /// Refuse new transactions with a participant and let running ones finish. Lasts until undrain, also across restarts.
+    /// Refuse new transactions with a participant and let running ones finish. This lasts until `undrain`, even
+    /// across restarts.
     Drain(Args),
-    /// Accept new transactions with it again.
+    /// Accept new transactions with a participant again.
     Undrain(Args),
-    /// Release the name of a participant that is gone for good.
+    /// Release the name of a participant that is permanently gone.
     ///
-    /// Its undecided transactions abort. Its branches of committed ones become hazards, to be forgotten one by one
-    /// (covenant heuristic list). If it does come back, it may still finish them.
+    /// Its undecided transactions abort. Its branches of committed transactions become hazards, which you must forget
+    /// one by one (covenant heuristic list). If the participant does come back, it can still finish those branches.
     Retire(Args),
 }
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Exit codes: 0 done; 1 not confirmed; 3 no participant of that name ever joined; 6 refused in the present state; 7 it may have
-been done.
+Exit codes:
+  0   done
+  1   you did not confirm
+  3   no participant of that name ever joined
+  6   the current state does not allow the command
+  7   no answer: the command may have taken effect
 
 Examples:
   covenant participant drain ledger-b --reason 'moves to another machine'
@@ -109,7 +120,7 @@ async fn services(client: &Client) -> Result<Vec<Object>, Failure> {
         .status(Duration::from_secs(60), READ_TIMEOUT)
         .await?;
     if status.sagas.is_none() {
-        say("this coordinator does not list services; it is an older version, or has not opened its log");
+        say("this coordinator does not list services; it is an older version, or has not opened its log yet");
     }
     Ok(lists::services(&status))
 }

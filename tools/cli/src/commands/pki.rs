@@ -69,13 +69,14 @@ enum Verb {
     },
     /// Revoke every certificate and token of an identity.
     Revoke(Who),
-    /// Replace the authority: `rotate`, `renew`, `rotate --finish`. Copy the directories after each step.
+    /// Replace the authority in three steps: `rotate`, `renew` and `rotate --finish`. Copy the directories to their
+    /// machines after each step.
     Rotate {
         /// Stop trusting the old authority. Every machine must have its renewed certificate by now.
         #[arg(long)]
         finish: bool,
     },
-    /// List authorities, certificates and tokens. A replaced one stays valid until it expires.
+    /// List authorities, certificates and tokens. A replaced credential stays valid until it expires.
     List,
 }
 
@@ -83,7 +84,7 @@ enum Verb {
 struct Who {
     /// coordinator, participant, consumer, caller, viewer, operator or monitor.
     role: Role,
-    /// The name for the audit. A participant or consumer can act only under this name.
+    /// The name that appears in the audit trail. A participant or consumer can act only under this name.
     name: String,
 }
 
@@ -95,7 +96,7 @@ struct IssueArgs {
     /// Without it, the hosts of the identity's last certificate are kept.
     #[arg(long, value_delimiter = ',')]
     host: Vec<String>,
-    /// A further role under the same name; repeatable.
+    /// An additional role under the same name; may be repeated.
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     also: Vec<Role>,
     /// How long it is valid, e.g. 30d or 12h; never longer than the authority.
@@ -147,7 +148,8 @@ fn carry_out(Args { dir, verb, .. }: &Args) -> Result<(Vec<Issued>, String), Err
         ),
         Verb::Issue(args) => issue(&authority, args, &dir, is_rotating)?,
         Verb::Renew { role, name } => {
-            let finish = is_rotating.then(|| format!(" When all have theirs:\nnext: {pki} rotate --finish"));
+            let finish = is_rotating
+                .then(|| format!(" When every machine has its copy:\nnext: {pki} rotate --finish"));
             (
                 authority.renew(role.zip(name.as_deref()))?,
                 copy + &finish.unwrap_or_default(),
@@ -163,7 +165,9 @@ fn carry_out(Args { dir, verb, .. }: &Args) -> Result<(Vec<Issued>, String), Err
             let advice = match finish {
                 true if authority.finish_rotation()? => format!("The old authority is dropped. {copy}"),
                 true => format!("There is no old authority to drop. {copy}"),
-                false if authority.rotate()? => format!("{copy} When all have theirs:\nnext: {pki} renew"),
+                false if authority.rotate()? => {
+                    format!("{copy} When every machine has its copy:\nnext: {pki} renew")
+                }
                 false => format!("A rotation is already under way. {copy}\nnext: {pki} renew"),
             };
             (authority.authorities()?, advice)

@@ -16,18 +16,26 @@ type Names = Vec<String>;
 pub(crate) enum Verb {
     /// List log records that cannot be decoded.
     #[command(after_help = "\
-A record without XID may concern any attempt from before the last start, and one without TRANSACTION any id: questions about
-those are answered UNKNOWN. RESOLVED is an operator's decision. WAITING: the record still needs an operator.")]
+A record without an XID could belong to any attempt from before the last start, and a record without a
+TRANSACTION could belong to any id. The coordinator answers UNKNOWN for all of those. RESOLVED shows an
+operator's decision. WAITING means that the record still needs an operator.")]
     List(ListArgs),
     /// Decide an attempt whose record cannot be decoded.
     Resolve(ResolveArgs),
     /// Stop reporting the records that have no XID.
     #[command(after_help = "\
-Such a record may concern any attempt from before the last start. First decide every branch that is in doubt and answered
-UNKNOWN: at its participant (covenant in-doubt --participant-endpoint URL), or with `quarantine resolve`. Afterwards `covenant
-status` no longer reports the record. What it may concern stays UNKNOWN: it is not run again, and no abort is presumed.
+A record without an XID could belong to any attempt from before the last start. First decide every branch that
+is in doubt and gets the answer UNKNOWN. Do that at its participant (covenant in-doubt --participant-endpoint
+URL), or with `quarantine resolve`.
 
-Exit codes: 0 done; 1 not confirmed; 6 there is no such record; 7 it may have been done.
+After this command, `covenant status` no longer reports the record. The attempts that it could belong to stay
+UNKNOWN: they are not run again, and they are not presumed to have aborted.
+
+Exit codes:
+  0   done
+  1   you did not confirm
+  6   there is no such record
+  7   no answer: the command may have taken effect
 
 Examples:
   covenant quarantine dismiss --reason 'all that was in doubt is decided'")]
@@ -36,14 +44,19 @@ Examples:
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("decision").required(true).args(["commit", "abort"])), after_help = "\
-Its participants keep their holds, and get this decision when they next ask. Check first what each of them did: if one
-committed, the decision was COMMIT. The order is final and cannot be repeated. If the record names the transaction, callers
-are told the outcome too, marked as heuristic.
+The participants keep their holds until they next ask, and then get this decision. First check what each of
+them did: if one committed, the decision was COMMIT. This command is final and cannot be repeated. If the
+record names the transaction, callers also get the outcome, marked as heuristic.
 
-With --commit, name every participant of the transaction, also one that is disconnected. The coordinator refuses a name that it
-does not know, and a list without a participant that has asked it for this decision.
+With --commit, name every participant of the transaction, including disconnected ones. The coordinator refuses
+a name that it does not know. It also refuses a list that omits a participant that has asked for this
+decision.
 
-Exit codes: 0 done; 1 not confirmed; 6 no unreadable record blocks this attempt, or the list is wrong; 7 it may have been done.
+Exit codes:
+  0   done
+  1   you did not confirm
+  6   no unreadable record blocks this attempt, or the list is wrong
+  7   no answer: the command may have taken effect
 
 Examples:
   covenant quarantine resolve XID --commit ledger-a,ledger-b --reason 'ledger-a committed it'

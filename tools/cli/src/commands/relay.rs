@@ -16,12 +16,18 @@ const SECRET_VARIABLE: &str = "COVENANT_WEBHOOK_SECRET";
 /// Publish events to Kafka, a webhook or stdout, as CloudEvents.
 #[derive(clap::Args)]
 #[command(after_help = "\
-Each event is delivered at least once, in order within its subject. One that the receiver refuses becomes a dead letter: see
-`covenant event dead --help`. The relay waits for a source or receiver that is down. When it runs it prints one line on stdout
-(with --to - on stderr): {\"ready\":true,...}. SIGTERM and SIGINT stop it.
+Each event is delivered at least once, in order within its subject. An event that the receiver refuses becomes
+a dead letter (see `covenant event dead --help`). If the source or the receiver is down, the relay waits for
+it. SIGTERM and SIGINT stop the relay.
 
-Exit codes: 0 stopped; 2 a wrong argument; 5 a wrong role or name (other refused credentials are tried again); 6 a newer relay
-took the consumer's name, the next events have expired or are damaged, or stdout was closed.
+When it is ready, it prints one line on stdout: {\"ready\":true,...}. With `--to -` that line goes to stderr.
+
+Exit codes:
+  0   stopped
+  2   an argument is wrong
+  5   the credentials have the wrong role or name (if they are refused for another reason, it keeps trying)
+  6   a newer relay took the consumer's name, the next events have expired or are corrupt, or stdout was
+      closed
 
 Examples:
   covenant relay --consumer warehouse --to kafka://localhost:9092/transfers
@@ -35,20 +41,22 @@ pub(crate) struct Args {
     /// Where to read: feed (the coordinator's events), or a service's outbox: `postgres://USER@HOST/DATABASE` or sqlite:PATH.
     #[arg(long, value_name = "SOURCE", default_value = "feed")]
     from: String,
-    /// Read this logical slot of PostgreSQL instead of the outbox table. It is created at the first start.
+    /// Read from this PostgreSQL logical replication slot instead of the outbox table. The slot is created at the
+    /// first start.
     #[arg(long, value_name = "NAME", conflicts_with = "no_coordinator")]
     slot: Option<String>,
-    /// Only the feed's events of this type; may be given many times.
+    /// Only the feed's events of this type; may be repeated.
     #[arg(long = "type", value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
     types: Vec<String>,
     /// Only the feed's events whose subject begins with this.
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     subject_prefix: Option<String>,
-    /// The `source` attribute of the CloudEvents; /covenant for the feed. Set it if several coordinators share a receiver.
+    /// The `source` attribute of the CloudEvents. For the feed, the default is /covenant. Set it if several
+    /// coordinators share a receiver.
     #[arg(long, value_name = "URI", value_parser = uri)]
     source_uri: Option<String>,
-    /// The webhook's signing secret, whsec_BASE64; two lines during a rotation. It is read again when it changes.
-    /// Default: the variable COVENANT_WEBHOOK_SECRET.
+    /// A file with the webhook's signing secret, as whsec_BASE64. During a rotation, give two secrets on two lines.
+    /// The file is read again when it changes. Default: the variable COVENANT_WEBHOOK_SECRET.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// Trust these certificate authorities (PEM) for the webhook, instead of the system's. A change needs a restart.

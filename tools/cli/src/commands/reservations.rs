@@ -20,8 +20,9 @@ const COLUMNS: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Amounts are in minor units. TRANSACTION made the reservation; it is empty if an older release stored it. IN-USE means that a
-prepared branch is about to post or release it. `covenant reconcile` reports the reservations that nobody will end.
+Amounts are in minor units. TRANSACTION is the transaction that made the reservation. It is empty if an older
+release stored the reservation. IN-USE means that a prepared branch is about to post or release it.
+`covenant reconcile` reports the reservations that nothing will post or release.
 
 Examples:
   covenant reservations

@@ -16,18 +16,26 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, Table, say};
 use crate::parse::{option, time_text};
 
-/// Make a data directory from a backup. No server needs to run.
+/// Create a data directory from a backup. No server needs to be running.
 #[derive(clap::Args)]
 #[command(after_help = "\
-The directory must be missing or empty. A restore that was cut short is run again; no server starts on it before that.
+The directory must be missing or empty. If a restore is interrupted, run it again. No server can start on the
+directory until a restore has finished.
 
-A coordinator gets a new lineage. It finishes the commits that the backup has, and answers UNKNOWN, never ABORT, about what came later.
-It starts as SUSPECT: make sure that the old one has stopped, then run `covenant coordinator clear-suspect`.
+A coordinator gets a new lineage. It finishes the commits that are in the backup. For anything later it
+answers UNKNOWN, never ABORT. It starts as SUSPECT: make sure that the old coordinator has stopped, then run
+`covenant coordinator clear-suspect`.
 
-A ledger keeps its lineage, so that decisions still reach its prepared branches. If it lacks commits, its coordinator keeps it
-out (STATE_ROLLED_BACK). docs/operating/runbook.md has all steps under Restore.
+A ledger keeps its lineage, so that decisions still reach its prepared branches. If it lacks commits, its
+coordinator does not let it join (STATE_ROLLED_BACK).
 
-Exit codes: 0 restored; 2 the file is no whole backup; 5 not allowed; 6 the directory is not empty.
+For all the steps, see `Restore a coordinator` and `Restore a ledger` in docs/operating/runbook.md.
+
+Exit codes:
+  0   restored
+  2   the file is not a complete backup
+  5   permission was denied
+  6   the directory is not empty
 
 Examples:
   covenant restore --from c1.backup --dry-run
@@ -39,7 +47,7 @@ pub(crate) struct RestoreArgs {
     /// The directory to create.
     #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
     data_dir: Option<PathBuf>,
-    /// Only check the file and say what it is.
+    /// Only verify the file and describe it.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -51,10 +59,17 @@ pub(crate) struct RestoreArgs {
 /// Move the data of a stopped server to another host, with its identity and its unfinished work.
 #[derive(clap::Args)]
 #[command(after_help = "\
---to writes the file and retires the old directory, so that the two never both run. --from makes the new directory and deletes the
-file. Use a file once only, and delete its copies: after the new server has run, they are old backups, fit only for `covenant restore`.
+On the old host, --to writes the file and retires the directory, so that the old and the new server can never
+both run. On the new host, --from creates the directory and deletes the file.
 
-Exit codes: 0 done; 1 not confirmed; 2 the file is not from `move --to`; 6 the directory is in use, retired or not empty.
+Use a file only once, and delete any copies of it. After the new server has run, a copy is an old backup,
+which you may use only with `covenant restore`.
+
+Exit codes:
+  0   done
+  1   you did not confirm
+  2   the file is not from `move --to`
+  6   the directory is in use, retired or not empty
 
 Examples:
   covenant move --data-dir data/c1 --to c1.move      on the old host
@@ -64,10 +79,10 @@ pub(crate) struct MoveArgs {
     /// The data directory on this host.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Move out: the file to create. Give --reason when you move in.
+    /// On the old host: the file to create. Give --reason later, with --from.
     #[arg(long, value_name = "FILE", group = "direction", conflicts_with = "reason")]
     to: Option<PathBuf>,
-    /// Move in: the file that `move --to` wrote.
+    /// On the new host: the file that `move --to` wrote.
     #[arg(long, value_name = "FILE", group = "direction")]
     from: Option<PathBuf>,
     /// Do not ask for confirmation.
@@ -82,21 +97,25 @@ pub(crate) struct MoveArgs {
 /// Mark the data directory of a stopped server so that nothing starts on it again.
 #[derive(clap::Args)]
 #[command(after_help = "\
-Nothing is deleted: `covenant log` and `covenant backup --data-dir` still read it. To free a participant's name at its
-coordinator, see `covenant participant retire`.
+Nothing is deleted: `covenant log` and `covenant backup --data-dir` can still read the directory. To free a
+participant's name at its coordinator, see `covenant participant retire`.
 
-Exit codes: 0 retired; 1 not confirmed; 2 it is no log; 6 it is in use, damaged, or has unfinished work.
+Exit codes:
+  0   retired
+  1   you did not confirm
+  2   the directory has no log
+  6   the directory is in use, is corrupt, or has unfinished work
 
 Examples:
   covenant retire --data-dir data/c1")]
 pub(crate) struct RetireArgs {
     #[command(flatten)]
     directory: DirectoryArgs,
-    /// Retire the directory even if it is damaged or has unfinished work. Use it when a restore has replaced the
+    /// Retire the directory even if it is corrupt or has unfinished work. Use it when a restore has replaced the
     /// directory.
     #[arg(long)]
     force: bool,
-    /// Only say whether it could be retired.
+    /// Only check whether the directory can be retired.
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation.
@@ -108,10 +127,10 @@ pub(crate) struct RetireArgs {
 
 #[derive(clap::Args, Clone)]
 pub(super) struct AuditArgs {
-    /// The reason; it is recorded in the new directory's audit.
+    /// The reason, which is recorded in the new directory's audit trail.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Who does it; it is recorded. By default the user and the host.
+    /// The operator's name, which is recorded. Default: USER@HOST.
     #[arg(long, value_name = "NAME", env = "COVENANT_ACTOR")]
     actor: Option<String>,
 }
@@ -234,7 +253,8 @@ pub(crate) async fn relocate(args: MoveArgs) -> Result<Exit, Failure> {
     let path = args.from.unwrap_or_default();
     let backup = check(&path)?;
     if !backup.header.is_final {
-        let why = "is a backup, and its server may have gone on after it; use `covenant restore`";
+        let why =
+            "is a backup, and its server may have kept running after it was taken; use `covenant restore`";
         return Err(Failure::usage("BACKUP_FILE", format!("{} {why}", path.display())));
     }
     let restore = backup.restore(directory, mebibytes("restored"))?;
@@ -261,7 +281,7 @@ pub(crate) async fn retire(args: RetireArgs) -> Result<Exit, Failure> {
             .directory
             .read(|log| Ok((log.corruption(), log.unfinished(false)?)));
         let found = match read.await? {
-            (Some(_), _) | (_, (_, true)) => Some("is damaged".to_owned()),
+            (Some(_), _) | (_, (_, true)) => Some("is corrupt".to_owned()),
             (_, (open, _)) => (!open.is_empty()).then(|| format!("has unfinished work ({})", open.len())),
         };
         if let Some(found) = found {

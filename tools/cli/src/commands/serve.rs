@@ -20,16 +20,25 @@ use crate::stop::StopArgs;
 /// Run a coordinator.
 #[derive(clap::Args)]
 #[command(after_help = "\
-When it serves it prints one line on stdout: {\"ready\":true,\"listen\":\"127.0.0.1:7400\",...}. Logs go to stderr.
-SIGTERM and SIGINT stop it: it refuses new work, and waits for running transactions up to sessions.drain_ms (10 s; also
-COVENANT_SESSIONS__DRAIN_MS). Participants can join meanwhile. SIGHUP reads the configuration again, of which retention.*,
-tls_*, access_file and insecure count at once.
+When the coordinator is ready, it prints one line on stdout:
+{\"ready\":true,\"listen\":\"127.0.0.1:7400\",...}. Logs go to stderr.
+
+On SIGTERM or SIGINT it refuses new work, waits for running transactions, and stops. It waits for at most
+sessions.drain_ms (10 s by default; also COVENANT_SESSIONS__DRAIN_MS). Participants can still join during that
+time.
+
+On SIGHUP it reads the configuration again, and applies retention.*, tls_*, access_file and insecure. Other
+changes need a restart.
 
 Every value can also come from a file or from the environment: see `covenant config show --help`.
 
-Exit codes: 0 stopped; 2 a wrong configuration or a directory of something else or in memory; 5 not allowed; 6 the port or the directory
-is in use, or the directory has a newer format; 8 stopped with unfinished transactions, which are listed;
-70 the log is damaged or cannot be made durable.
+Exit codes:
+  0   stopped
+  2   the configuration is wrong, or the directory is in memory or belongs to something else
+  5   permission was denied
+  6   the port or the directory is in use, or the directory has a newer format
+  8   stopped with unfinished transactions, which are listed
+  70  the log is corrupt or cannot be written to disk
 
 Examples:
   covenant serve --data-dir data/c1
@@ -158,7 +167,7 @@ fn reload(source: &ConfigArgs, started: &Config, gate: &Gate) -> Result<Retentio
     tracing::info!(tls, clear_text, config.tls_dir, "reloaded the TLS settings");
     if read != config {
         tracing::warn!(
-            "only retention.* is reloaded, and the keys for TLS; the other changed keys need a restart"
+            "only retention.* and the TLS settings were reloaded; the other changed keys need a restart"
         );
     }
     Ok(config.retention)
@@ -198,10 +207,11 @@ fn failure(error: &Error, data_dir: &Path, is_on_etcd: bool) -> Failure {
             .to_string()
             .replace("keep the directory, copy it, and restore from a backup", "");
         let error = error.trim_end_matches([';', ':', ' ']);
-        let way = "Move its directory away and start again, to copy another coordinator's. Restore only if none has one";
+        let way = "Move its directory aside and start again, so that it copies another coordinator's replica. \
+            Restore from a backup only if no coordinator has one";
         return Failure::internal(
             "DATA_DIRECTORY",
-            format!("the replica is damaged. {way}. ({error})"),
+            format!("the replica is corrupt. {way}. ({error})"),
         );
     }
     if let Some(error) = error.of_cluster() {

@@ -8,19 +8,23 @@ use crate::output::{Output, say};
 use crate::parse;
 use crate::view;
 
-/// Say on one screen how the coordinator is, and whether anything needs a person.
+/// Show the coordinator's state on one screen, and whether anything needs an operator.
 #[derive(clap::Args)]
 #[command(after_help = "\
-Exit codes: 0 nothing needs a person; 1 something does, and each line says what and where to look; 4 not reached.
+Exit codes:
+  0   nothing needs an operator
+  1   something needs an operator, and each line names the problem and where to look
+  4   the server was not reached
 
 Examples:
   covenant status
   covenant status --in-doubt-after 5m -o json")]
 pub(crate) struct Args {
-    /// Report a branch that is in doubt, or a participant, service or consumer that is waited for, for longer than this.
+    /// Report branches that have been in doubt for longer than this, and participants, services and consumers that
+    /// have kept work waiting for longer than this.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse::duration)]
     in_doubt_after: Duration,
-    /// Instead, list decisions, time held and retries for each 10 s of the last 15 minutes.
+    /// Show recent activity instead: decisions, hold times and retries for each 10 s of the last 15 minutes.
     #[arg(long)]
     recent: bool,
     #[command(flatten)]
@@ -40,7 +44,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     args.output.one(&shown, |_| tables)?;
     let (listed, total) = (answer.needs.len() as u64, answer.total_needs);
     if total > listed {
-        say(&format!("only the first {listed} of {total} needs are listed"));
+        say(&format!("only the first {listed} of {total} problems are listed"));
     }
     Ok(Exit::done_if(answer.total_needs == 0))
 }

@@ -26,22 +26,29 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Move money between two accounts, at one ledger or at two, all or nothing.
 #[derive(clap::Args)]
 #[command(after_help = "\
-The id makes a repetition safe: the same id with the same --created and the same content never moves money twice. Both are
-printed on stderr before anything is sent, and appear in every suggested command. The same id with other content is
-refused.
+It is safe to repeat a transfer with the same id, --created time and content: the money never moves twice. The
+command prints the id and the time on stderr before it sends anything, and includes them in every command that
+it suggests. The same id with different content is refused.
 
-STATE COMMITTING with IN-DOUBT 1 or 2 is the usual answer of --wait decided: the outcome is final, and the ledgers have not
-acknowledged it yet. `-o wide` adds why a branch was refused, in full.
+With --wait decided, the usual answer is STATE COMMITTING with IN-DOUBT 1 or 2. The outcome is final, but the
+ledgers have not acknowledged it yet.
 
-PARTICIPANT/@clearing, with an account of the same ledger, moves money on one side only: for corrections, as `covenant
-reconcile` proposes them.
+ABORTED is final too, so a new try needs a new id. `-o wide` shows the full reason why a branch was refused.
 
-ABORTED is final, too: it uses up the id, and a new try needs a new one.
+A transfer between PARTICIPANT/@clearing and an account of the same ledger moves money on one side only. Use
+it for the corrections that `covenant reconcile` proposes.
 
-Exit codes: 0 COMMITTED; 1 ABORTED, or the id has other content; 2 an argument was refused, or a ledger answers at the
-address; 4 surely never sent; 6 a participant never joined, or a bound is reached; 7 UNKNOWN, also when it is interrupted (it
-may have been committed or not: run the command that is printed, and never retry under another id) or EXPIRED
-(it was sent first so long ago that nobody can tell: nothing was run this time; look for the id in the accounts' entries).
+UNKNOWN means that the transfer may or may not have committed. Run the command that is printed, and never
+retry with another id. EXPIRED means that the id was first sent so long ago that its outcome is no longer
+retained. This call then ran nothing, and you must look for the id in the accounts' entries.
+
+Exit codes:
+  0   COMMITTED
+  1   ABORTED, or the id was used with different content
+  2   an argument was refused, or the address is that of a ledger
+  4   the request was never sent
+  6   a participant never joined, or a limit is reached
+  7   UNKNOWN (also when the command is interrupted) or EXPIRED
 
 Examples:
   covenant transfer --from ledger-a/alice --to ledger-b/bob --amount 100000
@@ -54,13 +61,13 @@ pub(crate) struct Args {
     /// The account that is paid, as PARTICIPANT/ACCOUNT.
     #[arg(long, value_name = "PARTICIPANT/ACCOUNT", value_parser = parse::transfer_path)]
     to: AccountPath,
-    /// How much, a whole number above 0 in minor units of the currency (100000 is 1,000.00 THB).
+    /// The amount in minor units of the currency, as a whole number above 0. For example, 100000 is 1,000.00 THB.
     #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = parse::amount)]
     amount: i64,
     /// The currency of both accounts; 3 upper-case letters.
     #[arg(long, value_name = "CURRENCY", default_value = "THB", value_parser = parse::currency)]
     currency: Currency,
-    /// The transaction's id, 1 to 128 printable ASCII characters; without it one is made (UUID version 7).
+    /// The transaction's id, 1 to 128 printable ASCII characters. Default: a new UUID (version 7).
     #[arg(long, value_name = "ID", value_parser = parse::transaction_id)]
     id: Option<String>,
     /// When this id was first sent (RFC 3339 with milliseconds). Give the same time in every retry. Default: now.
@@ -72,8 +79,8 @@ pub(crate) struct Args {
     /// When to answer.
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
-    /// How long votes may take on the coordinator's clock, at most its max_deadline_ms (60s); the command waits a second
-    /// longer.
+    /// How long the coordinator waits for votes, at most its max_deadline_ms (60s by default). The command waits one
+    /// second longer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse::duration)]
     timeout: Duration,
     /// The parent trace, in W3C Trace Context format: 00-<32 digits>-<16 digits>-01.
@@ -103,7 +110,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let is_one_sided = [&args.from, &args.to].iter().any(|path| path.account == CLEARING);
     if is_one_sided && args.from.participant != args.to.participant {
         let why =
-            format!("{CLEARING} takes the other side of an account of the same ledger; give one of those");
+            format!("{CLEARING} can only be paired with an account of the same ledger; give one of those");
         return Err(Failure::usage("CLEARING_ELSEWHERE", why));
     }
     let new_id = || uuid::Uuid::now_v7().to_string();
@@ -187,7 +194,7 @@ fn say_incomplete(outcome: &Outcome) {
     if let Outcome::Committed(view) = outcome
         && view.in_doubt > 0
     {
-        say("it is COMMITTED; a participant that is away does its part when it is back");
+        say("the transfer is COMMITTED; a disconnected participant will apply it when it reconnects");
     }
 }
 

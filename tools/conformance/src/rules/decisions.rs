@@ -20,7 +20,7 @@ pub(crate) async fn p7(runner: &mut Runner) -> Checked {
     Ok(())
 }
 
-/// COMMIT of an unknown branch gets LOST_STATE, even after FORGET. Below the floor it gets ACK.
+/// COMMIT of an unknown branch gets LOST_STATE, even after FORGET. Below the low-water mark it gets ACK.
 pub(crate) async fn p8(runner: &mut Runner) -> Checked {
     let unknown = runner.branch(Sample::Yes)?;
     runner.commit_expecting(&unknown, LOST_STATE).await?;

@@ -8,7 +8,7 @@ use crate::runner::{Branch, Checked, Runner};
 use crate::samples::Sample;
 use crate::transcript::{ACK, HEURISTIC_ABORT, HEURISTIC_COMMIT};
 
-/// COMMIT by hand has its effect, ABORT by hand releases, and either is reported.
+/// A manual COMMIT has its effect, a manual ABORT releases the holds, and both are reported.
 pub(crate) async fn p14(runner: &mut Runner) -> Checked {
     runner.needs_an_operator()?;
     let before = runner.effects().await?;

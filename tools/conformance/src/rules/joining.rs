@@ -1,4 +1,4 @@
-//! Checks Hello, reconnection, message order, and floors: the marks below which a participant may forget finished
+//! Checks Hello, reconnection, message order, and the low-water marks below which a participant may forget finished
 //! attempts (sections 6 and 8).
 
 use covenant_rules::Floor;
@@ -8,7 +8,7 @@ use crate::runner::{Checked, Coordinator, Runner, broken};
 use crate::samples::Sample;
 use crate::transcript::{ACK, INQUIRY, YES};
 
-/// After UNAVAILABLE it dials again, with the same incarnation and a higher connection number.
+/// After UNAVAILABLE it reconnects, with the same incarnation and a higher connection number.
 pub(crate) async fn hello(runner: &mut Runner) -> Checked {
     let mut before = runner.last_hello()?;
     for is_welcome in [false, true] {
@@ -18,7 +18,7 @@ pub(crate) async fn hello(runner: &mut Runner) -> Checked {
             runner.refuse_session().await?
         };
         if (now.lineage, now.incarnation) != (before.lineage, before.incarnation) {
-            return broken("it did not restart, and came with another lineage or incarnation");
+            return broken("it reconnected with another lineage or incarnation, although it did not restart");
         }
         if now.connection <= before.connection {
             return broken(format!(
@@ -48,7 +48,8 @@ pub(crate) async fn positions(runner: &mut Runner) -> Checked {
         let said = said.map_or(0, |seen| seen.position);
         if said != highest {
             return broken(format!(
-                "its Hello says position {said} of this coordinator; expected {highest}, the highest that it was told"
+                "its Hello reports position {said} for this coordinator; expected {highest}, the \
+                 highest position that it was sent"
             ));
         }
     }
@@ -56,7 +57,8 @@ pub(crate) async fn positions(runner: &mut Runner) -> Checked {
     runner.abort(&branch).await
 }
 
-/// Hello covers every acknowledged branch, by the branch itself or by the floor. Otherwise the participant looks restored.
+/// Hello covers every acknowledged branch, by the branch itself or by the low-water mark. Otherwise the participant
+/// looks restored.
 pub(crate) async fn promised(runner: &mut Runner) -> Checked {
     let branch = runner.prepared(Sample::Yes).await?;
     runner.commit_expecting(&branch, ACK).await?;
@@ -70,7 +72,7 @@ pub(crate) async fn promised(runner: &mut Runner) -> Checked {
         let said = said.map_or(Floor::default(), |seen| seen.promised);
         if said < above {
             return broken(format!(
-                "its Hello says that it promised nothing from {}/{} on, and it acknowledged {}",
+                "its Hello reports no promise at or above {}/{}, but it acknowledged {}",
                 said.counter, said.seq, branch.xid
             ));
         }
@@ -107,7 +109,7 @@ pub(crate) async fn order(runner: &mut Runner) -> Checked {
     runner.commit_expecting(&branch, ACK).await
 }
 
-/// Tombstones go when the floor passes them; a branch in doubt never does.
+/// Tombstones go when the low-water mark passes them; a branch in doubt never does.
 pub(crate) async fn floor(runner: &mut Runner) -> Checked {
     let branch = runner.holding().await?;
     runner.send_with_floor(&[], Some(branch.floor_above())).await?;
@@ -116,7 +118,7 @@ pub(crate) async fn floor(runner: &mut Runner) -> Checked {
     runner.abort(&branch).await
 }
 
-/// One coordinator's high floor does not apply to another coordinator.
+/// One coordinator's low-water mark does not apply to another coordinator.
 pub(crate) async fn floor_of_another(runner: &mut Runner) -> Checked {
     let another = Coordinator {
         lineage: covenant_rules::Lineage(!runner.home.lineage.0),

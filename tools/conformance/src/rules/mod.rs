@@ -27,7 +27,7 @@ pub(crate) struct Rule {
 }
 
 /// What a kill cannot show about a rule that requires a force.
-const FORCED: &str = "whether it was forced to the disk (a kill leaves the page cache)";
+const FORCED: &str = "whether it was written to disk (the page cache survives a kill)";
 
 type Script = for<'a> fn(&'a mut Runner) -> Running<'a>;
 
@@ -44,81 +44,81 @@ macro_rules! rules {
 }
 
 rules! {
-    "8.hello" "each dial says Hello, with a higher connection number; told UNAVAILABLE, it comes again",
+    "8.hello" "each connection starts with Hello and a higher connection number; it reconnects after UNAVAILABLE",
         needs [], joining::hello;
-    "P9" "YES leaves when PREPARED is durable: every branch outlives kill -9",
+    "P9" "YES is sent only after PREPARED is durable: every branch survives kill -9",
         needs [], preparing::p9;
-    "P12" "COMMIT applies the operation, and nothing before it does",
+    "P12" "the operation is applied at COMMIT, and not before",
         needs ["P9"], decisions::p12;
-    "P7" "ABORT of an unknown branch: nothing; FORGET: acknowledged",
+    "P7" "for an unknown branch, ABORT gets no reply and FORGET is acknowledged",
         needs [], decisions::p7;
-    "8.order" "messages are taken in the order of their frame",
+    "8.order" "messages in a frame are processed in order",
         needs ["P7"], joining::order;
-    "P6" "YES holds what COMMIT will need: another transaction does not get it",
+    "P6" "YES holds what COMMIT will need, so that another transaction cannot take it",
         needs ["P9"], preparing::p6;
-    "P10" "ABORT releases, also before the vote; nothing is said of the branch any more",
+    "P10" "ABORT releases the holds, even before the vote, and nothing more is sent for the branch",
         needs ["P6" "8.order"], decisions::p10;
-    "P1" "PREPARE below the floor: NO",
+    "P1" "PREPARE below the low-water mark: NO",
         needs [], preparing::p1;
     "P2" "PREPARE after another attempt took effect: NO(DUPLICATE_TRANSACTION), also after a restart",
         needs ["P9"], preparing::p2;
     "P3" "PREPARE while another attempt is prepared: no vote until that ends",
         needs ["P2" "P10"], preparing::p3;
-    "P4" "PREPARE that cannot be done: NO with a reason, and no trace",
+    "P4" "PREPARE of an impossible operation: NO with a reason, and no state is kept",
         needs [], preparing::p4;
-    "P5" "PREPARE that changes nothing: READ_ONLY, and no trace",
+    "P5" "PREPARE that changes nothing: READ_ONLY, and no state is kept",
         needs [], preparing::p5;
-    "P8" "COMMIT of an unknown branch: LOST_STATE, below the floor ACK",
+    "P8" "COMMIT of an unknown branch: LOST_STATE, or ACK below the low-water mark",
         needs ["P7"], decisions::p8;
     "P11" "PREPARE again while prepared: YES again",
         needs ["P9"], preparing::p11;
-    "P13" "no decision comes: nothing is released, and it asks again and again",
+    "P13" "without a decision, it releases nothing and keeps asking",
         needs ["P10" "P12"], inquiry::p13;
-    "P14" "an operator resolves a prepared branch: it is done, and reported",
+    "P14" "an operator's decision for a prepared branch is applied and reported",
         needs ["P10" "P12"], heuristics::p14;
-    "P15" "ACK leaves when effect and COMMITTED are durable: both outlive kill -9",
+    "P15" "ACK is sent only after the effect and COMMITTED are durable: both survive kill -9",
         needs ["P12"], decisions::p15;
     "P17" "COMMIT or PREPARE again after COMMITTED: ACK, no second effect",
         needs ["P12"], decisions::p17;
-    "P16" "PREPARE or COMMIT twice at once: as if it came once",
+    "P16" "PREPARE or COMMIT sent twice at once has the effect of one",
         needs ["P11" "P17"], decisions::p16;
-    "P18" "a heuristic is reported again and again until FORGET, whatever the decision is",
+    "P18" "a heuristic is reported repeatedly until FORGET, whatever the decision is",
         needs ["P14"], heuristics::p18;
     "P19" "FORGET of a heuristic is acknowledged when FORGOTTEN is durable",
         needs ["P14"], heuristics::p19;
-    "P20" "a forgotten heuristic answers FORGET, and COMMIT with what was done",
+    "P20" "after a heuristic is forgotten, FORGET is acknowledged and COMMIT gets the branch's outcome",
         needs ["P14"], heuristics::p20;
-    "P21" "what fits no row changes nothing",
+    "P21" "unexpected messages change nothing",
         needs ["P17"], decisions::p21;
-    "Q1" "asked after a restart, COMMIT is the answer: the operation was kept, and is applied",
+    "Q1" "an inquiry after a restart gets COMMIT: the stored operation is applied",
         needs ["P12"], inquiry::q1;
-    "2.atomic" "COMMITTED and the effect are one write: killed between COMMIT and ACK, there is one effect",
+    "2.atomic" "COMMITTED and the effect are one write: a kill between COMMIT and ACK leaves one effect",
         needs ["P15" "P17" "Q1"], restart::atomic;
-    "Q7" "asked after a restart, ABORT is the answer: what was held is free",
+    "Q7" "an inquiry after a restart gets ABORT: the holds are released",
         needs ["P10"], inquiry::q7;
-    "Q6" "PENDING is the answer: everything is kept, and it asks again",
+    "Q6" "an inquiry gets PENDING: it keeps the branch and asks again",
         needs ["P13"], inquiry::q6;
-    "Q5" "UNKNOWN is the answer: everything is kept, and it asks again",
+    "Q5" "an inquiry gets UNKNOWN: it keeps the branch and asks again",
         needs ["P13"], inquiry::q5;
-    "8.joining" "the end of a session releases nothing; on joining it asks",
+    "8.joining" "the end of a session releases nothing, and it asks for the decision when it rejoins",
         needs ["P10"], joining::ended_session;
-    "Q2" "another coordinator may not say: everything is kept for the one that knows",
+    "Q2" "another coordinator cannot decide the branch: it is kept for its own coordinator",
         needs ["Q5" "8.joining"], inquiry::q2;
-    "Q4" "an earlier start of the coordinator may not say: everything is kept",
+    "Q4" "an older copy of the coordinator cannot decide the branch: it is kept",
         needs ["Q5" "8.joining"], inquiry::q4;
     "2.identity" "after kill -9: the same lineage, a higher incarnation",
         needs [], restart::identity;
-    "2.holds" "after kill -9: holds are back before new work is taken",
+    "2.holds" "after kill -9: holds are restored before new work is accepted",
         needs ["Q7"], restart::holds;
-    "6.floor" "a floor drops no prepared branch",
+    "6.floor" "the low-water mark never drops a prepared branch",
         needs ["P1" "P13"], joining::floor;
-    "8.positions" "Hello says the highest position seen, also after kill -9",
+    "8.positions" "Hello reports the highest position seen, even after kill -9",
         needs ["P9"], joining::positions;
-    "8.promised" "Hello lies above all that was acknowledged, also after kill -9 and below the floor",
+    "8.promised" "Hello covers every acknowledged branch, even after kill -9 and below the low-water mark",
         needs ["P15"], joining::promised;
-    "8.replaced" "frames of an ended session are not taken after those of the next one",
+    "8.replaced" "frames of an old session are not processed after those of the next session",
         needs ["P3"], joining::replaced;
-    "6.lineage" "each coordinator log has a floor of its own",
+    "6.lineage" "each coordinator log has its own low-water mark",
         needs ["P1"], joining::floor_of_another;
 }
 

@@ -5,7 +5,7 @@ use crate::runner::{Checked, Runner};
 use crate::samples::Sample;
 use crate::transcript::{ACK, DUPLICATE, INQUIRY, NO, READ_ONLY, YES};
 
-/// PREPARE below the floor: NO. A lower floor later changes nothing.
+/// PREPARE below the low-water mark: NO. A lower mark later changes nothing.
 pub(crate) async fn p1(runner: &mut Runner) -> Checked {
     let first = runner.branch(Sample::Yes)?;
     let second = runner.branch(Sample::Yes)?;

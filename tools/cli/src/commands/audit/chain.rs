@@ -87,12 +87,13 @@ impl Chain {
             }
             Err(_) if self.entries == 0 && !line.starts_with("{\"number\"") => {
                 self.fault = Some(format!(
-                    "line {number} is no entry; make the export with `covenant audit list -o jsonl`, and do not reformat it"
+                    "line {number} is not an audit entry; create the export with `covenant audit list \
+                     -o jsonl`, and do not reformat it"
                 ))
             }
             Err(error) => {
                 self.fault = Some(format!(
-                    "line {number} is no entry that this version knows: {error}"
+                    "line {number} is not an audit entry that this version can read: {error}"
                 ))
             }
         }
@@ -121,16 +122,16 @@ impl Chain {
             }
             Some((_, hash)) if *hash != entry.previous => {
                 return Err(format!(
-                    "entry {number} does not have the hash of the one before it"
+                    "entry {number} does not contain the hash of the previous entry"
                 ));
             }
             None if number == 0 && entry.previous != BEGINNING => {
-                return Err("entry 0 names an entry before it".to_owned());
+                return Err("entry 0 refers to a previous entry, but it must be the first".to_owned());
             }
             Some(_) | None => {}
         }
-        let previous =
-            unhex(&entry.previous).ok_or_else(|| format!("entry {number} has no hash before it"))?;
+        let previous = unhex(&entry.previous)
+            .ok_or_else(|| format!("entry {number} has no valid hash of the previous entry"))?;
         let order = entry.hashed().map_err(|why| format!("entry {number}: {why}"))?;
         if hex(&chain_hash(&previous, &order.encode_to_vec())) != entry.hash {
             return Err(format!("entry {number} was changed"));
@@ -139,12 +140,13 @@ impl Chain {
             // An export that starts after the kept entry is linked to it only by its first `previous` hash.
             Some(kept) if self.last.is_none() && kept.number < number && kept.hash != entry.previous => {
                 Err(format!(
-                    "it begins with entry {number}, which does not follow the kept HEAD: export with --from {}",
+                    "the export begins with entry {number}, which does not follow the saved HEAD: \
+                     export with --from {}",
                     kept.number
                 ))
             }
             Some(kept) if kept.number == number && kept.hash != entry.hash => Err(format!(
-                "entry {number} is not the one whose HEAD was kept: the audit was written anew"
+                "entry {number} does not match the saved HEAD: the audit trail was rewritten"
             )),
             Some(_) | None => Ok(()),
         }
@@ -153,7 +155,7 @@ impl Chain {
     /// Finishes the check of an export. An empty export fails, because it proves nothing.
     pub(super) fn end_of_export(mut self) -> Report {
         if self.entries == 0 && self.fault.is_none() {
-            self.fault = Some("it has no entry, and proves nothing".to_owned());
+            self.fault = Some("the export has no entries, so it proves nothing".to_owned());
         }
         self.end()
     }
@@ -165,11 +167,11 @@ impl Chain {
             && last.is_none_or(|last| last < kept.number)
         {
             let end = last.map_or_else(
-                || "it is empty".to_owned(),
-                |last| format!("it ends with entry {last}"),
+                || "the audit trail is empty".to_owned(),
+                |last| format!("the audit trail ends with entry {last}"),
             );
             self.fault = Some(format!(
-                "entry {}, whose HEAD was kept, is gone: {end}",
+                "entry {}, which the saved HEAD names, is missing: {end}",
                 kept.number
             ));
         }

@@ -1,4 +1,4 @@
-//! `covenant audit`: lists and verifies the hash-chained record of operators' orders.
+//! `covenant audit`: lists and verifies the hash-chained record of admin commands.
 
 mod chain;
 
@@ -19,12 +19,12 @@ use chain::{Chain, Head};
 
 const PAGE_SIZE: u32 = 500;
 
-/// The longest line of an export, in bytes: an order that names 128 participants has 20 kB.
+/// The longest line of an export, in bytes: an admin command that names 128 participants has 20 kB.
 const MAX_LINE_BYTES: u64 = 256 * 1024;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// List what operators ordered, oldest first: who, what, when, why, before and after.
+    /// List the admin commands, oldest first: who sent each one, when and why, and the state before and after.
     List(ListArgs),
     /// Check that no entry was changed, removed or moved.
     Verify(VerifyArgs),
@@ -33,7 +33,7 @@ pub(crate) enum Verb {
 /// Selects the server whose audit is read.
 #[derive(clap::Args, Clone)]
 struct Source {
-    /// Read this participant's audit instead of the coordinator's. Give its own address, as http://HOST:PORT.
+    /// Read this participant's audit trail instead of the coordinator's. Give its own address, as http://HOST:PORT.
     #[arg(long, value_name = "URL")]
     participant_endpoint: Option<String>,
     #[command(flatten)]
@@ -42,15 +42,18 @@ struct Source {
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Each order is recorded before it has any effect, and kept for ever. With -o jsonl the list is an export, which `audit verify
---file` checks without the server. AFTER is the intended state; if the state had moved on, the order was refused and changed nothing.
+Each admin command is recorded before it takes effect, and the entry is kept forever. With -o jsonl the list
+is an export, which `audit verify --file` can check without the server.
+
+AFTER is the state that the command was meant to produce. If the state changed before the command could be
+applied, the command was refused and had no effect.
 
 Examples:
   covenant audit list
   covenant audit list -o jsonl > audit.jsonl
   covenant audit list --participant-endpoint http://127.0.0.1:7411")]
 pub(crate) struct ListArgs {
-    /// Begin with the entry of this number.
+    /// Start at the entry with this number.
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
     #[command(flatten)]
@@ -61,12 +64,16 @@ pub(crate) struct ListArgs {
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Every entry has a hash over itself and all before it, so a change anywhere shows. What nothing in the audit can show is that its
-end was cut off, or that all of it was written anew: so keep HEAD elsewhere, as this command prints it, and give it back with
---head. FIRST is the entry with which an export begins; what came before it is not checked. An empty
-export proves nothing.
+Each entry contains a hash of itself and of all earlier entries, so a change to any entry is detected. The
+hashes cannot show that the last entries were removed, or that the whole audit trail was rewritten. To detect
+those, save the HEAD that this command prints in another place, and pass it to --head next time.
 
-Exit codes: 0 intact; 1 it is not, and the entry is named; 4 not reached.
+FIRST is the first entry of an export. Earlier entries are not checked. An empty export fails the check.
+
+Exit codes:
+  0   the audit trail is intact
+  1   the check failed, and the output names the entry
+  4   the server was not reached
 
 Examples:
   covenant audit verify
@@ -76,7 +83,7 @@ pub(crate) struct VerifyArgs {
     /// Check this export (-o jsonl) instead of a server; - is stdin.
     #[arg(long, value_name = "FILE", conflicts_with = "participant_endpoint")]
     file: Option<PathBuf>,
-    /// A HEAD that this command printed earlier. The audit must still contain that entry.
+    /// A HEAD that this command printed earlier. The audit trail must still contain that entry.
     #[arg(long, value_name = "NUMBER:HASH", value_parser = chain::head)]
     head: Option<Head>,
     #[command(flatten)]
@@ -160,7 +167,7 @@ async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
     };
     if let Some(first) = report.first.filter(|first| *first > 0) {
         say(&format!(
-            "the export begins with entry {first}: what came before it is not in it, and was not checked"
+            "the export begins with entry {first}: earlier entries were not checked"
         ));
     }
     args.output

@@ -1,4 +1,5 @@
-//! Applies one order to many branches: plans, confirms once, sends concurrently, and shows each branch's result.
+//! Applies one admin command to many branches: plans, confirms once, sends concurrently, and shows each branch's
+//! result.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -49,7 +50,10 @@ pub(super) async fn run(
     }
     if to_send(&mut rows).next().is_some() {
         let plan = counted(to_send(&mut rows).filter_map(|row| row.action.map(Action::word)));
-        if !target.confirm(&format!("of {} branches, by hand: {plan}", rows.len()), wanted)? {
+        if !target.confirm(
+            &format!("decide manually, out of {} branches: {plan}", rows.len()),
+            wanted,
+        )? {
             say("nothing was done");
             return Ok(Exit::Negative);
         }
@@ -81,7 +85,7 @@ async fn select(link: &Link, selection: &Selection, wanted: Option<Action>) -> R
     Ok(rows.collect())
 }
 
-/// Sends in rounds. All branches of a round wait for the coordinator at the same time.
+/// Sends the commands in rounds. All branches of a round wait for the coordinator at the same time.
 async fn send(target: &Target, link: &Link, rows: &mut [Row]) {
     let done = if target.admin.confirm.dry_run {
         "DRY_RUN"
@@ -90,7 +94,7 @@ async fn send(target: &Target, link: &Link, rows: &mut [Row]) {
     };
     let send = async |row: &mut Row| {
         let Some(action) = row.action else { return };
-        let why = "the command was interrupted: it may have been done, or be done yet";
+        let why = "the command was interrupted: it may have taken effect, or may still do so";
         row.result = Some(Err(Failure::new(Exit::Unknown, "INTERRUPTED", why)));
         let answer = target.send(link, &row.branch, action).await;
         row.result = Some(answer.map(|_| done).map_err(Failure::from));

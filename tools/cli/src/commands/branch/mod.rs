@@ -1,4 +1,4 @@
-//! `covenant branch`: decides branches by hand at their participant, and forgets such decisions there.
+//! `covenant branch`: decides branches manually at their participant, and forgets such decisions there.
 
 mod many;
 mod request;
@@ -23,16 +23,24 @@ const COLUMNS: &[Column] = &[
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Commit or abort prepared branches by hand, when their coordinator cannot give the decision.
+    /// Commit or abort prepared branches manually, when their coordinator cannot give the decision.
     Resolve(ResolveArgs),
-    /// Forget a decision by hand, when no coordinator can send FORGET.
+    /// Make a participant forget a manual decision, when no coordinator can tell it to.
     #[command(after_help = "\
-A branch that was decided by hand is reported to its coordinator until that says FORGET (`covenant heuristic forget`). A coordinator
-that lost its log never says it. Once the participant has joined the coordinator that replaces it, the branch may be forgotten here; its effect
-stays as it is. Compare the books first, because nobody else will.
+A participant keeps reporting a manually decided branch until its coordinator tells it to forget the branch
+(`covenant heuristic forget`). A coordinator that lost its log never does that. After the participant has
+joined the replacement coordinator, use this command to forget the branch at the participant. The branch's
+effect does not change.
 
-Exit codes: 0 done; 1 not confirmed; 3 no such branch waits here; 6 its coordinator may still forget it, or it was not decided by hand
-(of many: at least one was refused); 7 it may have been done.
+Compare the ledgers first, because nothing will report a mismatch afterwards.
+
+Exit codes:
+  0   done
+  1   you did not confirm
+  3   the participant has no such open branch
+  6   its coordinator can still send FORGET, or the branch was not decided manually (with several branches: at
+      least one was refused)
+  7   no answer: the command may have taken effect
 
 Examples:
   covenant branch forget T100 --participant-endpoint http://127.0.0.1:7411 --reason 'the old log is lost, the books agree'
@@ -47,16 +55,25 @@ Examples:
 
 #[derive(clap::Args)]
 #[command(group(ArgGroup::new("decision").required(true).args(["commit", "abort", "as_peers"])), after_help = "\
-The coordinator is asked first, also in a dry run. If it answers COMMIT or ABORT, that is carried out instead; with PENDING nothing is
-done. You decide only if it says UNKNOWN, or nothing for 5 s. A decision that differs from the coordinator's is damage: it raises an
-alarm when the two meet, and stays until `covenant heuristic forget`.
+The participant asks the coordinator first, even in a dry run. If the coordinator answers COMMIT or ABORT, the
+participant applies that decision instead of yours. If it answers PENDING, nothing is done. Your decision
+applies only if the coordinator answers UNKNOWN or does not answer within 5 s.
 
-For a list or a filter, name every other ledger with --peer. A branch that a peer committed is then never aborted, and one that the
-peers aborted or do not know is never committed. Each branch gets a result and, if it is decided, an entry in the participant's audit.
-Running the same command again is safe.
+If your decision differs from the coordinator's, that is a heuristic mismatch. It raises an alarm when the
+coordinator learns of it, and stays listed until you run `covenant heuristic forget`.
 
-Exit codes: 0 done; 1 not confirmed; 3 no such branch waits here; 6 the coordinator answered, or the branch is not PREPARED (of many:
-at least one was not decided, see its RESULT); 7 it may have been done, also when it is interrupted.
+When you select several branches, name every other ledger with --peer. The command then never aborts a branch
+that a peer committed, and never commits one that the peers aborted or do not know. Each branch gets its own
+result, and each decision gets an entry in the participant's audit trail. It is safe to run the same command
+again.
+
+Exit codes:
+  0   done
+  1   you did not confirm
+  3   the participant has no such open branch
+  6   the coordinator answered, or the branch is not PREPARED (with several branches: at least one was not
+      decided, and its RESULT says why)
+  7   no answer, or interrupted: the command may have taken effect
 
 Examples:
   covenant branch resolve T100 --abort --participant-endpoint http://127.0.0.1:7411 --reason 'the coordinator is lost'
@@ -71,17 +88,19 @@ pub(crate) struct ResolveArgs {
     /// Abort the branches.
     #[arg(long)]
     abort: bool,
-    /// End each branch as it ended at the peers. Skip those that are in doubt there too, or that no peer has a trace
-    /// of.
+    /// Give each branch the outcome that it had at the peers. Skip branches that are in doubt there too, or that no
+    /// peer knows.
     #[arg(long, requires = "peer", conflicts_with = "unchecked")]
     as_peers: bool,
-    /// With --as-peers: abort the branches that it would skip. First commit those whose caller was told COMMITTED.
+    /// With --as-peers: abort the branches that would be skipped. Before you use this, commit those whose caller was
+    /// told COMMITTED.
     #[arg(long, requires = "as_peers", conflicts_with_all = ["commit", "abort"])]
     else_abort: bool,
-    /// Another ledger of these transactions, as http://HOST:PORT; give it once for each.
+    /// The address of another ledger in these transactions, as http://HOST:PORT. Repeat it for each ledger.
     #[arg(long, value_name = "URL")]
     peer: Vec<String>,
-    /// Decide many without asking any peer, because you have checked how each ended elsewhere.
+    /// Decide several branches without asking any peer. Use it only if you have checked the outcome of each one
+    /// yourself.
     #[arg(long, conflicts_with = "peer")]
     unchecked: bool,
     #[command(flatten)]
@@ -94,8 +113,8 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
         Verb::Forget { selection, target } => (selection, target, Some(Action::Forget), Vec::new()),
         Verb::Resolve(args) => {
             if args.selection.single().is_none() && args.peer.is_empty() && !args.unchecked {
-                let why = "some of these branches may have ended the other way elsewhere: name every other ledger with \
-                           --peer URL, or give --unchecked if you have checked each yourself";
+                let why = "some of these branches may have a different outcome at another ledger: name every \
+                    other ledger with --peer URL, or give --unchecked if you have checked each yourself";
                 return Err(Failure::usage("PEERS", why));
             }
             let action = args.commit.then_some(Action::Commit);
@@ -115,9 +134,9 @@ async fn one(target: &Target, name: &str, action: Action) -> Result<Exit, Failur
     let branch = select::Index::of(&open).find(name)?;
     let id = &branch.transaction_id;
     let question = match action {
-        Action::Forget => format!("forget that {id} was decided by hand"),
+        Action::Forget => format!("forget that {id} was decided manually"),
         _ => format!(
-            "{} of {id} by hand, whatever the decision is or was",
+            "{} {id} manually, even if the coordinator decided otherwise",
             action.word()
         ),
     };

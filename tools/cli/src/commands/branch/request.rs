@@ -1,4 +1,4 @@
-//! Confirms and sends the order for one branch.
+//! Confirms and sends the admin command for one branch.
 
 use covenant_client::{Error, Link};
 use covenant_kit::object::Object;
@@ -44,7 +44,7 @@ impl Target {
         branches::send(link, branch, action, self.admin.terms(branch.etag.clone())).await
     }
 
-    /// The command that shows whether an unanswered order was carried out.
+    /// The command that shows whether an unanswered admin command was carried out.
     pub(super) fn look(&self) -> String {
         let endpoint = option("--participant-endpoint", &self.participant.participant_endpoint);
         format!("covenant in-doubt {endpoint}")

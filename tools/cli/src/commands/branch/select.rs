@@ -19,19 +19,19 @@ const FILTERS: [&str; 3] = ["all", "id_prefix", "older_than"];
 #[derive(clap::Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Selection {
-    /// Transaction ids; the attempt (XID) where an id has more than one.
+    /// Transaction ids. If an id has more than one attempt, give the attempt's XID instead.
     #[arg(value_name = "ID|XID", conflicts_with_all = FILTERS, value_parser = parse::transaction_id)]
     names: Vec<String>,
     /// Read ids or XIDs from this file, one per line; `-` is stdin.
     #[arg(long, value_name = "FILE", conflicts_with_all = FILTERS)]
     from_file: Option<PathBuf>,
-    /// Select every branch that this order applies to.
+    /// Select every branch that this command applies to.
     #[arg(long)]
     all: bool,
     /// Select branches whose transaction id begins with this.
     #[arg(long, value_name = "TEXT", value_parser = parse::transaction_id)]
     id_prefix: Option<String>,
-    /// Select branches that have waited at least this long since the participant's start.
+    /// Select branches that have waited at least this long since the participant started.
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     older_than: Option<Duration>,
 }
@@ -85,7 +85,7 @@ impl<'a> Index<'a> {
                 Err(Failure::usage("ATTEMPT", why))
             }
             None => {
-                let why = format!("no branch of {name} waits at this participant");
+                let why = format!("this participant has no open branch of {name}");
                 Err(Failure::new(Exit::NotFound, "BRANCH_UNKNOWN", why))
             }
         }

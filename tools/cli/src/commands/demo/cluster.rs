@@ -153,14 +153,14 @@ impl Cluster {
         };
         let text = format!(
             "
-The three processes run on. Talk to them:
+The three processes are still running. Try these commands:
   export COVENANT_ENDPOINT={endpoint}
   covenant tx list
   covenant participant list
   covenant accounts --ledger {a}
   covenant entries --ledger {b} --account {account}
   covenant {example}
-End them and remove their data:
+To stop them and remove their data:
   kill {ids} && sleep 1 && rm -r {paths}
   unset COVENANT_ENDPOINT"
         );

@@ -93,7 +93,7 @@ async fn python() -> Result<Command, Failure> {
             _ => failed(format!("python3 did not start: {error}")),
         })?;
     if !made.status.success() {
-        let way = "the reason stands above; without Python, choose other --ledgers";
+        let way = "the reason is printed above; to run without Python, change --ledgers";
         return Err(failed(format!(
             "no virtual environment for the Python ledger: {way}"
         )));

@@ -24,11 +24,16 @@ use timeline::Timeline;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-A coordinator and two ledgers are started on free ports in a temporary directory on a disk (TMPDIR, /var/tmp or the present
-one), and everything is removed at the end unless --keep is given. The last line on stdout is the verdict; with -o json, jsonl
-or yaml one report is printed instead, and the timeline goes to stderr.
+The demo starts a coordinator and two ledgers on free ports. Their data is in a temporary directory on a disk,
+under TMPDIR, /var/tmp or the current directory. Everything is removed at the end unless you give --keep.
 
-Exit codes: 0 every check held; 1 a check did not hold, or the demo was interrupted; 70 it could not be carried through.
+The last line on stdout is the verdict. With -o json, jsonl or yaml, stdout has one report instead, and the
+timeline goes to stderr.
+
+Exit codes:
+  0   every check passed
+  1   a check failed, or the demo was interrupted
+  70  the demo could not finish
 
 Examples:
   covenant demo
@@ -37,14 +42,14 @@ Examples:
   covenant demo --ledgers sled,python
   covenant demo -o json > report.json")]
 pub(crate) struct Args {
-    /// Leave the three processes running at the end, and say how to talk to them.
+    /// Leave the three processes running at the end, and print commands to try with them.
     #[arg(long)]
     keep: bool,
-    /// Show a shop's orders instead of transfers: as sagas, and again without an orchestrator.
+    /// Run a shop's purchase orders instead of transfers: first as sagas, then without an orchestrator.
     #[arg(long)]
     orders: bool,
-    /// The kinds of ledger-a and ledger-b: sled; python (in a checkout, or installed with pip); postgres (PostgreSQL 15
-    /// must be installed).
+    /// The kinds of ledger-a and ledger-b. Each is sled, python (needs a checkout or the pip package) or postgres
+    /// (needs PostgreSQL 15).
     #[arg(long, value_name = "KIND,KIND", default_value = "sled,sled", value_parser = Kind::pair)]
     ledgers: [Kind; 2],
     #[command(flatten)]

@@ -84,7 +84,7 @@ pub(super) async fn tell(cluster: &mut Cluster, timeline: &mut Timeline, [a, b]:
     };
     story.expected = story.books().await?;
     story.note(&format!(
-        "a meal costs {PRICE}; at first: {}",
+        "a meal costs {PRICE}; at the start: {}",
         listed(&story.expected)
     ));
     story.good("order-1").await?;
@@ -106,9 +106,9 @@ fn listed(books: &Books) -> String {
 
 impl Story<'_> {
     async fn good(&mut self, id: &str) -> Result {
-        self.timeline.step("A good order, as a saga");
+        self.timeline.step("A successful order, as a saga");
         self.start_until(id, "payments").await?;
-        self.note("the courier's yes overtakes the provider's, and both come twice");
+        self.note("the courier confirms before the payment provider does, and both replies arrive twice");
         for service in ["delivery", "payments", "payments", "delivery"] {
             self.shop.reply(service, &[id], true)?;
         }
@@ -121,10 +121,10 @@ impl Story<'_> {
         self.shop.reply("payments", &[id], true)?;
         self.start_until(id, "delivery").await?;
         self.note(&format!(
-            "others see it half done: {}",
+            "others can see the half-finished order: {}",
             listed(&self.books().await?)
         ));
-        self.note("the services are killed, the courier says no, and they start again");
+        self.note("the services are killed, the courier declines, and the services restart");
         self.services.kill();
         self.shop.reply("delivery", &[id], false)?;
         self.services = start_services(self.cluster).await?;
@@ -156,13 +156,19 @@ impl Story<'_> {
     async fn without_orchestrator(&mut self) -> Result {
         self.shop.reply("delivery", &["order-5"], false)?;
         for (id, title, is_cancelled, changes) in [
-            ("order-4", "a good order", false, DELIVERED),
+            ("order-4", "a successful order", false, DELIVERED),
             ("order-5", "the delivery fails", false, NOT_DELIVERED),
-            ("order-6", "a cancellation overtakes PaymentAuthorized", true, &[]),
+            (
+                "order-6",
+                "a cancellation arrives before PaymentAuthorized",
+                true,
+                &[],
+            ),
         ] {
             self.timeline.step(&format!("Without an orchestrator: {title}"));
             self.note(&format!(
-                "each event has the correlation id {id}, and comes again at the end, last first"
+                "each event has the correlation id {id}; at the end, all are delivered again in \
+                 reverse order"
             ));
             let mut order = Choreography::place(&self.shop, &self.client, id).await?;
             let (mut events, mut lines) = (Vec::new(), Vec::new());

@@ -71,8 +71,8 @@ pub(super) async fn tell(
     };
     let (opening, a, b) = (baht(OPENING), a.name(), b.name());
     story.note(&format!(
-        "alice has {opening} at ledger-a ({a}), bob has 0.00 THB at ledger-b ({b}); a coordinator and the two \
-         ledgers run as three processes, each with its own forced log"
+        "alice has {opening} at ledger-a ({a}), bob has 0.00 THB at ledger-b ({b}); a coordinator and \
+         the two ledgers run as three processes, each with its own durable log"
     ));
     story.ordinary().await?;
     story.overdraft().await?;
@@ -106,20 +106,21 @@ impl Story<'_> {
     }
 
     async fn coordinator_dies_after_commit(&mut self) -> Result {
-        let title = "The coordinator dies: COMMIT of T100 is forced, ledger-a has heard it, ledger-b has not";
+        let title = "The coordinator crashes after writing COMMIT of T100 to disk: ledger-a has received it, \
+            ledger-b has not";
         self.timeline.step(title);
         let mut t100 = transfer("T100", AMOUNT);
         let died = self.send_into_crash(&t100).await?;
         let text = "alice paid: ledger-a knows the decision";
         self.becomes(LedgerA, OPENING - 2 * AMOUNT, text).await?;
-        let text = "ledger-b is in doubt: it holds the credit and decides nothing alone";
+        let text = "ledger-b is in doubt: it holds the credit and waits for the decision";
         self.check(text, self.balance(LedgerB).await? == (AMOUNT, 0, AMOUNT));
         self.restart_coordinator(died, Some("c.votes.all:T200")).await?;
         self.settled(2).await?;
         let word = self.get(&t100).await?.word();
         self.check(&format!("tx get T100 says {word}"), word == "COMMITTED");
         let word = self.send(&t100, AMOUNT).await?.word();
-        let text = format!("T100 is sent again: {word}, and nothing moves");
+        let text = format!("T100 is sent again: {word}, and no money moves");
         self.check(&text, word == "COMMITTED");
         self.settled(2).await?;
         t100.branches = transfer("T100", 2 * AMOUNT).branches;
@@ -133,17 +134,20 @@ impl Story<'_> {
     }
 
     async fn coordinator_dies_before_decision(&mut self) -> Result {
-        let title = "The coordinator dies: all votes of T200 are in, and nothing is decided";
+        let title = "The coordinator crashes after all votes for T200 have arrived, before it decides";
         self.timeline.step(title);
         let t200 = transfer("T200", AMOUNT);
         let died = self.send_into_crash(&t200).await?;
         let holders = self.holders("T200").await?;
-        self.check("both ledgers voted YES and hold", holders.len() == 2);
-        self.note("the deadline of T200 passes, and nobody answers the ledgers' questions");
+        self.check("both ledgers voted YES and hold the money", holders.len() == 2);
+        self.note("the deadline of T200 passes, and nobody answers the ledgers' inquiries");
         let left = Duration::from_millis((t200.created + DEADLINE_MS).saturating_sub(unix_now()));
         let let_go = async || Ok((self.holders("T200").await?.len() != 2).then_some(()));
         let still_hold = poll(left, let_go).await?.is_none();
-        self.check("both ledgers still hold: neither decides alone", still_hold);
+        self.check(
+            "both ledgers still hold the money: neither may decide alone",
+            still_hold,
+        );
         self.restart_coordinator(died, None).await?;
         for (ledger, since) in holders {
             let link = self.cluster.link(ledger)?;
@@ -156,40 +160,41 @@ impl Story<'_> {
                 time,
             });
         }
-        let text = "the ledgers asked, heard ABORT by presumption (no record: not committed), and let go";
+        let text =
+            "the ledgers asked, were told ABORT (no record means not committed), and released the money";
         self.check(text, true);
         self.settled(2).await?;
         let word = self.get(&t200).await?.word();
         let text = format!("tx get T200 says {word}: it left no record");
         self.check(&text, word == "NOT_FOUND");
         let word = self.send(&t200, AMOUNT).await?.word();
-        let text = format!("T200 is sent again, the same id and content: {word}");
+        let text = format!("T200 is sent again with the same id and content: {word}");
         self.check(&text, word == "COMMITTED");
         self.settled(3).await
     }
 
     async fn ledger_dies_after_yes(&mut self) -> Result {
-        let title = "ledger-b dies after its YES to T300, before it has taken the decision";
+        let title = "ledger-b crashes after voting YES for T300, before it applies the decision";
         self.timeline.step(title);
         let mut t300 = transfer("T300", AMOUNT);
         t300.wait = Wait::Decided;
         let word = self.send(&t300, AMOUNT).await?.word();
         let text = format!("T300: both voted YES, and the caller is told {word}");
         self.check(&text, word == "COMMITTED");
-        let died = self.death(LedgerB, "ledger-b is dead").await?;
+        let died = self.death(LedgerB, "ledger-b has crashed").await?;
         let text = "alice paid; bob's side waits for ledger-b";
         self.becomes(LedgerA, OPENING - 4 * AMOUNT, text).await?;
         self.cluster.start(LedgerB, None).await?;
         self.rejoined(LedgerB, LedgerB, died).await?;
         let in_doubt = self.cluster.process(LedgerB).ready["in_doubt"] == 1;
-        let text = "ledger-b is back from its log, in doubt about T300, with its hold";
+        let text = "ledger-b has recovered from its log: it is in doubt about T300 and still holds the money";
         self.check(text, in_doubt);
         self.settled(4).await
     }
 
     async fn event_is_repeated(&mut self) -> Result {
         self.timeline
-            .step("The event of T400 is delivered twice, and alice is told once");
+            .step("The event of T400 is delivered twice, and alice is notified once");
         let events = [operation::transfer_completed(
             "ledger-a/alice",
             "ledger-b/bob",
@@ -206,7 +211,7 @@ impl Story<'_> {
         }
         let count = client.feed().get(TIMEOUT).await?.newest;
         self.check(
-            &format!("the feed has {count} event: an abort leaves none"),
+            &format!("the feed has {count} event: an aborted transfer publishes none"),
             count == 1,
         );
 
@@ -237,8 +242,9 @@ impl Story<'_> {
         wait_for("the notifications", all_sent).await?;
         let title = format!("You sent {}", baht(AMOUNT));
         let (mails, pushes) = (mail.count(&title), push.count(&title));
-        let text =
-            format!("the inbox knew the repeat: alice has {mails} e-mail and {pushes} push, {title:?}");
+        let text = format!(
+            "the inbox recognised the duplicate: alice has {mails} e-mail and {pushes} push, {title:?}"
+        );
         self.check(&text, (mails, pushes) == (1, 1));
         self.settled(5).await
     }
@@ -253,7 +259,7 @@ impl Story<'_> {
         let mut dying = self
             .cluster
             .consumer(&format!("{name} {flags} --crash-at e.event.published"))?;
-        let status = wait_for(&format!("the death of {name}"), async || Ok(dying.ended())).await?;
+        let status = wait_for(&format!("{name} to crash"), async || Ok(dying.ended())).await?;
         if status.signal() != Some(SIGABRT) {
             return Err(Failure::internal("CHILD", dying.log_tail()));
         }
@@ -276,7 +282,7 @@ impl Story<'_> {
             let (name, link) = (ledger.name(), self.cluster.link(ledger)?);
             let accounts = ledger_client::accounts(&link, true).await?.items;
             let sum: i64 = accounts.iter().map(|account| account.posted).sum();
-            let text = format!("{name}: all accounts, its own included, sum up to {sum}");
+            let text = format!("{name}: all accounts, including the ledger's own, add up to {sum}");
             self.check(&text, sum == 0);
             let holds = ledger_client::holds(&link).await?.items.len();
             self.check(&format!("{name}: {holds} holds are left"), holds == 0);
@@ -330,7 +336,7 @@ impl Story<'_> {
     async fn send_into_crash(&mut self, sent: &Transaction) -> Result<UnixMillis> {
         let (id, client) = (&sent.id, self.client()?);
         self.note(&format!("{id} is sent: alice pays bob {}", baht(AMOUNT)));
-        let death = self.death(Coordinator, "the coordinator is dead");
+        let death = self.death(Coordinator, "the coordinator has crashed");
         let (outcome, died) = tokio::join!(client.execute(sent, CRASH_TIMEOUT), death);
         let (word, died) = (outcome?.word(), died?);
         let text = format!("{id}: the caller is told {word}, neither success nor failure");
@@ -340,7 +346,7 @@ impl Story<'_> {
 
     async fn death(&mut self, node: Node, text: &str) -> Result<UnixMillis> {
         let ended = async || Ok(self.cluster.process(node).ended());
-        let status = wait_for(&format!("the death of {}", node.name()), ended).await?;
+        let status = wait_for(&format!("{} to crash", node.name()), ended).await?;
         self.check(text, status.signal() == Some(SIGABRT));
         Ok(unix_now())
     }
@@ -351,7 +357,8 @@ impl Story<'_> {
         self.rejoined(LedgerB, Coordinator, died).await?;
         let ready = self.cluster.process(Coordinator).ready.clone();
         self.note(&format!(
-            "the coordinator is back: it replayed {} records, served after {} ms, and both ledgers have joined again",
+            "the coordinator is back: it replayed {} records, was serving after {} ms, and both \
+             ledgers have joined again",
             ready["replayed"], ready["start_ms"]
         ));
         Ok(())
@@ -433,7 +440,7 @@ async fn wait_for<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<Option<T
         Ok(probe().await.map_err(remember).unwrap_or(None))
     };
     let found = poll(TIMEOUT, tolerant).await?;
-    let why = format!("waited {TIMEOUT:?} in vain for: {what}{last}");
+    let why = format!("timed out after {TIMEOUT:?} waiting for: {what}{last}");
     found.ok_or_else(|| Failure::internal("DEADLINE", why))
 }
 

@@ -68,7 +68,7 @@ impl Monitored for LedgerMonitor {
             let mut report = Report::new(env!("CARGO_PKG_VERSION"));
             report.store(&self.location);
             if self.room.as_ref().is_some_and(|room| !room.lets_start()) {
-                let why = "the disk is full, and the start waits until it has room; make room";
+                let why = "the disk is full, and startup is waiting for space; free some disk space";
                 report.check("disk_has_room", Err(why.to_owned()));
                 return report;
             }
@@ -82,7 +82,8 @@ impl Monitored for LedgerMonitor {
             let full = || {
                 let path = room.path().display();
                 format!(
-                    "the disk of the log is full ({path}), and new branches get a NO until it has room; make room"
+                    "the disk of the log is full ({path}), so new branches get a NO vote; free some \
+                     disk space"
                 )
             };
             report.check("disk_has_room", room.has_room().then_some(()).ok_or_else(full));
@@ -91,7 +92,7 @@ impl Monitored for LedgerMonitor {
             Store::Directory(ledger) => report.log(&log_figures(ledger.journal())),
             Store::Database(database) => {
                 let answers = database.answers().await;
-                let why = |error| format!("new branches wait for the database, or get a NO: {error}");
+                let why = |error| format!("new branches wait for the database, or get a NO vote: {error}");
                 report.check("database_answers", answers.map_err(why));
             }
         }

@@ -21,14 +21,24 @@ use crate::stop::{Stop, unless_stopped};
 /// Move a coordinator's log from a directory to etcd or back, or copy it from etcd to a backup.
 #[derive(clap::Args)]
 #[command(after_help = "\
-Stop all coordinators before a move. It verifies the log, keeps its lineage and unfinished work, and is recorded in the audit. If it is
-cut short, run it again: coordinators never start on both sides.
+Stop all coordinators before a move. A move verifies the log, keeps its lineage and unfinished work, and is
+recorded in the audit trail. If it is interrupted, run it again. Coordinators can never start on both the old
+and the new log.
 
-To etcd: the directory becomes the first replica. To a directory: name a coordinator's replica, or a new directory while etcd still
-has the whole log; the log on etcd is closed for good. A backup changes nothing, and coordinators may run meanwhile.
+When you move a log to etcd, the directory becomes the first replica.
 
-Exit codes: 0 done; 1 not confirmed, or the log is damaged; 2 a wrong place; 4 etcd was not reached; 6 the log is in use, closed or
-another one; 7 cut short.
+When you move a log from etcd to a directory, the log on etcd is closed permanently. Give a coordinator's
+replica as --to. A new directory also works if etcd still has the whole log.
+
+A copy to a backup changes nothing, and coordinators can keep running.
+
+Exit codes:
+  0   done
+  1   you did not confirm, or the log is corrupt
+  2   --from or --to is wrong
+  4   etcd was not reached
+  6   the log is in use, is closed, or is a different log
+  7   the copy was interrupted
 
 Examples:
   covenant log copy --from data/c1 --to etcd://a,b,c/bank
@@ -38,13 +48,15 @@ pub(crate) struct Args {
     /// A data directory, or etcd://HOST:PORT,HOST:PORT/PREFIX.
     #[arg(long, value_name = "PLACE")]
     from: String,
-    /// The destination: etcd for a directory; for etcd, a directory or a new file whose name ends in .backup.
+    /// The destination. From a directory, give an etcd URL. From etcd, give a directory or a new file whose name ends
+    /// in .backup.
     #[arg(long, value_name = "PLACE")]
     to: String,
     /// The coordinator's configuration file, for the keys etcd.*. Environment variables apply too.
     #[arg(long, value_name = "FILE", env = "COVENANT_CONFIG")]
     config: Option<PathBuf>,
-    /// Where to put temporary copies of the log; by default the directory for temporary files, or that of the backup.
+    /// Where to put temporary copies of the log. Default: the system's temporary directory, or the backup's
+    /// directory.
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     /// Only check that etcd answers, and say what would happen.
@@ -83,7 +95,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         ),
         (_, true) => (format!("{local} becomes a backup of {url}"), None),
         _ => (
-            format!("{url} is closed for good, and {local} takes its place"),
+            format!("{url} is closed permanently, and {local} takes its place"),
             Some(serve),
         ),
     };
@@ -95,7 +107,8 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         .map_err(|error| cluster_failure(&error))?;
     if args.dry_run {
         say(&format!(
-            "nothing was done, and only etcd was reached; if the checks of a real run pass: {what}"
+            "nothing was done, and only the connection to etcd was checked; if the checks of a real \
+             run pass: {what}"
         ));
     } else if is_backup {
         return back_up(&args, &copier, owner).await;
@@ -138,7 +151,7 @@ async fn relocate(
         let mut failure = Failure::new(
             Exit::Negative,
             "DATA_DIRECTORY",
-            "the log is damaged, and was not moved",
+            "the log is corrupt, and was not moved",
         );
         failure.next = vec![format!(
             "covenant log verify {}",
@@ -153,7 +166,8 @@ async fn relocate(
             copier.move_out(&directory, audit)?;
         } else if !copier.move_in(&directory, audit, mebibytes("uploaded"))? {
             say(
-                "the log is larger than etcd.keep_bytes, so only this directory has its history: start its coordinator first, and the others copy it",
+                "the log is larger than etcd.keep_bytes, so only this directory has its history: \
+                 start its coordinator first, and the others will copy the log from it",
             );
         }
         Ok(())
@@ -202,7 +216,7 @@ async fn step<T: Send + 'static>(
         Failure::new(
             Exit::Unknown,
             INTERRUPTED,
-            "the copy was cut short; run the same command again",
+            "the copy was interrupted; run the same command again",
         )
     })
 }

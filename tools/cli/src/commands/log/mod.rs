@@ -11,34 +11,40 @@ use crate::output::{Output, Reader, Table, say};
 /// What can be done with a log.
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Show the records of a log, or what can be saved of one that does not open.
+    /// Show the records of a log. If the log does not open, show the records that are still readable.
     Dump(DumpArgs),
-    /// Check a log as a start would, and name what is damaged.
+    /// Check a log as a server does at startup, and report any corruption.
     Verify(VerifyArgs),
     Copy(copy::Args),
 }
 
 const ABOUT_COPY: &str = "\
-The server must have stopped; a copy of its directory will do. Nothing is written there: the files are copied to --scratch, which
-needs as much room, and looked at there. The copy goes when the command ends, also if it is interrupted.";
+The server must be stopped, or you can give a copy of its directory. The directory is not changed. The command
+copies its files to --scratch, which needs enough free space for them, and reads the copy. It removes the copy
+when it ends, even if it is interrupted.";
 
-/// Show the records of a log, or what can be saved of one that does not open.
+/// Show the records of a log. If the log does not open, show the records that are still readable.
 #[derive(clap::Args)]
 #[command(after_help = format!("\
 {ABOUT_COPY}
 
-PLACE is the record's number in the log, - in the checkpoint, or @BYTE. The last kind was found by searching the file's bytes, which
-is done for a damaged log. Such records come in any order, old ones among them, and some are missing: a COMMIT that is not listed
-may still have been decided, and --unfinished may list a few that did end.
+PLACE is the record's number in the log, `-` for a record in the checkpoint, or @BYTE for a record that was
+found by searching the file's bytes. A corrupt log is searched in this way. A search returns records in any
+order, includes old ones and misses some. So a transaction may have committed even if no COMMIT is listed, and
+--unfinished may list a few that did finish.
 
-Exit codes: 0 shown; 1 records are damaged (`log verify` also checks the other files); 2 it is no log; 6 a process has the
-directory; 7 it was interrupted.
+Exit codes:
+  0   shown
+  1   records are corrupt (`log verify` also checks the other files)
+  2   the directory has no log
+  6   the directory is in use
+  7   the command was interrupted
 
 Examples:
   covenant log dump --data-dir data/c1
   covenant log dump --data-dir data/ledger-a --unfinished -o jsonl"))]
 pub(crate) struct DumpArgs {
-    /// Only what has not ended: decisions that are not acknowledged, branches that wait for one.
+    /// Show only unfinished work: unacknowledged decisions, and branches that are waiting for a decision.
     #[arg(long)]
     unfinished: bool,
     /// Search the file's bytes even if the log opens. Use it for a coordinator that started as SUSPECT.
@@ -50,18 +56,24 @@ pub(crate) struct DumpArgs {
     output: Output,
 }
 
-/// Check a log as a start would, and name what is damaged.
+/// Check a log as a server does at startup, and report any corruption.
 #[derive(clap::Args)]
 #[command(after_help = format!("\
 {ABOUT_COPY}
 
-It reads all records, the archive, and the chain of what operators ordered. If the log does not open, WHY says what its server would say, and
-RECORDS how many records `log dump` still finds. Of the replicas of one log on etcd, that with the highest REPLICA-OFFSET has the most.
+It checks all records, the archive and the audit trail. If the log does not open, WHY is the error that its
+server would report, and RECORDS is the number of records that `log dump` can still find. Among the replicas
+of a log on etcd, the one with the highest REPLICA-OFFSET is the most complete.
 
-FAULTS also counts lost records, a log that does not open, and losses that an earlier start found and that still wait for an operator.
+FAULTS counts corrupt and lost records, a log that does not open, and losses that were found at an earlier
+startup and still need an operator.
 
-Exit codes: 0 FAULTS is 0; 1 something is damaged or lost, and it is named; 2 it is no log; 6 a process has the directory; 7 it was
-interrupted.
+Exit codes:
+  0   FAULTS is 0
+  1   something is corrupt or lost, and the output names it
+  2   the directory has no log
+  6   the directory is in use
+  7   the command was interrupted
 
 Examples:
   covenant log verify --data-dir data/c1"))]
@@ -85,7 +97,7 @@ pub(crate) async fn run(verb: Verb) -> Result<Exit, Failure> {
     }
 }
 
-/// Returns false if it found damage.
+/// Returns false if it found corruption.
 fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
     let (output, corruption) = (args.output, log.corruption());
     if let Some(why) = &corruption {
@@ -116,7 +128,7 @@ fn dump(args: &DumpArgs, log: StoppedLog) -> Result<bool, Failure> {
     Ok(is_whole)
 }
 
-/// Returns false if it found damage.
+/// Returns false if it found corruption.
 fn verify(output: Output, log: StoppedLog) -> Result<bool, Failure> {
     let report = Report::of(log)?;
     output.one(&report, |_| report.tables())?;

@@ -87,7 +87,7 @@ pub(crate) struct RecordView {
     xid: Option<String>,
     /// A summary of the content. Of payloads, only a ledger's movements are shown.
     detail: String,
-    /// The damage; null if the record is intact.
+    /// What is corrupt; null if the record is intact.
     #[serde(rename = "damage")]
     pub(crate) corruption: Option<String>,
     /// The content, if this is a record of the coordinator's transaction machine.
@@ -201,7 +201,7 @@ impl RecordView {
             self.kind().to_owned(),
             self.transaction_id.clone().unwrap_or_default(),
             match &self.corruption {
-                Some(why) => format!("DAMAGED: {why}"),
+                Some(why) => format!("CORRUPT: {why}"),
                 None => self.detail.clone(),
             },
         ];

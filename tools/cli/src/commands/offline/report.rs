@@ -1,4 +1,4 @@
-//! Verifies a stopped server's log, archives and audit chain, and reports the damage.
+//! Verifies a stopped server's log, archives and audit chain, and reports any corruption.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(crate) struct Report {
     archived: u64,
     /// Entries of the audit.
     audit: u64,
-    /// What is damaged or lost, by its place; at most [`MAX_FAULTS`].
+    /// What is corrupt or lost, by its place; at most [`MAX_FAULTS`].
     faults: Vec<Fault>,
     /// The number of faults, including those that are not listed.
     total_faults: u64,
@@ -94,8 +94,8 @@ impl Report {
             report.chain(&journal.chain())?;
         }
         if !knows_its_end {
-            let why = "it is missing or damaged, so nobody can tell whether the log's last records are there; the next \
-                       start of the server writes it anew";
+            let why = "the file is missing or corrupt, so a loss of the log's last records cannot be detected; \
+                the server recreates it at its next start";
             report.fault("the file `end`".to_owned(), None, why.to_owned());
         }
         Ok(report)
@@ -116,7 +116,8 @@ impl Report {
         match &fold.suspect {
             Some((None, _)) if !fold.former.is_empty() && fold.cleared.is_none() => self.restored = true,
             Some((_, position)) => {
-                let why = "an earlier start found that the log had lost its end, and SUSPECT is not cleared";
+                let why =
+                    "an earlier start found that the end of the log was lost, and SUSPECT is not cleared";
                 self.fault(format!("records up to {position}"), None, why.to_owned());
             }
             None => {}
@@ -177,7 +178,7 @@ impl Report {
             }
             for link in page {
                 if link.number != next || link.hash != chain_hash(&hash, &link.item) {
-                    let why = "it does not follow from the one before it".to_owned();
+                    let why = "its hash does not follow from the previous entry".to_owned();
                     self.fault(format!("audit {}", link.number), None, why);
                 }
                 (next, hash) = (link.number + 1, link.hash);

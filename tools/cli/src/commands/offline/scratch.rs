@@ -45,7 +45,10 @@ impl Scratch {
         let refused = |why| refused(&within, why);
         let found = |path: &Path| path.canonicalize().map_err(|error| refused(error.to_string()));
         if found(&within)?.starts_with(found(data_dir)?) {
-            let why = format!("it lies in --data-dir {}; give another", data_dir.display());
+            let why = format!(
+                "it is inside --data-dir {}; give another --scratch",
+                data_dir.display()
+            );
             return Err(refused(why));
         }
         Self::within(&within)
@@ -74,7 +77,7 @@ impl Scratch {
 }
 
 fn refused(within: &Path, why: String) -> Failure {
-    let why = format!("no temporary copy can be made in {}: {why}", within.display());
+    let why = format!("cannot create a temporary copy in {}: {why}", within.display());
     Failure::usage("SCRATCH", why)
 }
 

@@ -1,4 +1,4 @@
-//! Opens the log of a stopped server in a scratch copy, and reads its records even if it is damaged.
+//! Opens the log of a stopped server in a scratch copy, and reads its records even if it is corrupt.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub(crate) struct DirectoryArgs {
     /// The data directory of a coordinator or of a ledger.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Where to put a temporary copy of it; by default the directory for temporary files.
+    /// Where to put a temporary copy of the directory. Default: the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     pub(crate) scratch: Option<PathBuf>,
     /// The kind of server that wrote the log, if its `format` file is lost.
@@ -38,7 +38,7 @@ impl DirectoryArgs {
         // Check before copying: a wrong path could be a whole disk.
         let records = self.data_dir.join("db");
         if self.data_dir.is_dir() && !records.is_file() {
-            let why = format!("this is no log: there is no file {}", records.display());
+            let why = format!("the directory has no log: there is no file {}", records.display());
             return Err(Failure::usage("NO_LOG", why));
         }
         let said = owner(&self.data_dir)?.as_deref().and_then(Role::named);
@@ -46,7 +46,10 @@ impl DirectoryArgs {
             let place = self.data_dir.display();
             Failure::usage(
                 "ROLE",
-                format!("{place} does not say whose it is (its `format` file); give --role"),
+                format!(
+                    "cannot tell whether {place} belongs to a coordinator or a ledger (its `format` file \
+                    does not say); give --role"
+                ),
             )
         })
     }
@@ -100,7 +103,7 @@ fn open(copy: &Path, role: Role) -> Result<(Opened, Option<u64>), Box<dyn std::e
 }
 
 pub(crate) fn interrupted() -> Failure {
-    let why = "the command was interrupted before it had read all";
+    let why = "the command was interrupted before it had read the whole log";
     Failure::new(Exit::Unknown, INTERRUPTED, why)
 }
 
@@ -111,7 +114,7 @@ fn unreadable(error: impl ToString) -> Failure {
 /// The log of a stopped server.
 pub(crate) struct StoppedLog {
     pub(crate) role: Role,
-    /// Searches read the original, because opening the copy overwrites the data after a damaged byte.
+    /// Searches read the original, because opening the copy overwrites the data after a corrupt byte.
     pub(crate) original: PathBuf,
     /// False if records could be missing from the end undetected.
     pub(crate) knows_its_end: bool,
@@ -163,7 +166,7 @@ impl StoppedLog {
         }))
     }
 
-    /// Returns the records that begin work with no matching end, and whether any record is damaged.
+    /// Returns the records that begin work with no matching end, and whether any record is corrupt.
     pub(crate) fn unfinished(self, search: bool) -> Result<(Vec<RecordView>, bool), Failure> {
         let (mut open, mut ended, mut is_corrupt) = (BTreeMap::new(), HashSet::new(), false);
         let (role, original) = (self.role, self.original.clone());

@@ -14,40 +14,54 @@ use crate::participant_client;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Without --apply it changes nothing, and may run at any time, also under load; schedule it. Each difference in the books comes with the
-commands that settle it, and is gone once they have run. A correction is a transaction whose id follows from the difference, so it is made
-only once. Correct under no other id: nobody could see that it is done, and it would be done again. Whatever commits under that id settles
-it; only --since checks its accounts and amounts. @clearing stands for what came from another ledger, or should have gone there.
+Without --apply this command changes nothing. It is safe to run at any time, even under load, so run it on a
+schedule. For each difference it prints the commands that correct it.
 
-  EFFECT_MISSING      it was committed, and the ledger has not done it
-  EFFECT_NOT_DECIDED  the ledger did it, and nobody decided that
-  AMOUNTS_DIFFER      what the ledgers did does not add up to 0; name them all
-  HALF_DONE           one ledger did it, another has it in doubt, and the decision is lost
-  HOLD_LEFT           the ledger holds money for a transaction that is over
+A correction is a transaction whose id is derived from the difference, so it is applied only once. Always use
+that id. A correction with another id is not recognised, and the difference would be corrected twice. Any
+transaction that commits with that id settles the difference, and only --since checks its accounts and
+amounts. The account @clearing stands for money that came from another ledger or should have gone to one.
+
+  EFFECT_MISSING      the transaction committed, but the ledger did not apply it
+  EFFECT_NOT_DECIDED  the ledger applied a transaction that has no commit decision
+  AMOUNTS_DIFFER      the ledgers' amounts do not add up to 0; check that you named all ledgers
+  HALF_DONE           one ledger applied it, another is in doubt, and the decision is lost
+  HOLD_LEFT           the ledger holds money for a transaction that has ended
   RESERVATION_LEFT    nobody will post or release a reservation: its saga is COMPENSATED, or was lost with the log
 
---apply books all proposed corrections in an order in which each finds its money, closes the heuristics that are settled then, and compares
-again. It may be repeated or interrupted at any time. Where no record tells an account or an amount, the proposed command has a word in
-capitals, such as ACCOUNT: --apply leaves those to you.
+--apply books all proposed corrections, in a sequence that gives each one the funds that it needs. It then
+closes the heuristics that are settled, and compares again. You can repeat or interrupt it at any time. If no
+record gives an account or an amount, the proposed command has a placeholder in capitals, such as ACCOUNT.
+--apply skips those corrections, and you must complete them.
 
-Without --since, only what the coordinator still retains is compared (retention, 7 days by default): run it more often than that. What a damaged
-log has lost is compared between the ledgers, if more than one is named. Damage that is not forgotten is shown for longer. Past
-retention nobody knows whether it was corrected, so the report names entries to check instead of a correcting transfer.
+Without --since, only the transactions that the coordinator still retains are compared (7 days by default), so
+run it more often than that. If you name more than one ledger, transactions that a corrupt log has lost are
+compared between the ledgers. A heuristic mismatch is reported until it is forgotten, even after retention. By
+then it is not known whether it was corrected, so the report names entries to check instead of a correcting
+transfer.
 
-Sagas are always checked. What their actions did is in the services' own databases, and is not compared.
+Sagas are always checked. The effects of their actions are in the services' own databases, and are not
+compared.
 
-  SAGA_STEP_DIFFERS   a step is shown as done and not committed, or as failed and committed
-  SAGA_UNDO_MISSING   a COMPENSATED saga has a done step that is not undone
-  SAGA_STUCK          a saga waits for a person
+  SAGA_STEP_DIFFERS   a step is shown as done but did not commit, or as failed but did commit
+  SAGA_UNDO_MISSING   a COMPENSATED saga has a completed step that was not compensated
+  SAGA_STUCK          a saga needs an operator
 
---events expects one TransferCompleted event from each committed transaction that moved money (with --ledger: at one of those), except
-corrections and the steps of sagas. What is younger than --grace, or past a retention, is counted and not judged. The runbook explains the findings:
+--events expects one TransferCompleted event for each committed transaction that moved money, except
+corrections and saga steps. With --ledger, only money moved at those ledgers counts. Transfers that are newer
+than --grace or older than a retention period are counted but not checked. docs/operating/runbook.md explains
+the findings:
 
   EVENT_MISSING, EVENT_DOUBLE, EVENT_NOT_COMMITTED
   NOTIFICATION_MISSING, NOTIFICATION_DOUBLE, NOTIFICATION_NOT_COMMITTED, NOTIFICATION_LATE, NOTIFICATION_HELD, NOTIFICATION_FAILED
 
-Exit codes: 0 no difference is left, or a dry run; 1 there is one; 2 a ledger has another name; 4 one of the servers was not reached; with
---apply also 6 a ledger has not joined, and 7 the outcome of a correction is unknown (run it again).
+Exit codes:
+  0   no difference is left, or this was a dry run
+  1   there is a difference
+  2   a ledger has a different name
+  4   one of the servers was not reached
+  6   with --apply: a ledger has not joined
+  7   with --apply: the outcome of a correction is unknown, so run the command again
 
 Examples:
   covenant reconcile --ledger ledger-a=http://127.0.0.1:7410 --ledger ledger-b=http://127.0.0.1:7411
@@ -58,8 +72,9 @@ pub(crate) struct Args {
     /// A ledger's name and address, as NAME=http://HOST:PORT; repeat it for each ledger.
     #[arg(long = "ledger", value_name = "NAME=URL", required_unless_present = "events", value_parser = parse::named_url)]
     ledgers: Vec<NamedUrl>,
-    /// After a loss: also compare between the ledgers what the coordinator no longer knows, back to this RFC 3339 time. Name all ledgers.
-    /// With --events: leave out the transfers before this time.
+    /// After a lost log: also compare transactions that the coordinator no longer knows, back to this RFC 3339 time.
+    /// They are compared between the ledgers, so name all ledgers. With --events: skip the transfers before this
+    /// time.
     #[arg(long, value_name = "TIME", value_parser = parse::past_time)]
     since: Option<covenant_client::UnixMillis>,
     /// Compare committed transfers with their TransferCompleted events.
@@ -74,7 +89,8 @@ pub(crate) struct Args {
     /// Book the proposed corrections, and compare again.
     #[arg(long, requires_all = ["reason", "ledgers"])]
     apply: bool,
-    /// With --apply: why. The journal ledger keeps it with each correction, and the audit with each closed heuristic.
+    /// With --apply: the reason. A ledger with its own log stores it with each correction, and the audit trail with
+    /// each closed heuristic.
     #[arg(long, value_name = "TEXT", requires = "apply")]
     reason: Option<String>,
     /// With --apply: show the corrections and their totals, and change nothing.

@@ -22,7 +22,9 @@ const PAYLOADS: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Exit codes: 0 valid; 2 not valid. With -o json, `definition_base64` is the SagaDefinition for StartSaga.
+Exit codes:
+  0   valid
+  2   not valid. With -o json, `definition_base64` is the SagaDefinition for StartSaga
 
 An example; docs/guides/sagas.md lists all keys:
   steps:
@@ -147,9 +149,9 @@ fn drawing(steps: &[SagaStep]) -> Table {
             "o"
         };
         let fails = match (step.kind(), &*step.owner) {
-            (StepKind::MustSucceed, "") => "STUCK: a person must act".into(),
+            (StepKind::MustSucceed, "") => "STUCK: an operator must act".into(),
             (StepKind::MustSucceed, owner) => format!("STUCK: {owner} must act"),
-            _ => "turn back".into(),
+            _ => "compensate".into(),
         };
         let [forward, undo] =
             [&step.forward, &step.undo].map(|one| one.as_ref().map(work).unwrap_or_default());

@@ -181,7 +181,11 @@ impl Step {
             before.is_some_and(|step| matches!(step.kind(), StepKind::Pivot | StepKind::MustSucceed));
         let kind = match (self.pivot, self.must_succeed, &self.undo) {
             (true, Some(true), _) => {
-                return Err("a pivot may fail; give either `pivot` or `must-succeed`".into());
+                return Err(
+                    "a pivot is allowed to fail, so it cannot be `must-succeed`; give either `pivot` or \
+                    `must-succeed`"
+                        .into(),
+                );
             }
             (true, ..) => StepKind::Pivot,
             (_, said, _) if said.unwrap_or(is_past_pivot) => StepKind::MustSucceed,

@@ -35,9 +35,9 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
         .await?;
     let exit = view::show(args.output, &saga)?;
     if saga.state() == SagaState::Stuck {
-        let words = format!("resolve ORDER --reason TEXT --etag {}", saga.etag);
+        let words = format!("resolve COMMAND --reason TEXT --etag {}", saga.etag);
         say(&format!(
-            "to give an order: {}",
+            "to resolve it: {}",
             command(&words, &args.id, &args.endpoint)
         ));
     }
@@ -92,7 +92,8 @@ pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
 
 #[derive(clap::Args)]
 pub(crate) struct WatchArgs {
-    /// Only this saga, until it has ended or is STUCK. Without it: all of them, until Ctrl-C, with exit code 0.
+    /// Watch only this saga, until it has ended or is STUCK. Default: watch all sagas until Ctrl-C, then exit with
+    /// code 0.
     #[arg(value_parser = saga_id)]
     id: Option<String>,
     #[command(flatten)]

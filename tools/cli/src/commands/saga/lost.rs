@@ -28,11 +28,16 @@ const LOST: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-The coordinator passes the question on, so the participant needs no address of its own. Aborted transactions leave no record.
+The records are a participant's commits, or the rows of a service's barrier. The coordinator forwards the
+request, so you do not need the participant's address. Aborted transactions leave no record.
 
-Exit codes: 0 listed; 3 nobody of that name ever joined; 4 the coordinator was not reached; 7 the participant gave no answer.")]
+Exit codes:
+  0   listed
+  3   nobody of that name ever joined
+  4   the coordinator was not reached
+  7   the participant gave no answer")]
 pub(crate) struct HistoryArgs {
-    /// The name under which it joined. Without it, all are asked.
+    /// The name under which the participant or service joined. Default: ask all of them.
     #[arg(value_parser = crate::parse::name)]
     name: Option<String>,
     /// Only ids that begin with this, such as order-7/.
@@ -80,7 +85,8 @@ pub(super) async fn list(sagas: &Sagas, id_prefix: String, output: Output) -> Re
     output.rows("sagas", LOST, rows, "")?;
     if !lost.is_empty() && !output.is_for_programs() {
         say(
-            "some of these may have ended already. `covenant saga recover` brings them back from their definition files",
+            "some of these may have ended already. `covenant saga recover` recreates them from their \
+             definition files",
         );
     }
     Ok(exit)

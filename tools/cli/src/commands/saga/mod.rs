@@ -20,9 +20,16 @@ use crate::exit::{Exit, Failure};
 use crate::parse::quoted;
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 COMPLETED, or still going forward; 1 COMPENSATING or COMPENSATED, or the id has another definition; 2 the file or
-an argument is wrong; 3 not found; 4 surely never sent; 6 it cannot start now; 7 UNKNOWN: no answer, or the wait ended first (run
-the command that is printed, and never use another id); 8 STUCK, or an operator settled a step by hand.";
+Exit codes:
+  0   the saga is COMPLETED or still running forward
+  1   it is COMPENSATING or COMPENSATED, or the id has another definition
+  2   the file or an argument is wrong
+  3   not found
+  4   the request was never sent
+  6   it cannot start now
+  7   UNKNOWN: there was no answer, or the wait timed out (run the command that is printed, and never use
+      another id)
+  8   it is STUCK, or an operator settled a step manually";
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Verb {
@@ -31,19 +38,19 @@ pub(crate) enum Verb {
     /// Start a saga from a definition file. It is safe to repeat with the same id.
     #[command(after_help = EXIT_CODES)]
     Start(start::Args),
-    /// Show a saga's steps and history and, if it is STUCK, what each order would do.
+    /// Show a saga's steps and history. If it is STUCK, also show what each admin command would do.
     #[command(after_help = EXIT_CODES)]
     Get(inspect::GetArgs),
-    /// List sagas and the steps that they wait for: the open ones first, then the ended ones.
+    /// List sagas and the steps that they are waiting for. Open sagas come first.
     List(inspect::ListArgs),
-    /// Print a line for each change. It goes on after a restart of the coordinator.
+    /// Print a line for each change of a saga. The watch reconnects if the coordinator restarts.
     #[command(after_help = EXIT_CODES)]
     Watch(inspect::WatchArgs),
-    /// Turn a saga back as its caller, unless its pivot may be done.
+    /// Cancel a saga as its caller, which compensates its steps. This is refused once its pivot may have been done.
     Cancel(start::CancelArgs),
-    /// Give an operator's order to STUCK sagas.
+    /// Resolve STUCK sagas with an admin command.
     Resolve(resolve::Args),
-    /// Bring back sagas that were lost with the coordinator's log, from their definition files.
+    /// Recreate sagas that were lost with the coordinator's log, from their definition files.
     Recover(recover::Args),
 }
 

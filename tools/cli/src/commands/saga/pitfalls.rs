@@ -88,8 +88,8 @@ const COMMENT: &str = "seems to hold a comment, but neither JSON nor YAML has //
 const NO_VALUE: &str = "is read as a key without a value. Inside { } a comma ends a value: write 1000 instead of 1,000, put a \
                         text that has a comma in quotation marks, and put a space after each colon";
 
-const CUT: &str = "is all that is left of the value, because # begins a comment. Put the value in quotation marks, or put a \
-                   space after the #";
+const CUT: &str =
+    "is cut off, because # begins a comment. Put the value in quotation marks, or put a space after the #";
 
 const NOT_JSON: &str = "is not JSON. Put a text in quotation marks, and a comma between two values";
 

@@ -21,12 +21,21 @@ const COLUMNS: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Give each saga exactly the definition that it was started with: participants remember ids, not amounts. A recovered saga is STUCK with a
-lost history, and sends nothing until `covenant saga resolve resume`. Files of sagas that the coordinator knows, that no participant
-remembers, or that are too old are skipped, so you can give all the files that you have. Running it again is safe.
+Give each saga exactly the definition that it was started with, because participants remember ids but not
+amounts. A recovered saga is STUCK with a lost history. It sends nothing until you run
+`covenant saga resolve resume`.
 
-Exit codes: 0 done; 1 you did not agree; 2 a file is wrong; 4 surely never sent; 6 a definition does not fit what participants remember, and
-nothing was done, or a participant gave no answer, and its sagas were skipped; 7 UNKNOWN.
+You can give all the files that you have. A file is skipped if the coordinator already knows its saga, if no
+participant remembers the saga, or if the saga is too old. It is safe to run the command again.
+
+Exit codes:
+  0   done
+  1   you did not confirm
+  2   a file is wrong
+  4   the request was never sent
+  6   a definition does not match what the participants remember (nothing was done), or a participant did not
+      answer (its sagas were skipped)
+  7   UNKNOWN
 
 Examples:
   covenant saga recover orders/*.yaml --reason 'the log was lost' --dry-run
@@ -35,11 +44,11 @@ pub(crate) struct Args {
     /// The definitions. Each file's name, without its extension, is the saga's id.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<String>,
-    /// The saga's id, if there is only one file and its name is another.
+    /// The saga's id, if you give one file and its name is not the id.
     #[arg(long, value_parser = saga_id)]
     id: Option<String>,
-    /// Also bring back sagas whose steps are older than the retention of sagas, or of unknown age, as at a PostgreSQL participant.
-    /// Give it only for sagas that had not ended: an old one could run a step again.
+    /// Also recover sagas whose steps are older than the saga retention period, or whose age is unknown (as at a
+    /// PostgreSQL participant). Use it only for sagas that had not ended, because an old saga could run a step again.
     #[arg(long)]
     allow_old: bool,
     #[command(flatten)]
@@ -56,8 +65,11 @@ impl Args {
         let mut requests = BTreeMap::new();
         for path in &self.files {
             let name = Path::new(path).file_stem().unwrap_or_default().to_string_lossy();
-            let id = saga_id(self.id.as_deref().unwrap_or(&name))
-                .map_err(|why| wrong(format!("the name of {path} is no saga's id: {why}; or give --id")))?;
+            let id = saga_id(self.id.as_deref().unwrap_or(&name)).map_err(|why| {
+                wrong(format!(
+                    "the name of {path} is not a valid saga id: {why}; or give --id"
+                ))
+            })?;
             let request = RecoverSagaRequest {
                 saga_id: id.clone(),
                 definition: Some(file::read(path)?.definition),
@@ -87,7 +99,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             .await
             .map_err(Failure::from)
         {
-            Ok(RecoverSagaResponse { known: true, .. }) => ("KNOWN", "the coordinator has it".to_owned()),
+            Ok(RecoverSagaResponse { known: true, .. }) => {
+                ("KNOWN", "the coordinator already has this saga".to_owned())
+            }
             Ok(RecoverSagaResponse { remembered, .. }) => {
                 lost.push(request);
                 let ids = Vec::from_iter(
@@ -118,7 +132,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     drop(progress);
     if !confirm.dry_run && !lost.is_empty() {
         if !confirm.agrees(&format!(
-            "bring back {} sagas, as STUCK with a lost history",
+            "recover {} sagas, as STUCK with a lost history",
             lost.len()
         ))? {
             say("nothing was done");

@@ -23,8 +23,8 @@ pub(super) const COLUMNS: &[Column] = &[
     column("WHAT", "what"),
 ];
 
-/// Sends the request, and again until the minute after `clear-suspect` is over. If a turn back were refused in that minute,
-/// an operator could go on to resume the saga, and so charge a cancelled order.
+/// Sends the request, and repeats it until the minute after `clear-suspect` is over. If `turn-back` were refused in
+/// that minute, an operator might resume the saga instead, and so charge a cancelled purchase.
 pub(super) async fn when_cleared(
     sagas: &Sagas,
     request: &ResolveSagaRequest,

@@ -1,4 +1,4 @@
-//! `covenant saga resolve`: gives one order to STUCK sagas, after a dry run of all of them.
+//! `covenant saga resolve`: sends one admin command to STUCK sagas, after a dry run of all of them.
 
 use std::collections::BTreeSet;
 
@@ -13,26 +13,34 @@ use crate::output::say;
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Order {
-    /// Try the step again, with new attempts and a new deadline.
+    /// Try the step again, with a new attempt count and a new deadline.
     Retry = SagaOrder::Retry as isize,
-    /// The step was done by other means. Needs --evidence.
+    /// Record that the step was done by other means. Needs --evidence.
     Done = SagaOrder::Done as isize,
-    /// Go on without the step. Without its pivot a saga turns back.
+    /// Continue without the step. If the step is the pivot, the saga is compensated instead.
     Skip = SagaOrder::Skip as isize,
-    /// Undo what is done.
+    /// Compensate the steps that are done.
     TurnBack = SagaOrder::TurnBack as isize,
-    /// After a lost log: take over what the participants remember, and go on in the direction that the saga had.
+    /// After a lost log: rebuild the history from what the participants remember, and continue running or
+    /// compensating as before.
     Resume = 0,
 }
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-If the dry run of any saga is refused, no order is given. A later failure stops the command, which says how far it came.
-`turn-back` of several sagas skips those that have turned back already.
-`resume` is different: it goes on with the other sagas, and lists those that it left.
+The command first does a dry run for every saga. If any dry run is refused, nothing is changed. If a later
+request fails, the command stops and reports which sagas it has changed.
 
-Exit codes: 0 the order was given (`covenant saga watch ID` shows how the saga ends); 1 you did not agree; 3 not found; 4 surely
-never sent; 6 the saga is not STUCK, has changed, or cannot take this order; 7 UNKNOWN.
+There are two exceptions. With several sagas, `turn-back` skips those that are already compensating or
+compensated. `resume` skips the sagas that it cannot resume, lists them, and continues with the others.
+
+Exit codes:
+  0   the command was accepted (`covenant saga watch ID` shows how the saga ends)
+  1   you did not confirm
+  3   not found
+  4   the request was never sent
+  6   the saga is not STUCK, has changed, or does not allow this command
+  7   UNKNOWN
 
 Examples:
   covenant saga resolve retry order-7 order-8 --reason 'the kitchen is back' --dry-run
@@ -40,9 +48,9 @@ Examples:
   covenant saga resolve resume --all --reason 'the log was restored'")]
 pub(crate) struct Args {
     /// What to do.
-    #[arg(value_enum)]
+    #[arg(value_enum, value_name = "COMMAND")]
     order: Order,
-    /// The sagas.
+    /// The ids of the sagas.
     #[arg(value_name = "ID", required_unless_present = "all", value_parser = saga_id)]
     ids: Vec<String>,
     /// With resume: every saga whose history is lost.
@@ -51,11 +59,11 @@ pub(crate) struct Args {
     /// The stuck step; needed only if a saga has several.
     #[arg(long, value_name = "NAME")]
     step: Option<String>,
-    /// What shows that the step was done. For a saga whose history is lost: what you saw at a participant that cannot be asked.
-    /// It is recorded.
+    /// Your evidence that the step was done, which is recorded. For a saga whose history is lost, describe what you
+    /// found at any participant that the coordinator cannot ask.
     #[arg(long, value_name = "TEXT", required_if_eq("order", "done"))]
     evidence: Option<String>,
-    /// With done: the action's result, for its undo and for later steps.
+    /// With done: the action's result, for its compensation and for later steps.
     #[arg(long, value_name = "TEXT")]
     result: Option<String>,
     #[command(flatten)]
@@ -70,7 +78,7 @@ impl Args {
             return wrong("--etag and --result belong to one saga; give one id");
         }
         if self.result.is_some() && self.order != Order::Done {
-            return wrong("only the order `done` takes a --result");
+            return wrong("only `done` takes a --result");
         }
         if confirm.etag.as_deref() == Some("") {
             return wrong("--etag is empty; give the one that `covenant saga get` shows");
@@ -119,7 +127,9 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
             && args.ids.len() > 1
             && is_compensating(&sagas, id).await
         {
-            say(&format!("{id} has turned back already, and is skipped"));
+            say(&format!(
+                "{id} is already compensating or compensated, and is skipped"
+            ));
             continue;
         }
         let answer = answer.map_err(|error| with_next_step(error.into(), &look(id)))?;
@@ -143,7 +153,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
                 .map_err(|mut failure| {
                     if !given.is_empty() {
                         failure.message += &format!(
-                            "; stopped at {id}, after giving the order to {}",
+                            "; stopped at {id}, after the command was applied to {}",
                             given.join(", ")
                         );
                         failure.metadata.insert("given".into(), given.join(" "));

@@ -1,6 +1,7 @@
 //! `covenant saga resolve resume`: lets sagas with a lost history go on from what their participants remember.
 //!
-//! The coordinator says which of retry and turn back fits each saga, and checks that again when the command arrives.
+//! The coordinator says whether each saga must be retried or compensated, and checks that again when the command
+//! arrives.
 
 use std::collections::BTreeSet;
 
@@ -40,8 +41,9 @@ pub(super) async fn run(ids: &[String], common: &AdminCommandArgs) -> Result<Exi
     drop(progress);
     let count = |order| plans.iter().filter(|plan| plan.order == Some(order)).count();
     let (retried, compensated) = (count(SagaOrder::Retry), count(SagaOrder::TurnBack));
-    let question =
-        format!("let {retried} sagas go on, and turn back {compensated} that were being compensated");
+    let question = format!(
+        "continue {retried} sagas, and finish compensating {compensated} that were being compensated"
+    );
     if confirm.dry_run {
         say("nothing was done; these would be the consequences");
     } else if retried + compensated > 0 {
@@ -63,7 +65,7 @@ pub(super) async fn run(ids: &[String], common: &AdminCommandArgs) -> Result<Exi
         _ if ids.is_empty() => say("no saga has a lost history, and nothing was done"),
         0 => {}
         _ => say(&format!(
-            "{left} of {} sagas were left; do what their lines say, and run this again",
+            "{left} of {} sagas were not resumed; follow the advice in their rows, and run this again",
             ids.len()
         )),
     }

@@ -1,4 +1,4 @@
-//! `covenant saga start` and `cancel`: start a saga from a definition file, or turn it back.
+//! `covenant saga start` and `cancel`: start a saga from a definition file, or cancel it.
 
 use std::time::Duration;
 
@@ -19,16 +19,16 @@ use crate::stop::{Stop, unless_stopped};
 pub(crate) struct Args {
     /// The definition, in YAML or JSON; - reads stdin. `covenant saga check --help` has an example.
     file: String,
-    /// The saga's id, 1 to 109 printable ASCII characters; without it one is made (UUID version 7).
+    /// The saga's id, 1 to 109 printable ASCII characters. Default: a new UUID (version 7).
     #[arg(long, value_parser = saga_id)]
     id: Option<String>,
     /// When this id was first sent (RFC 3339 with milliseconds). Give the same time in every retry. Default: now.
     #[arg(long, value_name = "TIME", requires = "id", value_parser = parse::time)]
     created: Option<UnixMillis>,
-    /// Answer only when it is COMPLETED, COMPENSATED or STUCK.
+    /// Wait until the saga is COMPLETED, COMPENSATED or STUCK.
     #[arg(long)]
     wait: bool,
-    /// Stop waiting after this time. The saga goes on, as it does after Ctrl-C.
+    /// Stop waiting after this time. The saga keeps running, as it does after Ctrl-C.
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = parse::duration)]
     timeout: Option<Duration>,
     /// The parent trace, in W3C Trace Context format: 00-<32 digits>-<16 digits>-01.
@@ -105,7 +105,7 @@ async fn wait(args: &Args, sagas: &Sagas, mut saga: Saga, stop: Stop) -> Result<
     match ended {
         Some(Ok(Ok(()))) => return Ok(exit),
         Some(Ok(Err(failure))) => say(&failure.message),
-        Some(Err(_)) | None => say("the wait has ended, and the saga goes on"),
+        Some(Err(_)) | None => say("stopped waiting; the saga keeps running"),
     }
     say(&format!("next: {}", command("watch", &id, &args.endpoint)));
     Ok(Exit::Unknown)
@@ -113,15 +113,21 @@ async fn wait(args: &Args, sagas: &Sagas, mut saga: Saga, stop: Stop) -> Result<
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-It asks for no confirmation, and does not wait for the undos: `covenant saga watch ID` does.
+This command does not ask for confirmation, and does not wait for the compensation. To wait for it, run
+`covenant saga watch ID`.
 
-Exit codes: 0 it turns back, or has; 3 not found; 4 surely never sent; 6 it is too late; 7 UNKNOWN; 8 STUCK, or an operator
-settled a step by hand.")]
+Exit codes:
+  0   the saga is compensating or compensated
+  3   not found
+  4   the request was never sent
+  6   it is too late to cancel
+  7   UNKNOWN
+  8   STUCK, or an operator settled a step manually")]
 pub(crate) struct CancelArgs {
     /// The reason, for the saga's history.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Has no effect. It is accepted because scripts pass it to every order.
+    /// Has no effect. It is accepted because scripts pass it to every admin command.
     #[arg(long, short = 'y', hide = true)]
     yes: bool,
     #[command(flatten)]

@@ -15,14 +15,20 @@ use crate::stop::Stop;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Without --reason it is a caller's abort of its own transaction: no confirmation, no audit entry. With --reason it is an operator's
-order: recorded with who and why, and refused (6) unless the transaction is there and undecided.
+Without --reason, you abort the transaction as its caller. There is no confirmation and no audit entry. With
+--reason, this is an admin command. It is recorded in the audit trail, and it is refused (exit code 6) unless
+the transaction exists and is undecided.
 
-Exit codes: 0 ABORTED; 1 it was COMMITTED before, or you did not agree; 2 a ledger answers at the address; 3 NOT_FOUND or
-EXPIRED; 7 UNKNOWN, also when it is interrupted; 4 surely never sent.
+Exit codes:
+  0   ABORTED
+  1   the transaction was already COMMITTED, or you did not confirm
+  2   the address is that of a ledger
+  3   NOT_FOUND or EXPIRED
+  4   the request was never sent
+  7   UNKNOWN (also when the command is interrupted)
 
-An id that never ran is NOT_FOUND. With --created it is fenced instead: a send that is still under way will find it
-aborted and run nothing.
+An id that never ran is NOT_FOUND. With --created the id is fenced instead: if a request with that id is still
+on its way, it is aborted when it arrives.
 
 Examples:
   covenant tx abort T100
@@ -35,10 +41,10 @@ pub(crate) struct Args {
     /// When this id was first sent (RFC 3339 with milliseconds).
     #[arg(long, value_name = "TIME", value_parser = parse::time)]
     created: Option<UnixMillis>,
-    /// How long to go on asking for a definite answer.
+    /// How long to keep trying for a definite answer.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse::duration)]
     timeout: Duration,
-    /// Why an operator aborts it; it is recorded. --etag and --dry-run need it.
+    /// Abort as an operator, and record this reason. --etag and --dry-run need it.
     #[arg(long, value_name = "TEXT", conflicts_with = "created")]
     reason: Option<String>,
     #[command(flatten)]
@@ -60,7 +66,7 @@ pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
         return order.send_now(Order::Abort(args.id)).await;
     }
     if args.confirm.dry_run || args.confirm.etag.is_some() {
-        let why = "--dry-run and --etag are for an operator's order: give --reason, too";
+        let why = "--dry-run and --etag are for an admin command: give --reason, too";
         return Err(Failure::usage("REASON", why));
     }
     let client = args.endpoint.client()?;

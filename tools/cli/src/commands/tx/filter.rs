@@ -21,11 +21,11 @@ pub(crate) enum State {
     Committing,
     /// At least one branch voted YES and does not know the decision.
     InDoubt,
-    /// The outcome is COMMITTED, those that are still committing included.
+    /// The outcome is COMMITTED. This includes transactions that are still committing.
     Committed,
     /// The outcome is ABORTED.
     Aborted,
-    /// A branch was decided by hand or lost, and that is not forgotten.
+    /// A branch was decided manually or lost, and has not been forgotten yet.
     Heuristic,
 }
 
@@ -35,7 +35,8 @@ pub(crate) struct FilterArgs {
     /// Only those with a branch at this participant.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) participant: Option<String>,
-    /// Only those decided or, without a decision, first asked for at least this long ago, e.g. 5m.
+    /// Only those decided at least this long ago, such as 5m. For an undecided transaction, the time of its first
+    /// request counts.
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     older_than: Option<Duration>,
     /// Only those whose id begins with this.

@@ -15,16 +15,23 @@ use crate::{parse, reconnect};
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Exit codes: 0 COMMITTED, ABORTED or IN_PROGRESS; 3 NOT_FOUND or EXPIRED; 7 UNKNOWN; 4 not reached.
+Exit codes:
+  0   COMMITTED, ABORTED or IN_PROGRESS
+  3   NOT_FOUND or EXPIRED
+  7   UNKNOWN
+  4   the server was not reached
 
-With --created more can be said of an id without a record: NOT_FOUND is then `not committed as of now`, and an id from
-before the coordinator's memory is EXPIRED or UNKNOWN. It is the time that `covenant transfer` printed.
+If the id has no record, --created makes the answer more precise. Give the time that `covenant transfer`
+printed. NOT_FOUND then means `not committed as of now`, and an id from before the retention cutoff is EXPIRED
+or UNKNOWN.
 
-OUTCOME is what may be relied on; COMMITTED and ABORTED are final. STATE is how far the work is: PREPARING, DECIDING,
-COMMITTING (not every branch has acknowledged), COMMITTED, ABORTING, ABORTED. IN-DOUBT counts branches that voted YES and
-wait for the decision, or have not acknowledged COMMIT. HEURISTIC is NONE unless somebody decided a branch by hand, or its
-state was lost. With `-o wide` DELIVERIES is how often a branch was sent something since the coordinator's start, `-` once the
-transaction is finished, and DETAIL the reason in full.
+OUTCOME is the result that you can rely on. COMMITTED and ABORTED are final. STATE shows the progress:
+PREPARING, DECIDING, COMMITTING (not every branch has acknowledged), COMMITTED, ABORTING or ABORTED. IN-DOUBT
+counts the branches that voted YES and are waiting for the decision or have not acknowledged COMMIT. HEURISTIC
+is NONE unless a branch was decided manually or its state was lost.
+
+With `-o wide`, DELIVERIES counts the messages sent to a branch since the coordinator started, and is `-` once
+the transaction is finished. DETAIL is the full reason.
 
 Examples:
   covenant tx get T100
@@ -69,11 +76,17 @@ pub(super) async fn get(args: GetArgs) -> Result<Exit, Failure> {
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Exit codes: 0 shown; 3 nothing is known of the id; 4 not reached.
+Exit codes:
+  0   shown
+  3   the id is not known
+  4   the server was not reached
 
-HELD-FOR is how long a branch has held what it needs to commit, ATTEMPTS how often it was sent COMMIT since the coordinator's
-start (`-` once it is finished), LAST-ERROR how the participant's last session ended. Times are kept in memory: of what is not finished, and of the 1,024
-transactions that ended last; a start of the coordinator forgets them, and the timeline then says so.
+HELD-FOR is how long a branch has held the resources that it needs to commit. ATTEMPTS is how many times it
+was sent COMMIT since the coordinator started, and is `-` once it is finished. LAST-ERROR is how the
+participant's last session ended.
+
+The coordinator keeps the times only in memory, for unfinished transactions and for the last 1,024 finished
+ones. It loses them when it restarts, and the timeline then says so.
 
 Examples:
   covenant tx show T100
@@ -99,7 +112,7 @@ pub(super) async fn show(args: ShowArgs) -> Result<Exit, Failure> {
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-How many there are in each state: covenant status.
+`covenant status` shows how many transactions are in each state.
 
 Examples:
   covenant tx list --state in-doubt --participant ledger-b --older-than 5m
@@ -109,7 +122,8 @@ pub(crate) struct ListArgs {
     /// Only those in this state.
     #[arg(long, value_name = "STATE", value_enum)]
     state: Option<State>,
-    /// Only those aborted with this code, e.g. DEADLINE_EXCEEDED; VOTE_NO: because a participant said NO, whatever its code.
+    /// Only those aborted with this code, such as DEADLINE_EXCEEDED. VOTE_NO matches every NO vote, whatever its
+    /// code.
     #[arg(long, value_name = "CODE", value_parser = NonEmptyStringValueParser::new())]
     reason: Option<String>,
     #[command(flatten)]
@@ -132,7 +146,8 @@ pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
     args.filter.check(&client, is_nothing_found).await?;
     if is_nothing_found && !reason.is_empty() {
         say(&format!(
-            "nothing that fits was aborted with {reason}; the runbook lists the codes, under Refusals"
+            "no matching transaction was aborted with {reason}; for the codes, see \
+             docs/operating/runbook.md, Refusals"
         ));
     }
     let rows = page.transactions.iter().map(transaction::object);
@@ -142,15 +157,21 @@ pub(super) async fn list(args: ListArgs) -> Result<Exit, Failure> {
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-One line for each change; json and jsonl are both one compact object per line. With an ID its present state comes first.
-After a restart or a take-over of the coordinator the watch goes on, and says that changes in between are not shown. It ends
-with 0 when it is interrupted, and with 7 when no coordinator has answered for ten minutes.
+Prints one line for each change. Both json and jsonl print one compact object per line. If you give an ID, its
+current state comes first.
+
+After a restart or a takeover of the coordinator, the watch reconnects and warns that it may have missed
+changes.
+
+Exit codes:
+  0   the command was interrupted
+  7   no coordinator has answered for ten minutes
 
 Examples:
   covenant tx watch
   covenant tx watch T100 -o jsonl")]
 pub(crate) struct WatchArgs {
-    /// Only this transaction; without it all of them, from now on.
+    /// Watch only this transaction. Default: all transactions, from now on.
     #[arg(value_name = "ID", value_parser = parse::transaction_id)]
     id: Option<String>,
     #[command(flatten)]

@@ -28,7 +28,7 @@ pub(crate) enum Verb {
     Abort(abort::Args),
     /// Send COMMIT again at once, to participants that have not acknowledged it.
     Retry(retry::Args),
-    /// Stop resending COMMIT until resumed; participants that ask are still answered.
+    /// Stop resending COMMIT until `tx resume`. A participant that asks for the decision still gets it.
     Pause(retry::Args),
     /// Resume resending COMMIT, starting now.
     Resume(retry::Args),

@@ -14,9 +14,9 @@ use crate::stop::{Stop, unless_stopped};
 use crate::view::transaction;
 
 /// Advice for an outcome that the coordinator no longer retains.
-const LOOK_IN_ENTRIES: &str = "Asking or sending again says the same, unless --created was wrong. Safe now: look for the id in the accounts' entries \
-    (covenant entries --ledger URL --account ACCOUNT); if it stands there, it was committed. Do not take another id for \
-    the same business before.";
+const LOOK_IN_ENTRIES: &str = "Asking or sending again gives the same answer, unless --created was wrong. Safe now: look for the id \
+    in the accounts' entries (covenant entries --ledger URL --account ACCOUNT). If it is there, the \
+    transaction committed. Do not send the same work with a new id before you have checked.";
 
 /// Waits for an answer. After an interrupt the outcome is UNKNOWN, because the coordinator carries on.
 pub(crate) async fn unless_interrupted(
@@ -66,8 +66,8 @@ pub(crate) async fn show(
 fn wrong_address(id: &str, created: Option<UnixMillis>, address: &str, kind: ServerKind) -> String {
     let endpoint = "http://HOST:PORT".to_owned();
     format!(
-        "the outcome of {} is UNKNOWN: {address} is the wrong address: {kind}. Only a coordinator may say what was run.\n\
-         Safe now: ask at the coordinator's address: {}",
+        "the outcome of {} is UNKNOWN: {address} is the wrong address: {kind}. Only a coordinator \
+         knows the outcome.\nSafe now: ask at the coordinator's address: {}",
         quoted(id),
         tx_command("get", id, created, &EndpointArgs { endpoint })
     )
@@ -89,23 +89,26 @@ fn advice(
     let is_too_old = created.is_some() && created < since;
     let since = since.map_or("an unknown time".to_owned(), time_text);
     let too_old = format!(
-        "it was first sent {}, and this coordinator remembers from {since} on. It may have been committed or not; \
-         this call ran nothing.\n{LOOK_IN_ENTRIES}",
+        "it was first sent at {}, and this coordinator retains outcomes only since {since}. It may or \
+         may not have committed; this call ran nothing.\n{LOOK_IN_ENTRIES}",
         created.map(time_text).unwrap_or_default()
     );
     let text = match outcome {
         Outcome::Committed(_) => String::new(),
-        Outcome::Aborted(_) => format!("ABORTED is final, and {id} is used up: a new try needs a new id"),
+        Outcome::Aborted(_) => {
+            format!("ABORTED is final, and {id} cannot be used again: a new try needs a new id")
+        }
         Outcome::InProgress(_) => {
             next.extend([get].into_iter().chain(again));
             format!("transaction {id} is not decided yet")
         }
         Outcome::NotFound(_) if created.is_none() => format!(
-            "transaction {id} has no record from {since} on. With --created, the time that the caller printed, more can be said."
+            "transaction {id} has no record since {since}. For a more precise answer, give --created \
+             with the time that the caller printed."
         ),
         Outcome::NotFound(_) => format!(
-            "transaction {id} is not committed as of now. A send that is still under way may yet commit it; this makes sure \
-             that none does: {abort}"
+            "transaction {id} is not committed as of now. A request that is still on its way could \
+             commit it; to prevent that, run: {abort}"
         ),
         Outcome::Expired(_) => format!("transaction {id} is EXPIRED: {too_old}"),
         Outcome::Unknown(unknown) if is_too_old && matches!(unknown.why, Why::Said) => {
@@ -116,7 +119,8 @@ fn advice(
             next.extend(again.filter(|_| !matches!(unknown.why, Why::Said)));
             let safe = unknown.safe_next_step();
             format!(
-                "the outcome of {id} is UNKNOWN: {unknown}\nIt may have been committed or not. Safe now: {safe}."
+                "the outcome of {id} is UNKNOWN: {unknown}\nIt may or may not have committed. Safe \
+                 now: {safe}."
             )
         }
     };

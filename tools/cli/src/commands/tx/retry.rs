@@ -24,10 +24,14 @@ const COLUMNS: &[Column] = &[
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-Without an id it applies to every transaction in COMMITTING that matches the filters, at the rate of --pace. Transactions
-that changed meanwhile are skipped and reported.
+Without an id it applies to every transaction in COMMITTING that matches the filters, at the rate of --pace.
+Transactions that changed meanwhile are skipped and reported.
 
-Exit codes: 0 done; 1 not confirmed; 6 refused in the present state; 7 it may have been done, or only some were.
+Exit codes:
+  0   done
+  1   you did not confirm
+  6   the current state does not allow the command
+  7   no answer: the command may have taken effect, for some or all of the transactions
 
 Examples:
   covenant tx retry T100 --reason 'ledger-b is back'
@@ -39,19 +43,19 @@ pub(crate) struct Args {
     id: Option<String>,
     #[command(flatten)]
     filter: FilterArgs,
-    /// How many transactions a second.
+    /// How many transactions to process per second.
     #[arg(long, value_name = "N", default_value_t = covenant_operator::orders::PACE, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pace: u32,
     #[command(flatten)]
     common: AdminCommandArgs,
 }
 
-/// `order` makes the order for an id.
+/// `order` makes the admin command for an id.
 pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, Failure> {
     let client = args.common.endpoint.client()?;
     if let Some(id) = &args.id {
         if !args.filter.is_empty() {
-            let why = "an id and filters were given: give the id alone, or filters alone for all that fit";
+            let why = "give either an id or filters, not both";
             return Err(Failure::usage("FILTER", why));
         }
         return args.common.send_now(order(id.clone())).await;
@@ -64,7 +68,7 @@ pub(super) async fn run(args: Args, order: fn(String) -> Order) -> Result<Exit, 
     let ids = search::ids(&client, args.filter.request(Some(State::Committing))).await?;
     args.filter.check(&client, ids.is_empty()).await?;
     if ids.is_empty() {
-        say("no transaction in COMMITTING fits, and nothing was done");
+        say("no transaction in COMMITTING matches, and nothing was done");
     }
     let (rows, exit) = if confirm.dry_run || ids.is_empty() {
         let rows = ids.iter().map(|id| row(id, "WOULD_BE_DONE", ""));
@@ -108,9 +112,12 @@ async fn send_each(
             // The orders before it were given, so their rows are still shown.
             Some(Err(error) | Ok(Err(error @ Error::NeverSent { .. }))) => ("NOT_SENT", error.to_string()),
             Some(Ok(Err(error))) => ("UNKNOWN", error.to_string()),
-            None => ("UNKNOWN", "interrupted; it may have been done".to_owned()),
+            None => (
+                "UNKNOWN",
+                "interrupted; the command may have taken effect".to_owned(),
+            ),
         };
-        say(&format!("stopped at {id}, and the rest were not begun: {why}"));
+        say(&format!("stopped at {id}, and the rest were not sent: {why}"));
         rows.push(row(id, result, ""));
         return Ok((rows, Exit::Unknown));
     }
