@@ -3,10 +3,10 @@ name: covenant
 
 x-covenant: &covenant
   image: covenant:0.1.0
-  # The coordinator's service builds the image for all. An image of this name in a registry would be a stranger's.
+  # The coordinator's service builds the image for all. Do not pull it: an image of this name in a registry is not ours.
   pull_policy: never
-  # The kernel keeps SIGABRT from process 1, and abort(), by which a process ends when a force failed, would have to
-  # end by a fault instead.
+  # A server calls abort() when an fsync fails. The kernel does not deliver SIGABRT to process 1, so without an init
+  # the server would end with a fault instead.
   init: true
   # A coordinator that is down leaves branches in doubt, and they hold money until it is back.
   restart: unless-stopped
@@ -29,7 +29,7 @@ x-covenant: &covenant
     # A start replays the log; failures do not count until this has passed.
     start_period: 60s
 
-# The whole directory: a mount of one file would not show its renewal.
+# Mount the whole directory. With a mount of one file, the container would not see a renewed certificate.
 x-credentials: &credentials
   type: bind
   target: /tls
@@ -87,7 +87,7 @@ services:
 networks:
   covenant: {}
 
-# One volume per process and never shared: a log has one writer. They must lie on a disk.
+# Each process has its own volume, because a log has only one writer. The volumes must be on a disk.
 volumes:
   coordinator: {}
   ledger-a: {}

@@ -15,13 +15,13 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: warning, channel: email }
-            exp_annotations: { summary: "3 email notifications wait for a person" }
+            exp_annotations: { summary: "3 email notifications need an operator" }
       - { alertname: CovenantNotificationsLate, eval_time: 0m }
       - alertname: CovenantNotificationsLate
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: warning, channel: push }
-            exp_annotations: { summary: "A notification by push is unsent after 15 minutes" }
+            exp_annotations: { summary: "A notification by push is still unsent after 15 minutes" }
 
   - name: a slot that is held back
     interval: 1m
@@ -49,7 +49,7 @@ tests:
         eval_time: 3m
         exp_alerts:
           - exp_labels: { severity: page, job: covenant-coordinator, instance: c1 }
-            exp_annotations: { summary: "c1 does not answer. What was prepared with it stays held" }
+            exp_annotations: { summary: "c1 is not responding. Its prepared branches keep their holds" }
       - alertname: CovenantRestarting
         eval_time: 6m
         exp_alerts:
@@ -81,13 +81,13 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page, consumer: c }
-            exp_annotations: { summary: "The consumer c is behind by 50% of what the feed keeps" }
+            exp_annotations: { summary: "The consumer c is behind by 50% of the feed's retention" }
       - { alertname: CovenantDeadLetters, eval_time: 1m }
       - alertname: CovenantDeadLetters
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: warning, consumer: c }
-            exp_annotations: { summary: "The consumer c has put 2 events aside" }
+            exp_annotations: { summary: "The consumer c has 2 dead letters" }
 
   - name: work that has stopped
     interval: 1m
@@ -131,13 +131,13 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page, state: STUCK }
-            exp_annotations: { summary: "2 sagas wait for a person" }
+            exp_annotations: { summary: "2 sagas need an operator" }
       - { alertname: CovenantCompensationFailed, eval_time: 1m }
       - alertname: CovenantCompensationFailed
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page }
-            exp_annotations: { summary: "A step of a saga could not be undone" }
+            exp_annotations: { summary: "A step of a saga could not be compensated" }
       - { alertname: CovenantSagaOld, eval_time: 1m }
       - alertname: CovenantSagaOld
         eval_time: 2m
@@ -164,14 +164,14 @@ tests:
         eval_time: 5m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, check: log_writable }
-            exp_annotations: { summary: "c1 does no work: log_writable does not hold" }
+            exp_annotations: { summary: "c1 is not ready: the check log_writable is failing" }
       - alertname: CovenantNotReady
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, check: log_writable }
-            exp_annotations: { summary: "c1 does no work: log_writable does not hold" }
+            exp_annotations: { summary: "c1 is not ready: the check log_writable is failing" }
           - exp_labels: { severity: page, instance: b, check: disk_has_room }
-            exp_annotations: { summary: "b does no work: disk_has_room does not hold" }
+            exp_annotations: { summary: "b is not ready: the check disk_has_room is failing" }
 
   - name: what is in doubt, seen from both sides, and who is away
     interval: 1m
@@ -192,19 +192,19 @@ tests:
         eval_time: 7m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, participant: ledger-b }
-            exp_annotations: { summary: "ledger-b at c1 has held something for 6m 0s" }
+            exp_annotations: { summary: "ledger-b at c1 has had a branch in doubt for 6m 0s" }
       - alertname: CovenantInDoubt
         eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, participant: ledger-b }
-            exp_annotations: { summary: "ledger-b at c1 has held something for 7m 0s" }
+            exp_annotations: { summary: "ledger-b at c1 has had a branch in doubt for 7m 0s" }
           - exp_labels: { severity: page, instance: b }
-            exp_annotations: { summary: " at b has held something for 6m 0s" }
+            exp_annotations: { summary: " at b has had a branch in doubt for 6m 0s" }
       - alertname: CovenantParticipantAway
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, participant: ledger-b }
-            exp_annotations: { summary: "ledger-b is away: what is sent to it aborts, or waits for it" }
+            exp_annotations: { summary: "ledger-b is disconnected. Its transactions abort or wait for it" }
 
   - name: what needs a person
     interval: 1m
@@ -222,25 +222,25 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, code: HEURISTIC_DAMAGE }
             exp_annotations:
-              summary: "2 branches ended unlike their transaction, or nobody knows how (HEURISTIC_DAMAGE)"
+              summary: "2 branches have a heuristic mismatch or an unknown outcome (HEURISTIC_DAMAGE)"
       - { alertname: CovenantQuarantined, eval_time: 0m }
       - alertname: CovenantQuarantined
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1 }
-            exp_annotations: { summary: "3 stored records of c1 do not decode" }
+            exp_annotations: { summary: "3 stored records of c1 cannot be decoded" }
       - { alertname: CovenantAlarm, eval_time: 1m }
       - alertname: CovenantAlarm
         eval_time: 3m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, code: LOST_STATE }
-            exp_annotations: { summary: "c1 raised LOST_STATE" }
+            exp_annotations: { summary: "c1 raised the alarm LOST_STATE" }
       - { alertname: CovenantOrderForgotten, eval_time: 60m }
       - alertname: CovenantOrderForgotten
         eval_time: 61m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, code: DRAINED }
-            exp_annotations: { summary: "An operator's order has been in force for an hour: DRAINED" }
+            exp_annotations: { summary: "An admin command has been in effect for an hour and may have been forgotten: DRAINED" }
 
   - name: clocks that differ, of callers and of the coordinator itself
     interval: 1m
@@ -254,13 +254,13 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, reason: CREATED_AHEAD }
             exp_annotations:
-              summary: "Clocks differ by more than a minute at c1, and transactions are refused for it"
+              summary: "Clocks differ by more than a minute at c1, so transactions are refused"
       - alertname: CovenantClock
         eval_time: 15m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c2, check: clock }
             exp_annotations:
-              summary: "Clocks differ by more than a minute at c2, and transactions are refused for it"
+              summary: "Clocks differ by more than a minute at c2, so transactions are refused"
 
   - name: a slow log, missing votes and a bound that is reached
     interval: 1m
@@ -284,7 +284,7 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
-            exp_annotations: { summary: "One force of c1's log in a hundred takes longer than 995ms" }
+            exp_annotations: { summary: "The p99 fsync time of c1's log is 995ms" }
       - { alertname: CovenantDeadlines, eval_time: 5m }
       - alertname: CovenantDeadlines
         eval_time: 10m
@@ -296,9 +296,9 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, reason: EXHAUSTED }
-            exp_annotations: { summary: "c1 refuses transactions because a bound is reached" }
+            exp_annotations: { summary: "c1 refuses transactions because a limit is reached" }
           - exp_labels: { severity: warning, instance: c2, code: PARTICIPANT_EXHAUSTED }
-            exp_annotations: { summary: "c2 refuses transactions because a bound is reached" }
+            exp_annotations: { summary: "c2 refuses transactions because a limit is reached" }
 
   - name: certificates and clear text
     interval: 1m
@@ -321,13 +321,13 @@ tests:
         eval_time: 60m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
-            exp_annotations: { summary: "c1 runs with --insecure: whoever reaches it may do everything" }
+            exp_annotations: { summary: "c1 runs with --insecure: anybody who can reach it has full access" }
       - { alertname: CovenantTlsFiles, eval_time: 3m }
       - alertname: CovenantTlsFiles
         eval_time: 4m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
-            exp_annotations: { summary: "c1 cannot use its changed TLS files, and would not start again" }
+            exp_annotations: { summary: "c1 cannot use its changed TLS files, and would fail to restart" }
 
   - name: an owner and a standby that are healthy for 20 minutes
     interval: 1m
@@ -351,7 +351,7 @@ tests:
         eval_time: 32m
         exp_alerts:
           - exp_labels: { severity: page, job: covenant }
-            exp_annotations: { summary: "No coordinator of covenant owns the log: nothing is decided" }
+            exp_annotations: { summary: "No coordinator of covenant owns the log, so no transaction can be decided" }
       - { alertname: CovenantNoStandby, eval_time: 25m }
       - alertname: CovenantNoStandby
         eval_time: 26m
@@ -375,7 +375,7 @@ tests:
         eval_time: 21m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, job: covenant, code: ETCD_NOT_COMPACTED }
-            exp_annotations: { summary: "c1 may not compact the history of etcd, which grows until etcd is full" }
+            exp_annotations: { summary: "c1 is not allowed to compact the history of etcd, which grows until etcd is full" }
       - { alertname: CovenantTakeOvers, eval_time: 21m }
       - alertname: CovenantTakeOvers
         eval_time: 22m

@@ -9,7 +9,7 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} does not answer. What was prepared with it stays held"
+          summary: "{{ $labels.instance }} is not responding. Its prepared branches keep their holds"
 
       - alert: CovenantRestarting
         expr: changes(process_start_time_seconds{job=~"covenant.*"}[15m]) > 3
@@ -22,7 +22,7 @@ groups:
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} does no work: {{ $labels.check }} does not hold"
+          summary: "{{ $labels.instance }} is not ready: the check {{ $labels.check }} is failing"
 
       - alert: CovenantInDoubt
         expr: |
@@ -30,7 +30,7 @@ groups:
           or time() - covenant_branches_in_doubt_oldest_start_timestamp_seconds > 300
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.participant }} at {{ $labels.instance }} has held something for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.participant }} at {{ $labels.instance }} has had a branch in doubt for {{ $value | humanizeDuration }}"
 
       - alert: CovenantUndecidable
         expr: covenant_undecidable > 0
@@ -44,37 +44,37 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.participant }} is away: what is sent to it aborts, or waits for it"
+          summary: "{{ $labels.participant }} is disconnected. Its transactions abort or wait for it"
 
       - alert: CovenantDecidedByHand
         expr: covenant_needs{code=~"HEURISTIC_DAMAGE|HAZARD"} > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} branches ended unlike their transaction, or nobody knows how ({{ $labels.code }})"
+          summary: "{{ $value }} branches have a heuristic mismatch or an unknown outcome ({{ $labels.code }})"
 
       - alert: CovenantQuarantined
         expr: covenant_quarantined_records > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} stored records of {{ $labels.instance }} do not decode"
+          summary: "{{ $value }} stored records of {{ $labels.instance }} cannot be decoded"
 
       - alert: CovenantAlarm
         expr: increase(covenant_alarms_total[10m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} raised {{ $labels.code }}"
+          summary: "{{ $labels.instance }} raised the alarm {{ $labels.code }}"
 
       - alert: CovenantNotificationsHeld
         expr: covenant_notify_held + covenant_notify_failed > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} {{ $labels.channel }} notifications wait for a person"
+          summary: "{{ $value }} {{ $labels.channel }} notifications need an operator"
 
       - alert: CovenantNotificationsLate
         expr: covenant_notify_oldest_unsent_seconds > 900
         labels: { severity: warning }
         annotations:
-          summary: "A notification by {{ $labels.channel }} is unsent after 15 minutes"
+          summary: "A notification by {{ $labels.channel }} is still unsent after 15 minutes"
 
       - alert: CovenantSlowLog
         expr: |
@@ -82,7 +82,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "One force of {{ $labels.instance }}'s log in a hundred takes longer than {{ $value | humanizeDuration }}"
+          summary: "The p99 fsync time of {{ $labels.instance }}'s log is {{ $value | humanizeDuration }}"
 
       - alert: CovenantDeadlines
         expr: |
@@ -100,7 +100,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses transactions because a bound is reached"
+          summary: "{{ $labels.instance }} refuses transactions because a limit is reached"
 
       - alert: CovenantConsumerStalled
         expr: covenant_consumer_stalled == 1
@@ -125,13 +125,13 @@ groups:
         expr: covenant_consumer_retention_used_ratio >= 0.5
         labels: { severity: page }
         annotations:
-          summary: "The consumer {{ $labels.consumer }} is behind by {{ $value | humanizePercentage }} of what the feed keeps"
+          summary: "The consumer {{ $labels.consumer }} is behind by {{ $value | humanizePercentage }} of the feed's retention"
 
       - alert: CovenantDeadLetters
         expr: covenant_consumer_dead_letters > 0
         labels: { severity: warning }
         annotations:
-          summary: "The consumer {{ $labels.consumer }} has put {{ $value }} events aside"
+          summary: "The consumer {{ $labels.consumer }} has {{ $value }} dead letters"
 
       - alert: CovenantOutboxSlot
         expr: covenant_outbox_slot_retained_bytes > 2 ^ 30
@@ -144,7 +144,7 @@ groups:
         expr: covenant_sagas_open{state="STUCK"} > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} sagas wait for a person"
+          summary: "{{ $value }} sagas need an operator"
 
       - alert: CovenantServiceStalled
         expr: covenant_service_stalled > 0
@@ -156,7 +156,7 @@ groups:
         expr: increase(covenant_saga_failed_compensations_total[10m]) > 0
         labels: { severity: page }
         annotations:
-          summary: "A step of a saga could not be undone"
+          summary: "A step of a saga could not be compensated"
 
       - alert: CovenantSagaOld
         expr: time() - covenant_saga_oldest_start_timestamp_seconds{state!="STUCK"} > 2 * 86400
@@ -177,14 +177,14 @@ groups:
           or covenant_ready{check="clock"} == 0
         labels: { severity: warning }
         annotations:
-          summary: "Clocks differ by more than a minute at {{ $labels.instance }}, and transactions are refused for it"
+          summary: "Clocks differ by more than a minute at {{ $labels.instance }}, so transactions are refused"
 
       - alert: CovenantOrderForgotten
         expr: covenant_needs{code=~"DRAINED|RETRIES_PAUSED"} > 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "An operator's order has been in force for an hour: {{ $labels.code }}"
+          summary: "An admin command has been in effect for an hour and may have been forgotten: {{ $labels.code }}"
 
       - alert: CovenantCertificateExpiring
         expr: covenant_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -197,21 +197,21 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} runs with --insecure: whoever reaches it may do everything"
+          summary: "{{ $labels.instance }} runs with --insecure: anybody who can reach it has full access"
 
       - alert: CovenantTlsFiles
         expr: covenant_tls_files_unusable == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use its changed TLS files, and would not start again"
+          summary: "{{ $labels.instance }} cannot use its changed TLS files, and would fail to restart"
 
       - alert: CovenantNoOwner
         expr: max by (job) (covenant_cluster_owner) == 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "No coordinator of {{ $labels.job }} owns the log: nothing is decided"
+          summary: "No coordinator of {{ $labels.job }} owns the log, so no transaction can be decided"
 
       - alert: CovenantNoStandby
         expr: covenant_cluster_standbys == 0 and covenant_cluster_owner == 1
@@ -236,7 +236,7 @@ groups:
         expr: covenant_needs{code="ETCD_NOT_COMPACTED"} > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} may not compact the history of etcd, which grows until etcd is full"
+          summary: "{{ $labels.instance }} is not allowed to compact the history of etcd, which grows until etcd is full"
 
       - alert: CovenantTakeOvers
         expr: max by (job) (covenant_cluster_term) - max by (job) (covenant_cluster_term offset 15m > 0) > 5
