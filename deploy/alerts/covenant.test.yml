@@ -15,13 +15,17 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: warning, channel: email }
-            exp_annotations: { summary: "3 email notifications need an operator" }
+            exp_annotations:
+              summary: "3 email notifications need an operator"
+              runbook: docs/operating/runbook.md#covenantnotificationsheld
       - { alertname: CovenantNotificationsLate, eval_time: 0m }
       - alertname: CovenantNotificationsLate
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: warning, channel: push }
-            exp_annotations: { summary: "A notification by push is still unsent after 15 minutes" }
+            exp_annotations:
+              summary: "A notification by push is still unsent after 15 minutes"
+              runbook: docs/operating/runbook.md#covenantnotificationslate
 
   - name: a slot that is held back
     interval: 1m
@@ -34,7 +38,9 @@ tests:
         eval_time: 4m
         exp_alerts:
           - exp_labels: { severity: warning, instance: r1 }
-            exp_annotations: { summary: "PostgreSQL keeps 2GiB of WAL for the slot of r1" }
+            exp_annotations:
+              summary: "PostgreSQL keeps 2GiB of WAL for the slot of r1"
+              runbook: docs/operating/runbook.md#covenantoutboxslot
 
   - name: a process that is gone or comes and goes
     interval: 1m
@@ -49,12 +55,16 @@ tests:
         eval_time: 3m
         exp_alerts:
           - exp_labels: { severity: page, job: covenant-coordinator, instance: c1 }
-            exp_annotations: { summary: "c1 is not responding. Its prepared branches keep their holds" }
+            exp_annotations:
+              summary: "c1 is not responding. Its prepared branches keep their holds"
+              runbook: docs/operating/runbook.md#covenantdown
       - alertname: CovenantRestarting
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: page, job: covenant-ledger, instance: a }
-            exp_annotations: { summary: "a started 4 times within 15 minutes" }
+            exp_annotations:
+              summary: "a started 4 times within 15 minutes"
+              runbook: docs/operating/runbook.md#covenantrestarting
 
   - name: a consumer that does not keep up
     interval: 1m
@@ -69,25 +79,33 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: warning, instance: r }
-            exp_annotations: { summary: "r is sending events that are more than 15 minutes old" }
+            exp_annotations:
+              summary: "r is sending events that are more than 15 minutes old"
+              runbook: docs/operating/runbook.md#covenantconsumerbehind-covenantrelaybehind-covenanteventsexpiring-consumer_behind
       - { alertname: CovenantConsumerBehind, eval_time: 15m }
       - alertname: CovenantConsumerBehind
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: warning, consumer: c }
-            exp_annotations: { summary: "An event has waited for the consumer c for more than 15 minutes" }
+            exp_annotations:
+              summary: "An event has waited for the consumer c for more than 15 minutes"
+              runbook: docs/operating/runbook.md#covenantconsumerbehind-covenantrelaybehind-covenanteventsexpiring-consumer_behind
       - { alertname: CovenantEventsExpiring, eval_time: 1m }
       - alertname: CovenantEventsExpiring
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page, consumer: c }
-            exp_annotations: { summary: "The consumer c is behind by 50% of the feed's retention" }
+            exp_annotations:
+              summary: "The consumer c is behind by 50% of the feed's retention"
+              runbook: docs/operating/runbook.md#covenantconsumerbehind-covenantrelaybehind-covenanteventsexpiring-consumer_behind
       - { alertname: CovenantDeadLetters, eval_time: 1m }
       - alertname: CovenantDeadLetters
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: warning, consumer: c }
-            exp_annotations: { summary: "The consumer c has 2 dead letters" }
+            exp_annotations:
+              summary: "The consumer c has 2 dead letters"
+              runbook: docs/operating/runbook.md#covenantdeadletters-dead_letters
 
   - name: work that has stopped
     interval: 1m
@@ -103,19 +121,25 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: warning, consumer: c }
-            exp_annotations: { summary: "The consumer c has stopped delivering. `covenant status` says why" }
+            exp_annotations:
+              summary: "The consumer c has stopped delivering. `covenant status` says why"
+              runbook: docs/operating/runbook.md#covenantconsumerstalled-consumer_stalled
       - { alertname: CovenantServiceStalled, eval_time: 1m }
       - alertname: CovenantServiceStalled
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: warning, service: s }
-            exp_annotations: { summary: "Sagas wait for the service s, which is missing or failing. `covenant status` says why" }
+            exp_annotations:
+              summary: "Sagas wait for the service s, which is missing or failing. `covenant status` says why"
+              runbook: docs/operating/runbook.md#covenantservicestalled-service_away-service_failing
       - { alertname: CovenantUndecidable, eval_time: 1m }
       - alertname: CovenantUndecidable
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page, participant: b, instance: c1 }
-            exp_annotations: { summary: "b holds 22 branches whose decision is not in the log of c1" }
+            exp_annotations:
+              summary: "b holds 22 branches whose decision is not in the log of c1"
+              runbook: docs/operating/runbook.md#covenantundecidable-undecidable
 
   - name: sagas
     interval: 1m
@@ -131,25 +155,33 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page, state: STUCK }
-            exp_annotations: { summary: "2 sagas need an operator" }
+            exp_annotations:
+              summary: "2 sagas need an operator"
+              runbook: docs/operating/runbook.md#covenantsagastuck-saga_stuck
       - { alertname: CovenantCompensationFailed, eval_time: 1m }
       - alertname: CovenantCompensationFailed
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page }
-            exp_annotations: { summary: "A step of a saga could not be compensated" }
+            exp_annotations:
+              summary: "A step of a saga could not be compensated"
+              runbook: docs/operating/runbook.md#covenantcompensationfailed
       - { alertname: CovenantSagaOld, eval_time: 1m }
       - alertname: CovenantSagaOld
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: warning, state: RUNNING }
-            exp_annotations: { summary: "A saga that started more than two days ago is still RUNNING" }
+            exp_annotations:
+              summary: "A saga that started more than two days ago is still RUNNING"
+              runbook: docs/operating/runbook.md#covenantsagaold
       - { alertname: CovenantSagaRetries, eval_time: 9m }
       - alertname: CovenantSagaRetries
         eval_time: 12m
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "Steps of sagas have been failing for 10 minutes" }
+            exp_annotations:
+              summary: "Steps of sagas have been failing for 10 minutes"
+              runbook: docs/operating/runbook.md#covenantsagaretries
 
   - name: a process that does no work
     interval: 1m
@@ -164,14 +196,20 @@ tests:
         eval_time: 5m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, check: log_writable }
-            exp_annotations: { summary: "c1 is not ready: the check log_writable is failing" }
+            exp_annotations:
+              summary: "c1 is not ready: the check log_writable is failing"
+              runbook: docs/operating/runbook.md#covenantnotready
       - alertname: CovenantNotReady
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, check: log_writable }
-            exp_annotations: { summary: "c1 is not ready: the check log_writable is failing" }
+            exp_annotations:
+              summary: "c1 is not ready: the check log_writable is failing"
+              runbook: docs/operating/runbook.md#covenantnotready
           - exp_labels: { severity: page, instance: b, check: disk_has_room }
-            exp_annotations: { summary: "b is not ready: the check disk_has_room is failing" }
+            exp_annotations:
+              summary: "b is not ready: the check disk_has_room is failing"
+              runbook: docs/operating/runbook.md#covenantnotready
 
   - name: what is in doubt, seen from both sides, and who is away
     interval: 1m
@@ -192,19 +230,27 @@ tests:
         eval_time: 7m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, participant: ledger-b }
-            exp_annotations: { summary: "ledger-b at c1 has had a branch in doubt for 6m 0s" }
+            exp_annotations:
+              summary: "ledger-b at c1 has had a branch in doubt for 6m 0s"
+              runbook: docs/operating/runbook.md#covenantindoubt
       - alertname: CovenantInDoubt
         eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, participant: ledger-b }
-            exp_annotations: { summary: "ledger-b at c1 has had a branch in doubt for 7m 0s" }
+            exp_annotations:
+              summary: "ledger-b at c1 has had a branch in doubt for 7m 0s"
+              runbook: docs/operating/runbook.md#covenantindoubt
           - exp_labels: { severity: page, instance: b }
-            exp_annotations: { summary: " at b has had a branch in doubt for 6m 0s" }
+            exp_annotations:
+              summary: " at b has had a branch in doubt for 6m 0s"
+              runbook: docs/operating/runbook.md#covenantindoubt
       - alertname: CovenantParticipantAway
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, participant: ledger-b }
-            exp_annotations: { summary: "ledger-b is disconnected. Its transactions abort or wait for it" }
+            exp_annotations:
+              summary: "ledger-b is disconnected. Its transactions abort or wait for it"
+              runbook: docs/operating/runbook.md#covenantparticipantaway
 
   - name: what needs a person
     interval: 1m
@@ -223,24 +269,31 @@ tests:
           - exp_labels: { severity: page, instance: c1, code: HEURISTIC_DAMAGE }
             exp_annotations:
               summary: "2 branches have a heuristic mismatch or an unknown outcome (HEURISTIC_DAMAGE)"
+              runbook: docs/operating/runbook.md#covenantdecidedbyhand
       - { alertname: CovenantQuarantined, eval_time: 0m }
       - alertname: CovenantQuarantined
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1 }
-            exp_annotations: { summary: "3 stored records of c1 cannot be decoded" }
+            exp_annotations:
+              summary: "3 stored records of c1 cannot be decoded"
+              runbook: docs/operating/runbook.md#covenantquarantined
       - { alertname: CovenantAlarm, eval_time: 1m }
       - alertname: CovenantAlarm
         eval_time: 3m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, code: LOST_STATE }
-            exp_annotations: { summary: "c1 raised the alarm LOST_STATE" }
+            exp_annotations:
+              summary: "c1 raised the alarm LOST_STATE"
+              runbook: docs/operating/runbook.md#covenantalarm
       - { alertname: CovenantOrderForgotten, eval_time: 60m }
       - alertname: CovenantOrderForgotten
         eval_time: 61m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, code: DRAINED }
-            exp_annotations: { summary: "An admin command has been in effect for an hour and may have been forgotten: DRAINED" }
+            exp_annotations:
+              summary: "An admin command has been in effect for an hour and may have been forgotten: DRAINED"
+              runbook: docs/operating/runbook.md#covenantorderforgotten
 
   - name: clocks that differ, of callers and of the coordinator itself
     interval: 1m
@@ -255,12 +308,14 @@ tests:
           - exp_labels: { severity: warning, instance: c1, reason: CREATED_AHEAD }
             exp_annotations:
               summary: "Clocks differ by more than a minute at c1, so transactions are refused"
+              runbook: docs/operating/runbook.md#covenantclock
       - alertname: CovenantClock
         eval_time: 15m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c2, check: clock }
             exp_annotations:
               summary: "Clocks differ by more than a minute at c2, so transactions are refused"
+              runbook: docs/operating/runbook.md#covenantclock
 
   - name: a slow log, missing votes and a bound that is reached
     interval: 1m
@@ -284,21 +339,29 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
-            exp_annotations: { summary: "The p99 fsync time of c1's log is 995ms" }
+            exp_annotations:
+              summary: "The p99 fsync time of c1's log is 995ms"
+              runbook: docs/operating/runbook.md#covenantslowlog
       - { alertname: CovenantDeadlines, eval_time: 5m }
       - alertname: CovenantDeadlines
         eval_time: 10m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
-            exp_annotations: { summary: "10% of the transactions abort because votes are missing" }
+            exp_annotations:
+              summary: "10% of the transactions abort because votes are missing"
+              runbook: docs/operating/runbook.md#covenantdeadlines
       - { alertname: CovenantRefusing, eval_time: 5m }
       - alertname: CovenantRefusing
         eval_time: 10m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, reason: EXHAUSTED }
-            exp_annotations: { summary: "c1 refuses transactions because a limit is reached" }
+            exp_annotations:
+              summary: "c1 refuses transactions because a limit is reached"
+              runbook: docs/operating/runbook.md#covenantrefusing
           - exp_labels: { severity: warning, instance: c2, code: PARTICIPANT_EXHAUSTED }
-            exp_annotations: { summary: "c2 refuses transactions because a limit is reached" }
+            exp_annotations:
+              summary: "c2 refuses transactions because a limit is reached"
+              runbook: docs/operating/runbook.md#covenantrefusing
 
   - name: certificates and clear text
     interval: 1m
@@ -315,19 +378,25 @@ tests:
         eval_time: 11m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, certificate: own }
-            exp_annotations: { summary: "c1: a certificate (own) has less than 14 days left" }
+            exp_annotations:
+              summary: "c1: a certificate (own) has less than 14 days left"
+              runbook: docs/operating/runbook.md#covenantcertificateexpiring-certificate_expiring
       - { alertname: CovenantInsecure, eval_time: 59m }
       - alertname: CovenantInsecure
         eval_time: 60m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
-            exp_annotations: { summary: "c1 runs with --insecure: anybody who can reach it has full access" }
+            exp_annotations:
+              summary: "c1 runs with --insecure: anybody who can reach it has full access"
+              runbook: docs/operating/runbook.md#covenantinsecure
       - { alertname: CovenantTlsFiles, eval_time: 3m }
       - alertname: CovenantTlsFiles
         eval_time: 4m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1 }
-            exp_annotations: { summary: "c1 cannot use its changed TLS files, and would fail to restart" }
+            exp_annotations:
+              summary: "c1 cannot use its changed TLS files, and would fail to restart"
+              runbook: docs/operating/runbook.md#covenanttlsfiles-tls_files
 
   - name: an owner and a standby that are healthy for 20 minutes
     interval: 1m
@@ -351,34 +420,46 @@ tests:
         eval_time: 32m
         exp_alerts:
           - exp_labels: { severity: page, job: covenant }
-            exp_annotations: { summary: "No coordinator of covenant owns the log, so no transaction can be decided" }
+            exp_annotations:
+              summary: "No coordinator of covenant owns the log, so no transaction can be decided"
+              runbook: docs/operating/runbook.md#covenantnoowner
       - { alertname: CovenantNoStandby, eval_time: 25m }
       - alertname: CovenantNoStandby
         eval_time: 26m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, job: covenant }
-            exp_annotations: { summary: "No coordinator can take over from c1" }
+            exp_annotations:
+              summary: "No coordinator can take over from c1"
+              runbook: docs/operating/runbook.md#covenantnostandby-no_standby
       - { alertname: CovenantEtcdFilling, eval_time: 20m }
       - alertname: CovenantEtcdFilling
         eval_time: 21m
         exp_alerts:
           - exp_labels: { severity: page, instance: c1, job: covenant }
-            exp_annotations: { summary: "The log on etcd is at 70% of the size at which new work is refused" }
+            exp_annotations:
+              summary: "The log on etcd is at 70% of the size at which new work is refused"
+              runbook: docs/operating/runbook.md#covenantetcdfilling-etcd_full
       - { alertname: CovenantEtcdNearQuota, eval_time: 3m }
       - alertname: CovenantEtcdNearQuota
         eval_time: 21m
         exp_alerts:
           - exp_labels: { severity: page, job: covenant }
-            exp_annotations: { summary: "The database of etcd is at 80% of its quota, at which it refuses all writes" }
+            exp_annotations:
+              summary: "The database of etcd is at 80% of its quota, at which it refuses all writes"
+              runbook: docs/operating/runbook.md#covenantetcdnearquota-etcd_filling
       - { alertname: CovenantEtcdNotCompacted, eval_time: 20m }
       - alertname: CovenantEtcdNotCompacted
         eval_time: 21m
         exp_alerts:
           - exp_labels: { severity: warning, instance: c1, job: covenant, code: ETCD_NOT_COMPACTED }
-            exp_annotations: { summary: "c1 is not allowed to compact the history of etcd, which grows until etcd is full" }
+            exp_annotations:
+              summary: "c1 is not allowed to compact the history of etcd, which grows until etcd is full"
+              runbook: docs/operating/runbook.md#covenantetcdnotcompacted-etcd_not_compacted
       - { alertname: CovenantTakeOvers, eval_time: 21m }
       - alertname: CovenantTakeOvers
         eval_time: 22m
         exp_alerts:
           - exp_labels: { severity: warning, job: covenant }
-            exp_annotations: { summary: "The log of covenant changed its owner 6 times within 15 minutes" }
+            exp_annotations:
+              summary: "The log of covenant changed its owner 6 times within 15 minutes"
+              runbook: docs/operating/runbook.md#covenanttakeovers-deposed

@@ -1,4 +1,5 @@
-# Alerts for Prometheus. Each has a heading of its name in docs/operating/runbook.md, and its unit tests in covenant.test.yml.
+# Alerts for Prometheus. The `runbook` annotation of each alert names the section that says what to do.
+# The unit tests are in covenant.test.yml.
 # The jobs that scrape coordinators and participants have names that begin with "covenant".
 # The coordinators of one log on etcd share a job that no other log uses.
 groups:
@@ -10,12 +11,14 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} is not responding. Its prepared branches keep their holds"
+          runbook: docs/operating/runbook.md#covenantdown
 
       - alert: CovenantRestarting
         expr: changes(process_start_time_seconds{job=~"covenant.*"}[15m]) > 3
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} started {{ $value }} times within 15 minutes"
+          runbook: docs/operating/runbook.md#covenantrestarting
 
       - alert: CovenantNotReady
         expr: covenant_ready == 0
@@ -23,6 +26,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} is not ready: the check {{ $labels.check }} is failing"
+          runbook: docs/operating/runbook.md#covenantnotready
 
       - alert: CovenantInDoubt
         expr: |
@@ -31,6 +35,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.participant }} at {{ $labels.instance }} has had a branch in doubt for {{ $value | humanizeDuration }}"
+          runbook: docs/operating/runbook.md#covenantindoubt
 
       - alert: CovenantUndecidable
         expr: covenant_undecidable > 0
@@ -38,6 +43,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.participant }} holds {{ $value }} branches whose decision is not in the log of {{ $labels.instance }}"
+          runbook: docs/operating/runbook.md#covenantundecidable-undecidable
 
       - alert: CovenantParticipantAway
         expr: covenant_participant_up == 0
@@ -45,36 +51,42 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.participant }} is disconnected. Its transactions abort or wait for it"
+          runbook: docs/operating/runbook.md#covenantparticipantaway
 
       - alert: CovenantDecidedByHand
         expr: covenant_needs{code=~"HEURISTIC_DAMAGE|HAZARD"} > 0
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} branches have a heuristic mismatch or an unknown outcome ({{ $labels.code }})"
+          runbook: docs/operating/runbook.md#covenantdecidedbyhand
 
       - alert: CovenantQuarantined
         expr: covenant_quarantined_records > 0
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} stored records of {{ $labels.instance }} cannot be decoded"
+          runbook: docs/operating/runbook.md#covenantquarantined
 
       - alert: CovenantAlarm
         expr: increase(covenant_alarms_total[10m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} raised the alarm {{ $labels.code }}"
+          runbook: docs/operating/runbook.md#covenantalarm
 
       - alert: CovenantNotificationsHeld
         expr: covenant_notify_held + covenant_notify_failed > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} {{ $labels.channel }} notifications need an operator"
+          runbook: docs/operating/runbook.md#covenantnotificationsheld
 
       - alert: CovenantNotificationsLate
         expr: covenant_notify_oldest_unsent_seconds > 900
         labels: { severity: warning }
         annotations:
           summary: "A notification by {{ $labels.channel }} is still unsent after 15 minutes"
+          runbook: docs/operating/runbook.md#covenantnotificationslate
 
       - alert: CovenantSlowLog
         expr: |
@@ -83,6 +95,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The p99 fsync time of {{ $labels.instance }}'s log is {{ $value | humanizeDuration }}"
+          runbook: docs/operating/runbook.md#covenantslowlog
 
       - alert: CovenantDeadlines
         expr: |
@@ -92,6 +105,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the transactions abort because votes are missing"
+          runbook: docs/operating/runbook.md#covenantdeadlines
 
       - alert: CovenantRefusing
         expr: |
@@ -101,6 +115,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses transactions because a limit is reached"
+          runbook: docs/operating/runbook.md#covenantrefusing
 
       - alert: CovenantConsumerStalled
         expr: covenant_consumer_stalled == 1
@@ -108,30 +123,35 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The consumer {{ $labels.consumer }} has stopped delivering. `covenant status` says why"
+          runbook: docs/operating/runbook.md#covenantconsumerstalled-consumer_stalled
 
       - alert: CovenantConsumerBehind
         expr: time() - covenant_consumer_oldest_timestamp_seconds > 900
         labels: { severity: warning }
         annotations:
           summary: "An event has waited for the consumer {{ $labels.consumer }} for more than 15 minutes"
+          runbook: docs/operating/runbook.md#covenantconsumerbehind-covenantrelaybehind-covenanteventsexpiring-consumer_behind
 
       - alert: CovenantRelayBehind
         expr: covenant_relay_oldest_unsent_age_seconds > 900
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is sending events that are more than 15 minutes old"
+          runbook: docs/operating/runbook.md#covenantconsumerbehind-covenantrelaybehind-covenanteventsexpiring-consumer_behind
 
       - alert: CovenantEventsExpiring
         expr: covenant_consumer_retention_used_ratio >= 0.5
         labels: { severity: page }
         annotations:
           summary: "The consumer {{ $labels.consumer }} is behind by {{ $value | humanizePercentage }} of the feed's retention"
+          runbook: docs/operating/runbook.md#covenantconsumerbehind-covenantrelaybehind-covenanteventsexpiring-consumer_behind
 
       - alert: CovenantDeadLetters
         expr: covenant_consumer_dead_letters > 0
         labels: { severity: warning }
         annotations:
           summary: "The consumer {{ $labels.consumer }} has {{ $value }} dead letters"
+          runbook: docs/operating/runbook.md#covenantdeadletters-dead_letters
 
       - alert: CovenantOutboxSlot
         expr: covenant_outbox_slot_retained_bytes > 2 ^ 30
@@ -139,30 +159,35 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "PostgreSQL keeps {{ $value | humanize1024 }}B of WAL for the slot of {{ $labels.instance }}"
+          runbook: docs/operating/runbook.md#covenantoutboxslot
 
       - alert: CovenantSagaStuck
         expr: covenant_sagas_open{state="STUCK"} > 0
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} sagas need an operator"
+          runbook: docs/operating/runbook.md#covenantsagastuck-saga_stuck
 
       - alert: CovenantServiceStalled
         expr: covenant_service_stalled > 0
         labels: { severity: warning }
         annotations:
           summary: "Sagas wait for the service {{ $labels.service }}, which is missing or failing. `covenant status` says why"
+          runbook: docs/operating/runbook.md#covenantservicestalled-service_away-service_failing
 
       - alert: CovenantCompensationFailed
         expr: increase(covenant_saga_failed_compensations_total[10m]) > 0
         labels: { severity: page }
         annotations:
           summary: "A step of a saga could not be compensated"
+          runbook: docs/operating/runbook.md#covenantcompensationfailed
 
       - alert: CovenantSagaOld
         expr: time() - covenant_saga_oldest_start_timestamp_seconds{state!="STUCK"} > 2 * 86400
         labels: { severity: warning }
         annotations:
           summary: "A saga that started more than two days ago is still {{ $labels.state }}"
+          runbook: docs/operating/runbook.md#covenantsagaold
 
       - alert: CovenantSagaRetries
         expr: rate(covenant_saga_retries_total[5m]) > 1
@@ -170,6 +195,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Steps of sagas have been failing for 10 minutes"
+          runbook: docs/operating/runbook.md#covenantsagaretries
 
       - alert: CovenantClock
         expr: |
@@ -178,6 +204,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Clocks differ by more than a minute at {{ $labels.instance }}, so transactions are refused"
+          runbook: docs/operating/runbook.md#covenantclock
 
       - alert: CovenantOrderForgotten
         expr: covenant_needs{code=~"DRAINED|RETRIES_PAUSED"} > 0
@@ -185,12 +212,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "An admin command has been in effect for an hour and may have been forgotten: {{ $labels.code }}"
+          runbook: docs/operating/runbook.md#covenantorderforgotten
 
       - alert: CovenantCertificateExpiring
         expr: covenant_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }}: a certificate ({{ $labels.certificate }}) has less than 14 days left"
+          runbook: docs/operating/runbook.md#covenantcertificateexpiring-certificate_expiring
 
       - alert: CovenantInsecure
         expr: covenant_insecure == 1
@@ -198,6 +227,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} runs with --insecure: anybody who can reach it has full access"
+          runbook: docs/operating/runbook.md#covenantinsecure
 
       - alert: CovenantTlsFiles
         expr: covenant_tls_files_unusable == 1
@@ -205,6 +235,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot use its changed TLS files, and would fail to restart"
+          runbook: docs/operating/runbook.md#covenanttlsfiles-tls_files
 
       - alert: CovenantNoOwner
         expr: max by (job) (covenant_cluster_owner) == 0
@@ -212,6 +243,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "No coordinator of {{ $labels.job }} owns the log, so no transaction can be decided"
+          runbook: docs/operating/runbook.md#covenantnoowner
 
       - alert: CovenantNoStandby
         expr: covenant_cluster_standbys == 0 and covenant_cluster_owner == 1
@@ -219,27 +251,32 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No coordinator can take over from {{ $labels.instance }}"
+          runbook: docs/operating/runbook.md#covenantnostandby-no_standby
 
       - alert: CovenantEtcdFilling
         expr: covenant_etcd_kept_bytes / covenant_etcd_max_kept_bytes > 0.6 and covenant_cluster_owner == 1
         labels: { severity: page }
         annotations:
           summary: "The log on etcd is at {{ $value | humanizePercentage }} of the size at which new work is refused"
+          runbook: docs/operating/runbook.md#covenantetcdfilling-etcd_full
 
       - alert: CovenantEtcdNearQuota
         expr: max by (job) (covenant_etcd_database_bytes / (covenant_etcd_quota_bytes > 0)) > 0.7
         labels: { severity: page }
         annotations:
           summary: "The database of etcd is at {{ $value | humanizePercentage }} of its quota, at which it refuses all writes"
+          runbook: docs/operating/runbook.md#covenantetcdnearquota-etcd_filling
 
       - alert: CovenantEtcdNotCompacted
         expr: covenant_needs{code="ETCD_NOT_COMPACTED"} > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is not allowed to compact the history of etcd, which grows until etcd is full"
+          runbook: docs/operating/runbook.md#covenantetcdnotcompacted-etcd_not_compacted
 
       - alert: CovenantTakeOvers
         expr: max by (job) (covenant_cluster_term) - max by (job) (covenant_cluster_term offset 15m > 0) > 5
         labels: { severity: warning }
         annotations:
           summary: "The log of {{ $labels.job }} changed its owner {{ $value }} times within 15 minutes"
+          runbook: docs/operating/runbook.md#covenanttakeovers-deposed

@@ -1,4 +1,4 @@
-//! The alerts: each is right, has a unit test in which it fires, and has a heading in the runbook.
+//! The alerts: each is right, has a unit test in which it fires, and links to its heading in the runbook.
 
 use covenant_tests::prelude::*;
 
@@ -22,11 +22,18 @@ fn every_alert_fires_when_it_should_and_has_a_heading_in_the_runbook() -> Result
     let tests = std::fs::read_to_string(tests)?;
     let tested = named(&tests, "- alertname: ");
     let runbook = Runbook::read()?;
-    let alerts = named(&alerts, "- alert: ");
+    let (alerts, links) = (named(&alerts, "- alert: "), named(&alerts, " runbook: "));
+    ensure!(links.len() == alerts.len(), "an alert has no runbook annotation");
     ensure!(alerts.len() > 5, "{alerts:?}");
-    for alert in alerts {
+    for (alert, link) in alerts.into_iter().zip(links) {
         ensure!(tested.contains(&alert), "no unit test lets {alert} fire");
         runbook.section(alert)?;
+        let anchor = link.strip_prefix("docs/operating/runbook.md#");
+        let mut names = anchor.unwrap_or_default().split('-');
+        ensure!(
+            names.any(|name| name.eq_ignore_ascii_case(alert)),
+            "{alert} links to {link}"
+        );
     }
     Ok(())
 }
