@@ -69,7 +69,7 @@ async fn inject_faults(cluster: &Cluster, broker: &mut Broker) -> Result<Process
                 .context("nothing is held")
         })
         .await?;
-        broker.proxy.mend(Cut::Lose);
+        broker.proxy.heal(Cut::Lose);
     }
     catches_up(cluster, 300).await?;
     broker.process.terminate()?;

@@ -246,11 +246,11 @@ impl Cluster {
 
     /// Sends a transaction in the background.
     pub fn send(&self, transaction: Transaction) -> JoinHandle<Result<Outcome, covenant_client::Error>> {
-        let (client, patience) = (
+        let (client, timeout) = (
             self.client.clone(),
             PATIENCE.max(transaction.timeout.unwrap_or_default()),
         );
-        tokio::spawn(async move { client.execute(&transaction, patience).await })
+        tokio::spawn(async move { client.execute(&transaction, timeout).await })
     }
 
     /// What the coordinator says about an id now.

@@ -1,7 +1,7 @@
 //! Runs a command line in a test: the `covenant` under test or any other program.
 //!
 //! ```text
-//! covenant("log verify --data-dir").arg(&path).exits(1).await?.says(&["damaged"])?;
+//! covenant("log verify --data-dir").arg(&path).exits(1).await?.says(&["corrupt"])?;
 //! cluster.json(0, "tx get T").await?.has("outcome=COMMITTED branches.0.participant=ledger-a")?;
 //! program("cp -a").arg(&from).arg(&to).output()?;
 //! let mut server = covenant("serve --listen 127.0.0.1:0").dir(&empty).spawn()?;

@@ -21,9 +21,9 @@ pub struct Load {
 }
 
 impl Load {
-    /// Each caller waits up to `patience` for an answer, and then for `pause` before its next transfer.
-    pub fn start(cluster: &Cluster, count: usize, patience: Duration, pause: Duration) -> Self {
-        Self::through(cluster.client(), "L", count, patience, pause)
+    /// Each caller waits up to `timeout` for an answer, and then for `pause` before its next transfer.
+    pub fn start(cluster: &Cluster, count: usize, timeout: Duration, pause: Duration) -> Self {
+        Self::through(cluster.client(), "L", count, timeout, pause)
     }
 
     /// Like `start`, through any client and with ids that begin with `prefix`.
@@ -31,7 +31,7 @@ impl Load {
         client: &Client,
         prefix: &'static str,
         count: usize,
-        patience: Duration,
+        timeout: Duration,
         pause: Duration,
     ) -> Self {
         let (counter, committed) = watch::channel(0);
@@ -42,7 +42,7 @@ impl Load {
                 let mut sent = Vec::new();
                 while !counter.is_closed() {
                     let transfer = Transfer::new(format!("{prefix}{caller}-{}", sent.len()), 1);
-                    let answer = client.execute(&transfer.transaction(), patience).await;
+                    let answer = client.execute(&transfer.transaction(), timeout).await;
                     let told = answer.as_ref().map_or(Told::Nothing, Told::from);
                     sent.push(transfer.caller(told));
                     counter.send_modify(|count| *count += usize::from(told == Told::Committed));

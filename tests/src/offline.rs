@@ -42,7 +42,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens a log as a server does. A lost end or a damaged record is an error.
+    /// Opens a log as a server does. A lost end or a corrupt record is an error.
     pub fn read(data_dir: &Path, role: &str) -> Result<Self> {
         Self::read_with(data_dir, Options::new(role))
     }
@@ -53,7 +53,7 @@ impl Log {
         opened.refuse_lost_tail()?;
         let (mut records, checkpoint_lsn) = (Vec::new(), opened.replay.checkpoint_lsn());
         for replayed in opened.replay {
-            let envelope = (replayed?.record).map_err(|bad| anyhow!("a record is damaged: {}", bad.why))?;
+            let envelope = (replayed?.record).map_err(|bad| anyhow!("a record is corrupt: {}", bad.why))?;
             records.push(Record {
                 kind: envelope.head.kind.into(),
                 xid: envelope.head.xid.map(Vec::from).unwrap_or_default(),
@@ -166,7 +166,7 @@ pub async fn rewrite(data: &Path, change: impl Fn(&mut Envelope), more: Option<u
     let opened = Journal::open(data, Options::new("coordinator"))?;
     let mut records = Records::new();
     for replayed in opened.replay {
-        let mut record = replayed?.record.map_err(|damaged| anyhow!("{}", damaged.why))?;
+        let mut record = replayed?.record.map_err(|corrupt| anyhow!("{}", corrupt.why))?;
         change(&mut record);
         let head = HeadRef {
             kind: record.head.kind,

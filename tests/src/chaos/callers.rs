@@ -167,9 +167,9 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant
     match asked.manner {
         Manner::Plain | Manner::Overdraft => settle(client, asked, until, counts).await,
         Manner::HangUp => {
-            let patience = Duration::from_millis(dice.within(0, 20));
+            let timeout = Duration::from_millis(dice.within(0, 20));
             // The caller hangs up, so any answer is discarded.
-            let _ = tokio::time::timeout(patience, asked.send(client, PATIENCE)).await;
+            let _ = tokio::time::timeout(timeout, asked.send(client, PATIENCE)).await;
             settle(client, asked, until, counts).await;
         }
         Manner::Again => {

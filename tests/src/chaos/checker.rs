@@ -214,7 +214,7 @@ fn stays_final(one: &Asked) -> bool {
         said => Some(said) != one.told(),
     });
     let last = |when| Some(&one.answers.iter().rfind(|answer| answer.when == when)?.said);
-    !differs && [When::Mended, When::Restarted].map(last) == [one.told(); 2]
+    !differs && [When::Healed, When::Restarted].map(last) == [one.told(); 2]
 }
 
 /// The entries of one id: (ledger, account, amount, attempt), sorted.

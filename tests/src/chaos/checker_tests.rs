@@ -33,7 +33,7 @@ fn moved(ledger: usize, account: usize, amount: i64) -> Move {
 /// A request whose last answer is repeated after the faults end and after the restart.
 fn asked(id: &str, manner: Manner, said: &[Said]) -> Asked {
     let last = said.last().into_iter();
-    let again = last.flat_map(|last| [(When::Mended, last), (When::Restarted, last)]);
+    let again = last.flat_map(|last| [(When::Healed, last), (When::Restarted, last)]);
     let answers = said.iter().map(|said| (When::Load, said)).chain(again);
     let answers = answers.map(|(when, answer)| self::said(when, answer.clone()));
     Asked {
@@ -105,7 +105,7 @@ fn order(id: &str, reserves: bool, stage: Stage, done: [&str; 2]) -> Order {
         amount: 7,
         answers: vec![
             seen(When::Load, Stage::Running, &done[..1]),
-            seen(When::Mended, stage, &done),
+            seen(When::Healed, stage, &done),
             seen(When::Restarted, stage, &done),
         ],
     }
@@ -258,12 +258,12 @@ fn answers_that_change_are_found() {
     // The first id committed, the second aborted.
     for (id, when, instead, claims) in [
         (0, When::Restarted, aborted("DEADLINE_EXCEEDED"), "answers"),
-        (0, When::Mended, Said::Open("NOT_FOUND"), "answers"),
-        (0, When::Mended, Said::Open("UNKNOWN"), "answers"),
+        (0, When::Healed, Said::Open("NOT_FOUND"), "answers"),
+        (0, When::Healed, Said::Open("UNKNOWN"), "answers"),
         (0, When::Restarted, Said::Open("UNKNOWN"), "answers outcomes"),
-        (0, When::Mended, another_attempt, "answers"),
-        (1, When::Mended, committed(), "answers"),
-        (1, When::Mended, aborted("DEADLINE_EXCEEDED"), "answers"),
+        (0, When::Healed, another_attempt, "answers"),
+        (1, When::Healed, committed(), "answers"),
+        (1, When::Healed, aborted("DEADLINE_EXCEEDED"), "answers"),
         (1, When::Restarted, refused("SUSPECT"), "answers outcomes"),
     ] {
         breaks(claims, |history, _| {

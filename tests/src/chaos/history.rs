@@ -88,7 +88,8 @@ pub enum When {
     /// While faults were injected.
     Load,
     /// After all faults had ended.
-    Mended,
+    #[serde(rename = "mended")]
+    Healed,
     /// After everything was killed and started once more.
     Restarted,
 }
@@ -180,19 +181,19 @@ impl Asked {
     }
 
     /// Sends it.
-    pub async fn send(&self, client: &Client, patience: Duration) -> Said {
-        self.send_amounts(1, client, patience).await
+    pub async fn send(&self, client: &Client, timeout: Duration) -> Said {
+        self.send_amounts(1, client, timeout).await
     }
 
     /// Sends a transaction with the same id and different amounts.
-    pub async fn send_other_content(&self, client: &Client, patience: Duration) -> Said {
-        self.send_amounts(3, client, patience).await
+    pub async fn send_other_content(&self, client: &Client, timeout: Duration) -> Said {
+        self.send_amounts(3, client, timeout).await
     }
 
-    async fn send_amounts(&self, times: i64, client: &Client, patience: Duration) -> Said {
+    async fn send_amounts(&self, times: i64, client: &Client, timeout: Duration) -> Said {
         let transaction = self.with_amounts(times);
         let events = vec![crate::relay::event(&self.id, 20); self.events];
-        Said::of(&client.execute_with_events(&transaction, &events, patience).await)
+        Said::of(&client.execute_with_events(&transaction, &events, timeout).await)
     }
 
     fn with_amounts(&self, times: i64) -> Transaction {

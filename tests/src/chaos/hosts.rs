@@ -171,7 +171,7 @@ impl Hosts {
     }
 
     /// Ends a cut.
-    pub fn mend(&self, line: Line, cut: Cut) -> Result<()> {
+    pub fn heal(&self, line: Line, cut: Cut) -> Result<()> {
         self.set(line, cut, false)
     }
 
@@ -268,7 +268,7 @@ mod tests {
             hosts.cut(line, cut).unwrap();
             assert!(!is_answered(), "{cut:?}");
             assert_eq!(hosts.met(line, cut).unwrap(), before + 1, "{cut:?}");
-            hosts.mend(line, cut).unwrap();
+            hosts.heal(line, cut).unwrap();
             assert!(is_answered(), "{cut:?}");
             assert_eq!(hosts.met(line, cut).unwrap(), before + 1, "{cut:?}");
         }
@@ -276,7 +276,7 @@ mod tests {
         for line in [line, Line::Coordinator] {
             hosts.cut(line, Cut::Unplug).unwrap();
             assert!(!is_answered(), "{line:?}");
-            hosts.mend(line, Cut::Unplug).unwrap();
+            hosts.heal(line, Cut::Unplug).unwrap();
             // A host retries a failed ARP request only after a while.
             wait_until("an answer", Duration::from_secs(10), async || {
                 ensure!(is_answered(), "there is none");

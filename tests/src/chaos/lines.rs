@@ -78,7 +78,7 @@ impl Lines {
         match &self.hosts {
             Some(hosts) => hosts.set(line, cut, is_cut)?,
             None if is_cut => self.proxies[&line].cut(cut),
-            None => self.proxies[&line].mend(cut),
+            None => self.proxies[&line].heal(cut),
         }
         Ok(())
     }

@@ -40,4 +40,4 @@ pub mod replicas;
 pub mod restore;
 pub mod run;
 pub mod summary;
-mod take_over;
+mod takeover;

@@ -314,7 +314,7 @@ impl Order {
     }
 
     /// Starts it, or repeats that, and records the answer if one comes. With `wait` the answer comes at the saga's end.
-    pub async fn start(&mut self, client: &Client, when: When, wait: bool, patience: Duration) {
+    pub async fn start(&mut self, client: &Client, when: When, wait: bool, timeout: Duration) {
         let request = StartSagaRequest {
             saga_id: self.id.clone(),
             created: Some(to_timestamp(self.created)),
@@ -322,29 +322,29 @@ impl Order {
             wait,
             trace: None,
         };
-        if let Ok(saga) = client.sagas().start(&request, patience).await {
+        if let Ok(saga) = client.sagas().start(&request, timeout).await {
             self.answered(when, &saga);
         }
     }
 
-    /// Starts it, cancels it if that is its obstacle, and waits for its end. Each call takes at most `patience`.
-    pub async fn place(&mut self, client: &Client, dice: &mut Dice, patience: Duration) {
+    /// Starts it, cancels it if that is its obstacle, and waits for its end. Each call takes at most `timeout`.
+    pub async fn place(&mut self, client: &Client, dice: &mut Dice, timeout: Duration) {
         let (is_cancelled, pause_ms) = (self.obstacle == Obstacle::Cancelled, dice.within(0, 30));
         if dice.chance(50) || is_cancelled {
-            self.start(client, When::Load, false, patience).await;
+            self.start(client, When::Load, false, timeout).await;
         }
         if is_cancelled {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            if let Ok(saga) = client.sagas().cancel(&self.id, "by the caller", patience).await {
+            if let Ok(saga) = client.sagas().cancel(&self.id, "by the caller", timeout).await {
                 self.answered(When::Load, &saga);
             }
         }
-        self.start(client, When::Load, true, patience).await;
+        self.start(client, When::Load, true, timeout).await;
     }
 
     /// Asks for it and records the answer, also if that is NOT_FOUND.
-    pub async fn look_up(&mut self, client: &Client, when: When, patience: Duration) {
-        match client.sagas().get(&self.id, patience).await {
+    pub async fn look_up(&mut self, client: &Client, when: When, timeout: Duration) {
+        match client.sagas().get(&self.id, timeout).await {
             Ok((saga, _)) => self.answered(when, &saga),
             Err(Error::Refused(refusal)) if refusal.kind == RefusalKind::NotFound => {
                 self.answered(when, &Saga::default());

@@ -102,7 +102,7 @@ impl Proxy {
     }
 
     /// Ends a cut.
-    pub fn mend(&self, cut: Cut) {
+    pub fn heal(&self, cut: Cut) {
         self.state.send_modify(|state| {
             let resets = state.resets + u64::from(cut == Cut::Lose);
             *state = State {
@@ -277,7 +277,7 @@ mod tests {
         let early = tokio::time::timeout(Duration::from_millis(50), there.read_exact(&mut read)).await;
         assert!(early.is_err(), "it passed");
         assert_eq!(proxy.met(), 1);
-        proxy.mend(Cut::HoldUp);
+        proxy.heal(Cut::HoldUp);
         soon(there.read_exact(&mut read)).await.unwrap();
         assert_eq!(&read, b"held");
     }
@@ -289,7 +289,7 @@ mod tests {
         drop(near);
         let told = tokio::time::timeout(Duration::from_millis(50), there.read(&mut [0; 8])).await;
         assert!(told.is_err(), "the end was told");
-        proxy.mend(Cut::HoldBoth);
+        proxy.heal(Cut::HoldBoth);
         assert_eq!(soon(there.read(&mut [0; 8])).await.unwrap(), 0);
     }
 
@@ -303,7 +303,7 @@ mod tests {
         let mut refused = TcpStream::connect(proxy.listen).await.unwrap();
         assert!(is_reset(&mut refused).await);
         assert_eq!(proxy.met(), 2);
-        proxy.mend(Cut::Refuse);
+        proxy.heal(Cut::Refuse);
         let mut again = TcpStream::connect(proxy.listen).await.unwrap();
         let (mut there, _) = far.accept().await.unwrap();
         passes(&mut again, &mut there).await;
@@ -314,7 +314,7 @@ mod tests {
         let (proxy, _far, mut near, mut there) = through().await;
         proxy.cut(Cut::Lose);
         near.write_all(b"lost").await.unwrap();
-        proxy.mend(Cut::Lose);
+        proxy.heal(Cut::Lose);
         assert!(is_reset(&mut there).await);
     }
 

@@ -28,7 +28,7 @@ use super::orders::{Order, Stage};
 use super::plan::{self, Fault, Kind, Line, Scope};
 use super::restore::Restore;
 use super::summary::{self, Summary};
-use super::take_over::{self, Findings};
+use super::takeover::{self, Findings};
 use crate::binary::scratch;
 use crate::cluster::PATIENCE;
 use crate::offline::{Log, disk_bytes};
@@ -83,7 +83,7 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
         None => None,
     };
 
-    let mended_ms = mend_and_ask(&nodes, &mut history).await?;
+    let healed_ms = heal_and_ask(&nodes, &mut history).await?;
     progress("looking at what is left");
     let ends = ends(&nodes, directory, &history).await?;
     let checks = match &loss {
@@ -101,7 +101,7 @@ async fn carry_through(options: &Options, directory: &Path) -> Result<Summary> {
             "command": Options::command(),
             "injected": summary::injected(&faults, &met, &nodes).await?,
             "load": summary::load(&history),
-            "mended_ms": mended_ms,
+            "mended_ms": healed_ms,
             "logs": ends.logs,
             "kept": null,
         }),
@@ -145,7 +145,7 @@ async fn load_and_inject(
         if options.etcd {
             return Ok((
                 Vec::new(),
-                take_over::inject(options, nodes, &counts, until).await?,
+                takeover::inject(options, nodes, &counts, until).await?,
             ));
         }
         let Some(restore) = restore else {
@@ -189,23 +189,23 @@ async fn show_progress(counts: &Counts, began: Instant, duration: Duration) -> !
 
 /// Restarts dead servers, waits until all has finished, and queries every id before and after one more restart.
 /// Returns the milliseconds until all had finished.
-async fn mend_and_ask(nodes: &Nodes, history: &mut History) -> Result<u64> {
-    progress("mending");
+async fn heal_and_ask(nodes: &Nodes, history: &mut History) -> Result<u64> {
+    progress("ending the faults");
     let began = Instant::now();
     nodes.revive_all().await?;
     quiet(nodes).await?;
-    let mended_ms = u64::try_from(began.elapsed().as_millis())?;
+    let healed_ms = u64::try_from(began.elapsed().as_millis())?;
     progress(&format!(
         "asking for {} ids",
         history.asked.len() + history.orders.len()
     ));
-    ask_all(&nodes.client, history, When::Mended).await;
+    ask_all(&nodes.client, history, When::Healed).await;
     quiet(nodes).await?;
     progress("killing and starting everything once more");
     nodes.kill_and_start_all().await?;
     quiet(nodes).await?;
     ask_all(&nodes.client, history, When::Restarted).await;
-    Ok(mended_ms)
+    Ok(healed_ms)
 }
 
 /// The coordinator's unfinished transactions.

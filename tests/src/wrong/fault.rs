@@ -23,8 +23,8 @@ macro_rules! faults {
 }
 
 faults! {
-    "P1" VotesBelowTheFloor "PREPARE below the floor is run."
-    "P1" LetsTheFloorFall "A floor may fall."
+    "P1" VotesBelowTheFloor "PREPARE below the low-water mark is run."
+    "P1" LetsTheFloorFall "A low-water mark may fall."
     "P2" RunsTwice "Another attempt runs after one took effect."
     "P3" RefusesItsRetry "An attempt is refused because of its own older one."
     "P4" GivesNoCode "The reason of a NO has no code."
@@ -32,7 +32,7 @@ faults! {
     "P6" HoldsNothing "YES reserves nothing."
     "P7" ForgetsNothingUnknown "FORGET of an unknown branch is an error."
     "P8" HidesWhatItLost "COMMIT of an unknown branch is acknowledged."
-    "P8" MissesWhatItForgot "COMMIT below the floor is an error."
+    "P8" MissesWhatItForgot "COMMIT below the low-water mark is an error."
     "P9" VotesTooEarly "YES leaves before PREPARED is written."
     "P9" KeepsTheLast "A start recovers only the newest prepared branch."
     "P10" KeepsAfterAbort "ABORT releases nothing."
@@ -58,9 +58,9 @@ faults! {
     "P18" ObeysTooLate "COMMIT is still carried out when an operator has aborted."
     "P19" ForgetsTooEarly "FORGET is acknowledged before FORGOTTEN is written."
     "P20" AnswersWhatItForgot "COMMIT of a forgotten branch is answered as if it had never been."
-    "6.floor" DropsBelowTheFloor "A floor drops what is prepared."
-    "6.lineage" MixesFloors "One floor for all coordinators."
-    "8.hello" RepeatsItsConnection "Two dials have one number."
+    "6.floor" DropsBelowTheFloor "A low-water mark drops what is prepared."
+    "6.lineage" MixesFloors "One low-water mark for all coordinators."
+    "8.hello" RepeatsItsConnection "Two connections have one number."
     "8.order" ReadsBackwards "The messages of a frame are taken from the last to the first."
     "8.positions" SaysTheLastPosition "It says the last position, not the highest."
     "8.promised" HidesItsPromises "Hello says nothing of what was promised."

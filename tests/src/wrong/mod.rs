@@ -69,7 +69,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
 }
 
-/// Runs one session. It is no error that the coordinator is away or ends it.
+/// Runs one session. It is no error that the coordinator is down or ends it.
 async fn session(store: &mut Store, url: &str, last_frame: &mut Option<JoinResponse>) -> Result<()> {
     let (out, requests) = tokio::sync::mpsc::unbounded_channel();
     out.send(JoinRequest {

@@ -72,7 +72,7 @@ async fn the_largest_rounds_fit_the_smallest_limits_and_smaller_limits_are_refus
         line.passed().1 < 1 << 20,
         "a slow line got copies of a large request"
     );
-    line.mend(Cut::Slow);
+    line.heal(Cut::Slow);
     fill(&cluster, "T", 40).await?;
     // The first limit meets a running owner, and the others a start.
     for flags in [
@@ -209,7 +209,7 @@ async fn a_wiped_member_is_killed_while_it_copies_a_replica_and_later_knows_ever
     })
     .await?;
     member.kill()?;
-    proxy.mend(Cut::Slow);
+    proxy.heal(Cut::Slow);
     member.restart().await?;
     member.says(&["copying a replica"]).await?;
     cluster.complete().await?;

@@ -102,7 +102,7 @@ async fn a_commit_passes_a_line_that_fell_silent_within_keep_alive_and_back_off(
     let holds = cluster.ledger(Who::LedgerB).await?.holds;
     ensure!(!holds.is_empty(), "COMMIT came through a silent line");
 
-    line.mend(Cut::HoldBoth);
+    line.heal(Cut::HoldBoth);
     wait_until("COMMIT", KEEP_ALIVE + BACK_OFF, async || {
         let ledger = cluster.ledger(Who::LedgerB).await?;
         ensure!(ledger.holds.is_empty(), "it holds {:?}", ledger.holds);

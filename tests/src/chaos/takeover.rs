@@ -1,6 +1,6 @@
 //! Injects the faults of `chaos --etcd` one at a time, and measures how long the ledgers hold money.
 //!
-//! A fault lasts until a new transfer has committed, so mending it never helps the take-over. The next begins when every
+//! A fault lasts until a new transfer has committed, so healing it never helps the takeover. The next begins when every
 //! standby has caught up and the ledgers have released what they held.
 
 use std::cell::Cell;
@@ -206,7 +206,7 @@ impl Injector<'_> {
         .await
     }
 
-    /// Injects one fault and mends it. Returns whether it hit something, and the milliseconds until the next commit.
+    /// Injects one fault and heals it. Returns whether it hit something, and the milliseconds until the next commit.
     async fn fault(&mut self, kind: Kind) -> Result<(bool, u64)> {
         sleep(Duration::from_millis(
             self.dice.within(0, self.options.lease_ms / 2),
@@ -231,7 +231,7 @@ impl Injector<'_> {
         let id = wait_until("a commit", READY_TIMEOUT, async || self.commit().await).await?;
         let outage_ms = unix_now().saturating_sub(began);
         let was_held = self.holds.longest_ms.get() > self.options.lease_ms / 2;
-        let mend = async {
+        let heal = async {
             sleep(QUEUE_TIME).await;
             match kind {
                 Kind::KillOwner | Kind::WipeStandby => {
@@ -242,13 +242,13 @@ impl Injector<'_> {
                     node.begin(&mut life).await?;
                 }
                 Kind::PauseOwner => life.server.process().go_on()?,
-                Kind::CutFromEtcd | Kind::CutFromAll => proxies.iter().for_each(|proxy| proxy.mend(cut)),
+                Kind::CutFromEtcd | Kind::CutFromAll => proxies.iter().for_each(|proxy| proxy.heal(cut)),
                 Kind::KillEtcdLeader => etcd.restart().await?,
             }
             anyhow::Ok(())
         };
-        let (answers, mended) = tokio::join!(ask(channel, &id), mend);
-        mended?;
+        let (answers, healed) = tokio::join!(ask(channel, &id), heal);
+        healed?;
         drop(life);
         if matches!(kind, Kind::PauseOwner | Kind::CutFromEtcd | Kind::CutFromAll) {
             let is_true = answers
