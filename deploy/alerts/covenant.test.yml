@@ -211,7 +211,7 @@ tests:
               summary: "b is not ready: the check disk_has_room is failing"
               runbook: docs/operating/runbook.md#covenantnotready
 
-  - name: what is in doubt, seen from both sides, and who is away
+  - name: what is in doubt, seen from both sides, and who is disconnected
     interval: 1m
     input_series:
       - series: 'covenant_in_doubt_oldest_start_timestamp_seconds{instance="c1", participant="ledger-b"}'
@@ -252,7 +252,7 @@ tests:
               summary: "ledger-b is disconnected. Its transactions abort or wait for it"
               runbook: docs/operating/runbook.md#covenantparticipantaway
 
-  - name: what needs a person
+  - name: what needs an operator
     interval: 1m
     input_series:
       - { series: 'covenant_needs{instance="c1", code="HEURISTIC_DAMAGE"}', values: "0 2x99" }
