@@ -71,6 +71,21 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// Refuses the flags that `resume` does not take, and the one that only it takes.
+    fn check(&self) -> Result<(), Failure> {
+        let etag = &self.common.admin.confirm.etag;
+        let is_particular =
+            self.step.is_some() || self.result.is_some() || self.evidence.is_some() || etag.is_some();
+        let why = match (self.order == Order::Resume, self.all) {
+            (true, _) if is_particular => {
+                "`resume` takes no --step, --result, --evidence or --etag; use `retry` or `turn-back` with them"
+            }
+            (false, true) => "only `resume` takes --all; name the sagas",
+            _ => return Ok(()),
+        };
+        Err(Failure::usage("INVALID_ARGUMENT", why))
+    }
+
     fn dry_run(&self, id: &str) -> Result<ResolveSagaRequest, Failure> {
         let (reason, confirm) = (&self.common.admin.reason, &self.common.admin.confirm);
         let wrong = |why| Err(Failure::usage("INVALID_ARGUMENT", why));
@@ -99,21 +114,9 @@ impl Args {
 
 pub(super) async fn run(args: Args) -> Result<Exit, Failure> {
     let (endpoint, confirm) = (&args.common.endpoint, &args.common.admin.confirm);
-    let is_particular =
-        args.step.is_some() || args.result.is_some() || args.evidence.is_some() || confirm.etag.is_some();
-    match (args.order == Order::Resume, args.all) {
-        (true, _) if is_particular => {
-            let why = "`resume` takes no --step, --result, --evidence or --etag; use `retry` or `turn-back` with them";
-            return Err(Failure::usage("INVALID_ARGUMENT", why));
-        }
-        (true, _) => return super::resume::run(&args.ids, &args.common).await,
-        (false, true) => {
-            return Err(Failure::usage(
-                "INVALID_ARGUMENT",
-                "only `resume` takes --all; name the sagas",
-            ));
-        }
-        (false, false) => {}
+    args.check()?;
+    if args.order == Order::Resume {
+        return super::resume::run(&args.ids, &args.common).await;
     }
     let (sagas, look) = (endpoint.client()?.sagas(), |id: &str| {
         command("get", id, endpoint)
