@@ -9,7 +9,7 @@ use covenant_rules::{Control, Coordinator, Name, Xid};
 pub(crate) fn of_command(machine: &Coordinator, order: &Order) -> Option<String> {
     match order {
         Order::Forget { xid, participant } => {
-            let entry = machine.fold().heuristic_entry(*xid, participant)?;
+            let entry = machine.durable_state().heuristic_entry(*xid, participant)?;
             Some(of_heuristic(*xid, participant, entry))
         }
         Order::Control(Control::Drain(Some(name)) | Control::Undrain(Some(name)) | Control::Retire(name)) => {
@@ -31,10 +31,10 @@ pub(crate) fn of_transaction(view: &View) -> String {
 }
 
 pub(crate) fn of_server(machine: &Coordinator) -> String {
-    let fold = machine.fold();
-    let dismissed = fold.dismissed.as_ref().map(|(count, _)| *count);
-    let quarantine = (fold.known_lost(), fold.resolved.len(), dismissed);
-    hashed((machine.is_suspect(), fold.drained.get(&None), quarantine))
+    let durable = machine.durable_state();
+    let dismissed = durable.dismissed.as_ref().map(|(count, _)| *count);
+    let quarantine = (durable.known_lost(), durable.resolved.len(), dismissed);
+    hashed((machine.is_suspect(), durable.drained.get(&None), quarantine))
 }
 
 pub(crate) fn of_heuristic(xid: Xid, participant: &Name, entry: &HeuristicEntry) -> String {
@@ -42,7 +42,7 @@ pub(crate) fn of_heuristic(xid: Xid, participant: &Name, entry: &HeuristicEntry)
 }
 
 pub(crate) fn of_participant(machine: &Coordinator, view: &ParticipantView) -> String {
-    let drained_by = machine.fold().drained.get(&Some(view.name.clone()));
+    let drained_by = machine.durable_state().drained.get(&Some(view.name.clone()));
     let session = view.session.map(|(_, incarnation)| incarnation);
     let is_idle = view.in_progress == 0;
     hashed((&view.name, view.lineage, session, drained_by, is_idle))

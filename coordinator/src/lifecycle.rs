@@ -178,7 +178,7 @@ impl<R: FnOnce(Ready)> Process<R> {
             lineage: recovered.machine.lineage().to_string(),
             incarnation: recovered.machine.incarnation().counter,
             replayed: recovered.replayed,
-            in_progress: recovered.machine.fold().open.len(),
+            in_progress: recovered.machine.durable_state().open.len(),
             suspect: recovered.machine.is_suspect(),
             start_ms: 0,
         };
@@ -285,8 +285,8 @@ async fn recover(
     tracing::info!(
         replayed = recovered.replayed,
         checkpoint = recovered.checkpoint,
-        open = recovered.machine.fold().open.len(),
-        quarantined = recovered.machine.fold().quarantined.len(),
+        open = recovered.machine.durable_state().open.len(),
+        quarantined = recovered.machine.durable_state().quarantined.len(),
         quarantined_outcomes = recovered.archive.corrupt_items().len(),
         snapshots_removed = recovered.report.snapshots_removed,
         pages_dropped = recovered.report.pages_dropped,

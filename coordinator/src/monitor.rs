@@ -171,7 +171,10 @@ fn check(report: &mut Report, phase: Phase, Driver { machine, room, .. }: &Drive
     report.check("not_stopping", unless(phase == Phase::Stopping, stopping));
     let full = disk_full_text(room.path());
     report.check("disk_has_room", unless(room.is_full(), &full));
-    let ahead_ms = machine.fold().retained_since.saturating_sub(unix_millis());
+    let ahead_ms = machine
+        .durable_state()
+        .retained_since
+        .saturating_sub(unix_millis());
     let clock = format!(
         "the log is {} s ahead of the clock, and no new transaction is run until the clock has caught up; \
          check the clock",
@@ -188,7 +191,10 @@ fn transactions(report: &mut Report, driver: &Driver, needs: &Needs) {
     let help = "Problems that need an operator, as `covenant status` lists them.";
     let needs = needs.by_code.iter().map(|(code, count)| (*code, *count as f64));
     report.gauges("covenant_needs", help, "code", needs);
-    let (heuristics, quarantined) = (driver.machine.fold().heuristics.len(), needs::quarantined(driver));
+    let (heuristics, quarantined) = (
+        driver.machine.durable_state().heuristics.len(),
+        needs::quarantined(driver),
+    );
     let help = "Branches that were decided manually or lost, and are not yet forgotten.";
     report.gauge("covenant_heuristics", help, heuristics as f64);
     let help = "Corrupt records that are quarantined.";

@@ -280,7 +280,7 @@ impl Needs {
     }
 
     fn of_manual_changes(&mut self, machine: &Coordinator) {
-        for ((xid, participant), entry) in &machine.fold().heuristics {
+        for ((xid, participant), entry) in &machine.durable_state().heuristics {
             let judged = match (&entry.forget, entry.damage) {
                 (None, Some(true)) => "against the decision",
                 (None, None) => "and the decision is not known yet",
@@ -302,7 +302,7 @@ impl Needs {
             let detail = "an operator is draining it: no new transaction is run";
             self.add("DRAINED", detail, whom, None);
         }
-        for xid in machine.fold().paused.keys() {
+        for xid in machine.durable_state().paused.keys() {
             let detail = "an operator paused it: COMMIT is not repeated";
             self.add("RETRIES_PAUSED", detail, None, machine.transaction_id(*xid));
         }
@@ -311,9 +311,9 @@ impl Needs {
 
 /// How many corrupt records, of the log and of the archive, wait for an operator.
 pub(crate) fn quarantined(driver: &Driver) -> usize {
-    let fold = driver.machine.fold();
+    let durable = driver.machine.durable_state();
     let archived = driver.archive.corrupt_items().shown();
-    fold.waiting_quarantined().count() + archived.filter(|one| fold.is_waiting(usize::MAX, one)).count()
+    durable.waiting_quarantined().count() + archived.filter(|one| durable.is_waiting(usize::MAX, one)).count()
 }
 
 /// Fails while new ids are still answered UNKNOWN because SUSPECT was cleared recently (R3).

@@ -136,7 +136,7 @@ pub(crate) fn recover(
     if last > 0 && !reader.has_lineage {
         return Err(Error::NoLineage { last });
     }
-    archive.expire_before(machine.fold().retained_since);
+    archive.expire_before(machine.durable_state().retained_since);
     Ok(Recovered {
         journal: opened.journal,
         tenure,

@@ -8,7 +8,7 @@ use covenant_codec::MAX_FORMER_LINEAGES;
 use covenant_codec::outcome::encode_outcome;
 use covenant_journal::{ArchiveUpdates, Checkpoint, Opened, Records};
 use covenant_rules::Lineage;
-use covenant_rules::coordinator::{Acknowledged, Fold};
+use covenant_rules::coordinator::{Acknowledged, DurableState};
 
 use crate::Error;
 use crate::append::push_record;
@@ -21,23 +21,26 @@ use crate::recovery::{Reader, random};
 /// The errors that starting on a corrupt log would give.
 pub async fn renew_lineage(opened: Opened) -> Result<(Lineage, Lineage), Error> {
     let (mut reader, journal) = (Reader::new(opened.replay, &opened.journal)?, opened.journal);
-    let (mut fold, last) = (Fold::default(), journal.durable_lsn());
-    let finished = reader.by_ref().filter_map(|record| fold.apply(record));
+    let (mut durable, last) = (DurableState::default(), journal.durable_lsn());
+    let finished = reader.by_ref().filter_map(|record| durable.apply(record));
     let archive = finished.map(|outcome| encode_outcome(&outcome)).collect();
     if let Some(failed) = reader.failed {
         return Err(failed);
     }
     let lineage = Lineage(random()?);
-    let former = fold.lineage.replace(lineage).ok_or(Error::NoLineage { last })?;
-    fold.former.insert(0, former);
-    fold.former.truncate(MAX_FORMER_LINEAGES);
+    let former = durable
+        .lineage
+        .replace(lineage)
+        .ok_or(Error::NoLineage { last })?;
+    durable.former.insert(0, former);
+    durable.former.truncate(MAX_FORMER_LINEAGES);
     // Positions and acknowledgements count per lineage; the old ones would accuse every participant of being an old copy.
-    (fold.suspect, fold.cleared) = (Some((None, last)), None);
-    for holder in fold.participants.values_mut() {
+    (durable.suspect, durable.cleared) = (Some((None, last)), None);
+    for holder in durable.participants.values_mut() {
         holder.acknowledged = Acknowledged::default();
     }
     let mut records = Records::new();
-    for record in fold.records() {
+    for record in durable.records() {
         push_record(&mut records, &record, false, None);
     }
     let feed = reader.feed.checkpoint(&mut records);

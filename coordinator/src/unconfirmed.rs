@@ -96,7 +96,7 @@ impl UnconfirmedAborts {
             return self.0.clear();
         }
         for (name, aborts) in &mut self.0 {
-            let holder = machine.fold().participants.get(name);
+            let holder = machine.durable_state().participants.get(name);
             let above = holder
                 .map(|one| one.acknowledged.of(one.lineage))
                 .unwrap_or_default();
@@ -162,7 +162,7 @@ impl UnconfirmedAborts {
             Some(aborts) => xid.is_some_and(|xid| aborts.contains_key(&xid)),
             // The participant has not joined since a SUSPECT start, so its confirmations are unknown.
             None => {
-                let holder = machine.fold().participants.get(&branch.participant);
+                let holder = machine.durable_state().participants.get(&branch.participant);
                 holder.is_some_and(|holder| branch.lineage == Some(holder.lineage))
             }
         }

@@ -27,7 +27,7 @@ impl Driver {
         }
         self.archive.checkpointed(status.archive_end);
         let mut records = Records::new();
-        for record in self.machine.fold().records() {
+        for record in self.machine.durable_state().records() {
             push_record(&mut records, &record, false, None);
         }
         let (archive, archive_drop_before) = self.archive.checkpoint();

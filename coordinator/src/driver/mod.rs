@@ -265,7 +265,7 @@ impl Driver {
     /// Warns, at startup and then periodically, while the log is ahead of the clock. Nothing new runs then, because
     /// `retained_since` may not fall (section 6).
     fn warn_if_clock_is_behind(&mut self, wall: UnixMillis) {
-        let retained_since = self.machine.fold().retained_since;
+        let retained_since = self.machine.durable_state().retained_since;
         if retained_since > wall && self.now() >= self.clock_line_at {
             self.clock_line_at = self.now() + RepeatedLines::<Line>::PERIOD_MS;
             tracing::warn!(

@@ -13,7 +13,7 @@ pub(super) fn of(machine: &Coordinator, command: &Order) -> Vec<Consequence> {
     match command {
         Order::Control(control) => of_control(machine, control),
         Order::Forget { xid, participant } => {
-            let entry = machine.fold().heuristic_entry(*xid, participant);
+            let entry = machine.durable_state().heuristic_entry(*xid, participant);
             let what = if entry.is_some_and(|entry| entry.what == Heuristic::Hazard) {
                 "its branch counts as resolved; its data does not change"
             } else {

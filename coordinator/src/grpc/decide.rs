@@ -44,11 +44,11 @@ pub(super) fn check(driver: &Driver, xid: Xid, decision: Decision, named: &[Name
 
 /// A record without an XID may hide any attempt, so the machine alone would accept a mistyped one.
 fn check_attempt(driver: &Driver, xid: Xid) -> Result<(), Status> {
-    let fold = driver.machine.fold();
-    let is_own = xid.lineage == driver.machine.lineage() || fold.former.contains(&xid.lineage);
+    let durable = driver.machine.durable_state();
+    let is_own = xid.lineage == driver.machine.lineage() || durable.former.contains(&xid.lineage);
     // The record of the start may be the corrupt one.
-    let is_seen = fold.starts.contains(&xid.incarnation)
-        || fold.quarantined.iter().any(|one| one.xid == Some(xid))
+    let is_seen = durable.starts.contains(&xid.incarnation)
+        || durable.quarantined.iter().any(|one| one.xid == Some(xid))
         || driver.inquirers.of(xid).next().is_some();
     if is_own && is_seen {
         return Ok(());

@@ -128,7 +128,7 @@ fn positions(
             let limit = MAX_SCANNED + 1 + machine.in_progress();
             return driver.unconfirmed.attempts_after(after, limit);
         }
-        let open = machine.fold().open.iter().map(|(xid, _)| xid);
+        let open = machine.durable_state().open.iter().map(|(xid, _)| xid);
         open.filter(|xid| Some(*xid) > after).collect()
     });
     let open = open.filter(|xid| !machine.is_running(*xid));
@@ -143,12 +143,12 @@ fn positions(
 }
 
 fn archived(Driver { machine, archive, .. }: &Driver, index: u64) -> Result<Option<View>, Status> {
-    let since = machine.fold().retained_since;
+    let since = machine.durable_state().retained_since;
     Ok(match archive.get(index).map_err(unreadable)? {
         Some(Item::Outcome(outcome)) => {
             // A heuristic reopens a finished transaction. List it once: as open, or at its latest archive item.
-            let is_here =
-                !machine.fold().open.contains_key(&outcome.xid) && archive.is_latest(outcome.xid, index);
+            let is_here = !machine.durable_state().open.contains_key(&outcome.xid)
+                && archive.is_latest(outcome.xid, index);
             (is_here && outcome.retained_by() >= since).then(|| machine.view_of_outcome(&outcome))
         }
         Some(Item::Corrupt(item)) => item.shows.transaction_id.map(|id| {

@@ -65,7 +65,7 @@ pub(super) fn status(driver: &mut Driver, request: v1::GetStatusRequest) -> Resu
         in_doubt: overview.in_doubt as u64,
         oldest_in_doubt: overview.oldest_in_doubt.map(timestamp),
         unconfirmed_aborts: driver.unconfirmed.total() as u64,
-        heuristics: machine.fold().heuristics.len() as u64,
+        heuristics: machine.durable_state().heuristics.len() as u64,
         quarantined: needs::quarantined(driver) as u64,
         joined: participants.iter().filter(|one| one.session.is_some()).count() as u64,
         participants: participants.len() as u64,
@@ -127,7 +127,7 @@ pub(super) fn undecidable(
     });
     let started = unix_millis().saturating_sub(driver.now());
     let quarantined_id = |xid| {
-        let mut records = machine.fold().quarantined.iter();
+        let mut records = machine.durable_state().quarantined.iter();
         records.find(|one| one.xid == Some(xid))?.transaction_id.as_ref()
     };
     let branches = found.into_iter().map(|(name, one)| v1::UndecidableBranch {
@@ -256,7 +256,7 @@ pub(super) fn describe(
             participant: text(participant),
         }
     });
-    let paused = view.xid.and_then(|xid| machine.fold().paused.get(&xid));
+    let paused = view.xid.and_then(|xid| machine.durable_state().paused.get(&xid));
     Ok(v1::DescribeTransactionResponse {
         paused_by: text(paused.map(|by| &by.who)),
         paused_why: text(paused.map(|by| &by.why)),
@@ -332,7 +332,11 @@ pub(super) fn heuristics(
 ) -> Result<v1::ListHeuristicsResponse> {
     let after = page::decode(&request.page_token, page::parse_branch)?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let all = driver.machine.fold().heuristics.range((from, Bound::Unbounded));
+    let all = driver
+        .machine
+        .durable_state()
+        .heuristics
+        .range((from, Bound::Unbounded));
     let (found, next_page_token) = page::take(all, request.page_size, |(key, _)| page::branch_token(key));
     let rows = found.iter().map(|((xid, name), entry)| v1::HeuristicStatus {
         xid: Some(ids::xid(*xid)),
@@ -355,23 +359,23 @@ pub(super) fn quarantined(
     request: v1::ListQuarantinedRequest,
 ) -> Result<v1::ListQuarantinedResponse> {
     let skip = page::decode(&request.page_token, |token| token.parse().ok())?.unwrap_or(0);
-    let fold = driver.machine.fold();
+    let durable = driver.machine.durable_state();
     // Corruption in the archive expires by itself and is never dismissed, so it needs no index among the log's records.
     let archived = driver
         .archive
         .corrupt_items()
         .shown()
         .map(|one| (usize::MAX, one));
-    let all = fold.quarantined.iter().enumerate().chain(archived).skip(skip);
+    let all = durable.quarantined.iter().enumerate().chain(archived).skip(skip);
     let token = |_: &_| (skip + page::size(request.page_size)).to_string();
     let (found, next_page_token) = page::take(all, request.page_size, token);
     let rows = found.into_iter().map(|(at, record)| {
-        let resolved = record.xid.and_then(|xid| fold.resolved.get(&xid));
+        let resolved = record.xid.and_then(|xid| durable.resolved.get(&xid));
         let decision = resolved.map(|resolved| words::decision(resolved.decision));
         v1::QuarantinedRecord {
             xid: record.xid.map(ids::xid),
             transaction_id: text(record.transaction_id.as_ref()),
-            waiting: fold.is_waiting(at, record),
+            waiting: durable.is_waiting(at, record),
             resolved: decision.unwrap_or_default().into(),
         }
     });

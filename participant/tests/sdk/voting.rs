@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use covenant_participant::rules::orders::BranchAt;
+use covenant_participant::rules::orders::ResolveState;
 use covenant_participant::rules::{Decision, Operator};
 use covenant_participant::{Error, Handle, Participant, Refusal};
 
@@ -79,7 +79,7 @@ async fn an_operator_resolves_what_is_in_doubt_and_nothing_else() {
     let (shelf, handle, mut session, _) = joined(Shelf::default()).await;
     assert_eq!(resolve(&handle, Decision::Commit).await, Err(Refusal::NotFound));
     session.asks("prepare 1 +5", "YES 1").await;
-    let pending = Refusal::Answered(BranchAt::ToldPending);
+    let pending = Refusal::Answered(ResolveState::ToldPending);
     for (answer, expected) in [("pending 1", Err(pending)), ("unknown 1", Ok(()))] {
         let answering = async {
             session.hears("inquire 1").await;

@@ -16,7 +16,6 @@
 
 extern crate alloc;
 
-mod agenda;
 mod backoff;
 mod by_id;
 pub mod coordinator;
@@ -29,6 +28,7 @@ mod record;
 mod repeated_lines;
 #[cfg(test)]
 mod test_table;
+mod timer_queue;
 mod trace;
 mod words;
 mod xid_map;

@@ -15,33 +15,33 @@ pub use states::*;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Case {
     /// Abort an undecided transaction.
-    Abort(TransactionAt),
+    Abort(AttemptState),
     /// Send COMMIT again now.
-    Retry(TransactionAt),
+    Retry(AttemptState),
     /// Stop repeating COMMIT.
-    Pause(TransactionAt),
+    Pause(AttemptState),
     /// Resume repeating COMMIT.
-    Resume(TransactionAt),
+    Resume(AttemptState),
     /// Let a heuristic be forgotten.
-    Forget(HeuristicAt),
+    Forget(HeuristicState),
     /// Decide an attempt whose record does not decode.
-    Decide(RecordAt),
+    Decide(RecordState),
     /// Take new work again, although the end of the log was lost.
-    ClearSuspect(LogAt),
+    ClearSuspect(LogState),
     /// Refuse new work.
-    Drain(DoorAt),
+    Drain(DrainState),
     /// Accept new work again.
-    Undrain(DoorAt),
+    Undrain(DrainState),
     /// Take the name from a participant that will not come back.
-    Retire(NameAt),
+    Retire(NameState),
     /// Change the retention limits.
-    Retain(KeptAt),
+    Retain(RetentionState),
     /// Mark the quarantined records that show no attempt as needing no operator.
-    Dismiss(NamelessAt),
+    Dismiss(QuarantineState),
     /// Commit or abort a prepared branch by hand, at its participant (P14).
-    Resolve(BranchAt),
+    Resolve(ResolveState),
     /// Forget a heuristic at its participant, because no coordinator can send FORGET (P19).
-    ForgetBranch(ByHandAt),
+    ForgetBranch(ManualDecisionState),
 }
 
 impl Case {
@@ -57,20 +57,20 @@ impl Case {
     #[must_use]
     pub const fn after(self) -> Self {
         match self {
-            Self::Abort(_) => Self::Abort(TransactionAt::Aborting),
-            Self::Retry(_) => Self::Retry(TransactionAt::Committing),
-            Self::Pause(_) => Self::Pause(TransactionAt::Paused),
-            Self::Resume(_) => Self::Resume(TransactionAt::Committing),
-            Self::Forget(_) => Self::Forget(HeuristicAt::Forgetting),
-            Self::Decide(_) => Self::Decide(RecordAt::Decided),
-            Self::ClearSuspect(_) => Self::ClearSuspect(LogAt::Whole),
-            Self::Drain(_) => Self::Drain(DoorAt::Drained),
-            Self::Undrain(_) => Self::Undrain(DoorAt::Open),
-            Self::Retire(_) => Self::Retire(NameAt::Unknown),
-            Self::Retain(_) => Self::Retain(KeptAt::Same),
-            Self::Dismiss(_) => Self::Dismiss(NamelessAt::Nothing),
-            Self::Resolve(_) => Self::Resolve(BranchAt::NotPrepared),
-            Self::ForgetBranch(_) => Self::ForgetBranch(ByHandAt::NotByHand),
+            Self::Abort(_) => Self::Abort(AttemptState::Aborting),
+            Self::Retry(_) => Self::Retry(AttemptState::Committing),
+            Self::Pause(_) => Self::Pause(AttemptState::Paused),
+            Self::Resume(_) => Self::Resume(AttemptState::Committing),
+            Self::Forget(_) => Self::Forget(HeuristicState::Forgetting),
+            Self::Decide(_) => Self::Decide(RecordState::Decided),
+            Self::ClearSuspect(_) => Self::ClearSuspect(LogState::Whole),
+            Self::Drain(_) => Self::Drain(DrainState::Drained),
+            Self::Undrain(_) => Self::Undrain(DrainState::Open),
+            Self::Retire(_) => Self::Retire(NameState::Unknown),
+            Self::Retain(_) => Self::Retain(RetentionState::Same),
+            Self::Dismiss(_) => Self::Dismiss(QuarantineState::Nothing),
+            Self::Resolve(_) => Self::Resolve(ResolveState::NotPrepared),
+            Self::ForgetBranch(_) => Self::ForgetBranch(ManualDecisionState::NotByHand),
         }
     }
 }
@@ -109,58 +109,60 @@ const fn deny(code: &'static str, why: &'static str, instead: &'static str) -> R
 pub const fn judge(case: Case) -> Result<(), Denial> {
     match case {
         Case::Abort(at) => abort(at),
-        Case::Retry(TransactionAt::Paused) => deny(
+        Case::Retry(AttemptState::Paused) => deny(
             "PAUSED",
             "an operator paused it",
             "resume it: that sends COMMIT at once",
         ),
-        Case::Pause(TransactionAt::Paused) => {
+        Case::Pause(AttemptState::Paused) => {
             deny("PAUSED", "it is paused already", "resume it when that is over")
         }
-        Case::Resume(TransactionAt::Committing) => {
+        Case::Resume(AttemptState::Committing) => {
             deny("NOT_PAUSED", "it is not paused", "retry sends COMMIT at once")
         }
         Case::Retry(at) | Case::Pause(at) | Case::Resume(at) => delivery(at),
         Case::Forget(at) => forget(at),
-        Case::Decide(RecordAt::Quarantined) | Case::ClearSuspect(LogAt::Suspect) => Ok(()),
-        Case::Decide(RecordAt::Legible) => deny(
+        Case::Decide(RecordState::Quarantined) | Case::ClearSuspect(LogState::Suspect) => Ok(()),
+        Case::Decide(RecordState::Legible) => deny(
             "NOT_QUARANTINED",
             "no record that may be about this attempt is quarantined",
             "its participants are answered by the protocol: let them ask",
         ),
-        Case::Decide(RecordAt::Decided) => deny(
+        Case::Decide(RecordState::Decided) => deny(
             "ALREADY_RESOLVED",
             "an operator decided this attempt before",
             "there is nothing left to do; its participants are told when they ask",
         ),
-        Case::ClearSuspect(LogAt::Whole) => deny(
+        Case::ClearSuspect(LogState::Whole) => deny(
             "NOT_SUSPECT",
             "the log is not SUSPECT",
             "there is nothing to clear",
         ),
-        Case::Drain(DoorAt::Open) | Case::Undrain(DoorAt::Drained) => Ok(()),
-        Case::Drain(DoorAt::Unknown) | Case::Undrain(DoorAt::Unknown) | Case::Retire(NameAt::Unknown) => {
-            NO_PARTICIPANT
-        }
-        Case::Drain(DoorAt::Drained) => deny(
+        Case::Drain(DrainState::Open) | Case::Undrain(DrainState::Drained) => Ok(()),
+        Case::Drain(DrainState::Unknown)
+        | Case::Undrain(DrainState::Unknown)
+        | Case::Retire(NameState::Unknown) => NO_PARTICIPANT,
+        Case::Drain(DrainState::Drained) => deny(
             "ALREADY_DRAINED",
             "it is drained already",
             "wait until nothing is in progress, or undrain it",
         ),
-        Case::Undrain(DoorAt::Open) => deny("NOT_DRAINED", "it is not drained", "there is nothing to undo"),
-        Case::Retire(NameAt::Away) | Case::Dismiss(NamelessAt::Waiting) => Ok(()),
-        Case::Retain(KeptAt::Other) => Ok(()),
-        Case::Retain(KeptAt::Same) => deny(
+        Case::Undrain(DrainState::Open) => {
+            deny("NOT_DRAINED", "it is not drained", "there is nothing to undo")
+        }
+        Case::Retire(NameState::Away) | Case::Dismiss(QuarantineState::Waiting) => Ok(()),
+        Case::Retain(RetentionState::Other) => Ok(()),
+        Case::Retain(RetentionState::Same) => deny(
             "SAME_RETENTION",
             "outcomes are kept so already",
             "change the configuration first",
         ),
-        Case::Dismiss(NamelessAt::Nothing) => deny(
+        Case::Dismiss(QuarantineState::Nothing) => deny(
             "NOTHING_TO_DISMISS",
             "there is no damaged record without an attempt to dismiss",
             "decide each record that names an attempt",
         ),
-        Case::Retire(NameAt::Joined) => deny(
+        Case::Retire(NameState::Joined) => deny(
             "PARTICIPANT_JOINED",
             "the participant is joined",
             "drain it, wait until it has nothing in progress, and stop it first",
@@ -176,16 +178,16 @@ const NO_PARTICIPANT: Result<(), Denial> = deny(
     "look for the right one among all participants",
 );
 
-const fn abort(at: TransactionAt) -> Result<(), Denial> {
+const fn abort(at: AttemptState) -> Result<(), Denial> {
     match at {
-        TransactionAt::Preparing => Ok(()),
-        TransactionAt::NotRunning => NOT_RUNNING,
-        TransactionAt::Deciding | TransactionAt::Committing | TransactionAt::Paused => deny(
+        AttemptState::Preparing => Ok(()),
+        AttemptState::NotRunning => NOT_RUNNING,
+        AttemptState::Deciding | AttemptState::Committing | AttemptState::Paused => deny(
             "DECIDED_COMMIT",
             "all votes are in, and the decision is COMMIT",
             "let it end, and undo it by another transaction",
         ),
-        TransactionAt::Aborting => deny(
+        AttemptState::Aborting => deny(
             "ALREADY_ABORTING",
             "it is being aborted",
             "there is nothing left to do",
@@ -200,32 +202,35 @@ const NOT_RUNNING: Result<(), Denial> = deny(
 );
 
 /// Only a COMMIT that is being delivered can be repeated or held back.
-const fn delivery(at: TransactionAt) -> Result<(), Denial> {
+const fn delivery(at: AttemptState) -> Result<(), Denial> {
     match at {
-        TransactionAt::NotRunning => NOT_RUNNING,
-        TransactionAt::Preparing => deny(
+        AttemptState::NotRunning => NOT_RUNNING,
+        AttemptState::Preparing => deny(
             "NOT_DECIDED",
             "it is not decided; whoever is away gets PREPARE when it joins",
             "wait for the deadline, or abort it",
         ),
-        TransactionAt::Deciding | TransactionAt::Aborting => deny(
+        AttemptState::Deciding | AttemptState::Aborting => deny(
             "BEING_DECIDED",
             "its decision is being forced",
             "look again in a moment",
         ),
-        TransactionAt::Committing | TransactionAt::Paused => Ok(()),
+        AttemptState::Committing | AttemptState::Paused => Ok(()),
     }
 }
 
-const fn forget(at: HeuristicAt) -> Result<(), Denial> {
+const fn forget(at: HeuristicState) -> Result<(), Denial> {
     match at {
-        HeuristicAt::Harmless | HeuristicAt::Damage | HeuristicAt::Hazard | HeuristicAt::Forgetting => Ok(()),
-        HeuristicAt::Nothing => deny(
+        HeuristicState::Harmless
+        | HeuristicState::Damage
+        | HeuristicState::Hazard
+        | HeuristicState::Forgetting => Ok(()),
+        HeuristicState::Nothing => deny(
             "NO_HEURISTIC",
             "no heuristic of this branch is known",
             "list the heuristics that are",
         ),
-        HeuristicAt::Undecided => deny(
+        HeuristicState::Undecided => deny(
             "NOT_DECIDED",
             "its transaction is not decided, so nobody can know whether it is damage",
             "look again when it is",
@@ -239,21 +244,21 @@ const NO_BRANCH: Result<(), Denial> = deny(
     "list those that wait here",
 );
 
-const fn forget_branch(at: ByHandAt) -> Result<(), Denial> {
+const fn forget_branch(at: ManualDecisionState) -> Result<(), Denial> {
     match at {
-        ByHandAt::Foreign => Ok(()),
-        ByHandAt::Unknown => NO_BRANCH,
-        ByHandAt::NotByHand => deny(
+        ManualDecisionState::Foreign => Ok(()),
+        ManualDecisionState::Unknown => NO_BRANCH,
+        ManualDecisionState::NotByHand => deny(
             "NOT_BY_HAND",
             "nobody decided this branch by hand, or it is forgotten already",
             "there is nothing to forget",
         ),
-        ByHandAt::Away => deny(
+        ManualDecisionState::Away => deny(
             "COORDINATOR_AWAY",
             "no coordinator is joined, and the one that decided may come back and must hear of it",
             "start it; if its log is lost, start the one that takes its place",
         ),
-        ByHandAt::Home => deny(
+        ManualDecisionState::Home => deny(
             "COORDINATOR_KNOWS",
             "the coordinator that is joined knows of it",
             "let it be forgotten there: covenant heuristic forget",
@@ -261,31 +266,31 @@ const fn forget_branch(at: ByHandAt) -> Result<(), Denial> {
     }
 }
 
-const fn resolve(at: BranchAt) -> Result<(), Denial> {
+const fn resolve(at: ResolveState) -> Result<(), Denial> {
     match at {
-        BranchAt::ToldUnknown | BranchAt::Silence => Ok(()),
-        BranchAt::Unknown => NO_BRANCH,
-        BranchAt::NotPrepared => deny(
+        ResolveState::ToldUnknown | ResolveState::Silence => Ok(()),
+        ResolveState::Unknown => NO_BRANCH,
+        ResolveState::NotPrepared => deny(
             "NOT_PREPARED",
             "the branch does not wait for a decision",
             "there is nothing to resolve",
         ),
-        BranchAt::OtherAttempt => deny(
+        ResolveState::OtherAttempt => deny(
             "OTHER_ATTEMPT",
             "another attempt of its transaction is prepared or has its effect here",
             "abort this one",
         ),
-        BranchAt::ToldCommit => deny(
+        ResolveState::ToldCommit => deny(
             "COORDINATOR_SAYS_COMMIT",
             "the coordinator answers COMMIT",
             "nothing is left to do: the branch has just been committed by that answer",
         ),
-        BranchAt::ToldAbort => deny(
+        ResolveState::ToldAbort => deny(
             "COORDINATOR_SAYS_ABORT",
             "the coordinator answers ABORT",
             "nothing is left to do: the branch has just been aborted by that answer",
         ),
-        BranchAt::ToldPending => deny(
+        ResolveState::ToldPending => deny(
             "COORDINATOR_SAYS_PENDING",
             "the coordinator answers that it has not decided",
             "wait for the deadline, or abort the transaction at the coordinator",

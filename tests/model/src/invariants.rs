@@ -168,7 +168,7 @@ fn s9_no_resurrection(state: &Snapshot) -> bool {
     })
 }
 
-/// A branch's heuristic stays in the coordinator's fold, judged correctly, until FORGET. Only operators forget damage.
+/// A branch's heuristic stays in the durable state, judged correctly, until FORGET. Only operators forget a mismatch.
 fn s10_heuristic_accounting(state: &Snapshot) -> bool {
     let quiet = state.is_quiet();
     all(state, |attempt| {
@@ -178,7 +178,7 @@ fn s10_heuristic_accounting(state: &Snapshot) -> bool {
             let entry = state
                 .server
                 .machine
-                .fold()
+                .durable_state()
                 .heuristic_entry(attempt.xid, &name_of(place));
             let recorded = entry.is_some_and(|entry| {
                 entry.damage == Some(damage)
@@ -217,7 +217,7 @@ fn s11_caller_truth(state: &Snapshot) -> bool {
 
 fn s12_identity(state: &Snapshot) -> bool {
     let own = state.server.machine.incarnation();
-    let mut starts = state.server.machine.fold().starts.iter();
+    let mut starts = state.server.machine.durable_state().starts.iter();
     let rises = starts.all(|start| start.counter < own.counter || *start == own);
     rises && !state.truth.xid_reused
 }
@@ -282,10 +282,10 @@ fn l3_reaches_end(state: &Snapshot) -> bool {
 
 /// At a quiet point nothing is open at the coordinator, and no participant waits with a PREPARE.
 fn l4_nothing_is_kept(state: &Snapshot) -> bool {
-    let fold = state.server.machine.fold();
+    let durable = state.server.machine.durable_state();
     !state.is_quiet()
-        || (fold.open.is_empty()
-            && fold.heuristics.is_empty()
+        || (durable.open.is_empty()
+            && durable.heuristics.is_empty()
             && state.sites.iter().all(|site| site.machine.waiting() == 0))
 }
 

@@ -178,7 +178,7 @@ impl Server {
             });
             !on_its_way && !self.undecided(*xid)
         };
-        let heuristics = self.machine.fold().heuristics.iter();
+        let heuristics = self.machine.durable_state().heuristics.iter();
         heuristics
             .filter(|(_, entry)| entry.damage == Some(true) && entry.forget.is_none())
             .map(|(key, _)| key.clone())
@@ -187,7 +187,7 @@ impl Server {
 
     /// Whether this process runs the attempt and has not decided it durably.
     pub(crate) fn undecided(&self, xid: Xid) -> bool {
-        self.machine.is_running(xid) && !self.machine.fold().open.contains_key(&xid)
+        self.machine.is_running(xid) && !self.machine.durable_state().open.contains_key(&xid)
     }
 }
 

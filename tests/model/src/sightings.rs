@@ -86,7 +86,7 @@ fn commit_below_floor(state: &Snapshot) -> bool {
 }
 
 fn damage(state: &Snapshot) -> bool {
-    let heuristics = &state.server.machine.fold().heuristics;
+    let heuristics = &state.server.machine.durable_state().heuristics;
     heuristics.values().any(|entry| entry.damage == Some(true))
 }
 

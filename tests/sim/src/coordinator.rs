@@ -131,7 +131,7 @@ impl Cluster {
         let last = self.coordinator.disk.appended();
         let (machine, effects) = Coordinator::recover(self.setup.limits.clone(), identity, records, last);
         let mut archive = checkpoint.archive;
-        archive.expire(machine.fold().retained_since);
+        archive.expire(machine.durable_state().retained_since);
         let (lineage, incarnation) = (machine.lineage(), machine.incarnation());
         let id = self.process();
         self.coordinator.process = Some(Process {
@@ -377,7 +377,7 @@ impl Cluster {
         }
         process.checkpoint = Some(Checkpoint {
             lsn: process.machine.position(),
-            records: process.machine.fold().records(),
+            records: process.machine.durable_state().records(),
             archive: process.archive.clone(),
         });
         trace!(self, Node::Coordinator, "begins a checkpoint");

@@ -33,7 +33,7 @@ impl Cluster {
         let Some(machine) = self.coordinator() else {
             return Vec::new();
         };
-        let entries = machine.fold().heuristics.iter();
+        let entries = machine.durable_state().heuristics.iter();
         let damaged = entries.filter(|(_, entry)| entry.damage != Some(false) && entry.forget.is_none());
         damaged.map(|(key, _)| key.clone()).collect()
     }

@@ -119,9 +119,9 @@ impl Cluster {
         if let Some(view) = undecided.next() {
             return Some(format!("{} is {:?}", view.transaction_id, view.state));
         }
-        let fold = machine.fold();
-        let open = fold.open.iter().map(|(xid, _)| xid);
-        let mut open = fold.heuristics.keys().map(|(xid, _)| *xid).chain(open);
+        let durable = machine.durable_state();
+        let open = durable.open.iter().map(|(xid, _)| xid);
+        let mut open = durable.heuristics.keys().map(|(xid, _)| *xid).chain(open);
         if let Some(xid) = open.next() {
             return Some(format!("{} is not finished", self.history.shown(xid)));
         }

@@ -9,7 +9,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::{Coordinator, Fold};
+use super::{Coordinator, DurableState};
 use crate::{Floor, Hello, Lineage, Name, Record, Xid};
 
 /// The maximum number of lineages (data directories) remembered per name.
@@ -53,7 +53,7 @@ impl Acknowledged {
     }
 }
 
-impl Fold {
+impl DurableState {
     /// On END: every YES voter has acknowledged, except branches that an operator's FORGET resolved.
     pub(super) fn all_acknowledged(&mut self, xid: Xid) {
         let Some(open) = self.open.get(&xid).filter(|_| self.lineage == Some(xid.lineage)) else {

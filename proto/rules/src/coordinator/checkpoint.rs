@@ -1,12 +1,12 @@
-//! Turns the fold back into records: the content of a checkpoint (section 2).
+//! Turns the durable state back into records: the content of a checkpoint (section 2).
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::Fold;
+use super::DurableState;
 use crate::{Control, Operator, Record};
 
-impl Fold {
+impl DurableState {
     /// Records whose replay gives this state again: the content of a checkpoint.
     #[must_use]
     pub fn records(&self) -> Vec<Record> {

@@ -26,7 +26,7 @@ impl Coordinator {
             };
             let known = self.participants.get(name);
             let session = known.and_then(|known| known.sessions.get(&lineage).copied());
-            if let Some(session) = session.filter(|_| !self.fold.decided_by_hand(xid, name, lineage)) {
+            if let Some(session) = session.filter(|_| !self.durable.decided_by_hand(xid, name, lineage)) {
                 let message = ToParticipant::Commit(xid);
                 self.effects.push(Effect::Send { session, message });
                 branch.deliveries = branch.deliveries.saturating_add(1);

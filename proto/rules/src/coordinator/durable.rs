@@ -23,7 +23,7 @@ impl Coordinator {
             self.appended
         );
         // One force releases many records. Reserve once, so that growing the list does not copy it repeatedly.
-        let released = usize::try_from(lsn.saturating_sub(self.durable)).unwrap_or(0);
+        let released = usize::try_from(lsn.saturating_sub(self.durable_lsn)).unwrap_or(0);
         self.effects
             .reserve(EFFECTS_PER_RECORD * released.min(self.pending.len()));
         while let Some((next, _)) = self.pending.front() {
@@ -33,7 +33,7 @@ impl Coordinator {
             let Some((next, record)) = self.pending.pop_front() else {
                 break;
             };
-            self.durable = next;
+            self.durable_lsn = next;
             self.unforced.durable(&record);
             if let Record::Heuristic {
                 outcome: Some(finished),
@@ -43,7 +43,7 @@ impl Coordinator {
                 // The heuristic reopens a finished transaction.
                 self.ids.insert(finished.transaction_id.clone(), finished.xid);
             }
-            let finished = self.fold.apply(record.clone());
+            let finished = self.durable.apply(record.clone());
             self.release(record);
             if let Some(outcome) = finished {
                 self.ids.remove(&outcome.transaction_id, outcome.xid);
@@ -51,7 +51,7 @@ impl Coordinator {
                 self.archive(outcome);
             }
         }
-        self.durable = self.durable.max(lsn);
+        self.durable_lsn = self.durable_lsn.max(lsn);
     }
 
     fn release(&mut self, record: Record) {
@@ -147,20 +147,21 @@ impl Coordinator {
         self.timers
             .insert(self.now + self.limits.retention_check_ms, Timer::Retention);
         let open: alloc::vec::Vec<Xid> = self
-            .fold
+            .durable
             .open
             .iter()
             .filter(|(_, open)| !open.ended)
             .map(|(xid, _)| xid)
             .collect();
         for xid in open {
-            let Some(open) = self.fold.open.get(&xid) else {
+            let Some(open) = self.durable.open.get(&xid) else {
                 continue;
             };
             let transaction =
                 Transaction::committing(&open.outcome, |participant| open.resolved.contains(participant));
             for (participant, voter) in open.outcome.yes_voters() {
-                if !open.resolved.contains(participant) && !self.fold.decided_by_hand(xid, participant, voter)
+                if !open.resolved.contains(participant)
+                    && !self.durable.decided_by_hand(xid, participant, voter)
                 {
                     let known = self.participants.entry(participant.clone());
                     known

@@ -29,7 +29,7 @@ pub(super) enum Walk {
 impl Coordinator {
     /// Appends FORGET, unless one is already appended.
     pub(super) fn append_forget(&mut self, xid: Xid, participant: &Name, by: Option<Operator>) {
-        let entry = self.fold.heuristic_entry(xid, participant);
+        let entry = self.durable.heuristic_entry(xid, participant);
         let wanted = entry.is_some_and(|entry| entry.forget.is_none());
         if wanted && !self.unforced.has_forget(xid, participant) {
             self.append(
@@ -45,7 +45,7 @@ impl Coordinator {
 
     /// An operator's FORGET: forced before it is sent.
     pub(super) fn forget_call(&mut self, request: RequestId, xid: Xid, participant: &Name, by: Operator) {
-        let entry = self.fold.heuristic_entry(xid, participant);
+        let entry = self.durable.heuristic_entry(xid, participant);
         if entry.is_some_and(|entry| entry.forget.is_some()) {
             return self.reply(request, Reply::Forgotten);
         }
@@ -65,7 +65,7 @@ impl Coordinator {
         for request in waiting.into_iter().flatten() {
             self.reply(request, Reply::Forgotten);
         }
-        let Some(entry) = self.fold.heuristic_entry(xid, participant) else {
+        let Some(entry) = self.durable.heuristic_entry(xid, participant) else {
             return;
         };
         let holder = self.participants.get(participant).map(|known| known.lineage);
@@ -85,7 +85,7 @@ impl Coordinator {
 
     /// Sends FORGET if the participant has a session, and repeats it with back-off until it is acknowledged.
     pub(super) fn forget_due(&mut self, xid: Xid, participant: Name, delivery: u32) {
-        let Some(entry) = self.fold.heuristic_entry(xid, &participant) else {
+        let Some(entry) = self.durable.heuristic_entry(xid, &participant) else {
             return;
         };
         // Already acknowledged. FORGET is due again only if a crash loses FORGET_DONE.
@@ -113,7 +113,7 @@ impl Coordinator {
 
     /// The branch acknowledged FORGET.
     pub(super) fn forget_acked(&mut self, participant: &Name, lineage: Lineage, xid: Xid) {
-        let entry = self.fold.heuristic_entry(xid, participant);
+        let entry = self.durable.heuristic_entry(xid, participant);
         if entry.is_some_and(|entry| entry.lineage == lineage && entry.forget.is_some()) {
             self.forgotten(xid, participant);
         }
@@ -131,7 +131,7 @@ impl Coordinator {
             false,
         );
         let of = self
-            .fold
+            .durable
             .heuristic_entry(xid, participant)
             .map(|entry| entry.lineage);
         let branch = self
@@ -173,7 +173,7 @@ impl Coordinator {
     fn walk_joined(&mut self, session: SessionId, after: Option<Xid>) -> Option<Xid> {
         let joined = self.sessions.get(&session)?;
         let (name, lineage) = (joined.name.clone(), joined.lineage);
-        let attempts = self.fold.reporters.to_forget(&name, lineage, after);
+        let attempts = self.durable.reporters.to_forget(&name, lineage, after);
         let slice: Vec<Xid> = attempts.take(MAX_SLICE).collect();
         for xid in &slice {
             self.forget_due(*xid, name.clone(), 0);
@@ -183,7 +183,7 @@ impl Coordinator {
 
     fn walk_taken(&mut self, name: &Name, after: Option<(Lineage, Xid)>) -> Option<(Lineage, Xid)> {
         let holder = self.participants.get(name).map(|known| known.lineage);
-        let attempts = self.fold.reporters.to_forget_of_others(name, holder, after);
+        let attempts = self.durable.reporters.to_forget_of_others(name, holder, after);
         let slice: Vec<(Lineage, Xid)> = attempts.take(MAX_SLICE).collect();
         for (_, xid) in &slice {
             self.forgotten(*xid, name);
@@ -194,7 +194,7 @@ impl Coordinator {
     /// At a start: judges unjudged heuristics by section 5, and forgets those without damage.
     fn resume(&mut self, after: Option<&(Xid, Name)>) -> Option<(Xid, Name)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.fold.heuristics.range((from, Bound::Unbounded));
+        let entries = self.durable.heuristics.range((from, Bound::Unbounded));
         let slice: Vec<_> = entries
             .take(MAX_SLICE)
             .map(|(branch, entry)| (branch.clone(), entry.clone()))

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{AlarmCode, Coordinator, Fold, State, inquiry::InquiryAnswer};
+use super::{AlarmCode, Coordinator, DurableState, State, inquiry::InquiryAnswer};
 use crate::{AbortReason, Decision, Heuristic, Lineage, Name, Outcome, Record, ToParticipant, Vote, Xid};
 
 impl Coordinator {
@@ -72,7 +72,7 @@ impl Coordinator {
             let mut branches = transaction.branches.iter();
             return branches.all(|branch| branch.participant != *participant);
         }
-        let outcome = self.fold.open.get(&xid).map(|open| &*open.outcome).or(known);
+        let outcome = self.durable.open.get(&xid).map(|open| &*open.outcome).or(known);
         outcome.is_some_and(|outcome| {
             let mut branches = outcome.branches.iter();
             outcome.xid == xid && branches.all(|branch| branch.participant != *participant)
@@ -89,7 +89,7 @@ impl Coordinator {
         damage: Option<bool>,
         archived: Option<&Outcome>,
     ) {
-        let entry = self.fold.heuristic_entry(xid, participant);
+        let entry = self.durable.heuristic_entry(xid, participant);
         let same = entry.is_some_and(|e| e.what == what && (e.damage == damage || damage.is_none()));
         if same {
             if let Some(session) = self.session_of(participant, lineage) {
@@ -101,10 +101,10 @@ impl Coordinator {
         if self.unforced.has_heuristic(xid, participant, what, damage) {
             return;
         }
-        let kept = self.fold.heuristics.len() + self.unforced.heuristics();
+        let kept = self.durable.heuristics.len() + self.unforced.heuristics();
         // Reports about unknown attempts are easy to forge, so they may fill only half of the bound.
         let is_known = self.transactions.contains_key(&xid)
-            || self.fold.open.contains_key(&xid)
+            || self.durable.open.contains_key(&xid)
             || archived.is_some_and(|outcome| outcome.xid == xid);
         let max = self.limits.max_heuristics;
         if new && kept >= if is_known { max } else { max.div_ceil(2) } {
@@ -127,15 +127,15 @@ impl Coordinator {
             return (transaction.state == State::Aborting).then(|| Arc::new(transaction.outcome(xid)));
         }
         let retained =
-            |outcome: &&Outcome| outcome.xid == xid && outcome.retained_by() >= self.fold.retained_since;
-        let open = self.fold.open.get(&xid).map(|open| &*open.outcome);
+            |outcome: &&Outcome| outcome.xid == xid && outcome.retained_by() >= self.durable.retained_since;
+        let open = self.durable.open.get(&xid).map(|open| &*open.outcome);
         open.or(archived.filter(retained)).cloned().map(Arc::new)
     }
 
     /// C13: judges the heuristics that were reported before the decision became durable.
     pub(super) fn judge(&mut self, xid: Xid, decision: Decision) {
         let unjudged: Vec<(Name, Lineage, Heuristic)> = self
-            .fold
+            .durable
             .heuristics_of(xid)
             .filter(|(_, entry)| entry.damage.is_none())
             .map(|(name, entry)| (name.clone(), entry.lineage, entry.what))
@@ -168,7 +168,7 @@ impl Coordinator {
         {
             self.send(session, ToParticipant::ReportRecorded(xid));
         }
-        if self.fold.decided_by_hand(xid, participant, lineage) && self.is_committing(xid) {
+        if self.durable.decided_by_hand(xid, participant, lineage) && self.is_committing(xid) {
             // The branch gets no more COMMITs, so it must not hold the floor back. FORGET ignores floors (section 6).
             self.no_longer_owed(participant, xid);
         }
@@ -183,7 +183,7 @@ impl Coordinator {
     /// Handles a report that was appended unjudged and is now durable.
     fn judge_late(&mut self, xid: Xid, participant: &Name, lineage: Lineage, what: Heuristic) {
         let Some(transaction) = self.transactions.get_mut(&xid) else {
-            if let Some(decision) = self.fold.open.get(&xid).map(|open| open.outcome.decision()) {
+            if let Some(decision) = self.durable.open.get(&xid).map(|open| open.outcome.decision()) {
                 self.judge(xid, decision);
             }
             return;
@@ -206,7 +206,7 @@ impl Coordinator {
 
     /// C12: the voting lineage lost its state, or its name is held by another one.
     pub(super) fn hazard(&mut self, xid: Xid, participant: &Name, voter: Lineage, why: AlarmCode) {
-        let known = self.fold.heuristic_entry(xid, participant).is_some();
+        let known = self.durable.heuristic_entry(xid, participant).is_some();
         if known || self.unforced.heuristic(xid, participant).is_some() {
             return;
         }
@@ -229,7 +229,7 @@ impl Coordinator {
     /// C12: clears the hazard of a branch whose voting lineage acknowledged after all.
     pub(super) fn clear_hazard(&mut self, xid: Xid, participant: &Name) {
         let entry = self
-            .fold
+            .durable
             .heuristic_entry(xid, participant)
             .map(|entry| entry.what);
         if self.unforced.heuristic(xid, participant).or(entry) == Some(Heuristic::Hazard) {
@@ -249,7 +249,7 @@ impl Coordinator {
     }
 }
 
-impl Fold {
+impl DurableState {
     /// Whether the branch was committed or aborted by hand: COMMIT is no longer sent to it (C13).
     pub(super) fn decided_by_hand(&self, xid: Xid, participant: &Name, voter: Lineage) -> bool {
         let entry = self.heuristic_entry(xid, participant);

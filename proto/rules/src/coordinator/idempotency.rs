@@ -179,9 +179,9 @@ impl Coordinator {
         attempt: Option<Xid>,
         known: Option<&'a Outcome>,
     ) -> Option<&'a Outcome> {
-        let open = attempt.and_then(|xid| self.fold.open.get(&xid));
+        let open = attempt.and_then(|xid| self.durable.open.get(&xid));
         let archived = known.filter(|outcome| {
-            outcome.transaction_id == *id && outcome.retained_by() >= self.fold.retained_since
+            outcome.transaction_id == *id && outcome.retained_by() >= self.durable.retained_since
         });
         open.map(|open| &*open.outcome).or(archived)
     }
@@ -221,8 +221,8 @@ impl Coordinator {
             return Found::Unknown(UnknownCause::TailLost); // R3
         }
         match created {
-            Some(created) if created < self.fold.birth => Found::Unknown(UnknownCause::BeforeBirth),
-            Some(created) if created < self.fold.retained_since => Found::Expired,
+            Some(created) if created < self.durable.birth => Found::Unknown(UnknownCause::BeforeBirth),
+            Some(created) if created < self.durable.retained_since => Found::Expired,
             Some(_) | None => Found::Nothing,
         }
     }
@@ -230,7 +230,7 @@ impl Coordinator {
     /// Until when a new id is UNKNOWN and not run, because SUSPECT was cleared (R3); `None` if it never was.
     #[must_use]
     pub fn new_ids_unknown_until(&self) -> Option<UnixMillis> {
-        let cleared = self.fold.cleared.as_ref()?;
+        let cleared = self.durable.cleared.as_ref()?;
         // R5 allows `created` to be this far ahead of the clock.
         Some(cleared.at.saturating_add(self.limits.max_created_ahead_ms))
     }
@@ -238,7 +238,7 @@ impl Coordinator {
     /// R3 after SUSPECT was cleared. It stops applying once such an id would be EXPIRED anyway.
     fn may_be_of_the_lost_tail(&self, created: Option<UnixMillis>) -> bool {
         self.new_ids_unknown_until().is_some_and(|last| {
-            last >= self.fold.retained_since && created.is_none_or(|created| created <= last)
+            last >= self.durable.retained_since && created.is_none_or(|created| created <= last)
         })
     }
 
@@ -326,12 +326,12 @@ impl Coordinator {
     }
 
     fn reply_unknown(&mut self, request: RequestId, transaction_id: TransactionId, cause: UnknownCause) {
-        let view = View::unknown(transaction_id, cause, self.fold.retained_since);
+        let view = View::unknown(transaction_id, cause, self.durable.retained_since);
         self.reply(request, Reply::Transaction(Box::new(view)));
     }
 
     fn reply_closed(&mut self, request: RequestId, transaction_id: TransactionId, outcome: OutcomeKind) {
-        let view = View::closed(transaction_id, outcome, self.fold.retained_since);
+        let view = View::closed(transaction_id, outcome, self.durable.retained_since);
         self.effects.push(Effect::Reply {
             request,
             reply: Reply::Transaction(Box::new(view)),

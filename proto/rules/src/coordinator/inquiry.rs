@@ -40,18 +40,18 @@ impl Coordinator {
             | ToCoordinator::LostState(_)
             | ToCoordinator::ForgetAck(_) => return None,
         };
-        (!self.transactions.contains_key(&xid) && !self.fold.open.contains_key(&xid)).then_some(xid)
+        (!self.transactions.contains_key(&xid) && !self.durable.open.contains_key(&xid)).then_some(xid)
     }
 
     /// The answer to the lineage `asker` about `xid`. `known` is the archived outcome.
     pub(super) fn answer(&self, xid: Xid, asker: Lineage, known: Option<&Outcome>) -> InquiryAnswer {
         let resolved = self
-            .fold
+            .durable
             .resolved
             .get(&xid)
             .map(|resolved| resolved.answer(asker));
-        let own = xid.lineage == self.lineage || self.fold.former.contains(&xid.lineage);
-        let durable = self.fold.open.get(&xid).map(|open| &*open.outcome).or(known);
+        let own = xid.lineage == self.lineage || self.durable.former.contains(&xid.lineage);
+        let durable = self.durable.open.get(&xid).map(|open| &*open.outcome).or(known);
         let commits = durable.is_some_and(|outcome| outcome.xid == xid && outcome.commits(asker));
         if own && (commits || resolved == Some(Decision::Commit)) {
             return InquiryAnswer::Commit; // Q1
@@ -63,7 +63,7 @@ impl Coordinator {
             return InquiryAnswer::Abort; // Q3
         }
         let current = xid.incarnation == self.incarnation;
-        let minted = self.fold.starts.contains(&xid.incarnation) && !(current && xid.seq >= self.next_seq);
+        let minted = self.durable.starts.contains(&xid.incarnation) && !(current && xid.seq >= self.next_seq);
         if self.is_suspect() || !minted || self.was_lost(xid, durable) {
             let alarm = if minted {
                 AlarmCode::Suspect
@@ -85,7 +85,7 @@ impl Coordinator {
 
     /// Q4 after SUSPECT was cleared: the lost tail may have held this attempt's decision.
     fn was_lost(&self, xid: Xid, durable: Option<&Outcome>) -> bool {
-        let cleared = self.fold.cleared.as_ref();
+        let cleared = self.durable.cleared.as_ref();
         cleared.is_some_and(|cleared| xid.incarnation.counter < cleared.start)
             && durable.is_none()
             && !self.transactions.contains_key(&xid)

@@ -10,8 +10,8 @@ mod acknowledged;
 mod checkpoint;
 mod delivery;
 mod durable;
+mod durable_state;
 mod event;
-mod fold;
 mod forgetting;
 mod heuristics;
 mod holder;
@@ -35,8 +35,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub use acknowledged::Acknowledged;
+#[expect(deprecated, reason = "the released name stays public")]
+pub use durable_state::Fold;
+pub use durable_state::{Cleared, DurableState, HeuristicEntry, Holder, Open, Resolved};
 pub use event::{Alarm, AlarmCode, Effect, Event, Execute, Refusal, Reply, RequestId};
-pub use fold::{Cleared, Fold, HeuristicEntry, Holder, Open, Resolved};
 pub use notes::{MAX_NOTED_RETRIES, Moment, Timeline};
 pub use operators::Order;
 pub use retention::Archived;
@@ -45,8 +47,8 @@ pub use transaction::State;
 pub use undecidable::UndecidableBranch;
 pub use view::{BranchView, Overview, View};
 
-use crate::agenda::Agenda;
 use crate::by_id::ById;
+use crate::timer_queue::TimerQueue;
 use crate::{
     Floor, Incarnation, Limits, Lineage, Lsn, Millis, Name, Noted, Outcome, Quarantined, Record,
     ToParticipant, UnixMillis, Xid, XidMap,
@@ -101,21 +103,21 @@ pub struct Coordinator {
     clock_offset: i64,
     now: Millis,
     serving: bool,
-    fold: Fold,
+    durable: DurableState,
     quarantine: Quarantine,
     /// Records that are appended and not durable, oldest first.
     pending: VecDeque<(Lsn, Record)>,
     /// An index of `pending` by branch.
     unforced: Unforced,
     appended: Lsn,
-    durable: Lsn,
+    durable_lsn: Lsn,
     next_seq: u64,
     last_decided: UnixMillis,
     /// The latest `created` that an earlier start may have accepted (R3, R5).
     latest_of_earlier: UnixMillis,
     /// The running transactions. One leaves when its ABORT is durable or its END is appended.
     transactions: XidMap<Transaction>,
-    /// An index by id of the attempts that are running, or open in the fold.
+    /// An index by id of the attempts that are running, or open in the durable state.
     ids: ById,
     /// How many transactions are COMMITTING.
     committing: usize,
@@ -124,9 +126,9 @@ pub struct Coordinator {
     participants: BTreeMap<Name, Member>,
     sessions: BTreeMap<SessionId, Session>,
     /// Each transaction's timer: its deadline while PREPARING, the next delivery of COMMIT while COMMITTING.
-    deadlines: Agenda<Xid>,
+    deadlines: TimerQueue<Xid>,
     /// All other timers.
-    timers: Agenda<Timer>,
+    timers: TimerQueue<Timer>,
     /// Branches whose next FORGET has a timer.
     forget_timers: BTreeSet<(Xid, Name)>,
     /// Operators' requests that wait for a FORGET to be durable.
@@ -152,22 +154,22 @@ impl Coordinator {
         records: impl IntoIterator<Item = Record>,
         last: Lsn,
     ) -> (Self, Vec<Effect>) {
-        let mut fold = Fold::default();
+        let mut durable = DurableState::default();
         let mut effects = Vec::new();
         let mut last_decided = identity.archived.last_decided;
         for record in records {
-            last_decided = last_decided.max(fold::decided(&record));
-            effects.extend(fold.apply(record).map(Effect::Archive));
+            last_decided = last_decided.max(durable_state::decided(&record));
+            effects.extend(durable.apply(record).map(Effect::Archive));
         }
         let mut quarantine = Quarantine::default();
         // The wall clock may have been set back since the last decision.
         let last_started = identity.started.max(last_decided);
         let latest_of_earlier = last_started.saturating_add(limits.max_created_ahead_ms);
-        for quarantined in fold.quarantined.iter().chain(&identity.quarantined) {
+        for quarantined in durable.quarantined.iter().chain(&identity.quarantined) {
             quarantine.insert(quarantined);
         }
         let mut machine = Self {
-            lineage: fold.lineage.unwrap_or(identity.new_lineage),
+            lineage: durable.lineage.unwrap_or(identity.new_lineage),
             incarnation: Incarnation {
                 counter: 0,
                 bits: identity.bits,
@@ -180,9 +182,9 @@ impl Coordinator {
             pending: VecDeque::new(),
             unforced: Unforced::default(),
             appended: last,
-            durable: last,
+            durable_lsn: last,
             next_seq: 1,
-            last_decided: last_decided.max(fold.retained_since),
+            last_decided: last_decided.max(durable.retained_since),
             latest_of_earlier,
             transactions: XidMap::new(),
             ids: ById::default(),
@@ -190,8 +192,8 @@ impl Coordinator {
             operation_bytes: 0,
             participants: BTreeMap::new(),
             sessions: BTreeMap::new(),
-            deadlines: Agenda::new(),
-            timers: Agenda::new(),
+            deadlines: TimerQueue::new(),
+            timers: TimerQueue::new(),
             forget_timers: BTreeSet::new(),
             forgetting: BTreeMap::new(),
             ordered: BTreeMap::new(),
@@ -199,7 +201,7 @@ impl Coordinator {
             ended: Noted::default(),
             retention: Retention::new(identity.archived, &limits),
             limits,
-            fold,
+            durable,
             effects,
         };
         machine.finish_recovery(identity.tail_lost);
@@ -214,15 +216,15 @@ impl Coordinator {
             self.retention.add(&outcome);
         }
         self.forget_expired();
-        for (xid, open) in self.fold.open.iter() {
+        for (xid, open) in self.durable.open.iter() {
             self.ids.insert(open.outcome.transaction_id.clone(), xid);
         }
-        for (name, holder) in self.fold.participants.clone() {
+        for (name, holder) in self.durable.participants.clone() {
             let mut known = Member::new(holder.lineage);
             known.acknowledged = holder.acknowledged;
             self.participants.insert(name, known);
         }
-        if self.fold.lineage.is_none() {
+        if self.durable.lineage.is_none() {
             let birth = self.started.saturating_sub(BIRTH_MARGIN_MS);
             self.append(
                 Record::Lineage {
@@ -234,7 +236,7 @@ impl Coordinator {
             );
         }
         if let Some(position) = tail_lost
-            && self.fold.suspect.is_none()
+            && self.durable.suspect.is_none()
         {
             // SUSPECT must precede INCARNATION, whose force overwrites the evidence of the lost tail.
             self.suspect(None, position);
@@ -245,13 +247,13 @@ impl Coordinator {
 
     /// The counter of this start, whose INCARNATION is the next record (S12).
     fn next_counter(&self, tail_lost: Option<Lsn>) -> u64 {
-        let last = self.fold.starts.last().map_or(0, |start| start.counter);
+        let last = self.durable.starts.last().map_or(0, |start| start.counter);
         // Trust only the data directory's position here, not a participant's.
-        let noted = match &self.fold.suspect {
+        let noted = match &self.durable.suspect {
             Some((None, position)) => Some(*position),
             Some((Some(_), _)) | None => None,
         };
-        let mut quarantined = self.fold.quarantined.iter();
+        let mut quarantined = self.durable.quarantined.iter();
         let hides_a_start = quarantined.any(|quarantined| quarantined.xid.is_none());
         match tail_lost.max(noted).max(hides_a_start.then_some(self.appended)) {
             None => last + 1,
@@ -330,14 +332,21 @@ impl Coordinator {
 
     /// The durable state, for a checkpoint at [`Coordinator::position`].
     #[must_use]
-    pub fn fold(&self) -> &Fold {
-        &self.fold
+    pub fn durable_state(&self) -> &DurableState {
+        &self.durable
+    }
+
+    /// The former name of [`Coordinator::durable_state`].
+    #[deprecated(note = "use `durable_state`")]
+    #[must_use]
+    pub fn fold(&self) -> &DurableState {
+        self.durable_state()
     }
 
     /// The LSN of the last forced record.
     #[must_use]
     pub fn position(&self) -> Lsn {
-        self.durable
+        self.durable_lsn
     }
 
     /// This log's lineage.
@@ -361,7 +370,7 @@ impl Coordinator {
     /// Whether the tail of this log was found lost (section 5).
     #[must_use]
     pub fn is_suspect(&self) -> bool {
-        self.suspecting || self.fold.suspect.is_some()
+        self.suspecting || self.durable.suspect.is_some()
     }
 
     /// How many transactions are PREPARING to COMMITTING.

@@ -8,7 +8,8 @@ use alloc::vec::Vec;
 
 use super::{Coordinator, Member, Refusal, Reply, RequestId, State};
 use crate::orders::{
-    Case, Denial, DoorAt, HeuristicAt, KeptAt, LogAt, NameAt, NamelessAt, RecordAt, TransactionAt, judge,
+    AttemptState, Case, Denial, DrainState, HeuristicState, LogState, NameState, QuarantineState,
+    RecordState, RetentionState, judge,
 };
 use crate::{AbortReason, Control, Decision, Lineage, Name, Operator, Outcome, Record, Wait, Xid};
 
@@ -94,30 +95,30 @@ impl Coordinator {
     #[must_use]
     pub fn case(&self, order: &Order) -> Case {
         match order {
-            Order::Forget { xid, participant } => Case::Forget(self.heuristic_at(*xid, participant)),
-            Order::Decide { xid, known, .. } => Case::Decide(self.record_at(*xid, known.as_deref())),
-            Order::ClearSuspect => Case::ClearSuspect(self.log_at()),
-            Order::Control(Control::Abort(xid)) => Case::Abort(self.transaction_at(*xid)),
-            Order::Control(Control::Retry(xid)) => Case::Retry(self.transaction_at(*xid)),
-            Order::Control(Control::Pause(xid)) => Case::Pause(self.transaction_at(*xid)),
-            Order::Control(Control::Resume(xid)) => Case::Resume(self.transaction_at(*xid)),
-            Order::Control(Control::Drain(whom)) => Case::Drain(self.door_at(whom.as_ref())),
-            Order::Control(Control::Undrain(whom)) => Case::Undrain(self.door_at(whom.as_ref())),
-            Order::Control(Control::Retire(name)) => Case::Retire(self.name_at(name)),
+            Order::Forget { xid, participant } => Case::Forget(self.heuristic_state(*xid, participant)),
+            Order::Decide { xid, known, .. } => Case::Decide(self.record_state(*xid, known.as_deref())),
+            Order::ClearSuspect => Case::ClearSuspect(self.log_state()),
+            Order::Control(Control::Abort(xid)) => Case::Abort(self.attempt_state(*xid)),
+            Order::Control(Control::Retry(xid)) => Case::Retry(self.attempt_state(*xid)),
+            Order::Control(Control::Pause(xid)) => Case::Pause(self.attempt_state(*xid)),
+            Order::Control(Control::Resume(xid)) => Case::Resume(self.attempt_state(*xid)),
+            Order::Control(Control::Drain(whom)) => Case::Drain(self.drain_state(whom.as_ref())),
+            Order::Control(Control::Undrain(whom)) => Case::Undrain(self.drain_state(whom.as_ref())),
+            Order::Control(Control::Retire(name)) => Case::Retire(self.name_state(name)),
             Order::Control(Control::Retain(limits)) => Case::Retain(if *limits == self.limits.retention() {
-                KeptAt::Same
+                RetentionState::Same
             } else {
-                KeptAt::Other
+                RetentionState::Other
             }),
-            Order::Control(Control::Dismiss) => Case::Dismiss(self.nameless_at()),
+            Order::Control(Control::Dismiss) => Case::Dismiss(self.quarantine_state()),
         }
     }
 
     /// Carries out an order whose record became durable.
     pub(super) fn ordered(&mut self, what: Option<&Control>) {
-        let request = self.ordered.remove(&self.durable);
+        let request = self.ordered.remove(&self.durable_lsn);
         match what {
-            // Applying the record to the fold was the whole effect.
+            // Applying the record to the durable state was the whole effect.
             None | Some(Control::Drain(_) | Control::Undrain(_) | Control::Dismiss) => {}
             Some(Control::Abort(xid)) => return self.abort_ordered(request, *xid),
             Some(Control::Retry(xid) | Control::Resume(xid)) => self.deliver_now(*xid),
@@ -132,7 +133,7 @@ impl Coordinator {
 
     fn abort_ordered(&mut self, request: Option<RequestId>, xid: Xid) {
         // Votes may have come while the order was being forced.
-        let refused = judge(Case::Abort(self.transaction_at(xid))).err();
+        let refused = judge(Case::Abort(self.attempt_state(xid))).err();
         if let (Some(request), Some(denial)) = (request, refused) {
             return self.reply(request, Reply::Refused(Refusal::Denied(denial)));
         }
@@ -160,15 +161,15 @@ impl Coordinator {
     /// Removes a retired name once nothing refers to it.
     pub(super) fn drop_retired(&mut self, name: &Name) {
         let is_free = |known: &Member| known.is_retired() && known.is_idle();
-        if self.participants.get(name).is_some_and(is_free) && !self.fold.participants.contains_key(name) {
+        if self.participants.get(name).is_some_and(is_free) && !self.durable.participants.contains_key(name) {
             self.participants.remove(name);
         }
     }
 
     /// Calls `drop_retired` for the participants of a finished transaction.
     pub(super) fn drop_left_over(&mut self, finished: &Outcome) {
-        // Nearly always the fold has every name, so there is none to drop.
-        if self.participants.len() > self.fold.participants.len() {
+        // Nearly always the durable state has every name, so there is none to drop.
+        if self.participants.len() > self.durable.participants.len() {
             for branch in &finished.branches {
                 self.drop_retired(&branch.participant);
             }
@@ -177,89 +178,89 @@ impl Coordinator {
 
     /// The drained participants; `None` is the whole coordinator.
     pub fn drained(&self) -> impl Iterator<Item = Option<&Name>> {
-        self.fold.drained.keys().map(Option::as_ref)
+        self.durable.drained.keys().map(Option::as_ref)
     }
 
     /// Whether an operator paused the deliveries of an attempt.
     #[must_use]
     pub fn is_paused(&self, xid: Xid) -> bool {
-        !self.fold.paused.is_empty() && self.fold.paused.contains_key(&xid)
+        !self.durable.paused.is_empty() && self.durable.paused.contains_key(&xid)
     }
 
     /// The refusal for new work, if the coordinator or one of these participants is drained.
     pub(super) fn drain_refusal<'a>(&self, mut names: impl Iterator<Item = &'a Name>) -> Option<Refusal> {
-        if self.fold.drained.is_empty() {
+        if self.durable.drained.is_empty() {
             return None;
         }
-        if self.fold.drained.contains_key(&None) {
+        if self.durable.drained.contains_key(&None) {
             return Some(Refusal::Drained(None));
         }
-        let drained = names.find(|name| self.fold.drained.contains_key(&Some((*name).clone())));
+        let drained = names.find(|name| self.durable.drained.contains_key(&Some((*name).clone())));
         drained.map(|name| Refusal::Drained(Some(name.clone())))
     }
 
-    fn log_at(&self) -> LogAt {
+    fn log_state(&self) -> LogState {
         // A second order behind one that is being forced has nothing left to clear, unless a new loss lies between them.
         let mut pending = self.pending.iter();
         let is_cleared = pending.any(|(_, record)| matches!(record, Record::SuspectCleared { .. }));
         if self.suspecting || (self.is_suspect() && !is_cleared) {
-            LogAt::Suspect
+            LogState::Suspect
         } else {
-            LogAt::Whole
+            LogState::Whole
         }
     }
 
-    fn transaction_at(&self, xid: Xid) -> TransactionAt {
+    fn attempt_state(&self, xid: Xid) -> AttemptState {
         match self.transactions.get(&xid).map(|transaction| transaction.state) {
-            Some(State::Preparing) => TransactionAt::Preparing,
-            Some(State::Deciding) => TransactionAt::Deciding,
-            Some(State::Aborting) => TransactionAt::Aborting,
-            Some(State::Committing) if self.is_paused(xid) => TransactionAt::Paused,
-            Some(State::Committing) => TransactionAt::Committing,
-            Some(State::Committed | State::Aborted) | None => TransactionAt::NotRunning,
+            Some(State::Preparing) => AttemptState::Preparing,
+            Some(State::Deciding) => AttemptState::Deciding,
+            Some(State::Aborting) => AttemptState::Aborting,
+            Some(State::Committing) if self.is_paused(xid) => AttemptState::Paused,
+            Some(State::Committing) => AttemptState::Committing,
+            Some(State::Committed | State::Aborted) | None => AttemptState::NotRunning,
         }
     }
 
-    fn heuristic_at(&self, xid: Xid, participant: &Name) -> HeuristicAt {
+    fn heuristic_state(&self, xid: Xid, participant: &Name) -> HeuristicState {
         use crate::Heuristic::{Abort, Commit, Hazard, Mixed};
-        let Some(entry) = self.fold.heuristic_entry(xid, participant) else {
-            return HeuristicAt::Nothing;
+        let Some(entry) = self.durable.heuristic_entry(xid, participant) else {
+            return HeuristicState::Nothing;
         };
         match self.transactions.get(&xid).map(|transaction| transaction.state) {
-            Some(State::Preparing | State::Deciding | State::Aborting) => return HeuristicAt::Undecided,
+            Some(State::Preparing | State::Deciding | State::Aborting) => return HeuristicState::Undecided,
             Some(State::Committing | State::Committed | State::Aborted) | None => {}
         }
         match (entry.forget.is_some(), entry.what, entry.damage) {
-            (true, _, _) => HeuristicAt::Forgetting,
-            (false, Hazard | Mixed, _) => HeuristicAt::Hazard,
-            (false, Commit | Abort, Some(false)) => HeuristicAt::Harmless,
-            (false, Commit | Abort, Some(true) | None) => HeuristicAt::Damage,
+            (true, _, _) => HeuristicState::Forgetting,
+            (false, Hazard | Mixed, _) => HeuristicState::Hazard,
+            (false, Commit | Abort, Some(false)) => HeuristicState::Harmless,
+            (false, Commit | Abort, Some(true) | None) => HeuristicState::Damage,
         }
     }
 
-    fn record_at(&self, xid: Xid, known: Option<&Outcome>) -> RecordAt {
-        let durable = self.fold.open.get(&xid).map(|open| &*open.outcome).or(known);
+    fn record_state(&self, xid: Xid, known: Option<&Outcome>) -> RecordState {
+        let durable = self.durable.open.get(&xid).map(|open| &*open.outcome).or(known);
         // An order that is being forced counts, or two opposite decisions would both be told to participants.
         let decides =
             |(_, record): &(_, Record)| matches!(record, Record::Resolved { xid: of, .. } if *of == xid);
-        if self.fold.resolved.contains_key(&xid) || self.pending.iter().any(decides) {
-            RecordAt::Decided
+        if self.durable.resolved.contains_key(&xid) || self.pending.iter().any(decides) {
+            RecordState::Decided
         } else if durable.is_none() && self.is_behind_quarantine(xid, None) {
-            RecordAt::Quarantined
+            RecordState::Quarantined
         } else {
-            RecordAt::Legible
+            RecordState::Legible
         }
     }
 
-    fn door_at(&self, whom: Option<&Name>) -> DoorAt {
+    fn drain_state(&self, whom: Option<&Name>) -> DrainState {
         // A drain behind a Retire that is being forced would stay on the name, where nobody could lift it.
-        let is_gone = |name| self.name_at(name) == NameAt::Unknown || self.is_being_retired(name);
+        let is_gone = |name| self.name_state(name) == NameState::Unknown || self.is_being_retired(name);
         if whom.is_some_and(is_gone) {
-            DoorAt::Unknown
-        } else if self.fold.drained.contains_key(&whom.cloned()) {
-            DoorAt::Drained
+            DrainState::Unknown
+        } else if self.durable.drained.contains_key(&whom.cloned()) {
+            DrainState::Drained
         } else {
-            DoorAt::Open
+            DrainState::Open
         }
     }
 
@@ -269,20 +270,20 @@ impl Coordinator {
         pending.any(|(_, record)| matches!(record, Record::Control { what, .. } if *what == retire))
     }
 
-    fn name_at(&self, name: &Name) -> NameAt {
+    fn name_state(&self, name: &Name) -> NameState {
         match self.participants.get(name) {
-            None => NameAt::Unknown,
-            Some(known) if known.is_retired() => NameAt::Unknown,
-            Some(_) if self.full_session(name).is_some() => NameAt::Joined,
-            Some(_) => NameAt::Away,
+            None => NameState::Unknown,
+            Some(known) if known.is_retired() => NameState::Unknown,
+            Some(_) if self.full_session(name).is_some() => NameState::Joined,
+            Some(_) => NameState::Away,
         }
     }
 
-    fn nameless_at(&self) -> NamelessAt {
-        if self.fold.waiting_quarantined().any(|one| one.xid.is_none()) {
-            NamelessAt::Waiting
+    fn quarantine_state(&self) -> QuarantineState {
+        if self.durable.waiting_quarantined().any(|one| one.xid.is_none()) {
+            QuarantineState::Waiting
         } else {
-            NamelessAt::Nothing
+            QuarantineState::Nothing
         }
     }
 

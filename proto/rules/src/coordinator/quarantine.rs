@@ -1,12 +1,12 @@
 //! Says which inquiries (Q5) and calls (R3) get UNKNOWN because a stored record does not decode.
 //!
-//! This is an index of the fold's quarantined records and the archive's damaged outcomes, so each query is one look-up.
+//! This is an index of the durable state's quarantined records and the archive's damaged outcomes, so each query is one look-up.
 //! Nothing is removed while the process lives: only an operator's RESOLVED decides such an attempt, and it is checked
 //! first.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
-use super::Fold;
+use super::DurableState;
 use crate::{Quarantined, TransactionId, Xid};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -54,7 +54,7 @@ impl Quarantine {
     }
 }
 
-impl Fold {
+impl DurableState {
     /// The records that did not decode and still need an operator.
     pub fn waiting_quarantined(&self) -> impl Iterator<Item = &Quarantined> {
         let waits = |(at, one): &(usize, &Quarantined)| self.is_waiting(*at, one);

@@ -1,6 +1,6 @@
 //! An index of open heuristics by participant lineage, and of those with a durable FORGET.
 //!
-//! It is derived from the fold, so that a join or a change of holder need not scan all participants' heuristics.
+//! It is derived from the durable state, so that a join or a change of holder need not scan all participants' heuristics.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;

@@ -151,7 +151,7 @@ impl Coordinator {
 
     /// How many transactions are not finished. A COMMITTING one is both running and open.
     fn unfinished(&self) -> u64 {
-        (self.fold.open.len() + self.transactions.len() - self.committing) as u64
+        (self.durable.open.len() + self.transactions.len() - self.committing) as u64
     }
 
     /// The current retention limits.
@@ -179,7 +179,7 @@ impl Coordinator {
         if outcome.aborted == Some(AbortReason::Fence) {
             self.retention.fences_begun = self.retention.fences_begun.saturating_sub(1);
         }
-        if outcome.retained_by() < self.fold.retained_since {
+        if outcome.retained_by() < self.durable.retained_since {
             return; // It goes at once: the mark passed it while it was not finished.
         }
         self.retention.add(&outcome);
@@ -188,7 +188,7 @@ impl Coordinator {
 
     /// At a start: stops counting archived outcomes below the mark.
     pub(super) fn forget_expired(&mut self) {
-        self.retention.expire(self.fold.retained_since);
+        self.retention.expire(self.durable.retained_since);
     }
 
     /// RETAINED is durable.

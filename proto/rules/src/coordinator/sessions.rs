@@ -314,7 +314,7 @@ impl Coordinator {
     fn look_at_positions(&mut self, hello: &Hello) {
         let said = hello.positions.iter().find(|seen| seen.lineage == self.lineage);
         if let Some(Seen { position, .. }) = said
-            && *position > self.appended.max(self.fold.known_lost())
+            && *position > self.appended.max(self.durable.known_lost())
             && !self.suspecting
         {
             self.suspect(Some(hello.name.clone()), *position);
@@ -381,7 +381,7 @@ impl Coordinator {
                         branch.participant == *name && branch.lineage == Some(lineage) && branch.voted_yes()
                     })
             });
-        voted || self.fold.reporters.has(name, lineage)
+        voted || self.durable.reporters.has(name, lineage)
     }
 
     /// On joining: COMMITs and FORGETs due, then PREPAREs (section 8).
@@ -434,7 +434,7 @@ impl Coordinator {
             | ToCoordinator::LostState(xid)
             | ToCoordinator::Report(xid, _)
             | ToCoordinator::ForgetAck(xid)
-                if xid.lineage != self.lineage && !self.fold.former.contains(&xid.lineage) =>
+                if xid.lineage != self.lineage && !self.durable.former.contains(&xid.lineage) =>
             {
                 self.alarm(AlarmCode::ForeignLineage, Some(&name), Some(xid));
                 let is_report = matches!(message, ToCoordinator::Report(..));

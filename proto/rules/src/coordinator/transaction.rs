@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use super::notes::{At, BranchTimes, TransactionTimes};
 use super::sessions::Member;
 use super::{AlarmCode, Coordinator, Effect, Reply, RequestId, SessionId, View};
-use crate::agenda::Agenda;
+use crate::timer_queue::TimerQueue;
 use crate::{
     AbortReason, BranchRecord, Fingerprint, Heuristic, Lineage, Millis, Name, Noted, Outcome, Record,
     ToParticipant, Trace, TransactionId, UnixMillis, Vote, Wait, Xid,
@@ -141,7 +141,7 @@ impl Transaction {
         self.branches.get_mut(at)
     }
 
-    pub(super) fn set_timer(&mut self, xid: Xid, at: Option<Millis>, deadlines: &mut Agenda<Xid>) {
+    pub(super) fn set_timer(&mut self, xid: Xid, at: Option<Millis>, deadlines: &mut TimerQueue<Xid>) {
         if let Some(before) = core::mem::replace(&mut self.timer, at) {
             deadlines.remove(before, &xid);
         }
@@ -389,7 +389,7 @@ impl Coordinator {
                 return self.alarm(AlarmCode::FitsNoRow, Some(participant), Some(xid));
             }
         }
-        let awaits_forget = self.fold.awaits_forget(xid, participant, lineage);
+        let awaits_forget = self.durable.awaits_forget(xid, participant, lineage);
         let branch = self
             .transactions
             .get_mut(&xid)

@@ -95,7 +95,7 @@ impl Coordinator {
         current
             .filter(|(xid, one)| match one.cause {
                 Cause::Lost => true,
-                Cause::Quarantined => !self.fold.resolved.contains_key(*xid),
+                Cause::Quarantined => !self.durable.resolved.contains_key(*xid),
                 Cause::ForeignReport => false,
             })
             .map(|(xid, one)| UndecidableBranch {

@@ -158,7 +158,7 @@ impl Coordinator {
         matches!(
             ordinary(branch, state),
             BranchState::Prepared | BranchState::Committing
-        ) && self.fold.heuristic_entry(xid, &branch.participant).is_none()
+        ) && self.durable.heuristic_entry(xid, &branch.participant).is_none()
     }
 
     /// The view of what is known under this id, if it is running or decided and not archived.
@@ -182,7 +182,12 @@ impl Coordinator {
             .transactions
             .get(&xid)
             .map(|transaction| &transaction.transaction_id);
-        running.or_else(|| self.fold.open.get(&xid).map(|open| &open.outcome.transaction_id))
+        running.or_else(|| {
+            self.durable
+                .open
+                .get(&xid)
+                .map(|open| &open.outcome.transaction_id)
+        })
     }
 
     /// Whether an attempt is PREPARING to COMMITTING.
@@ -202,7 +207,7 @@ impl Coordinator {
         if let Some(transaction) = self.transactions.get(&xid) {
             return Some(self.view_of(xid, transaction));
         }
-        let open = self.fold.open.get(&xid)?;
+        let open = self.durable.open.get(&xid)?;
         Some(self.view_of_outcome(&open.outcome))
     }
 
@@ -211,7 +216,7 @@ impl Coordinator {
             State::Committing | State::Committed | State::Aborted => Some(transaction.decided),
             State::Preparing | State::Deciding | State::Aborting => None,
         };
-        let open = self.fold.open.get(&xid).map(|open| &open.outcome);
+        let open = self.durable.open.get(&xid).map(|open| &open.outcome);
         let branch = |branch: &Branch| {
             let forgotten = open.and_then(|outcome| forgotten(outcome, &branch.participant));
             self.branch_view(xid, branch, transaction.state, forgotten)
@@ -229,12 +234,12 @@ impl Coordinator {
             missing_votes: missing_votes(aborted.as_ref(), votes),
             aborted,
             heuristic: self
-                .fold
+                .durable
                 .heuristic(xid, open.and_then(|outcome| outcome.heuristic)),
             branches: transaction.branches.iter().map(branch).collect(),
             created: Some(transaction.created),
             decided,
-            retained_since: self.fold.retained_since,
+            retained_since: self.durable.retained_since,
         }
     }
 
@@ -270,11 +275,11 @@ impl Coordinator {
             state: Some(state),
             missing_votes: missing_votes(outcome.aborted.as_ref(), votes),
             aborted: outcome.aborted.clone(),
-            heuristic: self.fold.heuristic(outcome.xid, outcome.heuristic),
+            heuristic: self.durable.heuristic(outcome.xid, outcome.heuristic),
             branches: outcome.branches.iter().map(branch).collect(),
             created: Some(outcome.created),
             decided: Some(outcome.decided),
-            retained_since: self.fold.retained_since,
+            retained_since: self.durable.retained_since,
         }
     }
 
@@ -283,7 +288,7 @@ impl Coordinator {
     pub fn resolved_view(&self, id: &TransactionId) -> Option<View> {
         let mut found = None;
         for xid in self.quarantine.attempts_of(id) {
-            let decision = self.fold.resolved.get(&xid?)?.decision;
+            let decision = self.durable.resolved.get(&xid?)?.decision;
             // An id commits at most once, whatever became of its other attempts.
             if found.is_none() || decision == Decision::Commit {
                 found = Some((xid, decision));
@@ -302,7 +307,7 @@ impl Coordinator {
             state: Some(state),
             aborted,
             heuristic: Some(heuristic),
-            ..View::closed(id.clone(), outcome, self.fold.retained_since)
+            ..View::closed(id.clone(), outcome, self.durable.retained_since)
         })
     }
 
@@ -314,7 +319,7 @@ impl Coordinator {
         state: State,
         forgotten: Option<Heuristic>,
     ) -> BranchView {
-        let entry = self.fold.heuristic_entry(xid, &branch.participant);
+        let entry = self.durable.heuristic_entry(xid, &branch.participant);
         let (branch_state, heuristic, damage) = match (entry, forgotten) {
             (Some(entry), _) => (by_hand(entry.what), Some(entry.what), entry.damage),
             // A branch that ended by hand must not look as if the decision ended it.

@@ -2,7 +2,7 @@
 
 /// Where a transaction stands, for an order about it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum TransactionAt {
+pub enum AttemptState {
     /// It is finished, or never ran here.
     NotRunning,
     /// Votes are awaited.
@@ -19,7 +19,7 @@ pub enum TransactionAt {
 
 /// Where the heuristic of a branch stands at its coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum HeuristicAt {
+pub enum HeuristicState {
     /// The branch has no heuristic.
     Nothing,
     /// The transaction is not decided yet, so nobody can know whether it is damage.
@@ -36,7 +36,7 @@ pub enum HeuristicAt {
 
 /// Whether a quarantined record may hide the decision of an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum RecordAt {
+pub enum RecordState {
     /// No record hides it: its participants get their answer.
     Legible,
     /// A record may hide it: its participants are told UNKNOWN.
@@ -47,7 +47,7 @@ pub enum RecordAt {
 
 /// Whether the log has lost its tail.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum LogAt {
+pub enum LogState {
     /// No loss is known, or an operator has cleared it.
     Whole,
     /// The tail was lost (section 5).
@@ -56,7 +56,7 @@ pub enum LogAt {
 
 /// Whether new work is accepted, by the whole coordinator or for one participant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum DoorAt {
+pub enum DrainState {
     /// No participant holds that name.
     Unknown,
     /// New work is accepted.
@@ -67,7 +67,7 @@ pub enum DoorAt {
 
 /// Who holds a participant's name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum NameAt {
+pub enum NameState {
     /// Nobody: the name never joined, or was retired.
     Unknown,
     /// A participant with a session.
@@ -78,7 +78,7 @@ pub enum NameAt {
 
 /// Whether an order's retention limits equal the current ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum KeptAt {
+pub enum RetentionState {
     /// They are equal.
     Same,
     /// They differ.
@@ -87,7 +87,7 @@ pub enum KeptAt {
 
 /// Whether a record that does not decode and shows no attempt waits for an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum NamelessAt {
+pub enum QuarantineState {
     /// No such record exists, or an operator dismissed it.
     Nothing,
     /// Such a record waits.
@@ -96,7 +96,7 @@ pub enum NamelessAt {
 
 /// Where a branch stands at its participant, and what the coordinator answers about it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum BranchAt {
+pub enum ResolveState {
     /// No such branch is known here.
     Unknown,
     /// It is not PREPARED: nothing waits for a decision.
@@ -117,7 +117,7 @@ pub enum BranchAt {
 
 /// The state of a branch at its participant, for an order to forget its heuristic there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum ByHandAt {
+pub enum ManualDecisionState {
     /// No such branch is known here.
     Unknown,
     /// Nobody decided it by hand, or it is forgotten already.
@@ -129,3 +129,24 @@ pub enum ByHandAt {
     /// The joined coordinator has another log, and can never send FORGET.
     Foreign,
 }
+
+/// The former name of [`AttemptState`].
+pub use AttemptState as TransactionAt;
+/// The former name of [`DrainState`].
+pub use DrainState as DoorAt;
+/// The former name of [`HeuristicState`].
+pub use HeuristicState as HeuristicAt;
+/// The former name of [`LogState`].
+pub use LogState as LogAt;
+/// The former name of [`ManualDecisionState`].
+pub use ManualDecisionState as ByHandAt;
+/// The former name of [`NameState`].
+pub use NameState as NameAt;
+/// The former name of [`QuarantineState`].
+pub use QuarantineState as NamelessAt;
+/// The former name of [`RecordState`].
+pub use RecordState as RecordAt;
+/// The former name of [`ResolveState`].
+pub use ResolveState as BranchAt;
+/// The former name of [`RetentionState`].
+pub use RetentionState as KeptAt;

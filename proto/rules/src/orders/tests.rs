@@ -7,22 +7,26 @@ use alloc::vec::Vec;
 
 use super::*;
 
-const TRANSACTION: [TransactionAt; 6] = {
-    use TransactionAt::{Aborting, Committing, Deciding, NotRunning, Paused, Preparing};
+const TRANSACTION: [AttemptState; 6] = {
+    use AttemptState::{Aborting, Committing, Deciding, NotRunning, Paused, Preparing};
     [NotRunning, Preparing, Deciding, Aborting, Committing, Paused]
 };
-const HEURISTIC: [HeuristicAt; 6] = {
-    use HeuristicAt::{Damage, Forgetting, Harmless, Hazard, Nothing, Undecided};
+const HEURISTIC: [HeuristicState; 6] = {
+    use HeuristicState::{Damage, Forgetting, Harmless, Hazard, Nothing, Undecided};
     [Nothing, Undecided, Harmless, Damage, Hazard, Forgetting]
 };
-const RECORD: [RecordAt; 3] = [RecordAt::Legible, RecordAt::Quarantined, RecordAt::Decided];
-const LOG: [LogAt; 2] = [LogAt::Whole, LogAt::Suspect];
-const DOOR: [DoorAt; 3] = [DoorAt::Unknown, DoorAt::Open, DoorAt::Drained];
-const NAME: [NameAt; 3] = [NameAt::Unknown, NameAt::Joined, NameAt::Away];
-const KEPT: [KeptAt; 2] = [KeptAt::Same, KeptAt::Other];
-const NAMELESS: [NamelessAt; 2] = [NamelessAt::Nothing, NamelessAt::Waiting];
-const BRANCH: [BranchAt; 8] = {
-    use BranchAt::{
+const RECORD: [RecordState; 3] = [
+    RecordState::Legible,
+    RecordState::Quarantined,
+    RecordState::Decided,
+];
+const LOG: [LogState; 2] = [LogState::Whole, LogState::Suspect];
+const DRAIN: [DrainState; 3] = [DrainState::Unknown, DrainState::Open, DrainState::Drained];
+const NAME: [NameState; 3] = [NameState::Unknown, NameState::Joined, NameState::Away];
+const RETENTION: [RetentionState; 2] = [RetentionState::Same, RetentionState::Other];
+const QUARANTINE: [QuarantineState; 2] = [QuarantineState::Nothing, QuarantineState::Waiting];
+const BRANCH: [ResolveState; 8] = {
+    use ResolveState::{
         NotPrepared, OtherAttempt, Silence, ToldAbort, ToldCommit, ToldPending, ToldUnknown, Unknown,
     };
     [
@@ -37,8 +41,8 @@ const BRANCH: [BranchAt; 8] = {
     ]
 };
 
-const BY_HAND: [ByHandAt; 5] = {
-    use ByHandAt::{Away, Foreign, Home, NotByHand, Unknown};
+const MANUAL_DECISION: [ManualDecisionState; 5] = {
+    use ManualDecisionState::{Away, Foreign, Home, NotByHand, Unknown};
     [Unknown, NotByHand, Away, Home, Foreign]
 };
 
@@ -51,13 +55,13 @@ fn cells() -> Vec<Case> {
     cells.extend(HEURISTIC.map(Case::Forget));
     cells.extend(RECORD.map(Case::Decide));
     cells.extend(LOG.map(Case::ClearSuspect));
-    cells.extend(DOOR.map(Case::Drain));
-    cells.extend(DOOR.map(Case::Undrain));
+    cells.extend(DRAIN.map(Case::Drain));
+    cells.extend(DRAIN.map(Case::Undrain));
     cells.extend(NAME.map(Case::Retire));
-    cells.extend(KEPT.map(Case::Retain));
-    cells.extend(NAMELESS.map(Case::Dismiss));
+    cells.extend(RETENTION.map(Case::Retain));
+    cells.extend(QUARANTINE.map(Case::Dismiss));
     cells.extend(BRANCH.map(Case::Resolve));
-    cells.extend(BY_HAND.map(Case::ForgetBranch));
+    cells.extend(MANUAL_DECISION.map(Case::ForgetBranch));
     cells
 }
 
@@ -118,12 +122,12 @@ fn what_was_decided_is_never_undone_and_what_is_answered_never_overruled() {
     for at in TRANSACTION {
         assert_eq!(
             judge(Case::Abort(at)).is_ok(),
-            at == TransactionAt::Preparing,
+            at == AttemptState::Preparing,
             "{at:?}"
         );
     }
     for at in BRANCH {
-        let unanswered = matches!(at, BranchAt::ToldUnknown | BranchAt::Silence);
+        let unanswered = matches!(at, ResolveState::ToldUnknown | ResolveState::Silence);
         assert_eq!(judge(Case::Resolve(at)).is_ok(), unanswered, "{at:?}");
     }
 }
@@ -147,15 +151,15 @@ fn the_table_has_every_state() {
     assert_eq!(TRANSACTION.map(|at| at as usize), [0, 1, 2, 3, 4, 5]);
     assert_eq!(HEURISTIC.map(|at| at as usize), [0, 1, 2, 3, 4, 5]);
     assert_eq!(BRANCH.map(|at| at as usize), [0, 1, 2, 3, 4, 5, 6, 7]);
-    assert_eq!(TransactionAt::Paused as usize + 1, TRANSACTION.len());
-    assert_eq!(HeuristicAt::Forgetting as usize + 1, HEURISTIC.len());
-    assert_eq!(RecordAt::Decided as usize + 1, RECORD.len());
-    assert_eq!(LogAt::Suspect as usize + 1, LOG.len());
-    assert_eq!(DoorAt::Drained as usize + 1, DOOR.len());
-    assert_eq!(NameAt::Away as usize + 1, NAME.len());
-    assert_eq!(KeptAt::Other as usize + 1, KEPT.len());
-    assert_eq!(NamelessAt::Waiting as usize + 1, NAMELESS.len());
-    assert_eq!(BranchAt::Silence as usize + 1, BRANCH.len());
-    assert_eq!(ByHandAt::Foreign as usize + 1, BY_HAND.len());
+    assert_eq!(AttemptState::Paused as usize + 1, TRANSACTION.len());
+    assert_eq!(HeuristicState::Forgetting as usize + 1, HEURISTIC.len());
+    assert_eq!(RecordState::Decided as usize + 1, RECORD.len());
+    assert_eq!(LogState::Suspect as usize + 1, LOG.len());
+    assert_eq!(DrainState::Drained as usize + 1, DRAIN.len());
+    assert_eq!(NameState::Away as usize + 1, NAME.len());
+    assert_eq!(RetentionState::Other as usize + 1, RETENTION.len());
+    assert_eq!(QuarantineState::Waiting as usize + 1, QUARANTINE.len());
+    assert_eq!(ResolveState::Silence as usize + 1, BRANCH.len());
+    assert_eq!(ManualDecisionState::Foreign as usize + 1, MANUAL_DECISION.len());
     assert_eq!(cells().len(), 4 * 6 + 6 + 3 + 2 + 3 + 3 + 3 + 2 + 2 + 8 + 5);
 }

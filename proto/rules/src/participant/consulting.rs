@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use super::{Effect, Participant, Refusal};
-use crate::orders::{BranchAt, Case, Denial, judge};
+use crate::orders::{Case, Denial, ResolveState, judge};
 use crate::{BranchState, Decision, Millis, Operator, ToCoordinator, TransactionId, Xid};
 
 /// The most branches that operators ask about at the same time.
@@ -92,7 +92,7 @@ impl Participant {
     }
 
     /// The coordinator answered, or was silent for long enough.
-    pub(super) fn consulted(&mut self, xid: Xid, at: BranchAt) {
+    pub(super) fn consulted(&mut self, xid: Xid, at: ResolveState) {
         if self.questions.is_empty() {
             return;
         }
@@ -115,7 +115,7 @@ impl Participant {
             .filter(|(_, question)| question.until <= now);
         let due: Vec<Xid> = due.map(|(xid, _)| *xid).collect();
         for xid in due {
-            self.consulted(xid, BranchAt::Silence);
+            self.consulted(xid, ResolveState::Silence);
         }
     }
 
@@ -134,9 +134,9 @@ impl Refusal {
     #[must_use]
     pub fn denial(&self) -> Option<Denial> {
         let at = match self {
-            Self::NotFound => BranchAt::Unknown,
-            Self::NotPrepared(_) => BranchAt::NotPrepared,
-            Self::OtherAttempt(_) => BranchAt::OtherAttempt,
+            Self::NotFound => ResolveState::Unknown,
+            Self::NotPrepared(_) => ResolveState::NotPrepared,
+            Self::OtherAttempt(_) => ResolveState::OtherAttempt,
             Self::Answered(at) => *at,
             Self::Kept(at) => return judge(Case::ForgetBranch(*at)).err(),
             Self::TooManyQuestions => return None,

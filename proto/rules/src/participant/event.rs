@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::orders::{BranchAt, ByHandAt};
+use crate::orders::{ManualDecisionState, ResolveState};
 use crate::{
     BranchState, Decision, Floor, Hello, Incarnation, Lineage, Lsn, Operator, ToCoordinator, ToParticipant,
     Trace, TransactionId, Vote, Xid,
@@ -206,9 +206,9 @@ pub enum Refusal {
     /// This other attempt of the transaction is prepared or has an effect here.
     OtherAttempt(Xid),
     /// The coordinator answered PENDING, or a decision that has now been carried out.
-    Answered(BranchAt),
+    Answered(ResolveState),
     /// The branch has no heuristic, or a coordinator may still send FORGET.
-    Kept(ByHandAt),
+    Kept(ManualDecisionState),
     /// [`MAX_QUESTIONS`](super::MAX_QUESTIONS) branches already wait for the coordinator's answer.
     TooManyQuestions,
 }

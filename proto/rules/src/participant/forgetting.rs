@@ -2,7 +2,7 @@
 
 use super::branch::State;
 use super::{Effect, Participant, Refusal};
-use crate::orders::{ByHandAt, Case, judge};
+use crate::orders::{Case, ManualDecisionState, judge};
 use crate::{Operator, Xid};
 
 impl Participant {
@@ -23,17 +23,17 @@ impl Participant {
         self.effects.push(Effect::ForgetByHand(xid, by));
     }
 
-    fn by_hand_at(&self, xid: Xid) -> ByHandAt {
+    fn by_hand_at(&self, xid: Xid) -> ManualDecisionState {
         let Some(entry) = self.branches.get(&xid) else {
-            return ByHandAt::Unknown;
+            return ManualDecisionState::Unknown;
         };
         if !matches!(entry.state, State::Heuristic { .. }) {
-            return ByHandAt::NotByHand;
+            return ManualDecisionState::NotByHand;
         }
         match self.session {
-            None => ByHandAt::Away,
-            Some(log) if log == xid.lineage => ByHandAt::Home,
-            Some(_) => ByHandAt::Foreign,
+            None => ManualDecisionState::Away,
+            Some(log) if log == xid.lineage => ManualDecisionState::Home,
+            Some(_) => ManualDecisionState::Foreign,
         }
     }
 }

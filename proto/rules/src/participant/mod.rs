@@ -24,8 +24,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::agenda::Agenda;
 use crate::by_id::ById;
+use crate::timer_queue::TimerQueue;
 use crate::{
     Backoff, BranchState, Decision, Floor, Hello, Heuristic, Incarnation, Limits, Lineage, Lsn, Millis, Name,
     Operator, Seen, ToCoordinator, ToParticipant, Trace, TraceContext, TransactionId, Xid, XidMap,
@@ -77,9 +77,9 @@ pub struct Participant {
     by_transaction: ById,
     waiting: BTreeSet<Xid>,
     /// When each inquiry or report is repeated; empty without a session.
-    asks: Agenda<Xid>,
+    asks: TimerQueue<Xid>,
     /// When each branch in doubt raises its alarm (P13).
-    alarms: Agenda<Xid>,
+    alarms: TimerQueue<Xid>,
     /// Branches that operators want to decide, until their coordinator answers or is silent.
     questions: BTreeMap<Xid, Question>,
     /// The effects of the current step; empty between steps.
@@ -101,8 +101,8 @@ impl Participant {
             branches: XidMap::new(),
             by_transaction: ById::default(),
             waiting: BTreeSet::new(),
-            asks: Agenda::new(),
-            alarms: Agenda::new(),
+            asks: TimerQueue::new(),
+            alarms: TimerQueue::new(),
             questions: BTreeMap::new(),
             effects: Vec::new(),
         };

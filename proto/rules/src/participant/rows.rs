@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 
 use super::branch::State;
 use super::{AlarmCode, Branch, Effect, Participant, RESOURCE_EXHAUSTED};
-use crate::orders::BranchAt;
+use crate::orders::ResolveState;
 use crate::{Heuristic, Millis, NoReason, ToCoordinator, ToParticipant, Trace, TransactionId, Vote, Xid};
 
 impl Participant {
@@ -31,17 +31,17 @@ impl Participant {
             }
             ToParticipant::Commit(xid) => {
                 self.on_commit(now, xid);
-                self.consulted(xid, BranchAt::ToldCommit);
+                self.consulted(xid, ResolveState::ToldCommit);
             }
             ToParticipant::Abort(xid) => {
                 self.on_abort(now, xid);
-                self.consulted(xid, BranchAt::ToldAbort);
+                self.consulted(xid, ResolveState::ToldAbort);
             }
             ToParticipant::Forget(xid) => self.on_forget(xid),
             ToParticipant::ReportRecorded(xid) => self.on_report_recorded(now, xid),
             // Section 5: keep everything held; the back-off asks again.
-            ToParticipant::Pending(xid) => self.consulted(xid, BranchAt::ToldPending),
-            ToParticipant::Unknown(xid) => self.consulted(xid, BranchAt::ToldUnknown),
+            ToParticipant::Pending(xid) => self.consulted(xid, ResolveState::ToldPending),
+            ToParticipant::Unknown(xid) => self.consulted(xid, ResolveState::ToldUnknown),
         }
     }
 

@@ -30,7 +30,7 @@ pub(super) fn reaches_end(cluster: &Cluster) -> Result<()> {
     if let Some(view) = machine.running_after(None).next() {
         bail!("{} stays {:?}", view.transaction_id, view.state);
     }
-    if let Some((xid, name)) = machine.fold().heuristics.keys().next() {
+    if let Some((xid, name)) = machine.durable_state().heuristics.keys().next() {
         bail!("the heuristic of {xid} at {name} stays");
     }
     for caller in &cluster.callers {
@@ -68,7 +68,7 @@ impl Check for Bounded {
     fn quiet(&self, cluster: &Cluster) -> Result<()> {
         let history = &cluster.history;
         let coordinator = cluster.coordinator.process.as_ref().context("c is down")?;
-        if let Some((xid, _)) = coordinator.machine.fold().open.iter().next() {
+        if let Some((xid, _)) = coordinator.machine.durable_state().open.iter().next() {
             bail!("{xid} is finished and not archived");
         }
         let (retained, most) = (

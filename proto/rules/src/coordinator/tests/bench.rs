@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::super::{Archived, Coordinator, Effect, Event, Execute, Fold, Identity, Order, SessionId};
+use super::super::{Archived, Coordinator, DurableState, Effect, Event, Execute, Identity, Order, SessionId};
 use super::render::render;
 use super::script::{parse_message, parse_xid};
 use crate::{
@@ -253,11 +253,11 @@ impl Bench {
     /// Makes all appended records durable, and checks that a checkpoint replays to the same state.
     pub(super) fn forces(&mut self) -> Vec<String> {
         let effects = self.step(Event::Durable(self.log.len() as Lsn));
-        let mut replayed = Fold::default();
-        for record in self.machine.fold().records() {
+        let mut replayed = DurableState::default();
+        for record in self.machine.durable_state().records() {
             assert_eq!(replayed.apply(record), None);
         }
-        assert_eq!(replayed, *self.machine.fold());
+        assert_eq!(replayed, *self.machine.durable_state());
         effects
     }
 

@@ -74,7 +74,7 @@ fn a_report_costs_the_same_among_many() {
             + floods(&mut bench, count, report(Heuristic::Commit));
         assert_eq!(bench.log.len() as u64 - bench.machine.position(), count);
         forces(&mut bench);
-        assert_eq!(bench.machine.fold().heuristics.len() as u64, count);
+        assert_eq!(bench.machine.durable_state().heuristics.len() as u64, count);
         each
     };
     let few = per_report(1_000);
@@ -91,7 +91,7 @@ fn forgetting_costs_the_same_among_many() {
         forces(&mut bench);
         floods(&mut bench, count, ToCoordinator::ForgetAck);
         forces(&mut bench);
-        assert!(bench.machine.fold().heuristics.is_empty());
+        assert!(bench.machine.durable_state().heuristics.is_empty());
         (cpu_time() - began) / u32::try_from(count).unwrap()
     };
     let few = per_report(1_000);
@@ -158,7 +158,7 @@ fn a_name_that_is_taken_from_many_heuristics_is_paced_and_resolves_all_of_them()
     bench.joins_as("a", Lineage(0x99), 1);
     assert!(bench.effects.len() <= MOST_EFFECTS);
     assert!(ticks(&mut bench) <= MOST_EFFECTS);
-    assert!(bench.machine.fold().heuristics.is_empty());
+    assert!(bench.machine.durable_state().heuristics.is_empty());
 }
 
 fn forgets_sent(effects: &[Effect]) -> usize {

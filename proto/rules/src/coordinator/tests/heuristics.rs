@@ -141,7 +141,7 @@ fn c13_a_report_behind_an_end_that_is_not_durable_is_not_lost() {
          force
          get T1 => r2 = Committed Committed heuristic Abort",
     );
-    assert_eq!(bench.machine.fold().open.len(), 1, "not finished");
+    assert_eq!(bench.machine.durable_state().open.len(), 1, "not finished");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn c13_a_report_about_an_unknown_attempt_is_judged_by_presumption() {
          a: FORGET_ACK 1/1 => append FORGET_DONE 1/1 a
          force",
     );
-    assert!(bench.machine.fold().heuristics.is_empty());
+    assert!(bench.machine.durable_state().heuristics.is_empty());
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn a_report_of_a_participant_without_a_branch_fits_no_row_and_leaves_the_outcome
             );
         }
         bench.forces();
-        assert!(bench.machine.fold().heuristics.is_empty(), "{state}");
+        assert!(bench.machine.durable_state().heuristics.is_empty(), "{state}");
         assert_eq!(bench.gets("T1")[0][2..], before[0][2..], "{state}");
     }
 }

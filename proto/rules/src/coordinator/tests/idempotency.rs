@@ -273,7 +273,7 @@ fn r3_q5_an_archived_outcome_that_shows_nothing_may_be_any_of_an_earlier_start()
         "first used in this start"
     );
     assert_eq!(
-        bench.machine.fold().quarantined,
+        bench.machine.durable_state().quarantined,
         [],
         "the archive carries it on, not the log"
     );

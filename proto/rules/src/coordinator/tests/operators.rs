@@ -59,7 +59,7 @@ fn a_pause_holds_back_what_is_repeated_and_not_what_is_asked_also_after_a_crash(
          order pause 1/1; a: ACK 1/1; join b; b: ACK 1/1; force",
     );
     assert!(
-        bench.machine.fold().paused.is_empty(),
+        bench.machine.durable_state().paused.is_empty(),
         "it went with its transaction"
     );
 }
@@ -122,7 +122,7 @@ fn a_retired_participant_that_comes_back_ends_its_branches_and_clears_their_haza
          b2: ACK 1/1 ~> append END 1/1
          force",
     );
-    assert!(bench.machine.fold().heuristics.is_empty());
+    assert!(bench.machine.durable_state().heuristics.is_empty());
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn callers_hear_what_an_operator_decided_for_a_quarantined_record_with_its_mark(
 fn a_record_that_shows_no_attempt_is_dismissed_once_and_hides_what_it_hid() {
     let mut bench = second_start(vec![damaged(Some(xid(1, 1)), Some("T1")), damaged(None, None)]);
     bench.joins("a");
-    assert_eq!(bench.machine.fold().waiting_quarantined().count(), 2);
+    assert_eq!(bench.machine.durable_state().waiting_quarantined().count(), 2);
     bench.play(
         "order dismiss => append! CONTROL dismiss
          force
@@ -248,7 +248,7 @@ fn a_record_that_shows_no_attempt_is_dismissed_once_and_hides_what_it_hid() {
     );
     let waiting: Vec<_> = bench
         .machine
-        .fold()
+        .durable_state()
         .waiting_quarantined()
         .map(|one| one.xid)
         .collect();

@@ -74,9 +74,9 @@ fn run(start: Bench, choices: &[[usize; 3]]) -> Vec<Record> {
             bench.play(&format!("force; {session}: FORGET_ACK {attempt}; force"));
         }
     }
-    let fold = bench.machine.fold();
+    let durable = bench.machine.durable_state();
     assert_eq!(bench.machine.in_progress(), 0, "L1, L3");
-    assert!(fold.open.is_empty() && fold.heuristics.is_empty(), "L4");
+    assert!(durable.open.is_empty() && durable.heuristics.is_empty(), "L4");
     added
 }
 

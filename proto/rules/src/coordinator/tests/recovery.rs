@@ -1,4 +1,4 @@
-//! Tests recovery from the log, and that a checkpoint is the fold of durable records.
+//! Tests recovery from the log, and that a checkpoint is the sum of durable records.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn a_new_log_begins_with_its_lineage_and_start_forced_before_it_serves() {
         "LINEAGE alone is not enough"
     );
     bench.play("force => serving");
-    assert_eq!(bench.machine.fold().birth, START - 5_000);
+    assert_eq!(bench.machine.durable_state().birth, START - 5_000);
     assert_eq!(bench.machine.lineage(), LOG);
 }
 
@@ -96,11 +96,11 @@ fn replay_hands_finished_outcomes_to_the_archive() {
 #[test]
 fn a_checkpoint_is_the_fold_of_durable_records_not_of_the_live_machine() {
     let mut bench = committing();
-    let fold = bench.machine.fold().clone();
+    let durable = bench.machine.durable_state().clone();
     bench.play("a: ACK 1/1; b: ACK 1/1; execute T2 a b; a: NO 1/2 X");
-    assert!(*bench.machine.fold() == fold);
+    assert!(*bench.machine.durable_state() == durable);
     bench.forces();
-    assert!(*bench.machine.fold() != fold);
+    assert!(*bench.machine.durable_state() != durable);
 }
 
 #[test]
@@ -111,8 +111,8 @@ fn a_checkpoint_keeps_that_the_tail_was_lost() {
     };
     let mut bench = Bench::recovering(Bench::new("a").log, known, Limits::DEFAULT, START);
     bench.forces();
-    let fold = bench.machine.fold();
-    assert_eq!(fold.suspect, Some((None, 99)));
+    let durable = bench.machine.durable_state();
+    assert_eq!(durable.suspect, Some((None, 99)));
 }
 
 #[test]
@@ -120,8 +120,8 @@ fn a_checkpoint_keeps_a_branch_whose_heuristic_came_back_after_its_forget() {
     let mut bench = committing();
     bench.play("a: REPORT 1/1 COMMIT; force; force; a: FORGET_ACK 1/1; force; a: REPORT 1/1 COMMIT");
     bench.play("force");
-    let fold = bench.machine.fold();
-    assert_eq!(fold.heuristics.len(), 1);
+    let durable = bench.machine.durable_state();
+    assert_eq!(durable.heuristics.len(), 1);
 }
 
 #[test]

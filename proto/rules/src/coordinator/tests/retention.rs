@@ -39,7 +39,7 @@ fn the_mark_moves_with_the_monotonic_clock_and_outcomes_go_after_it_is_durable()
     );
     let told = bench.forces();
     assert!(told[0].starts_with("expire "), "{told:?}");
-    assert!(bench.machine.fold().retained_since >= due);
+    assert!(bench.machine.durable_state().retained_since >= due);
     assert_eq!(bench.gets_of("T1", Some(START)), ["r3 = Expired"]);
     let again = execute("T1", "a b", START, Wait::Decided);
     assert_eq!(bench.runs(again), ["r4 = Expired"], "nothing is run");

@@ -238,7 +238,7 @@ fn c11_one_that_joins_again_and_again_does_not_put_off_the_others() {
 fn c12_an_ack_clears_a_hazard_that_is_not_durable_yet() {
     let mut bench = committing();
     bench.play("b: ACK 1/1; a: LOST_STATE 1/1; a: ACK 1/1; force");
-    assert!(bench.machine.fold().heuristics.is_empty());
+    assert!(bench.machine.durable_state().heuristics.is_empty());
     assert!(bench.archive.outcomes.contains_key(&parse_xid("1/1")));
 }
 

@@ -207,7 +207,13 @@ fn what_ends_after_its_name_was_retired_keeps_no_older_state_out() {
         bench.machine.participant(&name("a")).is_none(),
         "nothing refers to it"
     );
-    assert!(!bench.machine.fold().participants.contains_key(&name("a")));
+    assert!(
+        !bench
+            .machine
+            .durable_state()
+            .participants
+            .contains_key(&name("a"))
+    );
     bench.play("crash; force");
     let joined = ["append PARTICIPANT a a", "a welcome"];
     assert_eq!(bench.hello(promised_below(3, 1)), joined);

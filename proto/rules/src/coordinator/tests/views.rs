@@ -63,7 +63,7 @@ fn a_branch_decided_by_hand_never_passes_for_an_ordinary_one() {
         assert_eq!(branches(&bench), [forgotten, still_committing]);
         // It survives a checkpoint and a restart.
         let mut bench = Bench::recovering(
-            bench.machine.fold().records(),
+            bench.machine.durable_state().records(),
             Archive::default(),
             Limits::DEFAULT,
             bench.wall(),
@@ -73,7 +73,7 @@ fn a_branch_decided_by_hand_never_passes_for_an_ordinary_one() {
         bench.play("join b; b: ACK 1/1");
         assert_eq!(branches(&bench), [forgotten, COMMITTED], "END is not durable");
         bench.forces();
-        assert_eq!(bench.machine.fold().open.len(), 0);
+        assert_eq!(bench.machine.durable_state().open.len(), 0);
         assert_eq!(branches(&bench), [forgotten, COMMITTED], "archived");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use covenant_journal::{ArchiveReader, ChainHash, ChainReader, Error, Journal, chain_hash};
 use covenant_kit::table::column;
-use covenant_rules::coordinator::Fold;
+use covenant_rules::coordinator::DurableState;
 use serde::Serialize;
 
 use super::record::{RecordView, Role};
@@ -74,19 +74,19 @@ impl Report {
             let place = lost.map(|lost| format!("records {} to {}", lost.ends_at + 1, lost.forced));
             report.fault(place.unwrap_or_else(|| "the log".to_owned()), None, why);
         }
-        let mut fold = Fold::default();
+        let mut durable = DurableState::default();
         for record in log.records(!report.opens)? {
             match record {
                 Ok(record) => {
                     report.take(&record, if report.opens { "record" } else { "byte" });
                     if let Some(decoded) = record.decoded.filter(|_| report.opens) {
-                        fold.apply(decoded);
+                        durable.apply(decoded);
                     }
                 }
                 Err(failure) => report.fault("the file `db`".to_owned(), None, failure.message),
             }
         }
-        report.recorded(&fold);
+        report.recorded(&durable);
         if let Some(journal) = journal {
             report.archived = report.archive("archive", &journal.archive())?;
             report.archive("feed", &journal.feed())?;
@@ -111,10 +111,12 @@ impl Report {
     }
 
     /// Adds the losses that wait for an operator. A start repairs the files, so only the log's own records show them.
-    fn recorded(&mut self, fold: &Fold) {
+    fn recorded(&mut self, durable: &DurableState) {
         let before = self.total_faults;
-        match &fold.suspect {
-            Some((None, _)) if !fold.former.is_empty() && fold.cleared.is_none() => self.restored = true,
+        match &durable.suspect {
+            Some((None, _)) if !durable.former.is_empty() && durable.cleared.is_none() => {
+                self.restored = true
+            }
             Some((_, position)) => {
                 let why =
                     "an earlier start found that the end of the log was lost, and SUSPECT is not cleared";
@@ -122,7 +124,7 @@ impl Report {
             }
             None => {}
         }
-        for one in fold.waiting_quarantined() {
+        for one in durable.waiting_quarantined() {
             let why = "an earlier start could not decode it, and it waits for `covenant quarantine`";
             let id = one.transaction_id.as_ref().map(ToString::to_string);
             self.fault("a quarantined record".to_owned(), id, why.to_owned());

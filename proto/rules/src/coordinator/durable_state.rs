@@ -1,8 +1,8 @@
-//! Builds the *fold*: the state that results from applying the coordinator's durable records in order.
+//! Builds the coordinator's durable state by applying its durable records in order.
 //!
 //! Replay, the running machine and checkpoints all use this one type. The machine applies a record when it
-//! is durable, so a checkpoint taken from here is the fold of durable records, never of the live machine
-//! (section 2). Finished outcomes leave the fold: [`Fold::apply`] hands them out for the archive.
+//! is durable, so a checkpoint taken from here holds only durable records, never the state of the live machine
+//! (section 2). Finished outcomes are not kept here: [`DurableState::apply`] hands them out for the archive.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -99,7 +99,7 @@ impl Holder {
 
 /// The state that durable records add up to.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Fold {
+pub struct DurableState {
     /// This log's lineage; `None` before its first record.
     pub lineage: Option<Lineage>,
     /// The log's birth.
@@ -136,7 +136,11 @@ pub struct Fold {
     pub dismissed: Option<(usize, Operator)>,
 }
 
-impl Fold {
+/// The former name of [`DurableState`].
+#[deprecated(note = "use `DurableState`")]
+pub type Fold = DurableState;
+
+impl DurableState {
     /// Applies one durable record. If that finishes a transaction, returns its outcome for the archive.
     pub fn apply(&mut self, record: Record) -> Option<Arc<Outcome>> {
         match record {

@@ -7,9 +7,9 @@ use crate::Millis;
 /// A set of timers, ordered by due time and then by value. Each time has its own queue, because after a start all
 /// branches in doubt may share one time.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Agenda<T>(BTreeMap<Millis, VecDeque<T>>);
+pub(crate) struct TimerQueue<T>(BTreeMap<Millis, VecDeque<T>>);
 
-impl<T: Ord> Agenda<T> {
+impl<T: Ord> TimerQueue<T> {
     pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
     }
@@ -66,18 +66,18 @@ mod tests {
 
     #[test]
     fn what_is_due_comes_in_the_order_of_its_time_and_then_of_itself() {
-        let mut agenda = Agenda::new();
+        let mut timers = TimerQueue::new();
         for (at, due) in [(5, 'c'), (3, 'b'), (5, 'a'), (3, 'd'), (5, 'a'), (9, 'e')] {
-            agenda.insert(at, due);
+            timers.insert(at, due);
         }
-        agenda.remove(3, &'d');
-        agenda.remove(3, &'x');
-        agenda.remove(4, &'b');
-        assert_eq!(agenda.next(), Some(3));
-        let due = core::iter::from_fn(|| agenda.pop_due(5));
+        timers.remove(3, &'d');
+        timers.remove(3, &'x');
+        timers.remove(4, &'b');
+        assert_eq!(timers.next(), Some(3));
+        let due = core::iter::from_fn(|| timers.pop_due(5));
         assert_eq!(due.collect::<Vec<_>>(), ['b', 'a', 'c']);
-        assert_eq!(agenda.next(), Some(9));
-        agenda.clear();
-        assert_eq!(agenda.next(), None);
+        assert_eq!(timers.next(), Some(9));
+        timers.clear();
+        assert_eq!(timers.next(), None);
     }
 }
