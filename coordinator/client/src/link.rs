@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use covenant_net::{Credentials, Dialer, Role};
+use covenant_rules::Backoff;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
@@ -309,14 +310,14 @@ pub fn bounded<T>(message: T, until: Instant) -> Request<T> {
     request
 }
 
-/// `base * 2^(attempt - 1)`, capped, minus a random jitter of up to half.
+/// The pause after a failed attempt. Attempts count from 1.
 fn pause(attempt: u32) -> Duration {
-    let full = RETRY_BASE_MS
-        .saturating_mul(1 << (attempt - 1).min(16))
-        .min(RETRY_CAP_MS);
+    let backoff = Backoff {
+        base_ms: RETRY_BASE_MS,
+        cap_ms: RETRY_CAP_MS,
+    };
     // Without random numbers, callers still retry, but without jitter.
-    let random = getrandom::u64().unwrap_or(0);
-    Duration::from_millis(full - random % (full / 2 + 1))
+    backoff.random_pause(attempt - 1, getrandom::u64().unwrap_or(0))
 }
 
 #[cfg(test)]

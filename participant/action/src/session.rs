@@ -7,6 +7,7 @@ use std::time::Duration;
 use covenant_client::{Link, RETRY_BASE_MS, RETRY_CAP_MS, Role};
 use covenant_proto::v1::action_service_client::ActionServiceClient;
 use covenant_proto::v1::*;
+use covenant_rules::Backoff;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -18,6 +19,10 @@ use crate::Error;
 use crate::barrier::{Report, Row, is_failure};
 use crate::history::{self, Bounds, Columns};
 
+const BACKOFF: Backoff = Backoff {
+    base_ms: RETRY_BASE_MS,
+    cap_ms: RETRY_CAP_MS,
+};
 const ACTIONS_AT_ONCE: usize = 8;
 const POLL: Duration = Duration::from_millis(100);
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,8 +67,7 @@ pub(crate) async fn serve(name: &str, coordinator: &str, store: impl Store) -> R
         if failures.is_multiple_of(30) {
             tracing::warn!(service = name, coordinator, %error, "not serving actions; trying again");
         }
-        let pause = (RETRY_BASE_MS << failures.min(16)).min(RETRY_CAP_MS);
-        let mut pause = Duration::from_millis(fastrand::u64(pause / 2..=pause));
+        let mut pause = BACKOFF.random_pause(failures, fastrand::u64(..));
         if let Error::Coordinator(status) = &error {
             pause = link.pause_after(status, pause);
         }

@@ -1,8 +1,12 @@
-//! Capped exponential back-off whose jitter is a hash, so that the same run gives the same times.
+//! Capped exponential backoff with jitter, for the state machines and for every retry loop around them.
+
+use core::time::Duration;
 
 use crate::{Millis, Xid};
 
-/// A schedule of pauses: `base * 2^delivery`, at most `cap`, minus a jitter of up to a quarter.
+/// A schedule of pauses between retries. Each pause is twice as long as the one before, up to a cap.
+///
+/// Jitter shortens a pause, so that peers that failed together do not retry together. Retries count from 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Backoff {
     /// The first pause.
@@ -12,19 +16,36 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The pause after delivery number `delivery` (from 0) of a message about `xid` to `whom`. At least 1 ms.
+    /// The pause without jitter: `base_ms * 2^retry`, at most `cap_ms` and at least 1 ms.
+    #[must_use]
+    pub fn full_pause(&self, retry: u32) -> Millis {
+        let doubled = self.base_ms.saturating_mul(1 << retry.min(32));
+        doubled.clamp(1, self.cap_ms.max(1))
+    }
+
+    /// The pause after delivery number `delivery` of a message about `xid` to `whom`, shortened by up to a quarter.
+    ///
+    /// The jitter is a hash of the arguments, so that the same run of a state machine gives the same times.
     #[must_use]
     pub fn pause(&self, xid: Xid, whom: &str, delivery: u32) -> Millis {
-        let full = self
-            .base_ms
-            .saturating_mul(1 << delivery.min(32))
-            .clamp(1, self.cap_ms.max(1));
-        full - spread(xid, whom, delivery) % (full / 4 + 1)
+        self.jittered(delivery, 4, jitter_hash(xid, whom, delivery))
+    }
+
+    /// The pause shortened by up to half. The caller supplies a `random` number, because this crate has none.
+    #[must_use]
+    pub fn random_pause(&self, retry: u32, random: u64) -> Duration {
+        Duration::from_millis(self.jittered(retry, 2, random))
+    }
+
+    /// The full pause, minus up to `1 / divisor` of it.
+    fn jittered(&self, retry: u32, divisor: u64, random: u64) -> Millis {
+        let full = self.full_pause(retry);
+        full - random % (full / divisor + 1)
     }
 }
 
 /// Hashes the arguments, 64 bits at a time. The result is well spread, and the same on every platform.
-fn spread(xid: Xid, whom: &str, delivery: u32) -> u64 {
+fn jitter_hash(xid: Xid, whom: &str, delivery: u32) -> u64 {
     let mix = |hash: u64, word: u64| {
         let hash = (hash ^ word).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         hash ^ (hash >> 29)
@@ -47,6 +68,8 @@ fn spread(xid: Xid, whom: &str, delivery: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use alloc::collections::BTreeSet;
+
     use super::*;
     use crate::{Incarnation, Lineage};
 
@@ -70,12 +93,27 @@ mod tests {
     }
 
     #[test]
+    fn a_random_pause_takes_every_value_from_half_of_the_full_pause_to_all_of_it() {
+        let backoff = Backoff {
+            base_ms: 25,
+            cap_ms: 1_000,
+        };
+        for (retry, full) in [(0, 25), (2, 100), (5, 800), (6, 1_000), (u32::MAX, 1_000)] {
+            assert_eq!(backoff.full_pause(retry), full);
+            let randoms = (0..2_000).chain([u64::MAX]);
+            let pauses = randoms.map(|random| backoff.random_pause(retry, random));
+            let expected = (full.div_ceil(2)..=full).map(Duration::from_millis);
+            assert_eq!(BTreeSet::from_iter(pauses), BTreeSet::from_iter(expected));
+        }
+    }
+
+    #[test]
     fn jitter_differs_by_branch_and_delivery() {
         let backoff = Backoff {
             base_ms: 100_000,
             cap_ms: 100_000,
         };
-        let pauses: alloc::collections::BTreeSet<_> = (0..50)
+        let pauses: BTreeSet<_> = (0..50)
             .map(|delivery| backoff.pause(XID, "a", delivery))
             .collect();
         assert!(pauses.len() > 45, "{pauses:?}");

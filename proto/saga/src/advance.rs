@@ -1,7 +1,7 @@
 //! Decides what a saga does next: which steps begin, which are given up, and when it ends (G6 to G8).
 
 use covenant_proto::v1::{SagaNoteKind as Note, SagaProblem, SagaState, StepKind, StepState};
-use covenant_rules::{Millis, UnixMillis};
+use covenant_rules::{Backoff, Millis, UnixMillis};
 
 use crate::Saga;
 use crate::answers::REJOIN_MS;
@@ -120,8 +120,11 @@ impl Saga {
 
     fn backoff(&self, at: usize) -> Millis {
         let first = or_default(self.step(at).backoff_ms, DEFAULT_BACKOFF_MS);
-        let doubled = first << self.run(at).tries.saturating_sub(1).min(16);
-        doubled.min(MAX_DOUBLED_BACKOFF_MS).max(first)
+        let backoff = Backoff {
+            base_ms: first,
+            cap_ms: first.max(MAX_DOUBLED_BACKOFF_MS),
+        };
+        backoff.full_pause(self.run(at).tries.saturating_sub(1))
     }
 
     /// When a waiting run's next try is due. The stored time is too late if the clock has been set back since.

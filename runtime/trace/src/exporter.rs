@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use covenant_rules::Backoff;
 use http::Uri;
 use opentelemetry_otlp::ExporterBuildError;
 use opentelemetry_sdk::trace::SpanData;
@@ -22,9 +23,11 @@ pub const MAX_BATCH: usize = 512;
 /// The default maximum time that a span waits for its batch to fill.
 pub const PERIOD: Duration = Duration::from_millis(500);
 
-/// The pause before the first retry of a batch; it doubles up to the maximum.
-const FIRST_BACKOFF: Duration = Duration::from_millis(200);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// The pauses between the retries of a batch.
+const BACKOFF: Backoff = Backoff {
+    base_ms: 200,
+    cap_ms: 10_000,
+};
 
 /// The value that turns exporting off, given in place of a collector's address.
 pub const OFF: &str = "off";
@@ -185,7 +188,7 @@ impl Sender {
     async fn send(&mut self, batch: Vec<SpanData>) {
         let spans = batch.len() as u64;
         let request = self.client.request(batch);
-        let mut backoff = FIRST_BACKOFF;
+        let mut retry = 0;
         let dropped = loop {
             let is_last_try = self.ending.has_changed().is_err() || self.waiting.capacity() == 0;
             match self.client.export(request.clone()).await {
@@ -193,10 +196,10 @@ impl Sender {
                 Export::Refused => break spans,
                 Export::Retry { after } => tokio::time::sleep(after).await,
             }
-            // Wait 50% to 100% of the backoff, so that many processes do not retry at once.
-            let jittered = backoff.mul_f64(0.5 + (new_span_id() % 500) as f64 / 1_000.0);
-            let _ = tokio::time::timeout(jittered, self.ending.changed()).await;
-            backoff = MAX_BACKOFF.min(backoff * 2);
+            // A span id is a random number.
+            let pause = BACKOFF.random_pause(retry, new_span_id());
+            let _ = tokio::time::timeout(pause, self.ending.changed()).await;
+            retry = retry.saturating_add(1);
             if is_last_try {
                 break spans;
             }

@@ -40,16 +40,16 @@ const CRATES: &str = "
     postgres-server:
     sim: codec fault ledger rules
     bench: rules
-    client: net proto
+    client: net proto rules
     kit: net client codec journal ledger postgres-server proto rules shop
     loadtest: net pki client codec fault journal kit monitor postgres-server proto
     operator: client codec kit proto saga
     page: client kit net notify operator reconcile
     reconcile: notify client codec kit proto rules
     conformance: client codec fault kit proto rules
-    relay: client codec fault monitor net outbox postgres proto
-    notify: client kit monitor net postgres outbox relay
-    action: client postgres proto
+    relay: client codec fault monitor net outbox postgres proto rules
+    notify: client kit monitor net postgres outbox relay rules
+    action: client postgres proto rules
     outbox: proto
     model: rules
     house:

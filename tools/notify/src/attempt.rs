@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use covenant_client::UnixMillis;
+use covenant_rules::Backoff;
 
 use crate::message::one_line;
 use crate::store::{Notification, State};
@@ -12,6 +13,10 @@ pub(crate) const MAX_FAILURES: u32 = 20;
 /// The same for refusals without a known reason, while the server accepts other messages.
 const MAX_UNEXPLAINED: u32 = 4;
 pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(3_600);
+const BACKOFF: Backoff = Backoff {
+    base_ms: 500,
+    cap_ms: MAX_PAUSE.as_millis() as u64,
+};
 const MAX_DETAIL_CHARS: usize = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,7 +89,7 @@ pub(crate) fn conclude(
         Cause::Outage => State::Pending,
         Cause::Unknown if row.unanswered >= max_unanswered => State::Held,
         _ if row.failures < most => {
-            let pause = Duration::from_millis(500 << row.failures)
+            let pause = Duration::from_millis(BACKOFF.full_pause(row.failures))
                 .max(*after)
                 .min(MAX_PAUSE);
             row.due_ms += pause.as_millis() as u64;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use covenant_fault::ConsumerPoint;
 use covenant_proto::v1::CommittedEvent;
+use covenant_rules::Backoff;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -13,8 +14,10 @@ use tokio_util::sync::CancellationToken;
 use crate::cloudevents::content;
 use crate::{Error, OnDead, Options, Sink, Undelivered};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff {
+    base_ms: 100,
+    cap_ms: 10_000,
+};
 /// The maximum pause that a receiver can request.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// After this many dead letters in a row, the sink is suspected rather than the events: many receivers answer a wrong
@@ -125,7 +128,7 @@ impl<'a, S: Sink> Delivery<'a, S> {
     }
 
     async fn send_one(&self, item: &mut Item, halt: &CancellationToken) -> Result<(), Error> {
-        let (mut backoff, mut failing_since) = (Backoff::default(), None);
+        let (mut retries, mut failing_since) = (Retries::default(), None);
         while !halt.is_cancelled() {
             self.options.counters.lock().attempts += 1;
             let Err(failure) = self.sink.deliver(&item.event).await else {
@@ -161,7 +164,7 @@ impl<'a, S: Sink> Delivery<'a, S> {
                     "not delivered; trying again"
                 );
             }
-            let pause = backoff.pause() + after.unwrap_or_default().min(MAX_RETRY_AFTER);
+            let pause = retries.pause() + after.unwrap_or_default().min(MAX_RETRY_AFTER);
             halt.run_until_cancelled(sleep(pause)).await;
         }
         Ok(())
@@ -207,13 +210,14 @@ impl<'a, S: Sink> Delivery<'a, S> {
     }
 }
 
-/// Pauses that double, each shortened at random by up to half.
+/// Counts the failures in a row, and gives the pause after each.
 #[derive(Default)]
-pub(crate) struct Backoff(Duration);
+pub(crate) struct Retries(u32);
 
-impl Backoff {
+impl Retries {
     pub(crate) fn pause(&mut self) -> Duration {
-        self.0 = (self.0 * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
-        self.0.mul_f64(1.0 - fastrand::f64() / 2.0)
+        let pause = BACKOFF.random_pause(self.0, fastrand::u64(..));
+        self.0 = self.0.saturating_add(1);
+        pause
     }
 }

@@ -10,7 +10,7 @@ use covenant_fault::ConsumerPoint;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::delivery::{Backoff, Delivery, Item, State};
+use crate::delivery::{Delivery, Item, Retries, State};
 use crate::letters::{Letters, MALFORMED, POLL};
 use crate::{Batch, Error, Options, Sink, Source};
 
@@ -38,14 +38,14 @@ pub async fn run(
         remembered: HashMap::new(),
     };
     let rounds = async {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::default();
         while !stopped.is_cancelled() {
             match relay.round(&mut source).await {
-                Ok(()) => backoff = Backoff::default(),
+                Ok(()) => retries = Retries::default(),
                 Err(Error::Again(why)) if why.starts_with("CONSUMER_RESET") => tracing::info!("{why}"),
                 Err(Error::Again(why)) => {
                     relay.report_stall(Some(why));
-                    stopped.run_until_cancelled(sleep(backoff.pause())).await;
+                    stopped.run_until_cancelled(sleep(retries.pause())).await;
                 }
                 Err(error) => return Err(error),
             }
