@@ -6,11 +6,10 @@
 //! acknowledged are sent again, and LOST_STATE reveals the missing ones (C12).
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::{Coordinator, DurableState};
-use crate::{Floor, Hello, Lineage, Name, Record, Xid};
+use super::Coordinator;
+use crate::{Floor, Hello, Lineage, Name, Xid};
 
 /// The maximum number of lineages (data directories) remembered per name.
 const MAX_REMEMBERED: usize = 16;
@@ -49,50 +48,6 @@ impl Acknowledged {
             if let Some(first) = others.min_by_key(|(_, above)| **above).map(|(other, _)| *other) {
                 self.0.remove(&first);
             }
-        }
-    }
-}
-
-impl DurableState {
-    /// On END: every YES voter has acknowledged, except branches that an operator's FORGET resolved.
-    pub(super) fn all_acknowledged(&mut self, xid: Xid) {
-        let Some(open) = self.open.get(&xid).filter(|_| self.lineage == Some(xid.lineage)) else {
-            return;
-        };
-        let branches = open.outcome.branches.iter();
-        let mut retired = Vec::new();
-        for branch in branches.filter(|branch| branch.voted_yes() && branch.forgotten.is_none()) {
-            // In a checkpoint the PARTICIPANT records come after END, and carry these floors themselves.
-            match (self.participants.get_mut(&branch.participant), branch.lineage) {
-                // Record nothing for a retired name: the next lineage to join is accepted in any state.
-                (Some(holder), _) if holder.is_nobody() => retired.push(branch.participant.clone()),
-                (Some(holder), Some(voter)) => holder.acknowledged.raise(voter, Floor::above(xid)),
-                (Some(_), None) | (None, _) => {}
-            }
-        }
-        for name in retired {
-            self.drop_retired(&name);
-        }
-    }
-
-    /// Adds the PARTICIPANT records of a checkpoint. The last record of a name gives its holder; earlier ones give what
-    /// other lineages acknowledged.
-    pub(super) fn participant_records(&self, records: &mut Vec<Record>) {
-        for (name, holder) in &self.participants {
-            let acknowledged = &holder.acknowledged;
-            let others = acknowledged
-                .iter()
-                .filter(|(lineage, _)| *lineage != holder.lineage);
-            let last = (holder.lineage, acknowledged.of(holder.lineage));
-            records.extend(
-                others
-                    .chain([last])
-                    .map(|(lineage, acknowledged)| Record::Participant {
-                        name: name.clone(),
-                        lineage,
-                        acknowledged,
-                    }),
-            );
         }
     }
 }

@@ -101,4 +101,25 @@ impl DurableState {
         records.extend(dismissed_by.map(|(_, by)| control(Control::Dismiss, by)));
         records.extend(after.iter().cloned().map(Record::Quarantined));
     }
+
+    /// Adds the PARTICIPANT records of a checkpoint. The last record of a name gives its holder; earlier ones give what
+    /// other lineages acknowledged.
+    fn participant_records(&self, records: &mut Vec<Record>) {
+        for (name, holder) in &self.participants {
+            let acknowledged = &holder.acknowledged;
+            let others = acknowledged
+                .iter()
+                .filter(|(lineage, _)| *lineage != holder.lineage);
+            let last = (holder.lineage, acknowledged.of(holder.lineage));
+            records.extend(
+                others
+                    .chain([last])
+                    .map(|(lineage, acknowledged)| Record::Participant {
+                        name: name.clone(),
+                        lineage,
+                        acknowledged,
+                    }),
+            );
+        }
+    }
 }

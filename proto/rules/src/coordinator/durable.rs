@@ -1,6 +1,6 @@
 //! Acts on records once they are durable. Nothing that depends on a record is sent from anywhere else (S5).
 
-use super::notes::At;
+use super::times::At;
 use super::{Coordinator, Effect, State, Timer, Transaction};
 use crate::{Decision, Lsn, Name, Outcome, Record, Wait, Xid};
 

@@ -11,8 +11,8 @@ use alloc::vec::Vec;
 use super::acknowledged::Acknowledged;
 use super::reporters::Reporters;
 use crate::{
-    BranchRecord, Control, Decision, Heuristic, Incarnation, Lineage, Name, Operator, Outcome, Quarantined,
-    Record, UnixMillis, Xid, XidMap,
+    BranchRecord, Control, Decision, Floor, Heuristic, Incarnation, Lineage, Name, Operator, Outcome,
+    Quarantined, Record, UnixMillis, Xid, XidMap,
 };
 
 /// A decided transaction that is not finished: a COMMIT without END, or with a heuristic not forgotten.
@@ -226,6 +226,27 @@ impl DurableState {
             .map_or(cleared, |(_, position)| cleared.max(*position))
     }
 
+    /// On END: every YES voter has acknowledged, except branches that an operator's FORGET resolved.
+    fn all_acknowledged(&mut self, xid: Xid) {
+        let Some(open) = self.open.get(&xid).filter(|_| self.lineage == Some(xid.lineage)) else {
+            return;
+        };
+        let branches = open.outcome.branches.iter();
+        let mut retired = Vec::new();
+        for branch in branches.filter(|branch| branch.voted_yes() && branch.forgotten.is_none()) {
+            // In a checkpoint the PARTICIPANT records come after END, and carry these floors themselves.
+            match (self.participants.get_mut(&branch.participant), branch.lineage) {
+                // Record nothing for a retired name: the next lineage to join is accepted in any state.
+                (Some(holder), _) if holder.is_nobody() => retired.push(branch.participant.clone()),
+                (Some(holder), Some(voter)) => holder.acknowledged.raise(voter, Floor::above(xid)),
+                (Some(_), None) | (None, _) => {}
+            }
+        }
+        for name in retired {
+            self.drop_retired(&name);
+        }
+    }
+
     fn forget(&mut self, xid: Xid, participant: Name, by: Option<Operator>) {
         let branch = (xid, participant);
         if let Some(entry) = self.heuristics.get_mut(&branch) {
@@ -268,7 +289,7 @@ impl DurableState {
     }
 
     /// A retired name is kept only as long as a branch or a heuristic refers to it.
-    pub(super) fn drop_retired(&mut self, name: &Name) {
+    fn drop_retired(&mut self, name: &Name) {
         if !self.participants.get(name).is_some_and(Holder::is_nobody) {
             return;
         }
@@ -403,5 +424,14 @@ fn merge(sum: Option<Heuristic>, next: Heuristic) -> Option<Heuristic> {
         None => Some(next),
         Some(sum) if sum == next => Some(sum),
         Some(_) => Some(Heuristic::Mixed),
+    }
+}
+
+/// Whether a heuristic differs from a decision.
+pub(super) fn differs(what: Heuristic, decision: Decision) -> bool {
+    match what {
+        Heuristic::Commit => decision != Decision::Commit,
+        Heuristic::Abort => decision != Decision::Abort,
+        Heuristic::Mixed | Heuristic::Hazard => true,
     }
 }

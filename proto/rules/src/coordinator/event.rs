@@ -2,44 +2,13 @@
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
-use super::{JoinRefusal, Order, SessionId, View};
+use super::{Execute, Order, RequestId, SessionId, View};
 use crate::orders::Denial;
 use crate::{
-    AbortReason, Fingerprint, Hello, Lsn, Millis, Name, Operator, Outcome, Quarantined, Record,
-    ToCoordinator, ToParticipant, Trace, TransactionId, UnixMillis, Wait, Xid,
+    AbortReason, Hello, Lsn, Millis, Name, Operator, Outcome, Quarantined, Record, ToCoordinator,
+    ToParticipant, TransactionId, UnixMillis, Xid,
 };
-
-/// Identifies one call; the machine's reply carries the same value.
-pub type RequestId = u64;
-
-/// A caller's Execute request. The driver has already checked the bounds on sizes and counts.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Execute {
-    /// The caller's id.
-    pub transaction_id: TransactionId,
-    /// When the caller first used the id.
-    pub created: UnixMillis,
-    /// The fingerprint of the request's content.
-    pub fingerprint: Fingerprint,
-    /// At least one, at most one per participant, sorted by participant.
-    pub branches: Vec<(Name, Arc<[u8]>)>,
-    /// The time allowed for the votes; at most `max_deadline_ms`.
-    pub timeout_ms: Millis,
-    /// When to answer.
-    pub wait: Wait,
-    /// The caller's trace context. Two requests that differ only here are the same request.
-    pub trace: Trace,
-}
-
-impl Execute {
-    /// The total size of its operations, in bytes.
-    #[must_use]
-    pub fn operation_bytes(&self) -> usize {
-        self.branches.iter().map(|(_, operation)| operation.len()).sum()
-    }
-}
 
 /// Everything that can happen to the coordinator.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -220,6 +189,23 @@ impl Refusal {
             value: max as u64,
         }
     }
+}
+
+/// Why a session was refused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum JoinRefusal {
+    /// Replay is not over; the participant should reconnect.
+    Recovering,
+    /// Another lineage of this name is joined and alive.
+    OtherLineageJoined,
+    /// A newer session of the same participant is joined.
+    Outdated,
+    /// A later start of this data directory, or another one with the same counter, joined before: this is a copy.
+    IncarnationConflict,
+    /// The participant has lost an attempt that it acknowledged: a backup or an older copy was put back.
+    RolledBack,
+    /// The bound `max_participants` is reached.
+    TooManyParticipants,
 }
 
 /// A problem that operators should know about. Its code is stable.

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{AlarmCode, Coordinator, DurableState, State, inquiry::InquiryAnswer};
+use super::{AlarmCode, Coordinator, DurableState, State, differs, inquiry::InquiryAnswer};
 use crate::{AbortReason, Decision, Heuristic, Lineage, Name, Outcome, Record, ToParticipant, Vote, Xid};
 
 impl Coordinator {
@@ -265,14 +265,5 @@ impl DurableState {
     pub(super) fn awaits_forget(&self, xid: Xid, participant: &Name, voter: Lineage) -> bool {
         let entry = self.heuristic_entry(xid, participant);
         entry.is_some_and(|entry| entry.lineage == voter && entry.what != Heuristic::Hazard)
-    }
-}
-
-/// Whether a heuristic differs from a decision.
-pub(super) fn differs(what: Heuristic, decision: Decision) -> bool {
-    match what {
-        Heuristic::Commit => decision != Decision::Commit,
-        Heuristic::Abort => decision != Decision::Abort,
-        Heuristic::Mixed | Heuristic::Hazard => true,
     }
 }

@@ -2,32 +2,9 @@
 
 use alloc::vec::Vec;
 
-use super::sessions::{Member, SessionId};
+use super::member::{Member, SessionId};
 use super::{AlarmCode, Coordinator, State, Timer};
-use crate::{AbortReason, Floor, Lineage, Millis, Name, Record, Xid};
-
-/// How long operators are shown that a lineage lost its name after it had acknowledged transactions: one day.
-const EXCHANGE_SHOWN_MS: Millis = 24 * 60 * 60 * 1_000;
-
-/// The lineage that lost its name after it had acknowledged transactions, and when it lost it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Exchange(Option<(Lineage, Millis)>);
-
-impl Exchange {
-    pub(super) fn is_shown(self, now: Millis) -> bool {
-        self.0.is_some_and(|(_, since)| now < since + EXCHANGE_SHOWN_MS)
-    }
-
-    /// Notes that `lineage` takes the name. `mistaken` is the previous holder, if it had acknowledged transactions.
-    /// Only the first lineage to lose the name is remembered, even if several wrong ones follow.
-    fn taken(&mut self, lineage: Lineage, mistaken: Option<Lineage>, now: Millis) {
-        if self.0.is_some_and(|(former, _)| former == lineage) {
-            self.0 = None;
-        } else if !self.is_shown(now) {
-            self.0 = mistaken.map(|former| (former, now));
-        }
-    }
-}
+use crate::{AbortReason, Floor, Lineage, Name, Record, Xid};
 
 impl Coordinator {
     /// Sets or cancels the timer after which a lineage that joined for decisions only takes the name. The holder gets

@@ -7,6 +7,7 @@
 //! what the archive knows (`known`).
 
 mod acknowledged;
+mod attempt;
 mod checkpoint;
 mod delivery;
 mod durable;
@@ -17,14 +18,17 @@ mod heuristics;
 mod holder;
 mod idempotency;
 mod inquiry;
+mod member;
 mod notes;
 mod operators;
 mod quarantine;
 mod reporters;
+mod request;
 mod retention;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod times;
 mod transaction;
 mod undecidable;
 mod unforced;
@@ -35,15 +39,17 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub use acknowledged::Acknowledged;
+pub use attempt::State;
 #[expect(deprecated, reason = "the released name stays public")]
 pub use durable_state::Fold;
 pub use durable_state::{Cleared, DurableState, HeuristicEntry, Holder, Open, Resolved};
-pub use event::{Alarm, AlarmCode, Effect, Event, Execute, Refusal, Reply, RequestId};
-pub use notes::{MAX_NOTED_RETRIES, Moment, Timeline};
-pub use operators::Order;
+pub use event::{Alarm, AlarmCode, Effect, Event, JoinRefusal, Refusal, Reply};
+pub use member::SessionId;
+pub use notes::{Moment, Timeline};
+pub use request::{Execute, Order, RequestId};
 pub use retention::Archived;
-pub use sessions::{JoinRefusal, ParticipantView, SessionId};
-pub use transaction::State;
+pub use sessions::ParticipantView;
+pub use times::MAX_NOTED_RETRIES;
 pub use undecidable::UndecidableBranch;
 pub use view::{BranchView, Overview, View};
 
@@ -53,13 +59,14 @@ use crate::{
     Floor, Incarnation, Limits, Lineage, Lsn, Millis, Name, Noted, Outcome, Quarantined, Record,
     ToParticipant, UnixMillis, Xid, XidMap,
 };
+use attempt::Transaction;
+use durable_state::differs;
 use forgetting::Walk;
-use heuristics::differs;
+use member::Member;
 use notes::Ended;
 use quarantine::Quarantine;
 use retention::Retention;
-use sessions::{Member, Session};
-use transaction::Transaction;
+use sessions::Session;
 use unforced::Unforced;
 
 /// The inputs of a start, other than the log's records.

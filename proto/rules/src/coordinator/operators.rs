@@ -3,48 +3,20 @@
 //! FORGET, RESOLVED and SUSPECT_CLEARED have their own records; every other order is a CONTROL record. An Abort order
 //! that no longer applies once its record is durable is refused then. The record says only that it was given.
 
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{Coordinator, Member, Refusal, Reply, RequestId, State};
+use super::{Coordinator, Member, Order, Refusal, Reply, RequestId, State};
 use crate::orders::{
     AttemptState, Case, Denial, DrainState, HeuristicState, LogState, NameState, QuarantineState,
     RecordState, RetentionState, judge,
 };
-use crate::{AbortReason, Control, Decision, Lineage, Name, Operator, Outcome, Record, Wait, Xid};
+use crate::{AbortReason, Control, Lineage, Name, Operator, Outcome, Record, Wait, Xid};
 
 const LOSS_BEING_RECORDED: Denial = Denial {
     code: "NEW_LOSS",
     why: "a participant has just shown that more of the log was lost",
     instead: "look at the status again, and then decide again",
 };
-
-/// An operator's order.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Order {
-    /// Let the heuristic of a branch be forgotten (C13).
-    Forget {
-        /// The attempt.
-        xid: Xid,
-        /// Whose branch.
-        participant: Name,
-    },
-    /// Decide an attempt whose record does not decode (Q1, Q3).
-    Decide {
-        /// The attempt.
-        xid: Xid,
-        /// The answer that its participants get from now on.
-        decision: Decision,
-        /// With COMMIT, the participants that commit. All others are answered ABORT.
-        participants: Vec<Name>,
-        /// The archived outcome of the attempt, if any.
-        known: Option<Arc<Outcome>>,
-    },
-    /// Take new work again, although the end of the log was lost.
-    ClearSuspect,
-    /// An order whose record is CONTROL.
-    Control(Control),
-}
 
 impl Coordinator {
     pub(super) fn operate(&mut self, request: RequestId, order: Order, by: Operator) {

@@ -1,41 +1,16 @@
 //! Admits, replaces and refuses participants' sessions, and routes their messages (section 8).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::hash::{Hash, Hasher};
 use core::ops::Bound;
 
-use super::holder::Exchange;
-use super::transaction::Branch;
-use super::undecidable::{Cause, Undecidable};
-use super::{Acknowledged, AlarmCode, Coordinator, Effect, State};
+use super::attempt::Branch;
+use super::member::{Member, SessionId};
+use super::undecidable::Cause;
+use super::{AlarmCode, Coordinator, Effect, JoinRefusal, State};
 use crate::{
     Hello, Incarnation, Lineage, Lsn, Millis, Name, Noted, Outcome, Record, Seen, ToCoordinator, UnixMillis,
-    Xid, XidMap,
+    Xid,
 };
-
-/// Identifies one participant stream. The driver assigns it and never reuses it.
-pub type SessionId = u64;
-
-/// Why a session was refused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum JoinRefusal {
-    /// Replay is not over; the participant should dial again.
-    Recovering,
-    /// Another lineage of this name is joined and alive.
-    OtherLineageJoined,
-    /// A newer session of the same participant is joined.
-    Outdated,
-    /// A later start of this data directory, or another one with the same counter, joined before: this is a copy.
-    IncarnationConflict,
-    /// The participant has lost an attempt that it acknowledged: a backup or an older copy was put back.
-    RolledBack,
-    /// The bound `max_participants` is reached.
-    TooManyParticipants,
-}
-
-/// The maximum number of lineages (data directories) per name whose highest start is remembered.
-const MAX_REMEMBERED_LINEAGES: usize = 16;
 
 /// One live session.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -44,109 +19,6 @@ pub(super) struct Session {
     pub(super) lineage: Lineage,
     pub(super) incarnation: Incarnation,
     connection: u64,
-}
-
-/// The highest start of each lineage that joined under one name.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Starts(BTreeMap<Lineage, Incarnation>);
-
-impl Hash for Starts {
-    /// Hashes nothing. The value matters only for copied data directories, which the model lacks, and hashing it would
-    /// multiply the model's states.
-    fn hash<H: Hasher>(&self, _: &mut H) {}
-}
-
-impl Starts {
-    /// Whether this lineage joined before with a higher counter, or with the same counter and other bits.
-    fn show_a_copy(&self, lineage: Lineage, said: Incarnation) -> bool {
-        let highest = self.0.get(&lineage);
-        highest.is_some_and(|highest| said != *highest && said.counter <= highest.counter)
-    }
-
-    /// Notes a start that joined. At the bound, drops a lineage other than this one and the holder.
-    fn remember(&mut self, lineage: Lineage, incarnation: Incarnation, holder: Lineage) {
-        self.0.insert(lineage, incarnation);
-        if self.0.len() > MAX_REMEMBERED_LINEAGES {
-            let mut others = self.0.keys().copied();
-            if let Some(gone) = others.find(|other| *other != lineage && *other != holder) {
-                self.0.remove(&gone);
-            }
-        }
-    }
-}
-
-/// What the coordinator keeps for one participant name.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Member {
-    /// The lineage that holds the name.
-    pub(super) lineage: Lineage,
-    /// Live sessions, by lineage.
-    pub(super) sessions: BTreeMap<Lineage, SessionId>,
-    /// When the wait for the holder ends, while another lineage is joined for decisions only.
-    pub(super) holder_awaited: Option<Millis>,
-    /// The highest start of each lineage that joined since the coordinator started. It outlives the session.
-    starts: Starts,
-    /// What was acknowledged under this name.
-    pub(super) acknowledged: Acknowledged,
-    /// Attempts for which it may still get a PREPARE, or a COMMIT that it has not acknowledged.
-    pub(super) owed: XidMap<()>,
-    /// Bytes of the operations that undecided transactions hold for it.
-    pub(super) operation_bytes: usize,
-    /// From PREPARE to the vote, smoothed, in sixteenths of a millisecond.
-    pub(super) round_trip: Noted<Option<Millis>>,
-    /// A Hello under this name was refused as rolled back, and none has been accepted since.
-    rolled_back: Noted<bool>,
-    /// The lineage that lost the name and should probably have it back.
-    pub(super) exchange: Noted<Exchange>,
-    /// The participant's branches that this coordinator cannot decide.
-    pub(super) undecidable: Noted<Undecidable>,
-}
-
-impl Member {
-    pub(super) fn new(lineage: Lineage) -> Self {
-        Self {
-            lineage,
-            sessions: BTreeMap::new(),
-            holder_awaited: None,
-            starts: Starts::default(),
-            acknowledged: Acknowledged::default(),
-            owed: XidMap::new(),
-            operation_bytes: 0,
-            round_trip: Noted::default(),
-            rolled_back: Noted::default(),
-            exchange: Noted::default(),
-            undecidable: Noted::default(),
-        }
-    }
-
-    /// The session of the lineage that holds the name.
-    pub(super) fn full_session(&self) -> Option<(SessionId, Lineage)> {
-        let session = self.sessions.get(&self.lineage)?;
-        Some((*session, self.lineage))
-    }
-
-    /// Whether an operator retired the name.
-    pub(super) fn is_retired(&self) -> bool {
-        self.lineage == Lineage::NOBODY
-    }
-
-    /// Forgets the name's history, so that the next lineage to join is accepted in any state.
-    pub(super) fn retire(&mut self) {
-        self.starts = Starts::default();
-        self.acknowledged = Acknowledged::default();
-        self.rolled_back = Noted::default();
-        self.exchange = Noted::default();
-    }
-
-    /// Whether nothing is owed to it, and it has no session.
-    pub(super) fn is_idle(&self) -> bool {
-        self.owed.is_empty() && self.sessions.is_empty()
-    }
-
-    pub(super) fn lowest_owed(&self, lineage: Lineage) -> Option<Xid> {
-        let mut owed = self.owed.iter().map(|(xid, ())| xid);
-        owed.find(|xid| xid.lineage == lineage)
-    }
 }
 
 /// A participant as operators see it.

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::transaction::{Branch, Transaction};
+use super::attempt::{Branch, Transaction};
 use super::{Coordinator, State, differs};
 use crate::{
     AbortReason, BranchRecord, BranchState, Decision, Heuristic, Lineage, Name, NoReason, Noted, Outcome,
