@@ -5,7 +5,7 @@ use covenant_proto::v1;
 use covenant_rules::{Decision, Name, Operator, TransactionId, UnixMillis, Xid};
 use prost::Message;
 
-use crate::limits::{OPERATOR_WHO, OPERATOR_WHY};
+use crate::bounds::{OPERATOR_WHO, OPERATOR_WHY};
 
 /// One order, before it is carried out.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@ use covenant_proto::log::v1::{self as stored, ControlKind};
 use covenant_rules::{Control, Name, Record, RetentionLimits, Xid};
 
 use crate::error::required;
-use crate::record::{from_operator, operator, text};
+use crate::payload::{from_operator, operator, text};
 use crate::{Error, ids};
 
 pub(crate) fn payload(what: &Control, by: &covenant_rules::Operator) -> stored::ControlRecord {

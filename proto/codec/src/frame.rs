@@ -12,8 +12,8 @@ use bytes::Bytes;
 use covenant_proto::v1::{self, coordinator_message as coordinator, participant_message as participant};
 use covenant_rules::{Hello, Heuristic, Incarnation, Lineage, Seen, ToCoordinator, ToParticipant, Vote};
 
+use crate::bounds::{OPERATION, PROTOCOL_VERSIONS, SEEN_POSITIONS};
 use crate::error::required;
-use crate::limits::{OPERATION, PROTOCOL_VERSIONS, SEEN_POSITIONS};
 use crate::{
     Error, MAX_REASON_CODE_BYTES, MAX_REASON_DETAIL_BYTES, MAX_SEEN_POSITIONS, PROTOCOL_VERSION, ids, trace,
     words,

@@ -10,6 +10,7 @@
 //! checksum around a stored payload (covenant-journal).
 
 mod audit;
+mod bounds;
 mod control;
 mod error;
 pub mod fields;
@@ -18,6 +19,7 @@ pub mod frame;
 pub mod ids;
 mod limits;
 pub mod outcome;
+mod payload;
 pub mod record;
 pub mod trace;
 pub mod words;

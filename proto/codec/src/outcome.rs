@@ -12,10 +12,10 @@ use covenant_rules::{
     Vote, Xid,
 };
 
+use crate::bounds::{BRANCHES, REASON_CODE, REASON_DETAIL};
 use crate::error::required;
 use crate::fields::{Fields, put_bytes, put_fixed64, put_message, put_nested, put_number, put_signed};
-use crate::limits::{BRANCHES, REASON_CODE, REASON_DETAIL};
-use crate::record::read;
+use crate::payload::read;
 use crate::{Error, ids, trace, words};
 
 /// A self-contained outcome for the archive: 132 bytes for two branches with names of 8 bytes and an id of 4, of

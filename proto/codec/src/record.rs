@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use covenant_proto::log::v1::{self as stored, CoordinatorRecordKind as Kind};
 use covenant_rules::{
-    Floor, Heuristic, Lineage, Name, Operator, Outcome, Quarantined, Record, TransactionId, UnixMillis, Xid,
+    Floor, Heuristic, Lineage, Name, Outcome, Quarantined, Record, TransactionId, UnixMillis, Xid,
 };
 use prost::Message;
 
+use crate::bounds::{BRANCHES, FORMER_LINEAGES};
 use crate::error::required;
-use crate::limits::{BRANCHES, FORMER_LINEAGES, OPERATOR_WHO, OPERATOR_WHY};
+use crate::payload::{from_operator, operator, read, text};
 use crate::{Error, control, fields, ids, outcome, words};
 
 /// The kind byte and the payload of a record.
@@ -160,14 +161,6 @@ pub fn decode(
             }))
         }
     }
-}
-
-pub(crate) fn read<M: Message + Default>(message: &'static str, payload: &[u8]) -> Result<M, Error> {
-    M::decode(payload).map_err(|source| Error::Payload { message, source })
-}
-
-pub(crate) fn text(name: &Name) -> String {
-    name.as_str().to_owned()
 }
 
 fn envelope_id(text: &str) -> Result<TransactionId, Error> {
@@ -339,21 +332,5 @@ fn from_suspect_cleared_record(message: &stored::SuspectClearedRecord) -> Result
         )?,
         start: required("SuspectClearedRecord.start", known(message.start))?,
         by: from_operator(by)?,
-    })
-}
-
-pub(crate) fn operator(operator: &Operator) -> stored::StoredOperator {
-    stored::StoredOperator {
-        who: OPERATOR_WHO.cut(&operator.who),
-        why: OPERATOR_WHY.cut(&operator.why),
-    }
-}
-
-pub(crate) fn from_operator(operator: &stored::StoredOperator) -> Result<Operator, Error> {
-    OPERATOR_WHO.check("StoredOperator.who", operator.who.len())?;
-    OPERATOR_WHY.check("StoredOperator.why", operator.why.len())?;
-    Ok(Operator {
-        who: operator.who.as_str().into(),
-        why: operator.why.as_str().into(),
     })
 }

@@ -6,8 +6,8 @@ use covenant_proto::v1;
 use covenant_rules::{Decision, Heuristic, NoReason, Vote};
 
 use crate::Error;
+use crate::bounds::{REASON_CODE, REASON_DETAIL};
 use crate::error::required;
-use crate::limits::{REASON_CODE, REASON_DETAIL};
 
 /// A heuristic for the wire; `None` is NONE.
 #[must_use]

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use covenant_proto::log::v1::{SagaRecord, SagaStart};
-use covenant_proto::v1::{self, Action, ActionAnswer, SagaOrder, TraceContext};
+use covenant_proto::v1::{self, Action, ActionAnswer, HistoryRecord, SagaOrder, TraceContext};
 use covenant_rules::{Millis, Name, UnixMillis, Wait};
 
-use crate::{Key, Memory, SagaId};
+use crate::{Key, SagaId};
 
 /// The machine's bounds.
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +83,17 @@ pub struct Order {
     pub result: Vec<u8>,
     /// What the participants remember, if the saga's history is lost. Without it, RETRY and TURN_BACK trust the log.
     pub memory: Option<Memory>,
+}
+
+/// What the participants and services of one saga said when they were asked.
+#[derive(Clone, Debug, Default)]
+pub struct Memory {
+    /// The ids of the saga's steps that they remember.
+    pub records: Vec<HistoryRecord>,
+    /// Who gave no answer, and why.
+    pub unanswered: Vec<String>,
+    /// An operator has looked at those who gave no answer, and found nothing that the saga lacks.
+    pub is_vouched_for: bool,
 }
 
 /// An output of the machine. The driver must carry effects out in order.

@@ -11,18 +11,7 @@ use covenant_proto::v1::{
 };
 
 use crate::definition::stages;
-use crate::{Answer, Key, Order, Refusal, Saga};
-
-/// What the participants and services of one saga said when they were asked.
-#[derive(Clone, Debug, Default)]
-pub struct Memory {
-    /// The ids of the saga's steps that they remember.
-    pub records: Vec<HistoryRecord>,
-    /// Who gave no answer, and why.
-    pub unanswered: Vec<String>,
-    /// An operator has looked at those who gave no answer, and found nothing that the saga lacks.
-    pub is_vouched_for: bool,
-}
+use crate::{Answer, Key, Memory, Order, Refusal, Saga};
 
 /// The record that decides each run, with its attempt. Forward runs sort first.
 type Known<'a> = BTreeMap<(bool, u32), (u32, &'a HistoryRecord)>;

@@ -2,9 +2,15 @@
 
 use std::fmt;
 use std::io::Write;
-use std::str::FromStr;
 
-use crate::Error;
+/// The coordinator's crash points for sagas. Each record has two: after it is written, and after it is forced.
+pub const SAGA_POINTS: [[&str; 2]; 5] = [
+    ["s.start.appended", "s.start.forced"],
+    ["s.step.appended", "s.step.forced"],
+    ["s.back.appended", "s.back.forced"],
+    ["s.stuck.appended", "s.stuck.forced"],
+    ["s.end.appended", "s.end.forced"],
+];
 
 macro_rules! crash_points {
     ($($(#[$doc:meta])* $point:ident = $name:literal,)*) => {
@@ -135,18 +141,6 @@ impl CrashPoint {
 impl fmt::Display for CrashPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
-    }
-}
-
-impl FromStr for CrashPoint {
-    type Err = Error;
-
-    /// Takes a name of section 9; the error lists them all.
-    fn from_str(name: &str) -> Result<Self, Error> {
-        let known = Self::ALL.iter().copied().find(|point| point.name() == name);
-        known.ok_or_else(|| Error::UnknownName {
-            name: name.to_owned(),
-        })
     }
 }
 

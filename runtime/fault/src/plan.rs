@@ -1,15 +1,8 @@
 //! Parses and holds the crash points at which a process is to end.
 
-use crate::{CrashPoint, Error, Side};
+use std::str::FromStr;
 
-/// The coordinator's crash points for sagas. Each record has two: after it is written, and after it is forced.
-pub const SAGA_POINTS: [[&str; 2]; 5] = [
-    ["s.start.appended", "s.start.forced"],
-    ["s.step.appended", "s.step.forced"],
-    ["s.back.appended", "s.back.forced"],
-    ["s.stuck.appended", "s.stuck.forced"],
-    ["s.end.appended", "s.end.forced"],
-];
+use crate::{CrashPoint, Error, SAGA_POINTS, Side};
 
 /// The armed crash points of a process; none by default.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -83,6 +76,18 @@ impl CrashPlan {
         self.armed
             .iter()
             .any(|(armed, only)| *armed == point && (only.is_none() || only.as_deref() == transaction_id))
+    }
+}
+
+impl FromStr for CrashPoint {
+    type Err = Error;
+
+    /// Takes a name of section 9; the error lists them all.
+    fn from_str(name: &str) -> Result<Self, Error> {
+        let known = Self::ALL.iter().copied().find(|point| point.name() == name);
+        known.ok_or_else(|| Error::UnknownName {
+            name: name.to_owned(),
+        })
     }
 }
 

@@ -12,25 +12,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::client::{Client, Export};
-use crate::{Span, Variables, new_span_id};
-
-/// The default maximum of queued spans, which take a few MiB.
-pub const MAX_QUEUED: usize = 8_192;
-
-/// The default maximum of spans in one batch.
-pub const MAX_BATCH: usize = 512;
-
-/// The default maximum time that a span waits for its batch to fill.
-pub const PERIOD: Duration = Duration::from_millis(500);
+use crate::{Span, Variables, is_endpoint, new_span_id};
 
 /// The pauses between the retries of a batch.
 const BACKOFF: Backoff = Backoff {
     base_ms: 200,
     cap_ms: 10_000,
 };
-
-/// The value that turns exporting off, given in place of a collector's address.
-pub const OFF: &str = "off";
 
 /// An invalid collector address.
 #[derive(Debug, thiserror::Error)]
@@ -92,12 +80,6 @@ impl Spans {
             dropped: self.counts.dropped.load(Ordering::Relaxed),
         }
     }
-}
-
-/// Whether the text is a valid `http://` or `https://` URL for a collector.
-#[must_use]
-pub fn is_endpoint(text: &str) -> bool {
-    matches!(text.split_once("://"), Some(("http" | "https", _))) && text.parse::<Uri>().is_ok()
 }
 
 /// Sends the spans of a process until it is ended or dropped.
@@ -216,7 +198,7 @@ mod tests {
     use covenant_rules::TraceContext;
 
     use super::*;
-    use crate::Kind;
+    use crate::{Kind, MAX_QUEUED};
 
     #[tokio::test]
     async fn while_a_collector_hangs_so_many_spans_wait_and_the_others_are_counted() {

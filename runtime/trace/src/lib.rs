@@ -10,9 +10,11 @@
 
 mod client;
 mod exporter;
+mod settings;
 mod span;
 mod variables;
 
-pub use exporter::{Error, Exporter, Figures, MAX_BATCH, MAX_QUEUED, OFF, PERIOD, Spans, is_endpoint};
+pub use exporter::{Error, Exporter, Figures, Spans};
+pub use settings::{MAX_BATCH, MAX_QUEUED, OFF, PERIOD, is_endpoint};
 pub use span::{Kind, Span, new_span_id};
 pub use variables::Variables;
