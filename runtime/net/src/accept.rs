@@ -14,10 +14,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-use crate::connection::{Control, Io, Socket};
 use crate::credentials::Trust;
 use crate::limits::{MAX_CONNECTIONS, MAX_HANDSHAKES_PER_SECOND, MAX_STRANGERS, STRANGER_TIMEOUT};
-use crate::verify::{Chain, in_words};
+use crate::socket::{Control, Io, Socket};
+use crate::tls::{Chain, failed_handshake, not_tls};
 use crate::{Connection, Denied, Gate, Visitor};
 
 /// The first byte of every TLS handshake. HTTP begins with a letter.
@@ -183,7 +183,8 @@ impl Port {
         };
         // Count only gRPC. HTTP probes may keep using clear text, which would hide that all clients use TLS.
         let ended = if self.protocol == b"h2" {
-            self.gate.counting(&visitor, lasts).await
+            let certificate = visitor.certificate.clone();
+            self.gate.counting(visitor.has_tls(), certificate, lasts).await
         } else {
             lasts.await
         };
@@ -228,15 +229,6 @@ impl Port {
     }
 }
 
-pub(crate) fn not_tls() -> Denied {
-    let way = "use http:// in the address, or start the server with --tls-dir";
-    Denied::new(
-        "NOT_TLS",
-        "the client speaks TLS, and the server only clear text",
-        way,
-    )
-}
-
 /// Why a handshake failed; `None` if the peer just left.
 fn explain(error: &io::Error) -> Option<Denied> {
     let cause = error.get_ref()?;
@@ -272,11 +264,4 @@ fn explain(error: &io::Error) -> Option<Denied> {
         format!("a client refused this server's certificate ({alert:?}): {why}"),
         way,
     ))
-}
-
-pub(crate) fn failed_handshake(error: &rustls::Error) -> Denied {
-    let way = "check the port; both sides need TLS 1.2 or 1.3, and the key of their own certificate, which must be P-256, \
-               P-384, Ed25519 or RSA";
-    let error = in_words(error);
-    Denied::new("TLS_HANDSHAKE", format!("the TLS handshake failed: {error}"), way)
 }

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tonic::metadata::AsciiMetadataValue;
 
 use crate::access::Access;
 use crate::files::{Stamp, bearer};
 use crate::limits::RELOAD_PERIOD;
-use crate::verify::{Authorities, Own, Wanted};
+use crate::verify::{Authorities, Own, Wanted, verify};
 use crate::{Certificate, Denied, Files, FilesError, Peer, Role, lock, token_hash, unsupported};
 
 /// After this many periods, files that could not be used are read again although they have not changed.
@@ -69,6 +70,15 @@ impl Trust {
             new.own.clone_from(&self.own);
         }
         new
+    }
+
+    /// Verifies a chain against the current authorities and revocations; see [`verify`].
+    pub(crate) fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        server: Option<&Wanted>,
+    ) -> Result<Certificate, Denied> {
+        verify(self.authorities.as_deref(), &self.access.revoked, chain, server)
     }
 
     /// The code with which a peer that has the same files would refuse `own` as a client's certificate.

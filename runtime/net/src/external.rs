@@ -18,8 +18,8 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 use tonic::transport::Channel;
 use x509_parser::certificate::X509Certificate;
 
+use crate::tls::PROVIDER;
 use crate::unsupported;
-use crate::verify::PROVIDER;
 
 /// How long a channel waits for a connection and its handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,7 +14,8 @@ use tonic::metadata::AsciiMetadataValue;
 use crate::Certificate;
 use crate::access::Access;
 use crate::limits::MAX_FILE_BYTES;
-use crate::verify::{Authorities, Own, PROVIDER, in_words};
+use crate::tls::{PROVIDER, in_words};
+use crate::verify::{Authorities, Own};
 
 /// Where a process's credentials are. The default is none: clear text only.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]

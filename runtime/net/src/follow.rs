@@ -1,6 +1,6 @@
 //! Keeps a dialer connected to the coordinator that owns the cluster's log.
 //!
-//! A single address is dialled directly until it answers NOT_OWNER. In a cluster, a dial searches for the owner, or
+//! A single address is used directly until it answers NOT_OWNER. In a cluster, the client searches for the owner, or
 //! else uses a standby. A refusing or silent connection is cut only when another member says it is the owner.
 
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 use tower::BoxError;
 
-use crate::connection::Control;
-use crate::dial::{Opened, resolve};
+use crate::connector::{Connector, Opened, resolve};
 use crate::search::{Answer, Found, Member, POLL, search};
-use crate::{Denied, Dialer, lock};
+use crate::socket::Control;
+use crate::{Denied, lock};
 
-/// How long a dial waits for an owner. Clients allow a second for the whole dial.
-const DIAL_SEARCH: Duration = Duration::from_millis(600);
+/// How long a connection attempt waits for an owner. Clients allow a second for the whole attempt.
+const CONNECT_SEARCH: Duration = Duration::from_millis(600);
 
 /// A search restarts after this time, with new connections and new DNS answers.
 const WATCH_SEARCH: Duration = Duration::from_secs(1);
@@ -61,60 +61,41 @@ pub(crate) struct Follower {
     given: Vec<Uri>,
     last_owner: Mutex<Option<Uri>>,
     is_cluster: AtomicBool,
-    has_raw_calls: AtomicBool,
+    pub(crate) has_raw_calls: AtomicBool,
     connection: Mutex<Arc<Control>>,
-    found: Notify,
+    pub(crate) found: Notify,
 }
 
-impl Dialer {
-    /// Dials the owner: one of these [`addresses`], or the address that a standby among them names.
-    #[must_use]
-    pub fn following(mut self, given: Vec<Uri>) -> Self {
-        self.follower = Some(Arc::new(Follower {
+impl Follower {
+    pub(crate) fn new(given: Vec<Uri>) -> Self {
+        Self {
             is_cluster: (given.len() > 1).into(),
             given,
-            ..Follower::default()
-        }));
-        self
+            ..Self::default()
+        }
     }
 
-    /// Takes note of a failed call, and returns the pause before the next try: `usual`, or at most 100 ms if a take-over may help.
-    pub fn failed(&self, status: &Status, usual: Duration) -> Duration {
-        let Some(follower) = &self.follower else {
-            return usual;
-        };
+    /// Takes note of a failed call, and returns the pause before the next try.
+    pub(crate) fn failed(&self, status: &Status, usual: Duration) -> Duration {
         let refusal = status.get_details_error_info();
         if refusal.as_ref().is_some_and(|info| info.reason == "NOT_OWNER") {
-            follower.is_cluster.store(true, Relaxed);
-            lock(&follower.connection).doubted.notify_one();
+            self.is_cluster.store(true, Relaxed);
+            lock(&self.connection).doubted.notify_one();
         }
         let would_repeat =
             refusal.is_some() && status.code() != Code::Unavailable || Denied::among(status).is_some();
-        if would_repeat || !follower.is_cluster.load(Relaxed) {
+        if would_repeat || !self.is_cluster.load(Relaxed) {
             return usual;
         }
         // The remainder keeps the jitter of `usual`.
         usual.min(POLL + Duration::from_millis((usual.as_millis() % POLL.as_millis()) as u64))
     }
 
-    /// Declares that some failed calls will not reach [`Dialer::failed`]. After a connection's first refusal, the
-    /// dialer then checks by itself whether the server is a standby.
-    pub fn expect_raw_calls(&self) {
-        if let Some(follower) = &self.follower {
-            follower.has_raw_calls.store(true, Relaxed);
-        }
-    }
-
-    /// Waits until the owner is next found.
-    pub async fn owner_found(&self) {
-        if let Some(follower) = &self.follower {
-            follower.found.notified().await;
-        }
-    }
-}
-
-impl Follower {
-    pub(crate) async fn dial(self: Arc<Self>, dialer: Dialer, mut uri: Uri) -> Result<Opened, BoxError> {
+    pub(crate) async fn connect(
+        self: Arc<Self>,
+        connector: Connector,
+        mut uri: Uri,
+    ) -> Result<Opened, BoxError> {
         let mut addresses = Vec::new();
         if !self.is_cluster.load(Relaxed) {
             addresses = resolve(&uri).await?;
@@ -123,34 +104,34 @@ impl Follower {
             self.is_cluster.fetch_or(addresses.iter().any(differ), Relaxed);
         }
         if self.is_cluster.load(Relaxed) {
-            (uri, addresses) = match self.search(&dialer, DIAL_SEARCH).await {
+            (uri, addresses) = match self.search(&connector, CONNECT_SEARCH).await {
                 Found::Owner(member) | Found::Other(member) => (member.uri, vec![member.address]),
                 Found::Nobody(error) => return Err(error),
             };
         }
-        let opened = dialer.open(&uri, &addresses).await?;
+        let opened = connector.open(&uri, &addresses).await?;
         let (control, address) = (Arc::clone(&opened.control), opened.address);
         *lock(&self.connection) = Arc::clone(&control);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = control.closed.notified() => {}
-                () = self.watch(&dialer, &uri, address, &control) => {}
+                () = self.watch(&connector, &uri, address, &control) => {}
             }
         });
         Ok(opened)
     }
 
-    async fn search(&self, dialer: &Dialer, limit: Duration) -> Found {
+    async fn search(&self, connector: &Connector, limit: Duration) -> Found {
         let last_owner = lock(&self.last_owner).clone();
-        let found = search(dialer, &self.given, last_owner, limit).await;
+        let found = search(connector, &self.given, last_owner, limit).await;
         if let Found::Owner(owner) = &found {
             *lock(&self.last_owner) = Some(owner.uri.clone());
         }
         found
     }
 
-    async fn watch(&self, dialer: &Dialer, uri: &Uri, address: SocketAddr, control: &Control) {
+    async fn watch(&self, connector: &Connector, uri: &Uri, address: SocketAddr, control: &Control) {
         while control.check().is_ok() {
             tokio::select! {
                 () = control.doubted.notified() => {}
@@ -160,22 +141,27 @@ impl Follower {
                 continue;
             }
             // This member is asked first, because a search could find it under another address.
-            let stays = match timeout(DIAL_SEARCH, Member::new(dialer, uri, address).ask(dialer)).await {
+            let stays = match timeout(
+                CONNECT_SEARCH,
+                Member::new(connector, uri, address).ask(connector),
+            )
+            .await
+            {
                 Ok(Ok(answer)) => matches!(answer, Answer::Owner),
                 Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return,
                 _ => !self.is_cluster.load(Relaxed),
             };
-            if !stays && self.wait_for_owner(dialer).await != address {
+            if !stays && self.wait_for_owner(connector).await != address {
                 control.cut("another coordinator is the owner now");
             }
             self.found.notify_waiters();
         }
     }
 
-    async fn wait_for_owner(&self, dialer: &Dialer) -> SocketAddr {
+    async fn wait_for_owner(&self, connector: &Connector) -> SocketAddr {
         self.is_cluster.store(true, Relaxed);
         loop {
-            if let Found::Owner(owner) = self.search(dialer, WATCH_SEARCH).await {
+            if let Found::Owner(owner) = self.search(connector, WATCH_SEARCH).await {
                 return owner.address;
             }
             sleep(POLL).await;
@@ -193,12 +179,4 @@ async fn silence(control: &Control) {
             periods + 1
         };
     }
-}
-
-/// Whether the bytes seem to hold a refusal, which a `Channel` does not expose: a HEADERS frame that ends its stream
-/// and begins with `:status 200` (RFC 9113, section 6.2; RFC 7541, appendix A). A false match costs one health check.
-pub(crate) fn has_refusal(bytes: &[u8]) -> bool {
-    bytes
-        .windows(7)
-        .any(|frame| matches!(frame, [0x01, 0x05, _, _, _, _, 0x88]))
 }

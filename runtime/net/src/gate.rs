@@ -1,19 +1,13 @@
-//! Guards a server's ports: decides whether clear text is allowed, checks each gRPC call's role, and counts
-//! connections.
+//! Guards a server's ports: decides whether clear text is allowed, and counts connections.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{Ready, ready};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
-
-use futures_util::future::Either;
-use tonic::Status;
 
 use crate::credentials::Trust;
 use crate::denied::MAX_LINES;
-use crate::{Certificate, Credentials, Denied, Files, FilesError, Visitor, lock, roles, unsupported};
+use crate::{Certificate, Credentials, Denied, Files, FilesError, lock, unsupported};
 
 /// The access control that all ports of a server share. The default has no TLS and trusts every peer.
 ///
@@ -204,8 +198,12 @@ impl Gate {
     }
 
     /// Counts the connection while `lasts` runs.
-    pub(crate) async fn counting<T>(&self, visitor: &Visitor, lasts: impl Future<Output = T>) -> T {
-        let is_tls = visitor.chain.is_some();
+    pub(crate) async fn counting<T>(
+        &self,
+        is_tls: bool,
+        certificate: Option<Certificate>,
+        lasts: impl Future<Output = T>,
+    ) -> T {
         if !is_tls && !self.is_open() {
             return lasts.await;
         }
@@ -213,7 +211,7 @@ impl Gate {
             is_tls,
             self.0.accepted[usize::from(is_tls)].fetch_add(1, Ordering::Relaxed),
         );
-        lock(&self.0.open).insert(key, visitor.certificate.clone());
+        lock(&self.0.open).insert(key, certificate);
         let result = lasts.await;
         lock(&self.0.open).remove(&key);
         result
@@ -264,61 +262,9 @@ fn can_serve(trust: &Trust, insecure: bool) -> Result<(), FilesError> {
                    `covenant pki issue ROLE NAME --host HOST`";
         return Err(FilesError(why.to_owned()));
     }
-    // Unlike a wrong date or a missing authority, neither waiting nor a peer's own files would mend this.
+    // Unlike a wrong date or a missing authority, neither waiting nor a peer's own files would fix this.
     match trust.denial_as_server() {
         Some(denied) if denied.code == unsupported::CODE && !insecure => Err(FilesError(denied.to_string())),
         _ => Ok(()),
     }
-}
-
-impl<S> tower::Layer<S> for Gate {
-    type Service = Guarded<S>;
-
-    fn layer(&self, services: S) -> Guarded<S> {
-        Guarded(services)
-    }
-}
-
-/// gRPC services that see only the calls which [`roles`] allows. A refused call's messages are never decoded.
-#[derive(Clone, Debug)]
-pub struct Guarded<S>(S);
-
-impl<S, Q, A> tower::Service<http::Request<Q>> for Guarded<S>
-where
-    S: tower::Service<http::Request<Q>, Response = http::Response<A>>,
-    A: Default,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(cx)
-    }
-
-    fn call(&mut self, mut request: http::Request<Q>) -> Self::Future {
-        match admit(&mut request) {
-            Ok(()) => Either::Left(self.0.call(request)),
-            Err(status) => Either::Right(ready(Ok(status.into_http()))),
-        }
-    }
-}
-
-fn admit<Q>(request: &mut http::Request<Q>) -> Result<(), Status> {
-    let visitor = request.extensions().get::<Arc<Visitor>>();
-    let visitor = visitor
-        .ok_or_else(|| Status::internal("the server must take its connections from Gate::incoming"))?;
-    // HTTP/2 may have buffered many calls before the connection was cut. Refuse them.
-    visitor.control.check()?;
-    let (path, headers) = (request.uri().path(), request.headers());
-    if path.starts_with(roles::HEALTH) {
-        // A health check needs no identity, but still counts towards `MAX_STRANGER_CALLS`.
-        drop(visitor.identify(headers));
-        return Ok(());
-    }
-    let allowed = roles::allowed(path);
-    let peer = visitor.authorize(headers, allowed.unwrap_or(crate::Role::ALL), path)?;
-    allowed.ok_or_else(|| Status::unimplemented(""))?;
-    request.extensions_mut().insert(peer);
-    Ok(())
 }

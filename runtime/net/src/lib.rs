@@ -1,4 +1,4 @@
-//! Accepts, dials and authenticates connections, with TLS, roles and tokens. `docs/operating/security.md` is the user's guide.
+//! Accepts, opens and authenticates connections, with TLS, roles and tokens. `docs/operating/security.md` is the user's guide.
 //!
 //! [`Credentials`] reload a process's files. A server puts a [`Gate`] before its ports, and a client uses a [`Dialer`].
 //! A certificate is checked on connecting, and again when the files change or it expires; a failure cuts the
@@ -11,18 +11,23 @@
 mod accept;
 mod access;
 mod connection;
+mod connector;
 mod credentials;
 mod denied;
-mod dial;
+mod dialer;
 pub mod external;
 mod files;
 mod follow;
 mod gate;
+mod guarded;
 mod identity;
 pub mod limits;
 pub mod roles;
 mod search;
 mod secret;
+mod server_check;
+mod socket;
+mod tls;
 mod unsupported;
 mod verify;
 mod visitor;
@@ -31,10 +36,11 @@ pub use access::token_hash;
 pub use connection::Connection;
 pub use credentials::Credentials;
 pub use denied::Denied;
-pub use dial::Dialer;
+pub use dialer::Dialer;
 pub use files::{Files, FilesError};
 pub use follow::addresses;
-pub use gate::{Gate, Guarded, Holder, Overview};
+pub use gate::{Gate, Holder, Overview};
+pub use guarded::Guarded;
 pub use identity::{Certificate, Identity, Peer, Role};
 pub use secret::Secret;
 pub use visitor::Visitor;

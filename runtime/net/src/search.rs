@@ -16,9 +16,9 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tonic_types::StatusExt;
 use tower::{BoxError, ServiceExt};
 
-use crate::dial::resolve;
+use crate::Denied;
+use crate::connector::{Connector, resolve};
 use crate::roles::HINT_PATH;
-use crate::{Denied, Dialer};
 
 /// The time between two questions to a member.
 pub(crate) const POLL: Duration = Duration::from_millis(50);
@@ -41,34 +41,34 @@ pub(crate) enum Answer {
 }
 
 impl Member {
-    pub(crate) fn new(dialer: &Dialer, uri: &Uri, address: SocketAddr) -> Self {
-        let dialer = dialer.clone();
-        let connector = tower::service_fn(move |uri| {
-            let dialer = dialer.clone();
-            async move { dialer.open(&uri, &[address]).await.map(|opened| opened.io) }
+    pub(crate) fn new(connector: &Connector, uri: &Uri, address: SocketAddr) -> Self {
+        let connector = connector.clone();
+        let service = tower::service_fn(move |uri| {
+            let connector = connector.clone();
+            async move { connector.open(&uri, &[address]).await.map(|opened| opened.io) }
         });
         Self {
             uri: uri.clone(),
             address,
-            channel: Endpoint::from(uri.clone()).connect_with_connector_lazy(connector),
+            channel: Endpoint::from(uri.clone()).connect_with_connector_lazy(service),
         }
     }
 
-    pub(crate) async fn ask(&self, dialer: &Dialer) -> Result<Answer, Status> {
+    pub(crate) async fn ask(&self, connector: &Connector) -> Result<Answer, Status> {
         let service = "owner".to_owned();
         let mut health = HealthClient::new(self.channel.clone());
         let checked = health
-            .check(dialer.request(HealthCheckRequest { service }))
+            .check(connector.request(HealthCheckRequest { service }))
             .await?;
         if checked.get_ref().status() == ServingStatus::Serving {
             return Ok(Answer::Owner);
         }
-        Ok(Answer::Standby(self.ask_for_hint(dialer).await))
+        Ok(Answer::Standby(self.ask_for_hint(connector).await))
     }
 
-    async fn ask_for_hint(&self, dialer: &Dialer) -> Option<Uri> {
+    async fn ask_for_hint(&self, connector: &Connector) -> Option<Uri> {
         let mut request = http::Request::post(HINT_PATH).header("content-type", "application/grpc");
-        let token = dialer.request(()).into_parts().0.into_headers();
+        let token = connector.request(()).into_parts().0.into_headers();
         request.headers_mut()?.extend(token);
         let response = self.channel.clone().oneshot(request.body(Body::empty()).ok()?);
         let status = Status::from_header_map(response.await.ok()?.headers())?;
@@ -99,13 +99,13 @@ enum Step {
 
 /// Asks the members until one is the owner, `limit` has passed, or all have answered and none is a standby.
 pub(crate) async fn search(
-    dialer: &Dialer,
+    connector: &Connector,
     given: &[Uri],
     last_owner: Option<Uri>,
     limit: Duration,
 ) -> Found {
     let look_up = |uri: Uri| async move { Step::Resolved(uri.clone(), resolve(&uri).await) }.boxed();
-    let ask = |one: Member| async move { Step::Answered(one.clone(), one.ask(dialer).await) }.boxed();
+    let ask = |one: Member| async move { Step::Answered(one.clone(), one.ask(connector).await) }.boxed();
     let mut known = given.to_vec();
     known.extend(last_owner.filter(|uri| !given.contains(uri)));
     let mut steps: FuturesUnordered<_> = known.iter().cloned().map(look_up).collect();
@@ -124,7 +124,7 @@ pub(crate) async fn search(
         };
         match step {
             Step::Resolved(uri, Ok(all)) => {
-                steps.extend(all.iter().map(|at| ask(Member::new(dialer, &uri, *at))))
+                steps.extend(all.iter().map(|at| ask(Member::new(connector, &uri, *at))))
             }
             Step::Resolved(uri, Err(error)) => failures.add(&uri, &error),
             Step::Answered(member, Ok(Answer::Owner)) => return Found::Owner(member),

@@ -123,10 +123,7 @@ fn signature(signed: &X509Certificate<'_>) -> Option<String> {
 
 fn has_usual_pss_parameters(signed: &X509Certificate<'_>) -> bool {
     let parameters = signed.signature_algorithm.parameters.as_ref();
-    let mut supported = crate::verify::PROVIDER
-        .signature_verification_algorithms
-        .all
-        .iter();
+    let mut supported = crate::tls::PROVIDER.signature_verification_algorithms.all.iter();
     parameters.is_some_and(|any| {
         !any.data.is_empty() && supported.any(|one| one.signature_alg_id().as_ref().ends_with(any.data))
     })

@@ -1,32 +1,21 @@
-//! Sets up rustls, verifies chains of certificates, and puts what is wrong with one into words.
+//! Verifies chains of certificates, and explains what is wrong with one.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    ServerConfig, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
 };
 
-use crate::credentials::Trust;
+use crate::tls::{Chain, PROVIDER, in_words, signature_checks};
 use crate::{Certificate, Denied, Role, time_text, unsupported};
-
-/// The crypto provider. Every configuration names it, so that nothing depends on the process's default.
-#[allow(
-    deprecated,
-    reason = "ring lacks post-quantum key exchange; the alternative is a heavy C build"
-)]
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
-
-pub(crate) type Chain = Vec<CertificateDer<'static>>;
 
 pub(crate) struct Authorities {
     pub(crate) certificates: Vec<Certificate>,
@@ -81,7 +70,7 @@ pub(crate) struct Own {
     /// The chain; never empty.
     pub(crate) certificates: Vec<Certificate>,
     pub(crate) chain: Chain,
-    pair: Arc<SingleCertAndKey>,
+    pub(crate) pair: Arc<SingleCertAndKey>,
 }
 
 impl Own {
@@ -113,98 +102,75 @@ pub(crate) struct Wanted {
     pub(crate) role: Option<Role>,
 }
 
-impl Trust {
-    /// Verifies a server's chain, or without `server` a client's. Returns the first certificate, with the chain's earliest expiry.
-    pub(crate) fn verify(
-        &self,
-        chain: &[CertificateDer<'_>],
-        server: Option<&Wanted>,
-    ) -> Result<Certificate, Denied> {
-        let (Some((first, rest)), Some(authorities)) = (chain.split_first(), &self.authorities) else {
-            let way = "give --tls-dir with tls.crt and tls.key (`covenant pki issue ROLE NAME`), or a token";
-            return Err(Denied::new(
-                "NO_CREDENTIALS",
-                "the client showed no certificate and no token",
-                way,
-            ));
-        };
-        let side = server.map_or("client", |_| "server");
-        let parsed: Result<Vec<_>, _> = chain.iter().map(|der| Certificate::parse(der)).collect();
-        let parsed = parsed.map_err(|why| invalid(format!("the {side}'s certificate is damaged: {why}")))?;
-        let mut shown = parsed[0].clone();
-        let it = format!("the {side}'s certificate ({shown}, serial {})", shown.serial);
-        let check = |authorities: &Authorities| match server {
-            Some(wanted) => authorities
-                .servers
-                .verify_server_cert(first, rest, &wanted.host, &[], UnixTime::now())
-                .map(drop),
-            None => authorities
-                .clients
-                .verify_client_cert(first, rest, UnixTime::now())
-                .map(drop),
-        };
-        check(authorities).map_err(|error| {
-            unsupported::explain(&error, &it, chain, &authorities.roots)
-                .unwrap_or_else(|| explain(&error, &it, &shown))
-        })?;
-        if let Some(authority) = parsed.iter().find_map(|one| authorities.expired(&one.issuer)) {
-            let cause = format!(
-                "{it} is from an authority that has expired: {}",
-                authority.expiry()
-            );
-            let way = "run `covenant pki rotate` and `covenant pki renew` and copy the new files, or correct the clock";
-            return Err(Denied::new("CERTIFICATE_EXPIRED", cause, way));
-        }
-        if parsed.iter().any(|one| self.access.revoked.contains(&one.serial))
-            || authorities.needs_revoked(&self.access.revoked, |rest| check(rest).is_ok())
-        {
-            let way = "it needs a new one (`covenant pki issue ROLE NAME`)";
-            let cause = format!("{it} is revoked, or its issuer is");
-            return Err(Denied::new("CERTIFICATE_REVOKED", cause, way));
-        }
-        if server.is_none() && shown.identities.is_empty() {
-            let roles = crate::identity::list(Role::ALL, ", ");
-            let way = format!("issue it with the URI name covenant://ROLE/NAME; the roles are {roles}");
-            return Err(Denied::new("NO_ROLE", format!("{it} names no role"), &way));
-        }
-        if let Some(role) = server
-            .and_then(|wanted| wanted.role)
-            .filter(|role| shown.is_other_than(*role))
-        {
-            let way = format!("this is the wrong address: give that of the {role}");
-            return Err(Denied::new("WRONG_ROLE", format!("{it} is not a {role}'s"), &way));
-        }
-        // Ignore expired certificates in the chain: the verification passed without them.
-        let expiries = parsed
-            .iter()
-            .map(|one| one.not_after)
-            .filter(|at| *at >= crate::now());
-        shown.not_after = expiries.fold(shown.not_after, i64::min);
-        Ok(shown)
+/// Verifies a server's chain, or without `server` a client's. Returns the first certificate, with the chain's earliest expiry.
+pub(crate) fn verify(
+    authorities: Option<&Authorities>,
+    revoked: &BTreeSet<String>,
+    chain: &[CertificateDer<'_>],
+    server: Option<&Wanted>,
+) -> Result<Certificate, Denied> {
+    let (Some((first, rest)), Some(authorities)) = (chain.split_first(), authorities) else {
+        let way = "give --tls-dir with tls.crt and tls.key (`covenant pki issue ROLE NAME`), or a token";
+        return Err(Denied::new(
+            "NO_CREDENTIALS",
+            "the client showed no certificate and no token",
+            way,
+        ));
+    };
+    let side = server.map_or("client", |_| "server");
+    let parsed: Result<Vec<_>, _> = chain.iter().map(|der| Certificate::parse(der)).collect();
+    let parsed = parsed.map_err(|why| invalid(format!("the {side}'s certificate is damaged: {why}")))?;
+    let mut shown = parsed[0].clone();
+    let it = format!("the {side}'s certificate ({shown}, serial {})", shown.serial);
+    let check = |authorities: &Authorities| match server {
+        Some(wanted) => authorities
+            .servers
+            .verify_server_cert(first, rest, &wanted.host, &[], UnixTime::now())
+            .map(drop),
+        None => authorities
+            .clients
+            .verify_client_cert(first, rest, UnixTime::now())
+            .map(drop),
+    };
+    check(authorities).map_err(|error| {
+        unsupported::explain(&error, &it, chain, &authorities.roots)
+            .unwrap_or_else(|| explain(&error, &it, &shown))
+    })?;
+    if let Some(authority) = parsed.iter().find_map(|one| authorities.expired(&one.issuer)) {
+        let cause = format!(
+            "{it} is from an authority that has expired: {}",
+            authority.expiry()
+        );
+        let way =
+            "run `covenant pki rotate` and `covenant pki renew` and copy the new files, or correct the clock";
+        return Err(Denied::new("CERTIFICATE_EXPIRED", cause, way));
     }
-}
-
-/// The error in plain words. It matches on text, because rustls exposes these causes only by name.
-pub(crate) fn in_words(error: &Error) -> String {
-    match error.to_string() {
-        text if text.contains("CaUsedAsEndEntity") => {
-            "it is marked as an authority, and needs CA:FALSE".into()
-        }
-        text if text.contains("UnsupportedCertVersion") => {
-            "the certificate is X.509 version 1, which has no roles or hosts; it must be version 3".into()
-        }
-        text if text.contains("NameConstraintViolation") => {
-            "the name constraints of one of its authorities do not allow all of its names".into()
-        }
-        text if text.contains("PathLenConstraintViolated") => {
-            "one of its authorities allows fewer intermediates below it than there are (path length)".into()
-        }
-        text if text.contains("EndEntityUsedAsCa") => "one of its issuers lacks CA:TRUE".into(),
-        text if text.contains("extended key usage") => {
-            format!("{text} (this holds for the certificate and for each intermediate)")
-        }
-        text => text,
+    if parsed.iter().any(|one| revoked.contains(&one.serial))
+        || authorities.needs_revoked(revoked, |rest| check(rest).is_ok())
+    {
+        let way = "it needs a new one (`covenant pki issue ROLE NAME`)";
+        let cause = format!("{it} is revoked, or its issuer is");
+        return Err(Denied::new("CERTIFICATE_REVOKED", cause, way));
     }
+    if server.is_none() && shown.identities.is_empty() {
+        let roles = crate::identity::list(Role::ALL, ", ");
+        let way = format!("issue it with the URI name covenant://ROLE/NAME; the roles are {roles}");
+        return Err(Denied::new("NO_ROLE", format!("{it} names no role"), &way));
+    }
+    if let Some(role) = server
+        .and_then(|wanted| wanted.role)
+        .filter(|role| shown.is_other_than(*role))
+    {
+        let way = format!("this is the wrong address: give that of the {role}");
+        return Err(Denied::new("WRONG_ROLE", format!("{it} is not a {role}'s"), &way));
+    }
+    // Ignore expired certificates in the chain: the verification passed without them.
+    let expiries = parsed
+        .iter()
+        .map(|one| one.not_after)
+        .filter(|at| *at >= crate::now());
+    shown.not_after = expiries.fold(shown.not_after, i64::min);
+    Ok(shown)
 }
 
 fn invalid(cause: String) -> Denied {
@@ -263,36 +229,7 @@ fn explain(error: &Error, it: &str, shown: &Certificate) -> Denied {
     }
 }
 
-/// The checks that a peer has the key of its certificate, which both of rustls's traits ask for.
-macro_rules! signature_checks {
-    () => {
-        signature_checks!(verify_tls12_signature);
-        signature_checks!(verify_tls13_signature);
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            PROVIDER
-                .signature_verification_algorithms
-                .supported_schemes()
-        }
-    };
-    ($check:ident) => {
-        fn $check(
-            &self,
-            message: &[u8],
-            cert: &CertificateDer<'_>,
-            signed: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            $check(
-                message,
-                cert,
-                signed,
-                &PROVIDER.signature_verification_algorithms,
-            )
-        }
-    };
-}
-
-/// Checks only that a client has its certificate's key. The chain gives no identity until [`Trust::verify`] has passed it.
+/// Checks only that a client has its certificate's key. The chain gives no identity until [`verify`] has passed it.
 #[derive(Debug)]
 struct KeyOnly;
 
@@ -312,65 +249,6 @@ impl ClientCertVerifier for KeyOnly {
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())
-    }
-
-    signature_checks!();
-}
-
-/// Verifies the server of one handshake, and keeps why it was refused.
-pub(crate) struct ServerCheck {
-    pub(crate) trust: Arc<Trust>,
-    pub(crate) wanted: Wanted,
-    pub(crate) denied: OnceLock<Denied>,
-}
-
-impl ServerCheck {
-    pub(crate) fn client_config(self: &Arc<Self>) -> Result<Arc<ClientConfig>, Error> {
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(self.clone());
-        let mut config = match &self.trust.own {
-            Some(own) => builder.with_client_cert_resolver(own.pair.clone()),
-            None => builder.with_no_client_auth(),
-        };
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        config.resumption = rustls::client::Resumption::disabled();
-        Ok(Arc::new(config))
-    }
-}
-
-impl std::fmt::Debug for ServerCheck {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.wanted.fmt(f)
-    }
-}
-
-impl ServerCertVerifier for ServerCheck {
-    fn verify_server_cert(
-        &self,
-        first: &CertificateDer<'_>,
-        rest: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Err(denied) = self
-            .trust
-            .verify(&[std::slice::from_ref(first), rest].concat(), Some(&self.wanted))
-        else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        // This chooses the alert, from which the server learns the cause.
-        Err(Error::InvalidCertificate(
-            match self.denied.get_or_init(|| denied).code {
-                "CERTIFICATE_EXPIRED" | "CERTIFICATE_NOT_YET_VALID" => CertificateError::Expired,
-                "UNKNOWN_AUTHORITY" => CertificateError::UnknownIssuer,
-                "CERTIFICATE_REVOKED" => CertificateError::Revoked,
-                "WRONG_HOST" => CertificateError::NotValidForName,
-                _ => CertificateError::ApplicationVerificationFailure,
-            },
-        ))
     }
 
     signature_checks!();

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use covenant_fault::metered::Meter;
 use http::HeaderMap;
 
-use crate::connection::Control;
 use crate::credentials::Trust;
 use crate::limits::MAX_STRANGER_CALLS;
-use crate::verify::Chain;
+use crate::socket::Control;
+use crate::tls::Chain;
 use crate::{Certificate, Denied, Gate, Peer, Role, lock, token_hash};
 
 /// The other end of an accepted connection. A gRPC request has it among its extensions, in an `Arc`.
@@ -22,7 +22,7 @@ pub struct Visitor {
     pub meter: Arc<Meter>,
     remote: SocketAddr,
     /// The certificates that the peer sent in the handshake; `None` in clear text.
-    pub(crate) chain: Option<Chain>,
+    chain: Option<Chain>,
     /// The peer's certificate, if it is valid.
     pub(crate) certificate: Option<Certificate>,
     /// The peer's identity for calls without a token.
