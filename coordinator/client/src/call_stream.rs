@@ -56,8 +56,8 @@ impl Calls {
             Ok(Ok(answered)) => answered,
             // The stream ended between the check above and `put`.
             Ok(Err(_)) => Err(never_left("the stream of calls ended")),
-            Err(_) if call.leave() => Err(never_left("no connection came up in the caller's patience")),
-            Err(_) => Err(Status::deadline_exceeded("the caller's patience ended")),
+            Err(_) if call.leave() => Err(never_left("no connection was made before the caller's timeout")),
+            Err(_) => Err(Status::deadline_exceeded("the caller's timeout expired")),
         }
     }
 }
@@ -66,7 +66,7 @@ impl Drop for Calls {
     fn drop(&mut self) {
         let stream = self.stream.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(stream) = stream {
-            stream.end(&Status::cancelled("the client is gone"));
+            stream.end(&Status::cancelled("the client was dropped"));
         }
     }
 }

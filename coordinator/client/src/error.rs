@@ -41,7 +41,7 @@ pub enum Error {
     /// The server does not implement the call: it is another kind of server, or too old. For `execute` and `abort` this
     /// is `Outcome::Unknown` instead (section 7).
     #[error(
-        "{endpoint} does not have this call, so it is another kind of server: correct the address (or it is an older version: upgrade it); nothing was changed"
+        "{endpoint} does not have this call, so it is another kind of server or an older version; correct the address, or upgrade the server; nothing was changed"
     )]
     WrongServer {
         /// The server's address.

@@ -206,7 +206,7 @@ impl Link {
             }
             Ended::Open(Why::Unanswered { last, .. }) => last,
             Ended::Open(Why::RefusedLater(refusal)) => Box::new(Status::unknown(format!(
-                "an earlier send may have been carried out; the last one was refused: {refusal}"
+                "an earlier try may have taken effect; the last one was refused: {refusal}"
             ))),
             Ended::Open(why @ (Why::Said | Why::NotUnderstood)) => {
                 unreachable!("no answer was read, and yet it is {why:?}")
@@ -246,7 +246,7 @@ impl Link {
             let status = match timeout_at(cut, CALLING.scope(self.dialer.clone(), sent)).await {
                 Ok(Ok(answer)) => return Ok(Ended::Answer(answer)),
                 Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded("the caller's patience ended"),
+                Err(_) => Status::deadline_exceeded("the caller's timeout expired"),
             };
             let refusal = Refusal::from_status(&status);
             may_have_run |= refusal.is_none() && !never_left(&status);

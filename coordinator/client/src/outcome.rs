@@ -130,11 +130,11 @@ impl Unknown {
         match self.why {
             Why::Said => {
                 "ask again for the outcome of the same id; if it stays UNKNOWN, ask the coordinator's operator and look \
-                 for the id in the participants' entries. Do not take another id for the same business"
+                 for the id in the participants' entries. Do not use a new id for the same operation"
             }
             Why::Unanswered { .. } | Why::RefusedLater(_) | Why::NotUnderstood => {
-                "ask for the outcome of the same id, or send the same id again with the same created and the same \
-                 branches. Do not take another id for the same business"
+                "ask for the outcome of the same id, or send the same id again with the same created time and the same \
+                 branches. Do not use a new id for the same operation"
             }
         }
     }
@@ -152,7 +152,11 @@ impl fmt::Display for Unknown {
                 }
             }
             Why::Unanswered { sends, last } => {
-                write!(f, "no answer to {sends} send(s), the last met {}", describe(last))
+                write!(
+                    f,
+                    "no answer to {sends} send(s); the last one failed with {}",
+                    describe(last)
+                )
             }
             Why::RefusedLater(refusal) => {
                 write!(
@@ -160,7 +164,7 @@ impl fmt::Display for Unknown {
                     "an earlier send got no answer, and a later one was refused ({refusal})"
                 )
             }
-            Why::NotUnderstood => write!(f, "the answer says no outcome that this client knows"),
+            Why::NotUnderstood => write!(f, "the answer has an outcome that this client does not know"),
         }
     }
 }

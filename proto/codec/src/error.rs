@@ -9,7 +9,7 @@ use crate::{MAX_REASON_CODE_BYTES, PROTOCOL_VERSION};
 #[non_exhaustive]
 pub enum Error {
     /// The bytes are not the protobuf message that they should be.
-    #[error("the payload does not decode as {message}; it was damaged, or written by something else")]
+    #[error("the payload does not decode as {message}; it is corrupt, or another program wrote it")]
     Payload {
         /// The message's name.
         message: &'static str,
@@ -23,7 +23,7 @@ pub enum Error {
         field: &'static str,
     },
     /// A field that contradicts another.
-    #[error("{field} is set where it may not be: {why}")]
+    #[error("{field} must not be set here: {why}")]
     Unexpected {
         /// The field, with its message.
         field: &'static str,
@@ -31,9 +31,7 @@ pub enum Error {
         why: &'static str,
     },
     /// An enumeration value that is unknown, or not allowed in this field.
-    #[error(
-        "{field} has the value {value}, which is not one of those allowed there; a newer version may be in use"
-    )]
+    #[error("{field} has the value {value}, which is not allowed there; it may come from a newer version")]
     Enumeration {
         /// The field, with its message.
         field: &'static str,
@@ -75,7 +73,7 @@ pub enum Error {
     },
     /// The participant speaks none of our versions (section 8).
     #[error(
-        "Hello offers the protocol versions {offered:?}; this side speaks {PROTOCOL_VERSION} only: use releases that share one"
+        "Hello offers the protocol versions {offered:?}; this process supports only version {PROTOCOL_VERSION}, so use releases that share a version"
     )]
     Version {
         /// The versions that the participant offered.
@@ -83,7 +81,7 @@ pub enum Error {
     },
     /// The coordinator chose a version that was not offered (section 8).
     #[error(
-        "Welcome chooses the protocol version {version}; this side speaks {PROTOCOL_VERSION} only: use releases that share one"
+        "Welcome chooses the protocol version {version}; this process supports only version {PROTOCOL_VERSION}, so use releases that share a version"
     )]
     Chosen {
         /// The version that the coordinator chose.

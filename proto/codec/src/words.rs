@@ -79,7 +79,7 @@ pub(crate) fn sendable(reason: &NoReason) -> Cow<'_, NoReason> {
         return Cow::Borrowed(reason);
     }
     let code = REASON_CODE.cut(&reason.code);
-    let detail = format!("{code:?} is no code of a NO: {}", reason.detail);
+    let detail = format!("{code:?} is not a valid code for a NO vote: {}", reason.detail);
     Cow::Owned(NoReason::new(INVALID_REASON_CODE, &REASON_DETAIL.cut(&detail)))
 }
 

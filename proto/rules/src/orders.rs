@@ -111,27 +111,29 @@ pub const fn judge(case: Case) -> Result<(), Denial> {
         Case::Abort(at) => abort(at),
         Case::Retry(AttemptState::Paused) => deny(
             "PAUSED",
-            "an operator paused it",
-            "resume it: that sends COMMIT at once",
+            "an operator paused the retries of its COMMIT",
+            "resume it, which sends COMMIT at once",
         ),
-        Case::Pause(AttemptState::Paused) => {
-            deny("PAUSED", "it is paused already", "resume it when that is over")
-        }
+        Case::Pause(AttemptState::Paused) => deny(
+            "PAUSED",
+            "it is already paused",
+            "resume it when the participant is ready",
+        ),
         Case::Resume(AttemptState::Committing) => {
-            deny("NOT_PAUSED", "it is not paused", "retry sends COMMIT at once")
+            deny("NOT_PAUSED", "it is not paused", "to send COMMIT now, retry it")
         }
         Case::Retry(at) | Case::Pause(at) | Case::Resume(at) => delivery(at),
         Case::Forget(at) => forget(at),
         Case::Decide(RecordState::Quarantined) | Case::ClearSuspect(LogState::Suspect) => Ok(()),
         Case::Decide(RecordState::Legible) => deny(
             "NOT_QUARANTINED",
-            "no record that may be about this attempt is quarantined",
-            "its participants are answered by the protocol: let them ask",
+            "no quarantined record can belong to this attempt",
+            "no command is needed, because its participants get the decision when they ask",
         ),
         Case::Decide(RecordState::Decided) => deny(
             "ALREADY_RESOLVED",
-            "an operator decided this attempt before",
-            "there is nothing left to do; its participants are told when they ask",
+            "an operator has already decided this attempt",
+            "there is nothing left to do; its participants get the decision when they ask",
         ),
         Case::ClearSuspect(LogState::Whole) => deny(
             "NOT_SUSPECT",
@@ -144,7 +146,7 @@ pub const fn judge(case: Case) -> Result<(), Denial> {
         | Case::Retire(NameState::Unknown) => NO_PARTICIPANT,
         Case::Drain(DrainState::Drained) => deny(
             "ALREADY_DRAINED",
-            "it is drained already",
+            "it is already drained",
             "wait until nothing is in progress, or undrain it",
         ),
         Case::Undrain(DrainState::Open) => {
@@ -154,17 +156,17 @@ pub const fn judge(case: Case) -> Result<(), Denial> {
         Case::Retain(RetentionState::Other) => Ok(()),
         Case::Retain(RetentionState::Same) => deny(
             "SAME_RETENTION",
-            "outcomes are kept so already",
+            "these retention settings are already in use",
             "change the configuration first",
         ),
         Case::Dismiss(QuarantineState::Nothing) => deny(
             "NOTHING_TO_DISMISS",
-            "there is no damaged record without an attempt to dismiss",
+            "only a corrupt record that names no attempt can be dismissed, and there is none",
             "decide each record that names an attempt",
         ),
         Case::Retire(NameState::Joined) => deny(
             "PARTICIPANT_JOINED",
-            "the participant is joined",
+            "the participant is connected",
             "drain it, wait until it has nothing in progress, and stop it first",
         ),
         Case::Resolve(at) => resolve(at),
@@ -174,8 +176,8 @@ pub const fn judge(case: Case) -> Result<(), Denial> {
 
 const NO_PARTICIPANT: Result<(), Denial> = deny(
     "PARTICIPANT_UNKNOWN",
-    "no participant holds this name",
-    "look for the right one among all participants",
+    "no participant has this name",
+    "list the participants to find the right name",
 );
 
 const fn abort(at: AttemptState) -> Result<(), Denial> {
@@ -185,7 +187,7 @@ const fn abort(at: AttemptState) -> Result<(), Denial> {
         AttemptState::Deciding | AttemptState::Committing | AttemptState::Paused => deny(
             "DECIDED_COMMIT",
             "all votes are in, and the decision is COMMIT",
-            "let it end, and undo it by another transaction",
+            "let it finish, then reverse it with another transaction",
         ),
         AttemptState::Aborting => deny(
             "ALREADY_ABORTING",
@@ -197,8 +199,8 @@ const fn abort(at: AttemptState) -> Result<(), Denial> {
 
 const NOT_RUNNING: Result<(), Denial> = deny(
     "NOT_RUNNING",
-    "it is finished, or never ran here",
-    "look at what became of it",
+    "it has finished, or never ran on this coordinator",
+    "look up its outcome",
 );
 
 /// Only a COMMIT that is being delivered can be repeated or held back.
@@ -207,13 +209,13 @@ const fn delivery(at: AttemptState) -> Result<(), Denial> {
         AttemptState::NotRunning => NOT_RUNNING,
         AttemptState::Preparing => deny(
             "NOT_DECIDED",
-            "it is not decided; whoever is away gets PREPARE when it joins",
+            "it is not decided yet, and a disconnected participant gets PREPARE when it reconnects",
             "wait for the deadline, or abort it",
         ),
         AttemptState::Deciding | AttemptState::Aborting => deny(
             "BEING_DECIDED",
-            "its decision is being forced",
-            "look again in a moment",
+            "its decision is being written to disk",
+            "check its state again in a moment",
         ),
         AttemptState::Committing | AttemptState::Paused => Ok(()),
     }
@@ -227,21 +229,21 @@ const fn forget(at: HeuristicState) -> Result<(), Denial> {
         | HeuristicState::Forgetting => Ok(()),
         HeuristicState::Nothing => deny(
             "NO_HEURISTIC",
-            "no heuristic of this branch is known",
-            "list the heuristics that are",
+            "this branch has no known heuristic",
+            "list the heuristics to find the right branch",
         ),
         HeuristicState::Undecided => deny(
             "NOT_DECIDED",
-            "its transaction is not decided, so nobody can know whether it is damage",
-            "look again when it is",
+            "its transaction is not decided yet, so it is not known whether this is a heuristic mismatch",
+            "check again after the decision",
         ),
     }
 }
 
 const NO_BRANCH: Result<(), Denial> = deny(
     "BRANCH_UNKNOWN",
-    "no such branch is known to this participant",
-    "list those that wait here",
+    "this participant does not know the branch",
+    "list its branches to find the right one",
 );
 
 const fn forget_branch(at: ManualDecisionState) -> Result<(), Denial> {
@@ -250,18 +252,18 @@ const fn forget_branch(at: ManualDecisionState) -> Result<(), Denial> {
         ManualDecisionState::Unknown => NO_BRANCH,
         ManualDecisionState::NotByHand => deny(
             "NOT_BY_HAND",
-            "nobody decided this branch by hand, or it is forgotten already",
+            "this branch was not decided manually, or is already forgotten",
             "there is nothing to forget",
         ),
         ManualDecisionState::Away => deny(
             "COORDINATOR_AWAY",
-            "no coordinator is joined, and the one that decided may come back and must hear of it",
-            "start it; if its log is lost, start the one that takes its place",
+            "no coordinator is connected, and the branch's coordinator must learn of the manual decision if it comes back",
+            "start that coordinator or, if its log is lost, its replacement",
         ),
         ManualDecisionState::Home => deny(
             "COORDINATOR_KNOWS",
-            "the coordinator that is joined knows of it",
-            "let it be forgotten there: covenant heuristic forget",
+            "the connected coordinator knows this branch",
+            "forget it there with `covenant heuristic forget`",
         ),
     }
 }
@@ -272,23 +274,23 @@ const fn resolve(at: ResolveState) -> Result<(), Denial> {
         ResolveState::Unknown => NO_BRANCH,
         ResolveState::NotPrepared => deny(
             "NOT_PREPARED",
-            "the branch does not wait for a decision",
+            "the branch is not waiting for a decision",
             "there is nothing to resolve",
         ),
         ResolveState::OtherAttempt => deny(
             "OTHER_ATTEMPT",
-            "another attempt of its transaction is prepared or has its effect here",
-            "abort this one",
+            "another attempt of its transaction is prepared or has taken effect at this participant",
+            "abort this attempt",
         ),
         ResolveState::ToldCommit => deny(
             "COORDINATOR_SAYS_COMMIT",
             "the coordinator answers COMMIT",
-            "nothing is left to do: the branch has just been committed by that answer",
+            "that answer has just committed the branch, so nothing is left to do",
         ),
         ResolveState::ToldAbort => deny(
             "COORDINATOR_SAYS_ABORT",
             "the coordinator answers ABORT",
-            "nothing is left to do: the branch has just been aborted by that answer",
+            "that answer has just aborted the branch, so nothing is left to do",
         ),
         ResolveState::ToldPending => deny(
             "COORDINATOR_SAYS_PENDING",

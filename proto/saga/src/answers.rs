@@ -84,7 +84,7 @@ impl Saga {
                     Some(at),
                     Note::Done,
                     if self.has_turned_back() && !self.run(at).undo {
-                        "after the saga had turned back"
+                        "after the saga had begun to compensate"
                     } else {
                         ""
                     },
@@ -159,7 +159,7 @@ impl Saga {
             self.note(
                 Some(at),
                 Note::Accepted,
-                "the service cannot withdraw it, so its completion is awaited",
+                "the service cannot withdraw it, so the saga waits for its completion",
             );
             self.edit(at).abandoned = true;
             self.turn_back(&format!("{} did not complete in time", self.step(at).name));
@@ -190,7 +190,7 @@ impl Saga {
         let other = |why: &str| Err(Refusal::OtherState(format!("{key} {why}")));
         let was_sent = |at: &usize| self.action(*at).is_some() && key.attempt <= self.run(*at).attempt;
         let Some(at) = self.find(key.step, key.undo).filter(was_sent) else {
-            return other("is no action that this saga has sent");
+            return other("is not an action that this saga has sent");
         };
         let is_done = match answer {
             Answer::Done(_) => true,
@@ -200,7 +200,7 @@ impl Saga {
         let run = self.run(at);
         if key.attempt < run.attempt {
             return if is_done {
-                other("was refused before")
+                other("was already refused")
             } else {
                 Ok(())
             };
@@ -218,10 +218,10 @@ impl Saga {
                 self.note(
                     Some(at),
                     kind,
-                    "the service says so after the operator's order, which stands",
+                    "the service reported this after an operator settled the step; the operator's decision stands",
                 );
             }
-            (StepState::Done, false) if !run.by_hand => return other("was reported as done before"),
+            (StepState::Done, false) if !run.by_hand => return other("was already reported as done"),
             (StepState::Done, _) | (StepState::Failed | StepState::Skipped, false) => {}
             (_, false) if run.spent => {}
             _ => self.answer(at, answer),

@@ -44,7 +44,7 @@ pub fn check(definition: &SagaDefinition) -> Result<(), String> {
     if bytes > MAX_DEFINITION_BYTES {
         return Err(format!(
             "it has {bytes} bytes, counting {MAX_RESULT_BYTES} for each action's result; the bound is {MAX_DEFINITION_BYTES}: \
-             pass references in place of documents"
+             pass references instead of whole documents"
         ));
     }
     Ok(())
@@ -86,10 +86,10 @@ fn fields(step: &SagaStep, before: &[SagaStep]) -> Result<(), String> {
         ));
     }
     if before.iter().any(|other| other.name == step.name) {
-        return Err("an earlier step has this name; give each its own".into());
+        return Err("an earlier step has this name; give each step its own name".into());
     }
     for (what, ms, most) in [
-        ("back-off", step.backoff_ms, YEAR_MS),
+        ("backoff", step.backoff_ms, YEAR_MS),
         ("deadline", step.deadline_ms, YEAR_MS),
         ("timeout", step.timeout_ms, Limits::DEFAULT.max_deadline_ms),
     ] {
@@ -110,7 +110,7 @@ fn shape(step: &SagaStep, before: &[SagaStep]) -> Result<(), String> {
     {
         let first = &first.name;
         return Err(format!(
-            "after {first} the saga only goes forward, so this step must succeed: it cannot be a pivot or be undone; reorder the steps"
+            "after {first} the saga only goes forward, so this step must succeed: it cannot be a pivot or be compensated; reorder the steps"
         ));
     }
     let same_side = |last: &SagaStep| last.kind() == kind || (is_before_pivot(last) && is_before_pivot(step));

@@ -18,7 +18,7 @@ impl Saga {
         }
         if self.is_halted() {
             return other(
-                "a part of its history is lost, so only an operator can turn it back: `covenant saga resolve`",
+                "a part of its history is lost, so only an operator can make it compensate, with `covenant saga resolve`",
             );
         }
         self.may_turn_back()?;
@@ -57,7 +57,7 @@ impl Saga {
     pub(crate) fn order(&mut self, order: &Order) -> Result<String, Refusal> {
         if self.state != SagaState::Stuck {
             return other(format!(
-                "it is {}; only a STUCK saga takes orders",
+                "it is {}; only a STUCK saga accepts admin commands",
                 word(self.state)
             ));
         }
@@ -70,11 +70,11 @@ impl Saga {
             if !self.has_turned_back() {
                 self.may_turn_back()?;
             } else if !self.steps().is_empty() {
-                return other("it has turned back already");
+                return other("it has already begun to compensate");
             }
-            self.note(None, Note::Order, &format!("turn back: {}", order.note));
+            self.note(None, Note::Order, &format!("compensate: {}", order.note));
             self.resume();
-            self.turn_back("by an operator's order");
+            self.turn_back("by an operator's command");
             return Ok("the steps that it shows as done are undone, last first".into());
         }
         if self.is_halted() {
@@ -149,7 +149,7 @@ impl Saga {
             }
             (SagaProblem::HistoryLost, what) => self.close(what == SagaOrder::Skip)?,
             (_, SagaOrder::Done) => "it counts as put right by hand",
-            _ => return other("nothing can be sent for this; put it right by hand, then mark it as done"),
+            _ => return other("no step can be sent to fix this; fix it manually, then mark it as done"),
         };
         self.note(None, Note::Order, &format!("{did}: {}", order.note));
         self.resume();
@@ -159,7 +159,7 @@ impl Saga {
     /// Ends a saga that a person has finished or undone. Sending anything could repeat what the lost records did.
     fn close(&mut self, is_undone: bool) -> Result<&'static str, Refusal> {
         if self.runs().any(|at| self.run(at).state() == StepState::Running) {
-            return other("a step is still under way; wait for its answer");
+            return other("a step is still running; wait for its answer");
         }
         if is_undone && !self.has_turned_back() {
             let is_past = |at| {
@@ -169,7 +169,7 @@ impl Saga {
             if self.runs().any(is_past) {
                 self.may_turn_back()?;
             }
-            self.turn_back("an operator undid it by hand");
+            self.turn_back("an operator compensated it manually");
         }
         let is_undone = self.has_turned_back();
         for step in 1..=self.steps().len() as u32 {
@@ -265,7 +265,9 @@ impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::NotFound => "it never started here, or is no longer retained; see `covenant saga list`",
-            Self::OtherDefinition => "this id is known with another definition; use a new id for a new saga",
+            Self::OtherDefinition => {
+                "this id was already used with another definition; use a new id for a new saga"
+            }
             Self::Full(..) => "too many sagas are open",
             Self::PastPivot(why) | Self::OtherState(why) => why,
         })

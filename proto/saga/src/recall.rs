@@ -59,7 +59,7 @@ impl Saga {
                 let seen = format!("{} remembers {}", undo.participant, undo.id);
                 if !turns_back {
                     return refuse(format!(
-                        "{seen}, so the saga was being compensated and must not go forward; turn it back"
+                        "{seen}, so the saga was being compensated and must not go forward; compensate it"
                     ));
                 }
                 next.turn_back(&format!("it was being compensated when the log was lost: {seen}"));
@@ -98,7 +98,7 @@ impl Saga {
         if let Some(who) = memory.unanswered.first().filter(|_| !memory.is_vouched_for) {
             return refuse(format!(
                 "a step could run twice, because not every participant has said what it remembers ({who}). \
-                 Start it, or look there yourself and say what you saw with --evidence"
+                 Start that participant, or check its data manually and describe what you found with --evidence"
             ));
         }
         let mut known = Known::new();
@@ -131,7 +131,7 @@ impl Saga {
         let (run, is_done) = (self.run(at), record.state() == HistoryState::Done);
         match run.state() {
             StepState::Running if run.attempt == attempt => return Ok(false),
-            StepState::Running => return refuse("a step is still under way; wait for its answer".into()),
+            StepState::Running => return refuse("a step is still running; wait for its answer".into()),
             StepState::Done => return Ok(false),
             StepState::Failed | StepState::Skipped if !is_done => return Ok(false),
             _ if !is_done && attempt < run.attempt + u32::from(run.spent) => return Ok(false),

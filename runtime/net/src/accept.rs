@@ -115,13 +115,12 @@ impl Strangers {
                 .0 += 1;
         }
         let (remote, oldest) = self.0.remove(sources.values().max().map_or(0, |(_, at)| at.0));
-        let cause =
-            format!("more than MAX_STRANGERS ({MAX_STRANGERS}) connections have not said who they are");
+        let cause = format!("more than MAX_STRANGERS ({MAX_STRANGERS}) connections are not authenticated");
         oldest.cut(
             Denied::new(
                 "BOUND_REACHED",
                 cause,
-                "the address that has the most loses its oldest",
+                "the oldest connection of the address with the most connections is closed",
             )
             .noted(Some(remote)),
         );
@@ -251,7 +250,7 @@ fn explain(error: &io::Error) -> Option<Denied> {
             "run `covenant pki issue ROLE NAME` for a new one",
         ),
         AlertDescription::BadCertificate => (
-            "probably it is not for the host that was dialled",
+            "it is probably not valid for the host that the client connected to",
             "run `covenant pki issue ROLE NAME --host HOST`",
         ),
         _ => (

@@ -64,7 +64,7 @@ impl Trust {
             access,
         };
         if let Some(why) = self.own.as_ref().and_then(|old| new.why_worse_than(old)) {
-            let way = "the old one stays. Copy a good one, or restart to use this one";
+            let way = "the old one stays in use. Copy a valid certificate, or restart to use the new one";
             new.problem
                 .get_or_insert(FilesError(format!("the new certificate {why}, so {way}")));
             new.own.clone_from(&self.own);
@@ -244,7 +244,11 @@ impl Credentials {
             let shared = Arc::downgrade(&self.shared);
             let thread = std::thread::Builder::new().name("credentials".to_owned());
             let started = thread.spawn(move || follow(&shared));
-            started.map_err(|error| FilesError(format!("no thread to follow the TLS files: {error}")))?;
+            started.map_err(|error| {
+                FilesError(format!(
+                    "could not start the thread that reloads the TLS files: {error}"
+                ))
+            })?;
             *is_followed = true;
         }
         self.shared.trust.send_modify(|old| {

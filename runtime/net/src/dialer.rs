@@ -71,7 +71,7 @@ impl Dialer {
             return Some(Denied::new(
                 "TLS_REQUIRED",
                 cause,
-                "if this one does, dial https:// with --tls-dir",
+                "if this server uses TLS, connect with https:// and --tls-dir",
             ));
         };
         let trust = credentials.trust();

@@ -203,7 +203,7 @@ fn certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Vec<Certif
     let parsed: Result<_, _> = found.iter().map(|der| Certificate::parse(der)).collect();
     Ok((
         found,
-        parsed.map_err(|why| bad(path, format!("a certificate is damaged ({why}); copy it again")))?,
+        parsed.map_err(|why| bad(path, format!("a certificate is corrupt ({why}); copy it again")))?,
     ))
 }
 

@@ -118,10 +118,12 @@ impl Gate {
         self.credentials().touch();
         if insecure {
             tracing::warn!(
-                "--insecure: whoever reaches a port of this process in clear text may do everything"
+                "--insecure: anybody who reaches a port of this process in clear text has full access"
             );
         } else if self.is_insecure() {
-            tracing::warn!("insecure: a port off loopback has no TLS, so anybody there may do everything");
+            tracing::warn!(
+                "insecure: a port off loopback has no TLS, so anybody who reaches it has full access"
+            );
         }
     }
 
@@ -178,7 +180,7 @@ impl Gate {
             return Ok(());
         }
         let cause = format!(
-            "{listen} can be reached from other machines, and without TLS anybody there could do everything"
+            "{listen} can be reached from other machines, and without TLS anybody there would have full access"
         );
         let way = "run `covenant pki init` and `covenant pki issue ROLE NAME --host HOST`, then give --tls-dir; or give --insecure";
         Err(Denied::new("TLS_REQUIRED", cause, way))

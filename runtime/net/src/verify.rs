@@ -119,7 +119,7 @@ pub(crate) fn verify(
     };
     let side = server.map_or("client", |_| "server");
     let parsed: Result<Vec<_>, _> = chain.iter().map(|der| Certificate::parse(der)).collect();
-    let parsed = parsed.map_err(|why| invalid(format!("the {side}'s certificate is damaged: {why}")))?;
+    let parsed = parsed.map_err(|why| invalid(format!("the {side}'s certificate is corrupt: {why}")))?;
     let mut shown = parsed[0].clone();
     let it = format!("the {side}'s certificate ({shown}, serial {})", shown.serial);
     let check = |authorities: &Authorities| match server {
@@ -161,7 +161,7 @@ pub(crate) fn verify(
         .and_then(|wanted| wanted.role)
         .filter(|role| shown.is_other_than(*role))
     {
-        let way = format!("this is the wrong address: give that of the {role}");
+        let way = format!("this is the wrong address: give the address of the {role}");
         return Err(Denied::new("WRONG_ROLE", format!("{it} is not a {role}'s"), &way));
     }
     // Ignore expired certificates in the chain: the verification passed without them.

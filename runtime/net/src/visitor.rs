@@ -93,7 +93,7 @@ impl Visitor {
         if !self.control.is_admitted()
             && self.stranger_calls.fetch_add(1, Ordering::Relaxed) >= MAX_STRANGER_CALLS
         {
-            self.control.cut("too many calls of an unknown peer");
+            self.control.cut("too many calls from an unauthenticated peer");
         }
         peer
     }

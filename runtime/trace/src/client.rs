@@ -74,7 +74,7 @@ impl Client {
                 let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
                 if rejected > 0 || !partial.error_message.is_empty() {
                     let why = format!("{rejected} rejected: {}", partial.error_message);
-                    self.warn("objects to some spans", &why);
+                    self.warn("reports a problem with some spans", &why);
                 }
                 return Export::Accepted { rejected };
             }
@@ -91,7 +91,7 @@ impl Client {
             self.warn("refuses spans, so they are dropped", &why);
             return Export::Refused;
         };
-        self.warn("takes no spans now; retrying while the queue has room", &why);
+        self.warn("is not accepting spans; retrying while the queue has room", &why);
         let after = after.min(MAX_THROTTLE);
         Export::Retry { after }
     }

@@ -22,7 +22,7 @@ const BACKOFF: Backoff = Backoff {
 
 /// An invalid collector address.
 #[derive(Debug, thiserror::Error)]
-#[error("'{endpoint}' is no address of an OTLP/gRPC collector, such as http://127.0.0.1:4317")]
+#[error("'{endpoint}' is not the address of an OTLP/gRPC collector, such as http://127.0.0.1:4317")]
 pub struct Error {
     /// The address that was given.
     pub endpoint: String,
@@ -42,7 +42,7 @@ pub struct Figures {
 
 impl Figures {
     /// The help text of the metric for these counters.
-    pub const HELP: &str = "Spans for callers who record a trace, by whether the collector took them.";
+    pub const HELP: &str = "Spans of sampled traces, by whether the collector accepted them.";
 
     /// Each counter with its label value.
     #[must_use]
@@ -225,9 +225,7 @@ mod tests {
             }
         );
         let ending = tokio::time::timeout(Duration::from_secs(10), exporter.end(Duration::from_millis(50)));
-        ending
-            .await
-            .expect("the patience of the one who ends it is the bound");
+        ending.await.expect("the exporter ends within its timeout");
     }
 
     #[tokio::test]

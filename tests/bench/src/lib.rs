@@ -195,7 +195,7 @@ impl Machines {
             participant::Effect::Hello(hello) => Some(hello),
             _ => None,
         });
-        let hello = hello.expect("who dials says HELLO");
+        let hello = hello.expect("a connecting participant sends Hello");
         let effects = self.coordinator.step(self.now, Event::Joined { session, hello });
         assert!(effects.contains(&Effect::Welcome(session)), "{effects:?}");
         self.perform(effects);

@@ -25,7 +25,7 @@ async fn the_demo_runs_the_orders_both_ways_and_leaves_nothing() -> Result<()> {
     let late = "PaymentAuthorized -> inventory -> nothing to do";
     contains(
         &report.to_string(),
-        &[books, late, "after the saga had turned back"],
+        &[books, late, "after the saga had begun to compensate"],
     )?;
     family.left_nothing()
 }

@@ -15,7 +15,7 @@ use crate::{AbortReason, Control, Lineage, Name, Operator, Outcome, Record, Wait
 const LOSS_BEING_RECORDED: Denial = Denial {
     code: "NEW_LOSS",
     why: "a participant has just shown that more of the log was lost",
-    instead: "look at the status again, and then decide again",
+    instead: "read the status again before you clear SUSPECT",
 };
 
 impl Coordinator {

@@ -73,7 +73,7 @@ impl Participant {
         } else {
             assert!(
                 matches!(entry.state, State::Committing | State::Aborting),
-                "ended by hand while {:?}: {xid}",
+                "ended manually while {:?}: {xid}",
                 entry.state
             );
             None

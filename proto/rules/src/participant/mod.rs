@@ -279,7 +279,7 @@ impl Participant {
             self.alarm(
                 AlarmCode::TooManyLineages,
                 None,
-                "floor and position of this coordinator are not kept",
+                "the low-water mark and log position of this coordinator are not stored",
             );
         }
         let due: Vec<Xid> = self
@@ -363,7 +363,7 @@ impl Participant {
             self.alarm(
                 AlarmCode::InDoubtTooLong,
                 Some(xid),
-                "the decision has not come; the branch keeps its holds",
+                "the decision has not arrived; the branch keeps its holds",
             );
         }
         self.hear_silence(now);

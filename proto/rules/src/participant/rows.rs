@@ -74,7 +74,7 @@ impl Participant {
             return self.alarm(
                 AlarmCode::OperationDiffers,
                 Some(xid),
-                "PREPARE again, with other content",
+                "PREPARE was repeated with different content",
             );
         }
         match row {
@@ -105,7 +105,10 @@ impl Participant {
             .map(|known| known.floor)
             .filter(|floor| xid.is_below(*floor))
         {
-            let detail = format!("the floor is {}/{}", floor.counter, floor.seq);
+            let detail = format!(
+                "the attempt is below the low-water mark {}/{}",
+                floor.counter, floor.seq
+            );
             return self.vote_no(xid, NoReason::BELOW_FLOOR, &detail);
         }
         let (mut effect, mut waits) = (None, false);
@@ -118,7 +121,7 @@ impl Participant {
         }
         let position = known.map_or(0, |known| known.position);
         if let Some(other) = effect {
-            let detail = format!("attempt {other} has its effect here");
+            let detail = format!("attempt {other} has already taken effect here");
             return self.vote_no(xid, NoReason::DUPLICATE_TRANSACTION, &detail);
         }
         let (bound, max_branches) = (

@@ -26,7 +26,7 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(
         arguments.transactions.is_multiple_of(TOGETHER),
-        "--transactions {} is no multiple of {TOGETHER}",
+        "--transactions {} is not a multiple of {TOGETHER}",
         arguments.transactions
     );
     let mut machines = Machines::new(arguments.branches + 2);
