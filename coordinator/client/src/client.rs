@@ -24,7 +24,7 @@ use crate::{
 
 /// A client of one coordinator. Cheap to clone; clones share the connection and one stream for Execute calls.
 ///
-/// Lists, watches and figures fail as [`Link::ask`] does, after at most `patience`.
+/// Lists, watches and figures fail as [`Link::ask`] does, after at most `timeout`.
 #[derive(Clone)]
 pub struct Client {
     link: Link,
@@ -68,14 +68,14 @@ impl Client {
 
     /// Runs the transaction. If its id is already known, waits for that run or returns its outcome.
     ///
-    /// The same request is sent again, after a jittered back-off, while there is no answer or the coordinator is away,
-    /// for at most `patience`. If that ends without an answer, the outcome is asked for once more. Dropping the future
-    /// aborts nothing.
+    /// The same request is sent again, after a jittered backoff, while there is no answer or the coordinator is
+    /// unreachable, for at most `timeout`, which is separate from the time that the transaction allows for votes. If
+    /// that ends without an answer, the outcome is asked for once more. Dropping the future aborts nothing.
     ///
     /// # Errors
     /// [`Error::OutOfBounds`], [`Error::NeverSent`] and [`Error::Refused`]: no send of this call ran anything.
-    pub async fn execute(&self, transaction: &Transaction, patience: Duration) -> Result<Outcome, Error> {
-        self.execute_with_events(transaction, &[], patience).await
+    pub async fn execute(&self, transaction: &Transaction, timeout: Duration) -> Result<Outcome, Error> {
+        self.execute_with_events(transaction, &[], timeout).await
     }
 
     /// As [`Client::execute`], with events that are published if, and only if, the transaction commits. They are part of its
@@ -87,14 +87,14 @@ impl Client {
         &self,
         transaction: &Transaction,
         events: &[Event],
-        mut patience: Duration,
+        mut timeout: Duration,
     ) -> Result<Outcome, Error> {
         bounds::check(transaction)?;
         bounds::check_events(events)?;
         // An older coordinator would commit without the events, because protobuf ignores unknown fields.
         if !events.is_empty() && !self.has_feed.load(Ordering::Relaxed) {
             let began = Instant::now();
-            Box::pin(self.feed().get(patience))
+            Box::pin(self.feed().get(timeout))
                 .await
                 .map_err(|error| match error {
                     Error::Unanswered { endpoint, source } => Error::NeverSent {
@@ -105,18 +105,14 @@ impl Client {
                     other => other,
                 })?;
             self.has_feed.store(true, Ordering::Relaxed);
-            patience = patience.saturating_sub(began.elapsed());
+            timeout = timeout.saturating_sub(began.elapsed());
         }
-        let last_look = Duration::from_millis(LAST_LOOK_MS).min(patience / 8);
+        let last_look = Duration::from_millis(LAST_LOOK_MS).min(timeout / 8);
         let call = |to, until| {
             self.calls
                 .execute(&self.link, service(to), transaction.to_request(events), until)
         };
-        let why = match self
-            .link
-            .persist(patience.saturating_sub(last_look), call)
-            .await?
-        {
+        let why = match self.link.persist(timeout.saturating_sub(last_look), call).await? {
             Ended::Answer(answer) => return Ok(Outcome::from_answer(answer)),
             Ended::Open(why) => why,
         };
@@ -128,7 +124,7 @@ impl Client {
             .get(&transaction.id, Some(transaction.created), last_look / 2)
             .await;
         match seen {
-            // A look-up by id does not compare the content, so send the request again to confirm that the outcome is
+            // A lookup by id does not compare the content, so send the request again to confirm that the outcome is
             // its own. With `Wait::Decided` it is answered at once.
             Ok(Outcome::Committed(_) | Outcome::Aborted(_)) => {
                 let decided = ExecuteRequest {
@@ -158,12 +154,12 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::OutOfBounds`], [`Error::NeverSent`], [`Error::Refused`] and [`Error::WrongServer`], after at most
-    /// `patience`.
+    /// `timeout`.
     pub async fn get(
         &self,
         id: &str,
         created: Option<UnixMillis>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, Error> {
         bounds::check_id(id)?;
         let request = GetTransactionRequest {
@@ -176,7 +172,7 @@ impl Client {
                 .await?;
             Ok(answer.into_inner().transaction)
         };
-        match self.link.persist(patience, call).await? {
+        match self.link.persist(timeout, call).await? {
             Ended::Open(Why::Unanswered { last, .. }) if is_wrong_server(&last) => {
                 Err(self.link.wrong_server())
             }
@@ -194,7 +190,7 @@ impl Client {
         &self,
         id: &str,
         created: Option<UnixMillis>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, Error> {
         bounds::check_id(id)?;
         let request = AbortTransactionRequest {
@@ -207,7 +203,7 @@ impl Client {
                 .await?;
             Ok(answer.into_inner().transaction)
         };
-        Ok(outcome(self.link.persist(patience, call).await?))
+        Ok(outcome(self.link.persist(timeout, call).await?))
     }
 
     /// Lists one page of transactions in this state, at most `page_size` (0: 100, at most 1000).
@@ -216,7 +212,7 @@ impl Client {
         state: StateFilter,
         page_size: u32,
         page_token: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<TransactionPage, Error> {
         let request = ListTransactionsRequest {
             state: state.into(),
@@ -224,7 +220,7 @@ impl Client {
             page_token: page_token.to_owned(),
             ..ListTransactionsRequest::default()
         };
-        self.search(&request, patience).await
+        self.search(&request, timeout).await
     }
 
     /// Lists one page of transactions that match all filters of the request. A page may be short or empty and still
@@ -232,14 +228,14 @@ impl Client {
     pub async fn search(
         &self,
         request: &ListTransactionsRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<TransactionPage, Error> {
         let call = async |channel, until| {
             service(channel)
                 .list_transactions(bounded(request.clone(), until))
                 .await
         };
-        let page = self.link.ask(patience, call).await?.into_inner();
+        let page = self.link.ask(timeout, call).await?.into_inner();
         Ok(TransactionPage {
             transactions: page.transactions,
             next_page_token: page.next_page_token,
@@ -247,7 +243,7 @@ impl Client {
     }
 
     /// Watches one transaction, its present state first, or all of them from now on.
-    pub async fn watch(&self, id: Option<&str>, patience: Duration) -> Result<Watch, Error> {
+    pub async fn watch(&self, id: Option<&str>, timeout: Duration) -> Result<Watch, Error> {
         id.map_or(Ok(()), bounds::check_id)?;
         let request = WatchTransactionsRequest {
             transaction_id: id.unwrap_or_default().to_owned(),
@@ -258,7 +254,7 @@ impl Client {
                 .watch_transactions(self.link.request(request.clone()))
                 .await
         };
-        let stream = self.link.ask(patience, call).await?.into_inner();
+        let stream = self.link.ask(timeout, call).await?.into_inner();
         Ok(Watch {
             link: self.link.clone(),
             stream,
@@ -270,16 +266,16 @@ impl Client {
         &self,
         page_size: u32,
         page_token: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListParticipantsResponse, Error> {
         self.operators()
-            .participants(page_size, page_token, patience)
+            .participants(page_size, page_token, timeout)
             .await
     }
 
     /// Returns the coordinator's counters of log writes and messages since its start.
-    pub async fn figures(&self, patience: Duration) -> Result<GetFiguresResponse, Error> {
-        self.operators().figures(patience).await
+    pub async fn figures(&self, timeout: Duration) -> Result<GetFiguresResponse, Error> {
+        self.operators().figures(timeout).await
     }
 
     /// The same coordinator's feed of events.

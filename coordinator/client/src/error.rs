@@ -47,7 +47,7 @@ pub enum Error {
         /// The server's address.
         endpoint: String,
     },
-    /// No connection could be made within the caller's `patience`, so nothing was sent.
+    /// No connection could be made within the caller's `timeout`, so nothing was sent.
     #[error(
         "{endpoint} was not reached in {tries} tries: {}; nothing was sent; start the server, or correct the address",
         root(source)
@@ -63,8 +63,8 @@ pub enum Error {
     /// The server refused the call and ran nothing of it.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// No answer came; an order or a start may have been carried out. `execute`, `get` and `abort` never return it: for
-    /// them this is `Outcome::Unknown`.
+    /// No answer came; an admin command or a start may have been carried out. `execute`, `get` and `abort` never return
+    /// it: for them this is `Outcome::Unknown`.
     #[error(
         "{endpoint} gave no answer: {}; ask again. If the call changes something, that may have been done",
         describe(source)

@@ -11,7 +11,7 @@ use tonic::{Status, Streaming};
 
 use crate::{Error, Link, bounded};
 
-/// The feed of one coordinator. Cheap to clone. Calls fail as [`Link::ask`] does, after at most `patience`.
+/// The feed of one coordinator. Cheap to clone. Calls fail as [`Link::ask`] does, after at most `timeout`.
 #[derive(Clone)]
 pub struct Feed {
     pub(crate) link: Link,
@@ -45,9 +45,9 @@ impl Feed {
     pub async fn subscribe(
         &self,
         request: &SubscribeRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Subscription, Error> {
-        self.open(request, None, patience).await
+        self.open(request, None, timeout).await
     }
 
     /// Like [`Feed::subscribe`] the first time. Later calls are refused with `CONSUMER_TAKEN_OVER` while a newer reader
@@ -56,13 +56,13 @@ impl Feed {
         &self,
         reader: &mut Reader,
         request: &SubscribeRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Subscription, Error> {
         let key = match reader.has_subscribed {
             false => "covenant-new-reader",
             true => "covenant-returning-reader",
         };
-        let subscription = self.open(request, Some((key, reader.started)), patience).await?;
+        let subscription = self.open(request, Some((key, reader.started)), timeout).await?;
         reader.has_subscribed = true;
         Ok(subscription)
     }
@@ -71,7 +71,7 @@ impl Feed {
         &self,
         request: &SubscribeRequest,
         header: Option<(&'static str, u64)>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Subscription, Error> {
         // The request has no deadline: the stream lasts as long as it is read.
         let call = async |to, _| {
@@ -82,76 +82,76 @@ impl Feed {
             EventServiceClient::new(to).subscribe(request).await
         };
         Ok(Subscription {
-            stream: self.link.ask(patience, call).await?.into_inner(),
+            stream: self.link.ask(timeout, call).await?.into_inner(),
             link: self.link.clone(),
         })
     }
 
     /// Moves the consumer's position, durably.
-    pub async fn acknowledge(&self, request: &AcknowledgeRequest, patience: Duration) -> Result<(), Error> {
+    pub async fn acknowledge(&self, request: &AcknowledgeRequest, timeout: Duration) -> Result<(), Error> {
         let call = async |to, until| {
             let request = bounded(request.clone(), until);
             EventServiceClient::new(to).acknowledge(request).await
         };
-        self.link.ask(patience, call).await.map(drop)
+        self.link.ask(timeout, call).await.map(drop)
     }
 
     /// Returns the feed's range, size and consumers.
-    pub async fn get(&self, patience: Duration) -> Result<GetFeedResponse, Error> {
+    pub async fn get(&self, timeout: Duration) -> Result<GetFeedResponse, Error> {
         let call = async |to, until| {
             let request = bounded(GetFeedRequest {}, until);
             EventServiceClient::new(to).get_feed(request).await
         };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        Ok(self.link.ask(timeout, call).await?.into_inner())
     }
 
     /// Stores and removes dead letters, durably. After an error, list them to see which there are.
     pub async fn update_dead_letters(
         &self,
         request: &UpdateDeadLettersRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Error> {
         let call = async |to, until| {
             let request = bounded(request.clone(), until);
             EventServiceClient::new(to).update_dead_letters(request).await
         };
-        self.link.ask(patience, call).await.map(drop)
+        self.link.ask(timeout, call).await.map(drop)
     }
 
     /// All dead letters of a consumer, oldest first.
-    pub async fn dead_letters(&self, consumer: &str, patience: Duration) -> Result<Vec<DeadLetter>, Error> {
+    pub async fn dead_letters(&self, consumer: &str, timeout: Duration) -> Result<Vec<DeadLetter>, Error> {
         let call = async |to, until| {
             let consumer = consumer.to_owned();
             let request = bounded(ListDeadLettersRequest { consumer }, until);
             EventServiceClient::new(to).list_dead_letters(request).await
         };
-        Ok(self.link.ask(patience, call).await?.into_inner().letters)
+        Ok(self.link.ask(timeout, call).await?.into_inner().letters)
     }
 
     /// Tells the coordinator whether this consumer can deliver. An older coordinator answers [`Error::WrongServer`].
     pub async fn report_delivery(
         &self,
         request: &ReportDeliveryRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Error> {
         let call = async |to, until| {
             let request = bounded(request.clone(), until);
             EventServiceClient::new(to).report_delivery(request).await
         };
-        self.link.ask(patience, call).await.map(drop)
+        self.link.ask(timeout, call).await.map(drop)
     }
 
-    /// Gives an operator's order. It fails as [`Link::order`] does.
+    /// Runs an admin command. It fails as [`Link::order`] does.
     pub async fn operate(
         &self,
         request: &OperateFeedRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<FeedChange>, Error> {
         let call = async |to, until| {
             let request = bounded(request.clone(), until);
             EventServiceClient::new(to).operate_feed(request).await
         };
-        Ok(self.link.order(patience, call).await?.into_inner().changes)
+        Ok(self.link.order(timeout, call).await?.into_inner().changes)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The client library of the coordinator (protocol.md, section 7).
 //!
-//! [`Client::execute`] resends the same id and `created` until it gets an outcome or its timeout, `patience`, ends. So
+//! [`Client::execute`] resends the same id and `created` until it gets an outcome or its `timeout` ends. So
 //! a retry can never run a transaction twice. [`Outcome`] is what is known of the transaction, with UNKNOWN as a value
 //! of its own. [`Error`] is returned only if the call certainly ran nothing: once a send has gone unanswered, a later
 //! refusal or a dead coordinator gives UNKNOWN too.
@@ -72,8 +72,8 @@ pub const MAX_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 pub const RETRY_BASE_MS: u64 = 25;
 /// The longest pause between two sends, in milliseconds.
 pub const RETRY_CAP_MS: u64 = 1_000;
-/// The maximum `patience`, in milliseconds: 7 days, the default retention of outcomes. A longer one is cut to this.
+/// The maximum `timeout`, in milliseconds: 7 days, the default retention of outcomes. A longer one is cut to this.
 pub const MAX_PATIENCE_MS: u64 = 7 * 24 * 3_600 * 1_000;
-/// The part of the `patience` of [`Client::execute`] that is reserved for a last look-up if no answer came, in
-/// milliseconds. It is at most an eighth of the `patience`.
+/// The part of the `timeout` of [`Client::execute`] that is reserved for a last lookup if no answer came, in
+/// milliseconds. It is at most an eighth of the `timeout`.
 pub const LAST_LOOK_MS: u64 = 500;

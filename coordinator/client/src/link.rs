@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use covenant_net::{Credentials, Dialer, Role};
 use covenant_rules::Backoff;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
@@ -127,7 +127,7 @@ impl Link {
         self.channel.clone()
     }
 
-    /// The pause after `status` for a caller that retries by itself: `usual`, or less during a take-over.
+    /// The pause after `status` for a caller that retries by itself: `usual`, or less during a takeover.
     #[must_use]
     pub fn pause_after(&self, status: &Status, usual: Duration) -> Duration {
         self.dialer.failed(status, usual)
@@ -161,34 +161,34 @@ impl Link {
         }
     }
 
-    /// Makes a read-only call, and retries until there is an answer or `patience` ends. It returns at most
+    /// Makes a read-only call, and retries until there is an answer or `timeout` ends. It returns at most
     /// [`CONNECT_TIMEOUT_MS`] after that.
     ///
     /// # Errors
     /// [`Error::NeverSent`], [`Error::Refused`], [`Error::WrongServer`] or [`Error::Unanswered`].
     pub async fn ask<T, F: Future<Output = Result<T, Status>>>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         call: impl Fn(Channel, Instant) -> F,
     ) -> Result<T, Error> {
-        match self.persist(patience, call).await? {
+        match self.persist(timeout, call).await? {
             // The call changes nothing, so the earlier try without an answer does not matter.
             Ended::Open(Why::RefusedLater(refusal)) => Err(Error::Refused(refusal)),
             ended => self.answer(ended),
         }
     }
 
-    /// Makes a call that changes state and is safe to repeat. Retries until an answer, a refusal or `patience` ends.
+    /// Makes a call that changes state and is safe to repeat. Retries until an answer, a refusal or `timeout` ends.
     ///
     /// # Errors
     /// As [`Link::ask`], but once a send may have been carried out, every failure is [`Error::Unanswered`]: check the
     /// state before you call again.
     pub async fn order<T, F: Future<Output = Result<T, Status>>>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         call: impl Fn(Channel, Instant) -> F,
     ) -> Result<T, Error> {
-        match self.persist(patience, call).await? {
+        match self.persist(timeout, call).await? {
             // Even if the last send met another kind of server, an earlier one may have met the right one.
             Ended::Open(Why::Unanswered { sends: 2.., last }) => Err(Error::Unanswered {
                 endpoint: self.endpoint.to_string(),
@@ -230,14 +230,14 @@ impl Link {
         }
     }
 
-    /// Repeats a call until there is an answer, a final refusal, or `patience` ends.
+    /// Repeats a call until there is an answer, a final refusal, or `timeout` ends.
     pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         call: impl Fn(Channel, Instant) -> F,
     ) -> Result<Ended<T>, Error> {
-        let until = Instant::now() + patience.min(Duration::from_millis(MAX_PATIENCE_MS));
-        // A try that is still connecting when `patience` ends gets extra time, to learn whether anything was sent. A
+        let until = Instant::now() + timeout.min(Duration::from_millis(MAX_PATIENCE_MS));
+        // A try that is still connecting when `timeout` ends gets extra time, to learn whether anything was sent. A
         // try that was sent ends by its own deadline.
         let cut = until + Duration::from_millis(CONNECT_TIMEOUT_MS);
         let (mut may_have_run, mut closed) = (false, 0);
@@ -259,7 +259,7 @@ impl Link {
             };
             let is_standby = refusal.as_ref().is_some_and(|why| why.reason == "NOT_OWNER");
             // A last try with no time for its answer would turn a clear refusal into UNKNOWN.
-            let margin = OWNER_WAIT.min(patience / 8) * u32::from(is_standby);
+            let margin = OWNER_WAIT.min(timeout / 8) * u32::from(is_standby);
             if !retry || Instant::now() + pause + margin >= until {
                 return match refusal {
                     Some(refusal) if may_have_run => Ok(Ended::Open(Why::RefusedLater(refusal))),
@@ -278,7 +278,9 @@ impl Link {
             // A try that is in flight when the standby's connection is cut would have to count as "may have run".
             if is_standby
                 && Instant::now() + OWNER_WAIT + pause + margin < until
-                && timeout(OWNER_WAIT, self.dialer.owner_found()).await.is_ok()
+                && tokio::time::timeout(OWNER_WAIT, self.dialer.owner_found())
+                    .await
+                    .is_ok()
             {
                 sleep(pause).await;
                 continue;

@@ -1,4 +1,4 @@
-//! The client of OperatorService: status, lists, orders and the audit.
+//! The client of OperatorService: status, lists, admin commands and the audit.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ type Service = OperatorServiceClient<Channel>;
 
 /// The operator's client of one coordinator. Cheap to clone.
 ///
-/// Each call retries for at most `patience`, and fails with [`Error::NeverSent`], [`Error::Refused`],
+/// Each call retries for at most `timeout`, and fails with [`Error::NeverSent`], [`Error::Refused`],
 /// [`Error::WrongServer`] or [`Error::Unanswered`].
 #[derive(Clone)]
 pub struct Operators {
@@ -41,45 +41,45 @@ impl Operators {
     async fn ask<Q: Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
         &self,
         request: Q,
-        patience: Duration,
+        timeout: Duration,
         call: impl Fn(Service, Request<Q>) -> F,
     ) -> Result<A, Error> {
         let call = |channel, until| call(operators(channel), bounded(request.clone(), until));
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        Ok(self.link.ask(timeout, call).await?.into_inner())
     }
 
-    /// The coordinator's status, and what needs an operator. That includes branches in doubt, and participants away,
-    /// for longer than `in_doubt_after`.
+    /// The coordinator's status, and what needs an operator. That includes branches in doubt, and disconnected
+    /// participants, for longer than `in_doubt_after`.
     pub async fn status(
         &self,
         in_doubt_after: Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<GetStatusResponse, Error> {
         let request = GetStatusRequest {
             in_doubt_after: prost_types::Duration::try_from(in_doubt_after).ok(),
         };
         let call = |mut service: Service, request| async move { service.get_status(request).await };
-        self.ask(request, patience, call).await
+        self.ask(request, timeout, call).await
     }
 
     /// One transaction with its times and what each branch waits for.
     ///
     /// # Errors
     /// As every call, and [`Error::OutOfBounds`].
-    pub async fn describe(&self, id: &str, patience: Duration) -> Result<DescribeTransactionResponse, Error> {
+    pub async fn describe(&self, id: &str, timeout: Duration) -> Result<DescribeTransactionResponse, Error> {
         bounds::check_id(id)?;
         let request = DescribeTransactionRequest {
             transaction_id: id.to_owned(),
         };
         let call = |mut service: Service, request| async move { service.describe_transaction(request).await };
-        self.ask(request, patience, call).await
+        self.ask(request, timeout, call).await
     }
 
     /// Looks up at most 256 ids, and returns their transactions in the same order.
-    pub async fn find(&self, ids: Vec<String>, patience: Duration) -> Result<Vec<Transaction>, Error> {
+    pub async fn find(&self, ids: Vec<String>, timeout: Duration) -> Result<Vec<Transaction>, Error> {
         let request = FindTransactionsRequest { transaction_ids: ids };
         let call = |mut service: Service, request| async move { service.find_transactions(request).await };
-        Ok(self.ask(request, patience, call).await?.transactions)
+        Ok(self.ask(request, timeout, call).await?.transactions)
     }
 
     /// Every participant that ever joined, one page of at most `page_size` (0: 100, at most 1000).
@@ -87,23 +87,23 @@ impl Operators {
         &self,
         page_size: u32,
         page_token: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListParticipantsResponse, Error> {
         let request = ListParticipantsRequest {
             page_size,
             page_token: page_token.to_owned(),
             name: String::new(),
         };
-        self.list_participants(request, patience).await
+        self.list_participants(request, timeout).await
     }
 
     /// The participant with this name, if it ever joined.
-    pub async fn participant(&self, name: &str, patience: Duration) -> Result<Option<Participant>, Error> {
+    pub async fn participant(&self, name: &str, timeout: Duration) -> Result<Option<Participant>, Error> {
         let request = ListParticipantsRequest {
             name: name.to_owned(),
             ..ListParticipantsRequest::default()
         };
-        let mut page = self.list_participants(request, patience).await?;
+        let mut page = self.list_participants(request, timeout).await?;
         // For the server, an empty name means all participants.
         Ok(page.participants.pop().filter(|one| one.name == name))
     }
@@ -111,31 +111,31 @@ impl Operators {
     async fn list_participants(
         &self,
         request: ListParticipantsRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListParticipantsResponse, Error> {
         let call = |mut service: Service, request| async move { service.list_participants(request).await };
-        self.ask(request, patience, call).await
+        self.ask(request, timeout, call).await
     }
 
     /// One page of the branches that were decided by hand or lost, and are not forgotten.
     pub async fn heuristics(
         &self,
         request: &ListHeuristicsRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListHeuristicsResponse, Error> {
         let call = |mut service: Service, request| async move { service.list_heuristics(request).await };
-        self.ask(request.clone(), patience, call).await
+        self.ask(request.clone(), timeout, call).await
     }
 
     /// All pages of [`Operators::heuristics`]; the coordinator's `max_heuristics` bounds them.
-    pub async fn all_heuristics(&self, patience: Duration) -> Result<Vec<HeuristicStatus>, Error> {
+    pub async fn all_heuristics(&self, timeout: Duration) -> Result<Vec<HeuristicStatus>, Error> {
         let mut request = ListHeuristicsRequest {
             page_size: 1_000,
             page_token: String::new(),
         };
         let mut all = Vec::new();
         loop {
-            let page = self.heuristics(&request, patience).await?;
+            let page = self.heuristics(&request, timeout).await?;
             all.extend(page.heuristics);
             if page.next_page_token.is_empty() {
                 return Ok(all);
@@ -148,23 +148,23 @@ impl Operators {
     pub async fn quarantined(
         &self,
         request: &ListQuarantinedRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListQuarantinedResponse, Error> {
         let call = |mut service: Service, request| async move { service.list_quarantined(request).await };
-        self.ask(request.clone(), patience, call).await
+        self.ask(request.clone(), timeout, call).await
     }
 
     /// One page of the branches that participants have reported and that the coordinator's log cannot decide.
     pub async fn undecidable(
         &self,
         request: &ListUndecidableRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListUndecidableResponse, Error> {
         let call = |mut service: Service, request| async move { service.list_undecidable(request).await };
-        self.ask(request.clone(), patience, call).await
+        self.ask(request.clone(), timeout, call).await
     }
 
-    /// Gives an order or, with `validate_only`, returns what it would do.
+    /// Runs an admin command or, with `validate_only`, returns what it would do.
     ///
     /// # Errors
     /// [`Error::NeverSent`] and [`Error::Refused`]: it was not carried out. [`Error::Unanswered`]: it may have been; look
@@ -172,29 +172,29 @@ impl Operators {
     pub async fn operate(
         &self,
         request: &OperateRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<OperateResponse, Error> {
         let call = |channel, until| {
             let request = bounded(request.clone(), until);
             async move { operators(channel).operate(request).await }
         };
-        Ok(self.link.order(patience, call).await?.into_inner())
+        Ok(self.link.order(timeout, call).await?.into_inner())
     }
 
-    /// One page of the audit of operators' orders, oldest first.
+    /// One page of the audit of admin commands, oldest first.
     pub async fn audit(
         &self,
         request: &ListAuditRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListAuditResponse, Error> {
         let call = |mut service: Service, request| async move { service.list_audit(request).await };
-        self.ask(*request, patience, call).await
+        self.ask(*request, timeout, call).await
     }
 
     /// The coordinator's counters of log writes and messages since its start.
-    pub async fn figures(&self, patience: Duration) -> Result<GetFiguresResponse, Error> {
+    pub async fn figures(&self, timeout: Duration) -> Result<GetFiguresResponse, Error> {
         let call = |mut service: Service, request| async move { service.get_figures(request).await };
-        self.ask(GetFiguresRequest {}, patience, call).await
+        self.ask(GetFiguresRequest {}, timeout, call).await
     }
 }
 

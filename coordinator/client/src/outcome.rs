@@ -100,7 +100,7 @@ pub struct Unknown {
 /// Why an outcome is UNKNOWN.
 #[derive(Debug)]
 pub enum Why {
-    /// The coordinator answered UNKNOWN: its log is damaged or younger than the id (R3, R4), or another attempt of the
+    /// The coordinator answered UNKNOWN: its log is corrupt or younger than the id (R3, R4), or another attempt of the
     /// id took effect at a participant (C8).
     Said,
     /// A send may have arrived and got no answer.

@@ -11,7 +11,7 @@ use tonic::{Status, Streaming};
 
 use crate::{Client, Error, Link, MAX_RESPONSE_BYTES, bounded};
 
-/// The sagas of one coordinator. Cheap to clone. Each call is repeated until it has an answer or `patience` ends.
+/// The sagas of one coordinator. Cheap to clone. Each call is repeated until it has an answer or `timeout` ends.
 ///
 /// After [`Error::Unanswered`] a change may have been made: send the same request again.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl Client {
     pub async fn execute_one_phase(
         &self,
         request: &ExecuteOnePhaseRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ActionAnswer, Error> {
         let sends = std::sync::atomic::AtomicU32::new(0);
         let call = async |to, until| {
@@ -53,7 +53,7 @@ impl Client {
         };
         let mut answer = self
             .link()
-            .order(patience, call)
+            .order(timeout, call)
             .await?
             .into_inner()
             .answer
@@ -73,11 +73,11 @@ impl Client {
 
 impl Sagas {
     /// Starts a saga, or returns its state if its id is known.
-    pub async fn start(&self, request: &StartSagaRequest, patience: Duration) -> Result<Saga, Error> {
+    pub async fn start(&self, request: &StartSagaRequest, timeout: Duration) -> Result<Saga, Error> {
         let call = async |to, until| stub(to).start_saga(bounded(request.clone(), until)).await;
         Ok(self
             .link
-            .order(patience, call)
+            .order(timeout, call)
             .await?
             .into_inner()
             .saga
@@ -85,7 +85,7 @@ impl Sagas {
     }
 
     /// A saga and its definition.
-    pub async fn get(&self, saga_id: &str, patience: Duration) -> Result<(Saga, SagaDefinition), Error> {
+    pub async fn get(&self, saga_id: &str, timeout: Duration) -> Result<(Saga, SagaDefinition), Error> {
         let call = async |to, until| {
             stub(to)
                 .get_saga(bounded(
@@ -96,7 +96,7 @@ impl Sagas {
                 ))
                 .await
         };
-        let found = self.link.ask(patience, call).await?.into_inner();
+        let found = self.link.ask(timeout, call).await?.into_inner();
         Ok((
             found.saga.unwrap_or_default(),
             found.definition.unwrap_or_default(),
@@ -107,14 +107,14 @@ impl Sagas {
     pub async fn list(
         &self,
         request: &ListSagasRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListSagasResponse, Error> {
         let call = async |to, until| stub(to).list_sagas(bounded(request.clone(), until)).await;
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        Ok(self.link.ask(timeout, call).await?.into_inner())
     }
 
     /// Watches one saga, starting with its present state. An empty id watches all sagas from now on.
-    pub async fn watch(&self, saga_id: &str, patience: Duration) -> Result<SagaWatch, Error> {
+    pub async fn watch(&self, saga_id: &str, timeout: Duration) -> Result<SagaWatch, Error> {
         let call = async |to, _| {
             stub(to)
                 .watch_sagas(self.link.request(WatchSagasRequest {
@@ -123,13 +123,13 @@ impl Sagas {
                 .await
         };
         Ok(SagaWatch {
-            stream: self.link.ask(patience, call).await?.into_inner(),
+            stream: self.link.ask(timeout, call).await?.into_inner(),
             link: self.link.clone(),
         })
     }
 
-    /// Turns a saga back, unless its pivot may be done.
-    pub async fn cancel(&self, saga_id: &str, reason: &str, patience: Duration) -> Result<Saga, Error> {
+    /// Makes a saga compensate, unless its pivot may be done.
+    pub async fn cancel(&self, saga_id: &str, reason: &str, timeout: Duration) -> Result<Saga, Error> {
         let request = CancelSagaRequest {
             saga_id: saga_id.into(),
             reason: reason.into(),
@@ -137,44 +137,44 @@ impl Sagas {
         let call = async |to, until| stub(to).cancel_saga(bounded(request.clone(), until)).await;
         Ok(self
             .link
-            .order(patience, call)
+            .order(timeout, call)
             .await?
             .into_inner()
             .saga
             .unwrap_or_default())
     }
 
-    /// Gives an operator's order. Its etag keeps it from being carried out twice.
+    /// Runs an admin command. Its etag keeps it from being carried out twice.
     pub async fn resolve(
         &self,
         request: &ResolveSagaRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ResolveSagaResponse, Error> {
         let call = async |to, until| stub(to).resolve_saga(bounded(request.clone(), until)).await;
-        Ok(self.link.order(patience, call).await?.into_inner())
+        Ok(self.link.order(timeout, call).await?.into_inner())
     }
 
     /// Brings back a saga that only its participants remember. It is safe to repeat.
     pub async fn recover(
         &self,
         request: &RecoverSagaRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<RecoverSagaResponse, Error> {
         let call = async |to, until| stub(to).recover_saga(bounded(request.clone(), until)).await;
-        Ok(self.link.order(patience, call).await?.into_inner())
+        Ok(self.link.order(timeout, call).await?.into_inner())
     }
 
     /// Lists one page of the ids that participants and services remember.
     pub async fn history(
         &self,
         request: &ListHistoryRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ListHistoryResponse, Error> {
         let call = async |to, until| {
             let mut stub = HistoryServiceClient::new(to);
             stub.list_history(bounded(request.clone(), until)).await
         };
-        Ok(self.link.ask(patience, call).await?.into_inner())
+        Ok(self.link.ask(timeout, call).await?.into_inner())
     }
 }
 

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Code::{self, AlreadyExists, InvalidArgument};
 use v1::Outcome::{Aborted, Committed, Expired, InProgress, NotFound, Unknown};
 
-/// A patience that is meant to run out, and one that is not.
+/// A timeout that is meant to run out, and one that is not.
 const SHORT: Duration = Duration::from_millis(800);
 const LONG: Duration = Duration::from_secs(20);
 
@@ -46,11 +46,11 @@ fn is(told: impl std::fmt::Debug, expected: &str) {
 }
 
 /// Executes against a script of `acts` that answers GetTransaction with `seen`. Returns the number of sends.
-async fn check(acts: &[Act], seen: v1::Outcome, patience: Duration, expected: &str) -> usize {
+async fn check(acts: &[Act], seen: v1::Outcome, timeout: Duration, expected: &str) -> usize {
     let script = Script::new(acts.to_vec());
     *script.seen.lock().unwrap() = Some(seen);
     let client = client(&script).await;
-    is(client.execute(&transaction(), patience).await, expected);
+    is(client.execute(&transaction(), timeout).await, expected);
     let requests = script.requests.lock().unwrap();
     assert!(requests.iter().all(|one| *one == requests[0]), "a retry differs");
     assert_eq!(requests[0].created, Some(to_timestamp(transaction().created)));
@@ -141,7 +141,7 @@ async fn a_refused_connection_was_surely_never_sent() {
 }
 
 #[tokio::test]
-async fn a_coordinator_that_comes_up_within_patience_gets_the_send() {
+async fn a_coordinator_that_comes_up_within_the_timeout_gets_the_send() {
     let (listener, endpoint) = listen().await;
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -163,7 +163,7 @@ async fn a_coordinator_that_comes_up_within_patience_gets_the_send() {
 
 #[tokio::test]
 async fn after_a_cut_connection_the_outcome_is_unknown_unless_the_coordinator_comes_back() {
-    for (comes_back, patience, expected) in [(true, LONG, COMMITTED), (false, SHORT, UNKNOWN)] {
+    for (comes_back, timeout, expected) in [(true, LONG, COMMITTED), (false, SHORT, UNKNOWN)] {
         let (listener, endpoint) = listen().await;
         tokio::spawn(async move {
             let (mut socket, _) = listener.accept().await.unwrap();
@@ -173,7 +173,7 @@ async fn after_a_cut_connection_the_outcome_is_unknown_unless_the_coordinator_co
             }
         });
         let client = Client::new(&endpoint).unwrap();
-        is(client.execute(&transaction(), patience).await, expected);
+        is(client.execute(&transaction(), timeout).await, expected);
     }
 }
 
@@ -261,13 +261,13 @@ async fn a_server_that_speaks_no_http_2_is_another_kind_of_server() {
 
 async fn knows_another_kind_of_server(endpoint: &str) {
     let client = Client::new(endpoint).unwrap();
-    let patience = Duration::from_secs(5);
-    is(client.get("T100", None, patience).await, "Err(WrongServer");
-    is(client.list(ALL, 0, "", patience).await, "Err(WrongServer");
-    is(client.watch(None, patience).await.map(drop), "Err(WrongServer");
+    let timeout = Duration::from_secs(5);
+    is(client.get("T100", None, timeout).await, "Err(WrongServer");
+    is(client.list(ALL, 0, "", timeout).await, "Err(WrongServer");
+    is(client.watch(None, timeout).await.map(drop), "Err(WrongServer");
     for told in [
-        client.execute(&transaction(), patience).await,
-        client.abort("T100", None, patience).await,
+        client.execute(&transaction(), timeout).await,
+        client.abort("T100", None, timeout).await,
     ] {
         let Ok(Outcome::Unknown(unknown)) = told else {
             panic!("{told:?}")
@@ -293,11 +293,11 @@ async fn an_order_that_may_have_run_is_not_called_unchanged_by_a_wrong_server() 
 async fn calls_that_nobody_waits_for_are_left_and_the_others_answered() {
     let script = Script::new([Hang, Hang]);
     let client = client(&script).await;
-    let (of_transaction, patience) = (transaction(), LONG);
-    let dropped = tokio::time::timeout(SHORT, client.execute(&of_transaction, patience));
+    let (of_transaction, timeout) = (transaction(), LONG);
+    let dropped = tokio::time::timeout(SHORT, client.execute(&of_transaction, timeout));
     assert!(dropped.await.is_err());
     is(client.execute(&of_transaction, SHORT).await, UNKNOWN);
-    is(client.execute(&of_transaction, patience).await, COMMITTED);
+    is(client.execute(&of_transaction, timeout).await, COMMITTED);
     assert_eq!(*script.left.lock().unwrap(), [1, 2]);
 }
 

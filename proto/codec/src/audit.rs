@@ -1,4 +1,4 @@
-//! Encodes operators' orders for the audit: who, what, when, why, and the states before and after. It stores no
+//! Encodes admin commands for the audit: who, what, when, why, and the states before and after. It stores no
 //! payloads.
 
 use covenant_proto::v1;
@@ -7,7 +7,7 @@ use prost::Message;
 
 use crate::bounds::{OPERATOR_WHO, OPERATOR_WHY};
 
-/// One order, before it is carried out.
+/// One command, before it is carried out.
 #[derive(Clone, Copy, Debug)]
 pub struct Audited<'a> {
     /// When it was given, by the server's wall clock.
@@ -22,9 +22,9 @@ pub struct Audited<'a> {
     pub xid: Option<Xid>,
     /// The participants that it names.
     pub participants: &'a [Name],
-    /// The state before the order.
+    /// The state before the command.
     pub before: &'a str,
-    /// The state after the order.
+    /// The state after the command.
     pub after: &'a str,
 }
 
@@ -130,19 +130,19 @@ pub fn forgotten_by_hand(
     .encode()
 }
 
-/// One link of the chain in which orders are kept.
+/// One link of the chain in which commands are kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditLink {
     /// Its number, from 0 without gaps.
     pub number: u64,
-    /// SHA-256 over the hash before it and the order.
+    /// SHA-256 over the hash before it and the command.
     pub hash: [u8; 32],
-    /// The order, as [`Audited::encode`] wrote it.
+    /// The command, as [`Audited::encode`] wrote it.
     pub order: Vec<u8>,
 }
 
 impl AuditLink {
-    /// Converts the link to its wire type. An order that does not decode becomes an empty one, which fails
+    /// Converts the link to its wire type. A command that does not decode becomes an empty one, which fails
     /// verification.
     #[must_use]
     pub fn to_wire(&self) -> v1::AuditEntry {

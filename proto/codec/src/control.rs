@@ -1,4 +1,4 @@
-//! Encodes and decodes the payload of a CONTROL record, which holds an operator's order.
+//! Encodes and decodes the payload of a CONTROL record, which holds an admin command.
 
 use covenant_proto::log::v1::{self as stored, ControlKind};
 use covenant_rules::{Control, Name, Record, RetentionLimits, Xid};

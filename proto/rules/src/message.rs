@@ -16,7 +16,7 @@ pub struct Hello {
     pub lineage: Lineage,
     /// Its start.
     pub incarnation: Incarnation,
-    /// Rises with every dial of one incarnation.
+    /// Rises with every connection attempt of one incarnation.
     pub connection: u64,
     /// What it knows of each coordinator lineage that it ever met.
     pub positions: alloc::vec::Vec<Seen>,

@@ -1,6 +1,6 @@
-//! Decides whether an operator's order is allowed in the present state.
+//! Decides whether an admin command is allowed in the present state.
 //!
-//! [`judge`] is the whole table (protocol.md, section 11). Each refusal gives the reason and what to do instead. No order
+//! [`judge`] is the whole table (protocol.md, section 11). Each refusal gives the reason and what to do instead. No command
 //! commits an undecided transaction or aborts a committed one.
 
 mod states;
@@ -11,7 +11,7 @@ use core::fmt;
 
 pub use states::*;
 
-/// An order and the state of its subject: one cell of the table.
+/// A command and the state of its subject: one cell of the table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Case {
     /// Abort an undecided transaction.
@@ -38,22 +38,24 @@ pub enum Case {
     Retain(RetentionState),
     /// Mark the quarantined records that show no attempt as needing no operator.
     Dismiss(QuarantineState),
-    /// Commit or abort a prepared branch by hand, at its participant (P14).
+    /// Commit or abort a prepared branch manually, at its participant (P14).
     Resolve(ResolveState),
     /// Forget a heuristic at its participant, because no coordinator can send FORGET (P19).
     ForgetBranch(ManualDecisionState),
 }
 
 impl Case {
-    /// The names of the order and the state, as in the table of section 11.
+    /// The names of the command and the state, as in the table of section 11.
     #[must_use]
     pub fn words(self) -> (String, String) {
         let text = format!("{self:?}");
         let words = text.trim_end_matches(')').split_once('(');
-        words.map_or_else(Default::default, |(order, state)| (order.into(), state.into()))
+        words.map_or_else(Default::default, |(command, state)| {
+            (command.into(), state.into())
+        })
     }
 
-    /// The same order, with the state that results from carrying it out.
+    /// The same command, with the state that results from carrying it out.
     #[must_use]
     pub const fn after(self) -> Self {
         match self {
@@ -75,7 +77,7 @@ impl Case {
     }
 }
 
-/// Why an order is refused, and what to do instead.
+/// Why a command is refused, and what to do instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Denial {
     /// A stable code in upper snake case.
@@ -102,7 +104,7 @@ const fn deny(code: &'static str, why: &'static str, instead: &'static str) -> R
     Err(Denial { code, why, instead })
 }
 
-/// The table: whether an order may be carried out in this state.
+/// The table: whether a command may be carried out in this state.
 ///
 /// # Errors
 /// The [`Denial`]; nothing changes then.

@@ -17,7 +17,7 @@ pub struct Operator {
     pub why: Arc<str>,
 }
 
-/// An order of an operator whose only record is CONTROL.
+/// An admin command whose only record is CONTROL.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Control {
     /// Abort an attempt that is PREPARING.
@@ -235,9 +235,9 @@ pub enum Record {
         /// Who and why.
         by: Operator,
     },
-    /// **Forced** before it has any effect. An operator's order.
+    /// **Forced** before it has any effect. An admin command.
     Control {
-        /// The order.
+        /// The command.
         what: Control,
         /// Who and why.
         by: Operator,
@@ -268,7 +268,7 @@ impl Record {
         }
     }
 
-    /// The operator whose order this records, if any.
+    /// The operator whose command this records, if any.
     #[must_use]
     pub fn by(&self) -> Option<&Operator> {
         match self {

@@ -1,7 +1,7 @@
 //! Limits the rate of log lines that a peer can cause again and again.
 //!
-//! A peer may raise an alarm with every frame, thousands of unknown branches may inquire after every back-off, and a
-//! refused participant dials for ever. At most [`RepeatedLines::MAX`] lines per code are written in
+//! A peer may raise an alarm with every frame, thousands of unknown branches may inquire after every backoff, and a
+//! refused participant reconnects for ever. At most [`RepeatedLines::MAX`] lines per code are written in
 //! [`RepeatedLines::PERIOD_MS`]. The next line of that code says how many were held back.
 
 use alloc::collections::BTreeMap;

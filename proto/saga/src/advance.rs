@@ -26,7 +26,7 @@ impl Saga {
         for at in self.runs() {
             self.check_limits(at);
         }
-        let (has_ended, end, going) = if self.has_turned_back() {
+        let (has_ended, end, going) = if self.is_compensating() {
             (self.go_back(), SagaState::Compensated, SagaState::Compensating)
         } else {
             let has_ended = self.go_forward();
@@ -197,11 +197,11 @@ impl Saga {
 
     pub(crate) fn fail(&mut self, at: usize, why: &str) {
         self.set(at, StepState::Failed);
-        self.turn_back(&format!("{} failed: {why}", self.step(at).name));
+        self.compensate(&format!("{} failed: {why}", self.step(at).name));
     }
 
-    pub(crate) fn turn_back(&mut self, why: &str) {
-        if !self.has_turned_back() {
+    pub(crate) fn compensate(&mut self, why: &str) {
+        if !self.is_compensating() {
             self.progress.turned_back = one_line(why);
             self.note(None, Note::TurnedBack, why);
             self.change.holds_calls = true;
@@ -235,7 +235,7 @@ impl Saga {
         }
     }
 
-    /// Halts the saga (G11). An earlier halt is kept, or an order to retry would end a late pivot's saga unrepaired.
+    /// Halts the saga (G11). An earlier halt is kept, or a command to retry would end a late pivot's saga unrepaired.
     pub(crate) fn lose_history(&mut self) {
         for at in self.runs() {
             // The lost part of the log may have had another try.

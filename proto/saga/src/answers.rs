@@ -83,7 +83,7 @@ impl Saga {
                 self.note(
                     Some(at),
                     Note::Done,
-                    if self.has_turned_back() && !self.run(at).undo {
+                    if self.is_compensating() && !self.run(at).undo {
                         "after the saga had begun to compensate"
                     } else {
                         ""
@@ -135,7 +135,7 @@ impl Saga {
         if !self.run(at).undo && self.action(at).is_some() {
             self.edit(at).result = result;
         }
-        if self.has_turned_back() && self.step(at).kind() == StepKind::Pivot {
+        if self.is_compensating() && self.step(at).kind() == StepKind::Pivot {
             let why = format!(
                 "the pivot {} took effect after the saga had turned back, and has no undo",
                 self.step(at).name
@@ -162,7 +162,7 @@ impl Saga {
                 "the service cannot withdraw it, so the saga waits for its completion",
             );
             self.edit(at).abandoned = true;
-            self.turn_back(&format!("{} did not complete in time", self.step(at).name));
+            self.compensate(&format!("{} did not complete in time", self.step(at).name));
         }
     }
 

@@ -9,7 +9,7 @@ use covenant_rules::{Millis, UnixMillis};
 
 use crate::SagaId;
 
-/// The end of a run's back-off, the saga's id, and the run's index.
+/// The end of a run's backoff, the saga's id, and the run's index.
 pub(crate) type Retry = (UnixMillis, SagaId, usize);
 
 #[derive(Clone, Debug, Default)]

@@ -62,24 +62,24 @@ pub enum Ask {
     Start(Box<SagaStart>),
     /// Take it in as a saga whose history is lost, and send nothing (G15).
     Recover(Box<SagaStart>),
-    /// Turn it back, for this reason.
+    /// Compensate it, for this reason.
     Cancel(String),
     /// End an accepted action as DONE or REFUSED.
     Complete(Key, ActionAnswer),
-    /// Carry out an operator's order.
+    /// Carry out an admin command.
     Order(Order),
 }
 
-/// An operator's order.
+/// An admin command.
 #[derive(Clone, Debug, Default)]
 pub struct Order {
     /// What to do.
     pub what: SagaOrder,
     /// The name of the stuck step, or empty.
     pub step: String,
-    /// Who gave the order and why, for the history.
+    /// Who ran the command and why, for the history.
     pub note: String,
-    /// The step's result, if the order is DONE.
+    /// The step's result, if the command is DONE.
     pub result: Vec<u8>,
     /// What the participants remember, if the saga's history is lost. Without it, RETRY and TURN_BACK trust the log.
     pub memory: Option<Memory>,
@@ -168,7 +168,7 @@ pub enum Answer {
     Deferred(String),
     /// It may have taken effect.
     Unknown(String),
-    /// This try did nothing, and none will work until a person acts.
+    /// This try did nothing, and none will work until an operator acts.
     Impossible(String),
 }
 
@@ -181,7 +181,7 @@ pub enum Refusal {
     OtherDefinition,
     /// A limit is reached: the name of its setting, and its value.
     Full(&'static str, usize),
-    /// The saga is past its pivot, or may be, so it cannot turn back.
+    /// The saga is past its pivot, or may be, so it cannot compensate.
     PastPivot(String),
     /// The saga's current state does not allow the request.
     OtherState(String),

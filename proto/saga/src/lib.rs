@@ -9,16 +9,17 @@
 //! | `definition`, `key` | checks a definition; derives and reads the ids of steps |
 //! | `saga` | one saga: its state, its history and its record |
 //! | `advance` | decides what a saga does next |
-//! | `answers`, `orders` | take answers and completions; cancellations and operators' orders |
+//! | `answers`, `admin` | take answers and completions; cancellations and admin commands |
 //! | `recall` | takes what participants remember into a saga whose history is lost |
 //! | `call`, `view` | build what is sent for a step; what people see |
 //! | `machine`, `requests` | keep all open sagas, their timers and what waits for the disk; serve requests |
 //! | `budget` | paces retries for each participant |
-//! | `replay` | folds the log's records after a start |
+//! | `replay` | replays the log's records after a start |
 //!
 //! The state consists of the stored protobuf messages. So nothing is converted, and a waiting saga costs only its
 //! bytes.
 
+mod admin;
 mod advance;
 mod answers;
 mod budget;
@@ -27,7 +28,6 @@ mod definition;
 mod event;
 mod key;
 mod machine;
-mod orders;
 mod recall;
 mod replay;
 mod requests;

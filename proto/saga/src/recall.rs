@@ -51,18 +51,18 @@ impl Saga {
     /// Carries out RETRY or TURN_BACK, starting from what the participants remember. On an error, nothing has changed.
     pub(crate) fn catch_up(&mut self, order: &Order, memory: &Memory) -> Result<String, Refusal> {
         let known = self.known(memory)?;
-        let (was_turned_back, turns_back) = (self.has_turned_back(), order.what == SagaOrder::TurnBack);
+        let (was_compensating, must_compensate) = (self.is_compensating(), order.what == SagaOrder::TurnBack);
         let mut next = self.clone();
         next.resume();
         match known.range((true, 0)..).next() {
-            Some((_, (_, undo))) if !was_turned_back => {
+            Some((_, (_, undo))) if !was_compensating => {
                 let seen = format!("{} remembers {}", undo.participant, undo.id);
-                if !turns_back {
+                if !must_compensate {
                     return refuse(format!(
                         "{seen}, so the saga was being compensated and must not go forward; compensate it"
                     ));
                 }
-                next.turn_back(&format!("it was being compensated when the log was lost: {seen}"));
+                next.compensate(&format!("it was being compensated when the log was lost: {seen}"));
             }
             _ => {}
         }
@@ -71,23 +71,23 @@ impl Saga {
             adopted += usize::from(next.adopt(step, undo, attempt, record)?);
         }
         if memory.unanswered.is_empty() {
-            next.rule_out(&known, turns_back && !was_turned_back);
+            next.rule_out(&known, must_compensate && !was_compensating);
         }
-        if turns_back && !next.has_turned_back() {
+        if must_compensate && !next.is_compensating() {
             next.note_final_actions();
-            next.may_turn_back()?;
-            next.turn_back("by an operator's command");
+            next.may_compensate()?;
+            next.compensate("by an operator's command");
         }
         let last_known = known.keys().map(|(_, step)| *step).max().unwrap_or(0);
-        match next.has_turned_back() {
+        match next.is_compensating() {
             false => {
                 next.stop_at_gaps(&known, last_known);
                 next.fence_actions(0);
             }
-            true if !was_turned_back => next.fence_actions(last_known),
+            true if !was_compensating => next.fence_actions(last_known),
             true => {}
         }
-        let way = if next.has_turned_back() { "back" } else { "forward" };
+        let way = if next.is_compensating() { "back" } else { "forward" };
         let did = format!("it goes {way}, with what its participants remember (new results: {adopted})");
         next.note(None, Note::Order, &format!("{did}: {}", order.note));
         *self = next;
@@ -212,7 +212,7 @@ impl Saga {
     fn fence(&mut self, step: u32) {
         let defined = &self.steps()[step as usize - 1];
         let is_action = defined.forward.iter().any(|work| work.action.is_some());
-        if is_action && (defined.kind() != StepKind::MustSucceed || !self.has_turned_back()) {
+        if is_action && (defined.kind() != StepKind::MustSucceed || !self.is_compensating()) {
             let at = self.find_or_add(step, false);
             if matches!(self.run(at).state(), StepState::Unspecified | StepState::Waiting) {
                 self.edit(at).uncertain = true;

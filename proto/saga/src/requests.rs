@@ -25,7 +25,7 @@ impl Machine {
                 Ask::Start(_) | Ask::Recover(_) => Err(Refusal::OtherDefinition),
                 Ask::Cancel(reason) => saga.cancel(&reason),
                 Ask::Complete(key, answer) => saga.complete(&key, answer.into()),
-                Ask::Order(order) => saga.order(&order).map(drop),
+                Ask::Order(order) => saga.run_command(&order).map(drop),
             }),
         };
         let entry = self.open.get(id);

@@ -181,12 +181,13 @@ impl Saga {
             let mut later = self
                 .runs()
                 .filter(|other| self.run(*other).step > self.run(at).step);
-            self.progress.by_hand && !self.has_turned_back() && later.any(is_final)
+            self.progress.by_hand && !self.is_compensating() && later.any(is_final)
         };
         !self.run(at).undo && self.step(at).kind() != StepKind::MustSucceed && !is_overtaken()
     }
 
-    pub(crate) fn has_turned_back(&self) -> bool {
+    /// Whether the saga has begun to compensate. This stays true once it is COMPENSATED.
+    pub(crate) fn is_compensating(&self) -> bool {
         !self.progress.turned_back.is_empty()
     }
 

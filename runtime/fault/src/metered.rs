@@ -104,7 +104,7 @@ impl<S> MeteredStream<S> {
         }
     }
 
-    /// The dialling end of a new connection.
+    /// The connecting end of a new connection.
     pub fn client(stream: S) -> Self {
         Self {
             stream,

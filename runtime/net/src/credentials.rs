@@ -92,7 +92,7 @@ impl Trust {
         self.refusal_as_client(own).filter(|code| !is_for_clients(code))
     }
 
-    /// Why a client with the same files would refuse this process as a server, whichever of its hosts it dials.
+    /// Why a client with the same files would refuse this process as a server, whichever of its hosts it connects to.
     pub(crate) fn denial_as_server(&self) -> Option<Denied> {
         let wanted = Wanted {
             host: std::net::IpAddr::from([127, 0, 0, 1]).into(),

@@ -31,7 +31,7 @@ pub enum Role {
     Consumer,
     /// Reads everything but backups, and changes nothing.
     Viewer,
-    /// Gives orders, and may make every call except those of participants and coordinators.
+    /// Runs admin commands, and may make every call except those of participants and coordinators.
     Operator,
     /// Reads metrics and the status.
     Monitor,

@@ -123,11 +123,11 @@ impl Exporter {
         self.spans.clone()
     }
 
-    /// Sends the queued spans and stops, waiting at most `patience`.
-    pub async fn end(self, patience: Duration) {
+    /// Sends the queued spans and stops, waiting at most `timeout`.
+    pub async fn end(self, timeout: Duration) {
         drop(self.end);
         let mut task = self.task;
-        if tokio::time::timeout(patience, &mut task).await.is_err() {
+        if tokio::time::timeout(timeout, &mut task).await.is_err() {
             task.abort();
         }
     }

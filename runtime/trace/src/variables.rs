@@ -108,7 +108,7 @@ impl Variables {
         }))
     }
 
-    /// The time-out of one export: the shorter of the two variables, where 0 means none.
+    /// The timeout of one export: the shorter of the two variables, where 0 means none.
     pub(crate) fn timeout(&self) -> Duration {
         let set = [&self.otlp("TIMEOUT"), "OTEL_BSP_EXPORT_TIMEOUT"].map(|name| self.duration(name));
         let limit = |time: Duration| if time.is_zero() { Duration::MAX } else { time };

@@ -190,8 +190,8 @@ impl Machines {
         let (lineage, incarnation) = (self.coordinator.lineage(), self.coordinator.incarnation());
         let member = &mut self.members[number];
         let session = member.session;
-        let dialed = member.machine.step(self.now, participant::Event::Dialed);
-        let hello = dialed.into_iter().find_map(|effect| match effect {
+        let effects = member.machine.step(self.now, participant::Event::Dialed);
+        let hello = effects.into_iter().find_map(|effect| match effect {
             participant::Effect::Hello(hello) => Some(hello),
             _ => None,
         });

@@ -26,7 +26,7 @@ mod site;
 mod snapshot;
 mod step;
 #[cfg(test)]
-mod take_over;
+mod takeover;
 mod truth;
 
 use anyhow::Result;

@@ -187,7 +187,7 @@ impl Site {
     }
 
     /// The first message of a new session.
-    pub(crate) fn dial(&mut self) -> Option<Hello> {
+    pub(crate) fn connect(&mut self) -> Option<Hello> {
         let effects = self.machine.step(self.now, Event::Dialed);
         effects.into_iter().find_map(|effect| match effect {
             Effect::Hello(hello) => Some(hello),

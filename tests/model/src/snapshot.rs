@@ -87,7 +87,7 @@ impl Snapshot {
         };
         state.force_all();
         for place in 0..content.len() {
-            state.dial(place);
+            state.connect(place);
             state.down(place, false);
         }
         state.force_all();
@@ -134,7 +134,7 @@ impl Snapshot {
                 let said = self.sites[*place].force(&mut self.truth);
                 self.says(*place, said);
             }
-            Step::Dial(place) => return self.dial(*place),
+            Step::Connect(place) => return self.connect(*place),
             Step::Down(place) => self.down(*place, false),
             Step::DownRefused(place) => {
                 self.left.refusals -= 1;
@@ -225,8 +225,8 @@ impl Snapshot {
     }
 
     /// Performs Hello and the coordinator's answer in one step. Returns `false` if a recovering coordinator refused.
-    fn dial(&mut self, place: usize) -> bool {
-        let Some(hello) = self.sites[place].dial() else {
+    fn connect(&mut self, place: usize) -> bool {
+        let Some(hello) = self.sites[place].connect() else {
             return false;
         };
         let old = self.links[place].take();
@@ -313,7 +313,7 @@ impl Snapshot {
     /// A participant gives its session up and joins again before the coordinator knows.
     fn replace(&mut self, place: usize) {
         self.sites[place].step(participant::Event::SessionEnded, false, &mut self.truth);
-        self.dial(place);
+        self.connect(place);
     }
 
     fn crash(&mut self, kept: usize) {
@@ -336,7 +336,7 @@ impl Snapshot {
                 self.tell(Event::Left(link.id));
             }
         } else if self.links[place].is_some() {
-            self.dial(place);
+            self.connect(place);
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) enum Step {
     /// A participant's records are forced up to the first that a call waits for.
     ForceAt(usize),
     /// A participant without a session joins.
-    Dial(usize),
+    Connect(usize),
     /// The next frame on its way to a participant arrives.
     Down(usize),
     /// Like `Down`, but the participant votes NO on the PREPARE in the frame.
@@ -88,7 +88,7 @@ impl Snapshot {
                 steps.push(Step::Late(place));
             }
             let Some(link) = &self.links[place] else {
-                steps.push(Step::Dial(place));
+                steps.push(Step::Connect(place));
                 continue;
             };
             if let Some(down) = link.down.front() {

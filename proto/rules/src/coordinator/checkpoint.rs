@@ -59,7 +59,7 @@ impl DurableState {
         records
     }
 
-    /// Adds operators' orders, and the SUSPECT and quarantined records that need an operator.
+    /// Adds admin commands, and the SUSPECT and quarantined records that need an operator.
     fn operator_records(&self, records: &mut Vec<Record>) {
         for (xid, resolved) in &self.resolved {
             records.push(Record::Resolved {

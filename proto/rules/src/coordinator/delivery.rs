@@ -1,4 +1,4 @@
-//! Sends COMMIT, and repeats it with back-off and whenever the participant joins (C9, C11).
+//! Sends COMMIT, and repeats it with backoff and whenever the participant joins (C9, C11).
 
 use super::{Coordinator, Effect, State};
 use crate::{Backoff, Name, ToParticipant, Xid};
@@ -26,7 +26,7 @@ impl Coordinator {
             };
             let known = self.participants.get(name);
             let session = known.and_then(|known| known.sessions.get(&lineage).copied());
-            if let Some(session) = session.filter(|_| !self.durable.decided_by_hand(xid, name, lineage)) {
+            if let Some(session) = session.filter(|_| !self.durable.decided_manually(xid, name, lineage)) {
                 let message = ToParticipant::Commit(xid);
                 self.effects.push(Effect::Send { session, message });
                 branch.deliveries = branch.deliveries.saturating_add(1);
@@ -40,7 +40,7 @@ impl Coordinator {
         }
     }
 
-    /// Sends COMMIT at once on an operator's order, and restarts the back-off.
+    /// Sends COMMIT at once on an admin command, and restarts the backoff.
     pub(super) fn deliver_now(&mut self, xid: Xid) {
         self.set_timer(xid, None);
         if let Some(transaction) = self

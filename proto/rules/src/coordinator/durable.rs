@@ -71,13 +71,13 @@ impl Coordinator {
             }
             Record::Forget { xid, participant, .. } => self.forget_durable(xid, &participant),
             Record::Suspect { .. } => self.suspecting = false,
-            Record::Control { what, .. } => self.ordered(Some(&what)),
+            Record::Control { what, .. } => self.run_command(Some(&what)),
             Record::Resolved { xid, decision, .. } => {
-                self.ordered(None);
+                self.run_command(None);
                 self.judge(xid, decision);
             }
             Record::SuspectCleared { .. } => {
-                self.ordered(None);
+                self.run_command(None);
                 // Heuristics reported during SUSPECT may be judged now.
                 self.walk(super::forgetting::Walk::Start(None));
             }
@@ -161,7 +161,7 @@ impl Coordinator {
                 Transaction::committing(&open.outcome, |participant| open.resolved.contains(participant));
             for (participant, voter) in open.outcome.yes_voters() {
                 if !open.resolved.contains(participant)
-                    && !self.durable.decided_by_hand(xid, participant, voter)
+                    && !self.durable.decided_manually(xid, participant, voter)
                 {
                     let known = self.participants.entry(participant.clone());
                     known

@@ -131,7 +131,7 @@ pub struct DurableState {
     pub drained: BTreeMap<Option<Name>, Operator>,
     /// Records that did not decode, in the order of the log.
     pub quarantined: Vec<Quarantined>,
-    /// How many `quarantined` records existed at the latest Dismiss order, and who gave it. Those among them that show
+    /// How many `quarantined` records existed at the latest Dismiss command, and who ran it. Those among them that show
     /// no attempt need no operator any more.
     pub dismissed: Option<(usize, Operator)>,
 }

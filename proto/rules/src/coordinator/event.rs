@@ -49,7 +49,7 @@ pub enum Event {
         /// The archived outcome of this id, if any.
         known: Option<Arc<Outcome>>,
     },
-    /// A participant dialled in and said Hello.
+    /// A participant connected and said Hello.
     Joined {
         /// The new session.
         session: SessionId,
@@ -67,11 +67,11 @@ pub enum Event {
         /// The archived outcome of the message's attempt, if [`super::Coordinator::wants_archive`] asked for it.
         known: Option<Arc<Outcome>>,
     },
-    /// An operator gives an order.
+    /// An operator runs an admin command.
     Operate {
         /// Comes back in the reply.
         request: RequestId,
-        /// The order.
+        /// The command.
         order: Order,
         /// Who and why.
         by: Operator,
@@ -146,7 +146,7 @@ pub enum Reply {
     Refused(Refusal),
     /// FORGET is durable.
     Forgotten,
-    /// The order is durable, and carried out.
+    /// The command is durable, and carried out.
     Done,
 }
 
@@ -177,7 +177,7 @@ pub enum Refusal {
     },
     /// An operator has drained this participant, or with `None` the whole coordinator.
     Drained(Option<Name>),
-    /// An operator's order that may not be given in this state.
+    /// An admin command that may not be given in this state.
     Denied(Denial),
 }
 

@@ -83,7 +83,7 @@ impl Coordinator {
         }
     }
 
-    /// Sends FORGET if the participant has a session, and repeats it with back-off until it is acknowledged.
+    /// Sends FORGET if the participant has a session, and repeats it with backoff until it is acknowledged.
     pub(super) fn forget_due(&mut self, xid: Xid, participant: Name, delivery: u32) {
         let Some(entry) = self.durable.heuristic_entry(xid, &participant) else {
             return;

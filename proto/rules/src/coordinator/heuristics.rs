@@ -168,7 +168,7 @@ impl Coordinator {
         {
             self.send(session, ToParticipant::ReportRecorded(xid));
         }
-        if self.durable.decided_by_hand(xid, participant, lineage) && self.is_committing(xid) {
+        if self.durable.decided_manually(xid, participant, lineage) && self.is_committing(xid) {
             // The branch gets no more COMMITs, so it must not hold the floor back. FORGET ignores floors (section 6).
             self.no_longer_owed(participant, xid);
         }
@@ -251,7 +251,7 @@ impl Coordinator {
 
 impl DurableState {
     /// Whether the branch was committed or aborted by hand: COMMIT is no longer sent to it (C13).
-    pub(super) fn decided_by_hand(&self, xid: Xid, participant: &Name, voter: Lineage) -> bool {
+    pub(super) fn decided_manually(&self, xid: Xid, participant: &Name, voter: Lineage) -> bool {
         let entry = self.heuristic_entry(xid, participant);
         entry
             .filter(|entry| entry.lineage == voter)

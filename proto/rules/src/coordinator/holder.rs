@@ -8,7 +8,7 @@ use crate::{AbortReason, Floor, Lineage, Name, Record, Xid};
 
 impl Coordinator {
     /// Sets or cancels the timer after which a lineage that joined for decisions only takes the name. The holder gets
-    /// the longest back-off to dial again, counted anew for each absence.
+    /// the longest backoff to reconnect, counted anew for each absence.
     pub(super) fn wait_for_holder(&mut self, name: &Name) {
         let Some(known) = self.participants.get_mut(name) else {
             return;

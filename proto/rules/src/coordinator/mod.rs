@@ -7,6 +7,7 @@
 //! what the archive knows (`known`).
 
 mod acknowledged;
+mod admin;
 mod attempt;
 mod checkpoint;
 mod delivery;
@@ -20,7 +21,6 @@ mod idempotency;
 mod inquiry;
 mod member;
 mod notes;
-mod operators;
 mod quarantine;
 mod reporters;
 mod request;
@@ -140,8 +140,8 @@ pub struct Coordinator {
     forget_timers: BTreeSet<(Xid, Name)>,
     /// Operators' requests that wait for a FORGET to be durable.
     forgetting: BTreeMap<(Xid, Name), Vec<RequestId>>,
-    /// Operators' requests that wait for the record of any other order, by its LSN.
-    ordered: BTreeMap<Lsn, RequestId>,
+    /// Operators' requests that wait for the record of any other admin command, by its LSN.
+    pending_commands: BTreeMap<Lsn, RequestId>,
     retention: Retention,
     /// SUSPECT is appended but not durable. Presumption stops already.
     suspecting: bool,
@@ -203,7 +203,7 @@ impl Coordinator {
             timers: TimerQueue::new(),
             forget_timers: BTreeSet::new(),
             forgetting: BTreeMap::new(),
-            ordered: BTreeMap::new(),
+            pending_commands: BTreeMap::new(),
             suspecting: false,
             ended: Noted::default(),
             retention: Retention::new(identity.archived, &limits),

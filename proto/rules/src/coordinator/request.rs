@@ -37,7 +37,7 @@ impl Execute {
     }
 }
 
-/// An operator's order.
+/// An admin command.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Order {
     /// Let the heuristic of a branch be forgotten (C13).
@@ -60,6 +60,6 @@ pub enum Order {
     },
     /// Take new work again, although the end of the log was lost.
     ClearSuspect,
-    /// An order whose record is CONTROL.
+    /// A command whose record is CONTROL.
     Control(Control),
 }

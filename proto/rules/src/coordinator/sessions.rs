@@ -43,7 +43,7 @@ pub struct ParticipantView {
     /// How many of its branches this coordinator cannot decide: it answered UNKNOWN, or dropped their report. The count
     /// is capped.
     pub undecidable: usize,
-    /// The participant is away, and its last Hello was refused because it lacks what it acknowledged.
+    /// The participant is disconnected, and its last Hello was refused because it lacks what it acknowledged.
     pub rolled_back: bool,
     /// Within the last day, another lineage took the name from one that had acknowledged transactions. A restart of the
     /// coordinator clears this.
@@ -60,9 +60,10 @@ impl Coordinator {
 
     /// The names whose holder has no session, sorted.
     pub fn away(&self) -> impl Iterator<Item = &Name> {
-        let is_away = |known: &Member| !known.is_retired() && !known.sessions.contains_key(&known.lineage);
+        let is_disconnected =
+            |known: &Member| !known.is_retired() && !known.sessions.contains_key(&known.lineage);
         let participants = self.participants.iter();
-        participants.filter_map(move |(name, known)| is_away(known).then_some(name))
+        participants.filter_map(move |(name, known)| is_disconnected(known).then_some(name))
     }
 
     #[cfg(test)]

@@ -5,7 +5,7 @@
 //!                |
 //!                +-- NO, deadline, abort, ... --> ABORTING -- ABORT durable --> ABORTED
 //! ```
-//! There is no other arrow: time-out, retry, operator and recovery all pass through here.
+//! There is no other arrow: timeout, retry, operator and recovery all pass through here.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

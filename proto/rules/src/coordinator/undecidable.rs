@@ -48,7 +48,7 @@ pub(super) struct Undecidable {
 }
 
 impl Undecidable {
-    /// The recently mentioned attempts after `after`, or all of them while the participant is away.
+    /// The recently mentioned attempts after `after`, or all of them while the participant is disconnected.
     fn current(
         &self,
         after: Option<Xid>,
@@ -73,7 +73,7 @@ impl Undecidable {
     }
 }
 
-/// Uses the default back-off, because participants repeat by their own limits, not by this coordinator's.
+/// Uses the default backoff, because participants repeat by their own limits, not by this coordinator's.
 fn is_fresh(spoken_at: Millis, now: Millis) -> bool {
     now.saturating_sub(spoken_at) <= 2 * Limits::DEFAULT.retry_cap_ms
 }

@@ -1,6 +1,6 @@
 //! An index by branch of the records that are appended and not yet durable.
 //!
-//! The machine checks it to avoid appending a HEURISTIC, FORGET or FORGET_DONE twice. Each check is one look-up however
+//! The machine checks it to avoid appending a HEURISTIC, FORGET or FORGET_DONE twice. Each check is one lookup however
 //! many records are pending, so a flood of reports takes linear time. Other kinds of records are not indexed.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -321,7 +321,7 @@ impl Coordinator {
     ) -> BranchView {
         let entry = self.durable.heuristic_entry(xid, &branch.participant);
         let (branch_state, heuristic, damage) = match (entry, forgotten) {
-            (Some(entry), _) => (by_hand(entry.what), Some(entry.what), entry.damage),
+            (Some(entry), _) => (heuristic_branch_state(entry.what), Some(entry.what), entry.damage),
             // A branch that ended by hand must not look as if the decision ended it.
             (None, Some(what)) => {
                 let damage = decision(state).map(|decision| differs(what, decision));
@@ -343,7 +343,7 @@ impl Coordinator {
 }
 
 /// The state of a branch that was decided by hand, or whose state was lost.
-fn by_hand(what: Heuristic) -> BranchState {
+fn heuristic_branch_state(what: Heuristic) -> BranchState {
     match what {
         Heuristic::Commit => BranchState::HeuristicCommit,
         Heuristic::Abort => BranchState::HeuristicAbort,

@@ -1,6 +1,6 @@
-//! The states by which an order is judged: one enum for each kind of thing that an order can be about.
+//! The states that decide whether an admin command is allowed: one enum for each kind of subject.
 
-/// Where a transaction stands, for an order about it.
+/// Where a transaction stands, for a command about it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum AttemptState {
     /// It is finished, or never ran here.
@@ -22,7 +22,7 @@ pub enum AttemptState {
 pub enum HeuristicState {
     /// The branch has no heuristic.
     Nothing,
-    /// The transaction is not decided yet, so nobody can know whether it is damage.
+    /// The transaction is not decided yet, so nobody can know whether it is a mismatch.
     Undecided,
     /// It agrees with the decision; the coordinator forgets it by itself.
     Harmless,
@@ -72,11 +72,11 @@ pub enum NameState {
     Unknown,
     /// A participant with a session.
     Joined,
-    /// A participant that is away.
+    /// A participant that is disconnected.
     Away,
 }
 
-/// Whether an order's retention limits equal the current ones.
+/// Whether a command's retention limits equal the current ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RetentionState {
     /// They are equal.
@@ -115,12 +115,12 @@ pub enum ResolveState {
     Silence,
 }
 
-/// The state of a branch at its participant, for an order to forget its heuristic there.
+/// The state of a branch at its participant, for a command to forget its heuristic there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum ManualDecisionState {
     /// No such branch is known here.
     Unknown,
-    /// Nobody decided it by hand, or it is forgotten already.
+    /// It was not decided manually, or is already forgotten.
     NotByHand,
     /// No coordinator is joined. The one that can send FORGET may come back.
     Away,

@@ -1,4 +1,4 @@
-//! Tests every cell of the table of orders, and compares the table with section 11 of protocol.md.
+//! Tests every cell of the table of commands, and compares the table with section 11 of protocol.md.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -49,8 +49,8 @@ const MANUAL_DECISION: [ManualDecisionState; 5] = {
 /// Every cell, in the order of section 11.
 fn cells() -> Vec<Case> {
     let mut cells = Vec::new();
-    for order in [Case::Abort, Case::Retry, Case::Pause, Case::Resume] {
-        cells.extend(TRANSACTION.map(order));
+    for command in [Case::Abort, Case::Retry, Case::Pause, Case::Resume] {
+        cells.extend(TRANSACTION.map(command));
     }
     cells.extend(HEURISTIC.map(Case::Forget));
     cells.extend(RECORD.map(Case::Decide));
@@ -65,16 +65,16 @@ fn cells() -> Vec<Case> {
     cells
 }
 
-/// A row of section 11: the order, the states that allow it, and the refused states by code.
+/// A row of section 11: the command, the states that allow it, and the refused states by code.
 type Row = (String, Vec<String>, BTreeMap<&'static str, Vec<String>>);
 
-/// One row for each order: where it may be given, and what any other state is refused with.
+/// One row for each command: where it may be given, and what any other state is refused with.
 fn page() -> Vec<String> {
     let mut rows: Vec<Row> = Vec::new();
     for case in cells() {
-        let (order, state) = case.words();
-        if rows.last().is_none_or(|row| row.0 != order) {
-            rows.push((order, Vec::new(), BTreeMap::new()));
+        let (command, state) = case.words();
+        if rows.last().is_none_or(|row| row.0 != command) {
+            rows.push((command, Vec::new(), BTreeMap::new()));
         }
         let (_, allowed, refused) = rows.last_mut().unwrap();
         match judge(case) {
@@ -82,18 +82,18 @@ fn page() -> Vec<String> {
             Err(denial) => refused.entry(denial.code).or_default().push(state),
         }
     }
-    let row = |(order, allowed, refused): &(String, Vec<String>, BTreeMap<&str, Vec<String>>)| {
+    let row = |(command, allowed, refused): &(String, Vec<String>, BTreeMap<&str, Vec<String>>)| {
         let refused = refused
             .iter()
             .map(|(code, states)| format!("{}: `{code}`", states.join(", ")));
         let refused: Vec<String> = refused.collect();
-        format!("| {order} | {} | {} |", allowed.join(", "), refused.join("; "))
+        format!("| {command} | {} | {} |", allowed.join(", "), refused.join("; "))
     };
     rows.iter().map(row).collect()
 }
 
 #[test]
-fn the_table_of_orders_is_the_one_in_the_specification() {
+fn the_table_of_admin_commands_is_the_one_in_the_specification() {
     let specification = include_str!("../../../../docs/reference/protocol.md");
     for row in page() {
         assert!(

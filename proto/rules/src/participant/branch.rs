@@ -87,7 +87,7 @@ impl Entry {
         }
     }
 
-    /// Whether the branch sends an inquiry or a report, on joining and with back-off (P13, P18).
+    /// Whether the branch sends an inquiry or a report, on joining and with backoff (P13, P18).
     pub(super) fn speaks(&self) -> bool {
         match &self.state {
             State::Prepared { .. } | State::Heuristic { .. } => true,

@@ -66,7 +66,7 @@ impl Participant {
     }
 
     /// P14 when somebody ended the branch directly in the resource. An operator's pending Resolve is refused.
-    pub(super) fn ended_by_hand(&mut self, now: Millis, xid: Xid, what: Decision) {
+    pub(super) fn ended_manually(&mut self, now: Millis, xid: Xid, what: Decision) {
         let entry = self.entry(xid);
         let asked = if let State::Resolving { request, .. } = entry.state {
             Some(request)

@@ -81,7 +81,7 @@ pub struct Branch {
 /// An input to the participant's machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
-    /// The driver is about to dial, and gets an [`Effect::Hello`] with a new connection number. No session may be up.
+    /// The driver is about to connect, and gets an [`Effect::Hello`] with a new connection number. No session may be up.
     Dialed,
     /// A coordinator's Welcome arrived, so the session is up. No other session may be up.
     Welcomed {
@@ -90,7 +90,7 @@ pub enum Event {
         /// Its start.
         incarnation: Incarnation,
     },
-    /// The session is over, or the dial failed.
+    /// The session is over, or the connection attempt failed.
     SessionEnded,
     /// A frame of the current session. If no session is up, the frame is from a replaced one and is dropped (section
     /// 8).
@@ -155,7 +155,7 @@ pub enum Event {
 /// only after the last one completed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
-    /// Dial, and send this as the first message.
+    /// Connect, and send this as the first message.
     Hello(Hello),
     /// Send on the current session.
     Send(ToCoordinator),

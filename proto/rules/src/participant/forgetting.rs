@@ -7,8 +7,8 @@ use crate::{Operator, Xid};
 
 impl Participant {
     /// Without `by`, this is a dry run.
-    pub(super) fn forget_by_hand(&mut self, request: u64, xid: Xid, by: Option<Operator>) {
-        let at = self.by_hand_at(xid);
+    pub(super) fn forget_manually(&mut self, request: u64, xid: Xid, by: Option<Operator>) {
+        let at = self.manual_decision_state(xid);
         if judge(Case::ForgetBranch(at)).is_err() {
             return self.answer(request, Err(Refusal::Kept(at)));
         }
@@ -23,7 +23,7 @@ impl Participant {
         self.effects.push(Effect::ForgetByHand(xid, by));
     }
 
-    fn by_hand_at(&self, xid: Xid) -> ManualDecisionState {
+    fn manual_decision_state(&self, xid: Xid) -> ManualDecisionState {
         let Some(entry) = self.branches.get(&xid) else {
             return ManualDecisionState::Unknown;
         };

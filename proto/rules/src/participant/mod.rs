@@ -140,7 +140,7 @@ impl Participant {
     /// Takes one event and says what is to be done, in order. `now` never runs backwards.
     pub fn step(&mut self, now: Millis, event: Event) -> Vec<Effect> {
         match event {
-            Event::Dialed => self.dialed(),
+            Event::Dialed => self.connecting(),
             Event::Welcomed { lineage, incarnation } => self.welcomed(now, lineage, incarnation),
             Event::SessionEnded => self.session_ended(),
             Event::Frame {
@@ -152,7 +152,7 @@ impl Participant {
             Event::Committed(xid) => self.committed(now, xid),
             Event::Aborted(xid) => self.aborted(xid),
             Event::Resolved(xid) => self.resolved(now, xid),
-            Event::EndedByHand(xid, what) => self.ended_by_hand(now, xid, what),
+            Event::EndedByHand(xid, what) => self.ended_manually(now, xid, what),
             Event::Forgotten(xid) => self.forgotten(now, xid),
             Event::Resolve {
                 request,
@@ -166,7 +166,7 @@ impl Participant {
                 what,
                 by,
             } => self.consult(now, request, xid, what, by),
-            Event::Forget { request, xid, by } => self.forget_by_hand(request, xid, by),
+            Event::Forget { request, xid, by } => self.forget_manually(request, xid, by),
             Event::Tick => self.tick(now),
         }
         core::mem::take(&mut self.effects)
@@ -237,7 +237,7 @@ impl Participant {
         self.waiting.len()
     }
 
-    fn dialed(&mut self) {
+    fn connecting(&mut self) {
         assert!(self.session.is_none(), "one session at a time");
         self.connection += 1;
         let hello = Hello {
@@ -384,7 +384,7 @@ impl Participant {
         self.ask_later(now, xid);
     }
 
-    /// Schedules the next inquiry or report with back-off. Without a session, the next join sends it.
+    /// Schedules the next inquiry or report with backoff. Without a session, the next join sends it.
     fn ask_later(&mut self, now: Millis, xid: Xid) {
         if self.session.is_none() {
             return;

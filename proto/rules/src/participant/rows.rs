@@ -39,7 +39,7 @@ impl Participant {
             }
             ToParticipant::Forget(xid) => self.on_forget(xid),
             ToParticipant::ReportRecorded(xid) => self.on_report_recorded(now, xid),
-            // Section 5: keep everything held; the back-off asks again.
+            // Section 5: keep everything held; the backoff asks again.
             ToParticipant::Pending(xid) => self.consulted(xid, ResolveState::ToldPending),
             ToParticipant::Unknown(xid) => self.consulted(xid, ResolveState::ToldUnknown),
         }

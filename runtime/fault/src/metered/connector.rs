@@ -12,16 +12,16 @@ use tower::Service;
 
 use super::{Meter, MeteredStream};
 
-/// Dials over TCP for `Endpoint::connect_with_connector` and keeps the meter of the latest connection. Clones share it.
+/// Connects over TCP for `Endpoint::connect_with_connector` and keeps the meter of the latest connection. Clones share it.
 ///
-/// How long dialling may take is bounded by the endpoint's `connect_timeout`.
+/// How long connecting may take is bounded by the endpoint's `connect_timeout`.
 #[derive(Clone, Default, Debug)]
 pub struct MeteredConnector {
     latest: Arc<Mutex<Option<Arc<Meter>>>>,
 }
 
 impl MeteredConnector {
-    /// A connector that has not dialled.
+    /// A connector that has not connected.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

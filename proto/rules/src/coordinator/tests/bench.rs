@@ -399,7 +399,7 @@ impl Bench {
         self.orders(Order::Forget { xid, participant })
     }
 
-    /// An operator gives an order.
+    /// An operator runs an admin command.
     pub(super) fn orders(&mut self, order: Order) -> Vec<String> {
         let request = self.request();
         self.step(Event::Operate {

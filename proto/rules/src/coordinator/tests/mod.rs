@@ -10,6 +10,7 @@ macro_rules! scripts {
     };
 }
 
+mod admin;
 mod bench;
 mod bounds;
 mod floods;
@@ -17,7 +18,6 @@ mod heuristics;
 mod idempotency;
 mod inquiry;
 mod notes;
-mod operators;
 mod properties;
 mod recovery;
 mod render;

@@ -94,7 +94,7 @@ fn replay_hands_finished_outcomes_to_the_archive() {
 }
 
 #[test]
-fn a_checkpoint_is_the_fold_of_durable_records_not_of_the_live_machine() {
+fn a_checkpoint_holds_the_durable_records_not_the_live_machine() {
     let mut bench = committing();
     let durable = bench.machine.durable_state().clone();
     bench.play("a: ACK 1/1; b: ACK 1/1; execute T2 a b; a: NO 1/2 X");

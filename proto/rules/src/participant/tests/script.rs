@@ -1,6 +1,6 @@
 //! Plays scripts on a participant: `step; step => effect | effect`, where the effects are those of the last step.
 //!
-//! Messages are in upper case; calls of the resource, their completions and operators' orders are in lower case. A
+//! Messages are in upper case; calls of the resource, their completions and admin commands are in lower case. A
 //! number is an attempt, of `T1` unless another id follows. Time stands at 0.
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Tests that operators' orders are recorded before they take effect, and survive a crash.
+//! Tests that admin commands are recorded before they take effect, and survive a crash.
 
 use super::*;
 

@@ -1,6 +1,6 @@
-//! Handles operators' orders: checks each against the table of section 11, forces its record, then carries it out.
+//! Handles admin commands: checks each against the table of section 11, forces its record, then carries it out.
 //!
-//! FORGET, RESOLVED and SUSPECT_CLEARED have their own records; every other order is a CONTROL record. An Abort order
+//! FORGET, RESOLVED and SUSPECT_CLEARED have their own records; every other command is a CONTROL record. An Abort command
 //! that no longer applies once its record is durable is refused then. The record says only that it was given.
 
 use alloc::vec::Vec;
@@ -47,23 +47,23 @@ impl Coordinator {
             Order::Control(what) => Record::Control { what, by },
         };
         self.append(record, true);
-        self.ordered.insert(self.appended, request);
+        self.pending_commands.insert(self.appended, request);
     }
 
-    /// Checks whether an order is allowed now, by the table of section 11.
+    /// Checks whether a command is allowed now, by the table of section 11.
     ///
     /// # Errors
     /// The reason for the refusal, and what to do instead.
     pub fn may(&self, order: &Order) -> Result<(), Denial> {
         judge(self.case(order))?;
-        // The order's record would follow that SUSPECT record, and clear a loss that no operator has seen.
+        // The command's record would follow that SUSPECT record, and clear a loss that no operator has seen.
         if *order == Order::ClearSuspect && self.suspecting {
             return Err(LOSS_BEING_RECORDED);
         }
         Ok(())
     }
 
-    /// Pairs the order with the current state of its subject.
+    /// Pairs the command with the current state of its subject.
     #[must_use]
     pub fn case(&self, order: &Order) -> Case {
         match order {
@@ -86,13 +86,13 @@ impl Coordinator {
         }
     }
 
-    /// Carries out an order whose record became durable.
-    pub(super) fn ordered(&mut self, what: Option<&Control>) {
-        let request = self.ordered.remove(&self.durable_lsn);
+    /// Carries out a command whose record became durable.
+    pub(super) fn run_command(&mut self, what: Option<&Control>) {
+        let request = self.pending_commands.remove(&self.durable_lsn);
         match what {
             // Applying the record to the durable state was the whole effect.
             None | Some(Control::Drain(_) | Control::Undrain(_) | Control::Dismiss) => {}
-            Some(Control::Abort(xid)) => return self.abort_ordered(request, *xid),
+            Some(Control::Abort(xid)) => return self.abort_by_command(request, *xid),
             Some(Control::Retry(xid) | Control::Resume(xid)) => self.deliver_now(*xid),
             Some(Control::Pause(xid)) => self.set_timer(*xid, None),
             Some(Control::Retire(name)) => self.retired(name),
@@ -103,8 +103,8 @@ impl Coordinator {
         }
     }
 
-    fn abort_ordered(&mut self, request: Option<RequestId>, xid: Xid) {
-        // Votes may have come while the order was being forced.
+    fn abort_by_command(&mut self, request: Option<RequestId>, xid: Xid) {
+        // Votes may have come while the command was being forced.
         let refused = judge(Case::Abort(self.attempt_state(xid))).err();
         if let (Some(request), Some(denial)) = (request, refused) {
             return self.reply(request, Reply::Refused(Refusal::Denied(denial)));
@@ -115,7 +115,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes the name from its holder, as if another lineage took it (C4, C12). A holder that joined while the order
+    /// Takes the name from its holder, as if another lineage took it (C4, C12). A holder that joined while the command
     /// was being forced keeps the name, as if it had joined afterwards.
     fn retired(&mut self, name: &Name) {
         let joined = self.participants.get(name).and_then(Member::full_session);
@@ -172,7 +172,7 @@ impl Coordinator {
     }
 
     fn log_state(&self) -> LogState {
-        // A second order behind one that is being forced has nothing left to clear, unless a new loss lies between them.
+        // A second command behind one that is being forced has nothing left to clear, unless a new loss lies between them.
         let mut pending = self.pending.iter();
         let is_cleared = pending.any(|(_, record)| matches!(record, Record::SuspectCleared { .. }));
         if self.suspecting || (self.is_suspect() && !is_cleared) {
@@ -212,7 +212,7 @@ impl Coordinator {
 
     fn record_state(&self, xid: Xid, known: Option<&Outcome>) -> RecordState {
         let durable = self.durable.open.get(&xid).map(|open| &*open.outcome).or(known);
-        // An order that is being forced counts, or two opposite decisions would both be told to participants.
+        // A command that is being forced counts, or two opposite decisions would both be told to participants.
         let decides =
             |(_, record): &(_, Record)| matches!(record, Record::Resolved { xid: of, .. } if *of == xid);
         if self.durable.resolved.contains_key(&xid) || self.pending.iter().any(decides) {

@@ -1,4 +1,4 @@
-//! Applies a caller's cancellation and operators' orders to a saga, and says what each order would do (G10).
+//! Applies a caller's cancellation and admin commands to a saga, and says what each command would do (G10).
 
 use covenant_proto::v1::{
     SagaNoteKind as Note, SagaOption, SagaOrder, SagaProblem, SagaState, StepKind, StepState,
@@ -13,7 +13,7 @@ fn other<T>(why: impl Into<String>) -> Result<T, Refusal> {
 
 impl Saga {
     pub(crate) fn cancel(&mut self, reason: &str) -> Result<(), Refusal> {
-        if self.has_turned_back() {
+        if self.is_compensating() {
             return Ok(());
         }
         if self.is_halted() {
@@ -21,12 +21,12 @@ impl Saga {
                 "a part of its history is lost, so only an operator can make it compensate, with `covenant saga resolve`",
             );
         }
-        self.may_turn_back()?;
-        self.turn_back(format!("cancelled: {reason}").trim_end_matches([':', ' ']));
+        self.may_compensate()?;
+        self.compensate(format!("cancelled: {reason}").trim_end_matches([':', ' ']));
         Ok(())
     }
 
-    pub(crate) fn may_turn_back(&self) -> Result<(), Refusal> {
+    pub(crate) fn may_compensate(&self) -> Result<(), Refusal> {
         if self.state == SagaState::Completed {
             return Err(Refusal::PastPivot(
                 "it is COMPLETED; start another saga to reverse it".into(),
@@ -53,8 +53,8 @@ impl Saga {
         self.runs().filter(|at| self.run(*at).state() == StepState::Stuck)
     }
 
-    /// Carries out an order and describes what it did. On an error, nothing has changed.
-    pub(crate) fn order(&mut self, order: &Order) -> Result<String, Refusal> {
+    /// Carries out a command and describes what it did. On an error, nothing has changed.
+    pub(crate) fn run_command(&mut self, order: &Order) -> Result<String, Refusal> {
         if self.state != SagaState::Stuck {
             return other(format!(
                 "it is {}; only a STUCK saga accepts admin commands",
@@ -67,18 +67,18 @@ impl Saga {
             return self.catch_up(order, memory);
         }
         if order.what == SagaOrder::TurnBack {
-            if !self.has_turned_back() {
-                self.may_turn_back()?;
+            if !self.is_compensating() {
+                self.may_compensate()?;
             } else if !self.steps().is_empty() {
                 return other("it has already begun to compensate");
             }
             self.note(None, Note::Order, &format!("compensate: {}", order.note));
             self.resume();
-            self.turn_back("by an operator's command");
+            self.compensate("by an operator's command");
             return Ok("the steps that it shows as done are undone, last first".into());
         }
         if self.is_halted() {
-            return self.order_halted(order);
+            return self.run_command_on_halted(order);
         }
         let named = |at: &usize| order.step.is_empty() || self.step(*at).name == order.step;
         let [at] = self.stuck().filter(named).collect::<Vec<_>>()[..] else {
@@ -103,7 +103,7 @@ impl Saga {
         } else if is_lost {
             self.find(run.step, false)
                 .into_iter()
-                .for_each(|done| self.mark_by_hand(done));
+                .for_each(|done| self.mark_as_manual(done));
             "is run although the service has no record of the step"
         } else if run.uncertain && self.action(at).is_none() {
             self.edit(at).uncertain = false;
@@ -119,13 +119,13 @@ impl Saga {
         did
     }
 
-    fn mark_by_hand(&mut self, at: usize) {
+    fn mark_as_manual(&mut self, at: usize) {
         self.edit(at).by_hand = true;
         self.progress.by_hand = true;
     }
 
     fn settle(&mut self, at: usize, order: &Order) -> &'static str {
-        self.mark_by_hand(at);
+        self.mark_as_manual(at);
         if order.what == SagaOrder::Done {
             self.done(at, order.result.clone());
             return "counts as done, by hand";
@@ -133,7 +133,7 @@ impl Saga {
         self.set(at, StepState::Skipped);
         self.edit(at).abandoned = false;
         if self.step(at).kind() == StepKind::Pivot {
-            self.turn_back("an operator skipped the pivot");
+            self.compensate("an operator skipped the pivot");
         }
         match (self.run(at).undo, self.run(at).uncertain) {
             (true, _) => "is left out, by hand: the step's effect may stay",
@@ -142,7 +142,7 @@ impl Saga {
         }
     }
 
-    fn order_halted(&mut self, order: &Order) -> Result<String, Refusal> {
+    fn run_command_on_halted(&mut self, order: &Order) -> Result<String, Refusal> {
         let did = match (self.progress.halted(), order.what) {
             (SagaProblem::HistoryLost, SagaOrder::Retry) => {
                 "it goes on, unless its participants remember that it was being compensated"
@@ -156,22 +156,22 @@ impl Saga {
         Ok(did.into())
     }
 
-    /// Ends a saga that a person has finished or undone. Sending anything could repeat what the lost records did.
+    /// Ends a saga that an operator has finished or undone. Sending anything could repeat what the lost records did.
     fn close(&mut self, is_undone: bool) -> Result<&'static str, Refusal> {
         if self.runs().any(|at| self.run(at).state() == StepState::Running) {
             return other("a step is still running; wait for its answer");
         }
-        if is_undone && !self.has_turned_back() {
+        if is_undone && !self.is_compensating() {
             let is_past = |at| {
                 !self.may_fail(at)
                     || (self.step(at).kind() == StepKind::Pivot && self.run(at).state() == StepState::Done)
             };
             if self.runs().any(is_past) {
-                self.may_turn_back()?;
+                self.may_compensate()?;
             }
-            self.turn_back("an operator compensated it manually");
+            self.compensate("an operator compensated it manually");
         }
-        let is_undone = self.has_turned_back();
+        let is_undone = self.is_compensating();
         for step in 1..=self.steps().len() as u32 {
             let at = self.close_run(
                 step,
@@ -201,7 +201,7 @@ impl Saga {
         ) {
             self.set(at, state);
             self.edit(at).abandoned = false;
-            self.mark_by_hand(at);
+            self.mark_as_manual(at);
         }
         at
     }
@@ -221,10 +221,10 @@ impl Saga {
         }
     }
 
-    /// Describes what an order would do, by applying it to a copy of the saga.
+    /// Describes what a command would do, by applying it to a copy of the saga.
     pub fn consequence(&self, order: &Order) -> Result<String, Refusal> {
         let mut copy = self.clone();
-        let mut text = copy.order(order)?;
+        let mut text = copy.run_command(order)?;
         copy.advance();
         for at in &copy.change.sends {
             text += &format!("; {} is sent as {}", copy.label(*at), copy.key(*at));

@@ -82,9 +82,9 @@ enum Step {
     LoseDisk(usize),
 }
 
-struct TakeOver(Option<Planted>);
+struct Takeover(Option<Planted>);
 
-impl TakeOver {
+impl Takeover {
     fn has(&self, fault: Planted) -> bool {
         self.0 == Some(fault)
     }
@@ -178,7 +178,7 @@ impl State {
     }
 }
 
-impl Model for TakeOver {
+impl Model for Takeover {
     type State = State;
     type Action = Step;
 
@@ -278,7 +278,7 @@ impl Model for TakeOver {
 
 #[test]
 fn no_interleaving_breaks_a_rule() {
-    let checker = TakeOver(None).checker().spawn_dfs().join();
+    let checker = Takeover(None).checker().spawn_dfs().join();
     checker.assert_properties();
     assert_eq!(checker.unique_state_count(), 384_743);
 }
@@ -293,7 +293,7 @@ fn each_planted_fault_breaks_exactly_these_rules() {
         (Planted::AnswerBeforeRead, "H6"),
         (Planted::TrimAtOneCopy, "H7"),
     ] {
-        let found = TakeOver(Some(fault)).checker().spawn_dfs().join().discoveries();
+        let found = Takeover(Some(fault)).checker().spawn_dfs().join().discoveries();
         let rules = found.keys().filter(|name| name.starts_with('H'));
         let broken: BTreeSet<_> = rules.map(|name| &name[..2]).collect();
         assert_eq!(broken, expected.split(' ').collect(), "{fault:?}");
