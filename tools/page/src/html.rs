@@ -4,30 +4,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use covenant_kit::exit::{Exit, Failure};
 
-use crate::session::{Fields, Visit};
-
-const MENU: [&[(&str, &str)]; 4] = [
-    &[
-        ("/", "Overview"),
-        ("/in-doubt", "In doubt"),
-        ("/transactions", "Transactions"),
-        ("/sagas", "Sagas"),
-        ("/events", "Events"),
-    ],
-    &[
-        ("/participants", "Participants"),
-        ("/consumers", "Consumers"),
-        ("/notifications", "Notifications"),
-        ("/certificates", "Certificates"),
-    ],
-    &[
-        ("/heuristics", "By hand"),
-        ("/quarantine", "Quarantine"),
-        ("/books", "Books"),
-        ("/audit", "Audit"),
-    ],
-    &[("/runbook", "Runbook"), ("/states", "States")],
-];
+use crate::fields::Fields;
 
 /// An address of this site; empty fields are left out.
 pub(crate) fn href(path: &str, fields: &[(&str, &str)]) -> String {
@@ -296,8 +273,8 @@ impl Section {
 #[derive(Template, Default)]
 #[template(path = "content.html", whitespace = "minimize")]
 pub(crate) struct Page {
-    title: String,
-    subject: String,
+    pub(crate) title: String,
+    pub(crate) subject: String,
     verdict: Option<(&'static str, String)>,
     sections: Vec<Section>,
     pub(crate) status: u16,
@@ -342,20 +319,5 @@ impl Page {
         self.sections
             .extend(Some(section).filter(|one| !one.blocks.is_empty()));
         self
-    }
-}
-
-#[derive(Template)]
-#[template(path = "document.html", whitespace = "minimize")]
-pub(crate) struct Document<'a> {
-    pub(crate) page: &'a Page,
-    pub(crate) visit: Option<&'a Visit>,
-}
-
-impl Document<'_> {
-    /// Whether this menu entry is the current one. An item's page, such as `/saga`, counts as its list, `/sagas`.
-    fn is_at(&self, path: &str) -> bool {
-        self.visit
-            .is_some_and(|visit| visit.path.trim_end_matches('s') == path.trim_end_matches('s'))
     }
 }

@@ -6,15 +6,20 @@
 // The futures of a page nest deeply.
 #![recursion_limit = "256"]
 
+mod audit;
 mod cells;
+mod document;
 mod drawing;
+mod fields;
 mod html;
+mod ledgers;
 mod orders;
 mod pages;
 mod runbook;
 mod server;
 mod session;
 mod site;
+mod visit;
 
 pub use server::start;
 pub use site::Site;

@@ -16,9 +16,12 @@ use subtle::ConstantTimeEq;
 use tokio::net::TcpListener;
 use tokio::task::{LocalSet, spawn_local};
 
-use crate::html::{Document, Field, Form, Page, Section, href};
+use crate::document::Document;
+use crate::fields::Fields;
+use crate::html::{Field, Form, Page, Section, href};
 use crate::orders::Plans;
-use crate::session::{Fields, Session, Sessions, Visit};
+use crate::session::{Session, Sessions};
+use crate::visit::Visit;
 use crate::{Result, Site, pages};
 
 /// The maximum size of a request's head, and of its form.

@@ -1,4 +1,4 @@
-//! Signs people in, keeps their sessions, and defines `Visit`, one request of a signed-in person.
+//! Signs users in, and keeps their sessions.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -12,7 +12,7 @@ use covenant_kit::exit::{Exit, Failure};
 use covenant_net::{Role, token_hash};
 use covenant_notify::Store;
 
-use crate::html::{Line, Piece, href};
+use crate::fields::{Fields, invalid};
 use crate::{Result, Site};
 
 const MAX_SESSIONS: usize = 256;
@@ -32,40 +32,9 @@ pub(crate) fn secret() -> String {
     format!("{:032x}", u128::from_le_bytes(bytes))
 }
 
-pub(crate) fn invalid(why: impl Into<String>) -> Failure {
-    Failure::usage("INVALID_ARGUMENT", why)
-}
-
 /// U+FFFD replaces invalid UTF-8 in a form. The ranges are line separators and text direction controls.
 fn is_unreadable(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{fffd}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// The fields of a query or a form. A missing one is empty.
-#[derive(Clone, Default)]
-pub(crate) struct Fields(pub(crate) BTreeMap<String, String>);
-
-impl Fields {
-    pub(crate) fn read(encoded: &[u8]) -> Self {
-        Self(url::form_urlencoded::parse(encoded).into_owned().collect())
-    }
-
-    pub(crate) fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
-    }
-
-    pub(crate) fn given(&self, name: &str) -> Option<&str> {
-        Some(self.get(name).trim()).filter(|text| !text.is_empty())
-    }
-
-    pub(crate) fn parse<T, E: std::fmt::Display>(
-        &self,
-        name: &str,
-        read: impl Fn(&str) -> Result<T, E>,
-    ) -> Result<Option<T>> {
-        let read = |text| read(text).map_err(|why| invalid(format!("{name} is '{text}': {why}")));
-        self.given(name).map(read).transpose()
-    }
 }
 
 /// A person who is signed in. Every link carries that person's token.
@@ -208,34 +177,5 @@ impl Sessions {
 
     pub(crate) fn end(&self, cookie: &str) {
         self.0.borrow_mut().remove(&token_hash(cookie));
-    }
-}
-
-/// One request of a person who is signed in.
-#[derive(Clone)]
-pub(crate) struct Visit {
-    pub(crate) session: Rc<Session>,
-    pub(crate) path: String,
-    pub(crate) query: Fields,
-    /// Shared by the refreshes of one stream.
-    pub(crate) letters: Rc<Cell<Option<crate::pages::Letters>>>,
-}
-
-impl Visit {
-    /// The same address with one field changed.
-    pub(crate) fn with(&self, name: &str, value: &str) -> String {
-        let mut fields = BTreeMap::from_iter(self.query.0.iter().map(|(name, value)| (&**name, &**value)));
-        fields.insert(name, value);
-        href(&self.path, &Vec::from_iter(fields))
-    }
-
-    /// Links to the first page, and to the one that `next` names.
-    pub(crate) fn paging(&self, next: &str) -> Line {
-        let first = self
-            .query
-            .given("page")
-            .map(|_| Piece::link("First page", self.with("page", "")));
-        let next = (!next.is_empty()).then(|| Piece::link("Next page", self.with("page", next)));
-        first.into_iter().chain(next).collect()
     }
 }

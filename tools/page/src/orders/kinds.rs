@@ -1,7 +1,7 @@
 //! Names each order, and makes its button.
 
 use crate::html::{Line, Piece, href};
-use crate::session::Visit;
+use crate::visit::Visit;
 
 /// One [`Kind`] per line: its name, label and caution.
 const KINDS: &str = "\

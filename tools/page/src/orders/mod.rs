@@ -16,12 +16,13 @@ use covenant_operator::orders::PACE;
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, Shared, join_all};
 
+use crate::fields::{Fields, invalid};
 use crate::html::{Field, Form, Line, Page, Piece, Section, cause, href};
-use crate::session::{Fields, Visit, invalid, secret};
+use crate::session::secret;
+use crate::visit::Visit;
 use crate::{Result, runbook};
 use kinds::Kind;
 pub(crate) use kinds::buttons;
-pub(crate) use select::{checked_link, compare_books, filter};
 use step::{Call, Step};
 
 /// The oldest plans are dropped beyond these bounds, for dry runs and results separately. A running order is kept.

@@ -3,23 +3,22 @@
 use std::time::Duration;
 
 use covenant_client::v1::operate_request::Order;
-use covenant_client::v1::{
-    self, ListTransactionsRequest, SagaOrder, SagaState, StateFilter, operate_feed_request,
-};
-use covenant_client::{Error, Link, Transaction, Wait, unix_now};
+use covenant_client::v1::{self, SagaOrder, SagaState, StateFilter, operate_feed_request};
+use covenant_client::{Link, Transaction, Wait, unix_now};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::table::{cell, joined};
-use covenant_kit::{READ_PATIENCE, ledger_client, parse};
+use covenant_kit::{READ_PATIENCE, parse};
 use covenant_notify::State;
 use covenant_operator::branches::{self, Action, AtPeer, Row};
 use covenant_operator::{orders, participant_client, search, view};
-use covenant_reconcile::{Ledger, Report, reconcile, reconcile_sagas};
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 
 use super::step::{Call, Step, progress};
-use crate::session::{Fields, Session, Visit, invalid};
-use crate::{Result, cells, pages};
+use crate::fields::{Fields, filter, invalid};
+use crate::ledgers::{checked_link, compare_books, is_ledger};
+use crate::visit::Visit;
+use crate::{Result, audit, cells};
 
 pub(super) const MAX_STEPS: usize = 10_000;
 
@@ -35,65 +34,6 @@ fn asked<T>(query: &Fields, name: &str, read: impl Fn(&str) -> Result<T, String>
         failure.metadata.insert("ask".to_owned(), name.to_owned());
         failure
     })
-}
-
-pub(crate) fn filter(query: &Fields, state: StateFilter) -> Result<ListTransactionsRequest> {
-    Ok(ListTransactionsRequest {
-        state: state.into(),
-        id_contains: query.get("q").trim().to_owned(),
-        participant: query.get("participant").trim().to_owned(),
-        reason: query.get("reason").trim().to_uppercase(),
-        older_than: query
-            .parse("age", parse::duration)?
-            .and_then(|age| age.try_into().ok()),
-        ..ListTransactionsRequest::default()
-    })
-}
-
-/// The link to a participant, after checking that the server there has this name.
-pub(crate) async fn checked_link<'a>(session: &'a Session, name: &str) -> Result<&'a Link> {
-    let link = session.participant(name)?;
-    let checked = participant_client::check_name(link, name, link.endpoint()).await;
-    checked.map(|()| link).map_err(|failure| Failure {
-        message: format!(
-            "{name}: {}",
-            failure.message.replace("--ledger", "the page's --participant")
-        ),
-        ..failure
-    })
-}
-
-/// Whether a participant has effects to compare. The page may also know other services, to decide their branches.
-async fn is_ledger(link: &Link) -> Result<bool> {
-    match ledger_client::effects_page(link, Vec::new(), 1, String::new()).await {
-        Err(Error::WrongServer { .. }) => Ok(false),
-        page => Ok(page.map(|_| true)?),
-    }
-}
-
-/// Returns the report, and the names of the ledgers in it.
-pub(crate) async fn compare_books(visit: &Visit) -> Result<(Report, Vec<String>)> {
-    // One comparison at a time, because it reads every effect of every ledger.
-    static RUNNING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let why = "The books are being compared already. Try again when that has ended.";
-    let busy = |_| Failure::new(Exit::WrongState, "BOUND_REACHED", why);
-    let _running = RUNNING.try_lock().map_err(busy)?;
-    let (session, mut ledgers) = (&visit.session, Vec::new());
-    for name in session.participants.keys().cloned() {
-        let link = checked_link(session, &name).await?.clone();
-        if is_ledger(&link).await? {
-            ledgers.push(Ledger { name, link });
-        }
-    }
-    if ledgers.is_empty() {
-        return Err(invalid(
-            "The page knows no ledger. Start it with --participant NAME=URL (serve: --page-participant) for each.",
-        ));
-    }
-    let since = visit.query.parse("since", parse::past_time)?;
-    let mut report = reconcile(session.client.clone(), &ledgers, String::new(), since).await?;
-    reconcile_sagas(&session.client, "", &mut report).await?;
-    Ok((report, ledgers.into_iter().map(|one| one.name).collect()))
 }
 
 pub(super) async fn steps(visit: &Visit) -> Result<Vec<Step>> {
@@ -377,7 +317,7 @@ async fn notification(visit: &Visit, to: State) -> Result<Vec<Step>> {
 
 async fn reset(visit: &Visit) -> Result<Vec<Step>> {
     let (session, to) = (&visit.session, asked(&visit.query, "to", orders::place)?);
-    let audited = pages::count_entries(session, None).await?.to_string();
+    let audited = audit::count_entries(session, None).await?.to_string();
     let to = orders::within_feed(to, session.client.feed().get(READ_PATIENCE).await?.newest)?;
     let call = Call::Feed(operate_feed_request::Order::Reset(to));
     Ok(vec![Step::new(visit.query.get("consumer"), call, audited)])

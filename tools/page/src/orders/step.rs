@@ -9,8 +9,9 @@ use covenant_notify::{Notification, State};
 use covenant_operator::branches::{self, Action};
 use covenant_operator::orders::{self, PATIENCE, Terms};
 
-use crate::session::{Fields, Session};
-use crate::{Result, pages};
+use crate::fields::Fields;
+use crate::session::Session;
+use crate::{Result, audit};
 
 #[derive(Clone)]
 pub(super) enum Call {
@@ -165,7 +166,7 @@ impl Step {
         let mut from = self.etag.parse().map_err(|_| changed())?;
         let start = format!("{}: ", self.subject);
         loop {
-            let entries = pages::entries(session, None, from, 100).await?;
+            let entries = audit::entries(session, None, from, 100).await?;
             let mut orders = entries.iter().flat_map(|one| &one.order);
             let is_moved =
                 orders.any(|one| one.order.ends_with("Consumer") && one.before.starts_with(&start));

@@ -15,16 +15,13 @@ use super::{PAGE_SIZE, needs, not_found, window};
 use crate::cells::{self, facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Section, href};
 use crate::orders::buttons;
-use crate::session::Visit;
+use crate::visit::{CachedLetters, Visit};
 use crate::{Result, runbook};
 
 /// How many events are searched for an id, starting at its transaction's decision.
 const MAX_SEARCHED: usize = 2_048;
 
 const MAX_LETTERS_AGE: Duration = Duration::from_secs(30);
-
-/// A cache of dead letters: when they were read, each consumer's count, and the rows shown.
-pub(crate) struct Letters(Instant, Vec<u64>, Vec<Value>);
 
 /// The dead letters whose overall index passes `is_shown`; only those of the event `id`, if given.
 ///
@@ -38,7 +35,9 @@ async fn letters(
     let counts = Vec::from_iter(consumers.iter().map(|one| one.dead_letters));
     let (feed, mut places) = (visit.session.client.feed(), 0..0);
     let (read, rows) = match visit.letters.take() {
-        Some(Letters(read, then, rows)) if then == counts && read.elapsed() < MAX_LETTERS_AGE => (read, rows),
+        Some(cached) if cached.counts == counts && cached.read.elapsed() < MAX_LETTERS_AGE => {
+            (cached.read, cached.rows)
+        }
         _ => {
             let mut rows = Vec::new();
             for one in consumers {
@@ -53,7 +52,11 @@ async fn letters(
             (Instant::now(), rows)
         }
     };
-    visit.letters.set(Some(Letters(read, counts, rows.clone())));
+    visit.letters.set(Some(CachedLetters {
+        read,
+        counts,
+        rows: rows.clone(),
+    }));
     Ok(rows)
 }
 

@@ -14,9 +14,11 @@ use tokio::time::timeout;
 
 use super::transactions::{fields, outlook};
 use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, nothing, search_form};
+use crate::fields::filter;
 use crate::html::{Line, Page, Piece, Row, Section, href};
-use crate::orders::{buttons, checked_link, filter};
-use crate::session::Visit;
+use crate::ledgers::checked_link;
+use crate::orders::buttons;
+use crate::visit::Visit;
 use crate::{Result, cells, runbook};
 
 /// How long a participant has to name the ids and amounts of its branches. They are listed without them otherwise.

@@ -17,10 +17,8 @@ use std::time::Duration;
 use covenant_kit::exit::{Exit, Failure};
 
 use crate::html::{Field, Form, Line, Page, Piece, Section, href};
-use crate::session::Visit;
+use crate::visit::Visit;
 use crate::{Result, runbook};
-pub(crate) use events::Letters;
-pub(crate) use records::{count_entries, entries};
 
 const PAGE_SIZE: u32 = 50;
 

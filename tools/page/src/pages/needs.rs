@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{in_doubt, step_input};
 use crate::html::{Block, Line, Piece, Section, capital, href};
 use crate::orders::buttons;
-use crate::session::Visit;
+use crate::visit::Visit;
 use crate::{cells, runbook};
 
 /// How many ids a card names.

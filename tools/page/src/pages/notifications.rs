@@ -8,7 +8,7 @@ use crate::Result;
 use crate::cells::row_with;
 use crate::html::{Field, Page, Section};
 use crate::orders::buttons;
-use crate::session::Visit;
+use crate::visit::Visit;
 
 const STATES: &[&str] = &["held", "failed", "pending", "no-recipient", "off", "sent"];
 

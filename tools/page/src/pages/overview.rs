@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use super::{ask_participants, in_doubt, needs, nothing, participants};
 use crate::html::{Block, Line, Page, Piece, Row, Section, Tile, cause};
 use crate::orders::buttons;
-use crate::session::Visit;
+use crate::visit::Visit;
 use crate::{Result, cells, drawing, runbook};
 
 /// How many transactions in doubt the overview shows.

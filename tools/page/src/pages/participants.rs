@@ -9,8 +9,9 @@ use covenant_operator::{participant_client, search, view};
 use super::{PAGE_SIZE, ask_participants, needs, nothing, whole, window};
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Row, Section, href};
-use crate::orders::{buttons, checked_link};
-use crate::session::Visit;
+use crate::ledgers::checked_link;
+use crate::orders::buttons;
+use crate::visit::Visit;
 use crate::{Result, runbook};
 
 const ORDERS: &[&str] = &[

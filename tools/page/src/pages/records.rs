@@ -1,17 +1,19 @@
 //! Lists decisions by hand, quarantined records, certificates, the audit, differences in the books, and the states.
 
-use covenant_client::v1::{self, AuditEntry};
+use covenant_client::v1;
+use covenant_kit::READ_PATIENCE;
 use covenant_kit::table::{Column, cell, column};
-use covenant_kit::{READ_PATIENCE, ledger_client};
 use covenant_operator::view::{self, audit, lists, status};
 use covenant_operator::{orders::is_unjudged, states};
 use serde_json::json;
 
 use super::{PAGE_SIZE, ask_participants, needs, per_participant, whole, window};
+use crate::audit::{count_entries, entries};
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Section, capital};
-use crate::orders::{buttons, compare_books};
-use crate::session::{Session, Visit};
+use crate::ledgers::compare_books;
+use crate::orders::buttons;
+use crate::visit::Visit;
 use crate::{Result, runbook};
 
 const CERTIFICATES: &[Column] = &[
@@ -108,34 +110,6 @@ pub(super) async fn certificates(visit: &Visit) -> Result<Page> {
         )
         .with(list.links(runbook::link("CERTIFICATE_EXPIRING")))
         .with(Section::new("Connections").with(facts("", status::SECURITY, &shown))))
-}
-
-/// One page of the audit of the participant `at`, or of the coordinator.
-pub(crate) async fn entries(
-    session: &Session,
-    at: Option<&str>,
-    from: u64,
-    page_size: u32,
-) -> Result<Vec<AuditEntry>> {
-    let request = v1::ListAuditRequest { from, page_size };
-    let operators = session.client.operators();
-    Ok(match at {
-        Some(name) => ledger_client::audit(session.participant(name)?, from, page_size).await?,
-        None => operators.audit(&request, READ_PATIENCE).await?.entries,
-    })
-}
-
-/// The number of audit entries. The API reads only forward, so this uses an exponential search.
-pub(crate) async fn count_entries(session: &Session, at: Option<&str>) -> Result<u64> {
-    let (mut least, mut most) = (0, u64::MAX);
-    while least < most {
-        let probe = (least * 2).min(u64::midpoint(least, most));
-        match entries(session, at, probe, 1).await?.is_empty() {
-            true => most = probe,
-            false => least = probe + 1,
-        }
-    }
-    Ok(least)
 }
 
 pub(super) async fn audit(visit: &Visit) -> Result<Page> {

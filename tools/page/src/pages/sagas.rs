@@ -15,7 +15,7 @@ use super::{PAGE_SIZE, SEARCH_BUDGET, nothing, search_form, step_input};
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Page, Section};
 use crate::orders::buttons;
-use crate::session::Visit;
+use crate::visit::Visit;
 use crate::{Result, drawing, runbook};
 
 /// The prefix of a page token once all stuck sagas have been listed.

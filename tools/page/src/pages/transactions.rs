@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 
 use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, nothing, search_form};
 use crate::cells::{self, row};
+use crate::fields::filter;
 use crate::html::{Field, Line, Page, Piece, Section, href};
-use crate::orders::{buttons, filter};
-use crate::session::Visit;
+use crate::orders::buttons;
+use crate::visit::Visit;
 use crate::{Result, drawing};
 
 const STATES: &[&str] = &[
