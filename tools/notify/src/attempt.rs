@@ -8,7 +8,7 @@ use covenant_rules::Backoff;
 use crate::message::one_line;
 use crate::store::{Notification, State};
 
-/// After this many failures a message waits for a person. The pauses between them add up to about eight hours.
+/// After this many failures a message waits for an operator. The pauses between them add up to about eight hours.
 pub(crate) const MAX_FAILURES: u32 = 20;
 /// The same for refusals without a known reason, while the server accepts other messages.
 const MAX_UNEXPLAINED: u32 = 4;

@@ -16,7 +16,7 @@ use crate::blame::Blame;
 use crate::message::Message;
 use crate::{CHANNELS, Error, Notification, Recipients, Smtp, State, Store, push};
 
-/// How often an idle sender looks for retries that are due, and for operators' orders.
+/// How often an idle sender looks for retries that are due, and for admin commands.
 const POLL: Duration = Duration::from_millis(250);
 /// The longest pause in an outage, unless the server asks for more.
 const MAX_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
@@ -53,7 +53,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// With `hold`, a message whose result is unknown waits for a person; otherwise it is sent again.
+    /// With `hold`, a message whose result is unknown waits for an operator; otherwise it is sent again.
     pub fn new(transport: Transport, hold: bool) -> Self {
         let (channel, copies) = match transport {
             Transport::Email(_) => (CHANNELS[0], MAX_EMAIL_COPIES),

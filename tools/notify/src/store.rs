@@ -27,22 +27,22 @@ pub enum State {
     Sending,
     /// The server took it.
     Sent,
-    /// It may have arrived or not, and waits for a person.
+    /// It may have arrived or not, and waits for an operator.
     Held,
-    /// The server refused it, and it waits for a person.
+    /// The server refused it, and it waits for an operator.
     Failed,
     /// The account has no address for this channel.
     NoRecipient,
     /// The channel was not configured when the event came.
     Off,
-    /// The server took it after a person ordered another attempt.
+    /// The server took it after an operator asked for another attempt.
     SentByHand,
-    /// A person closed it without another attempt.
+    /// An operator closed it without another attempt.
     SettledByHand,
 }
 
 impl State {
-    /// Whether a person may order this change.
+    /// Whether an operator may make this change.
     pub fn may_become(self, to: Self) -> bool {
         self != to && !matches!(self, Self::Sending | Self::Sent | Self::SentByHand)
     }
@@ -77,7 +77,7 @@ pub struct Notification {
     pub unanswered: u32,
     /// Why the last attempt did not succeed.
     pub detail: String,
-    /// The orders that people gave, with name, time and reason.
+    /// The admin commands that operators gave, with name, time and reason.
     pub by_hand: String,
 }
 
@@ -276,7 +276,7 @@ impl Store {
         self.with(move |db| db.query(&sql, &values)).await
     }
 
-    /// Carries out a person's order, and appends `record` to the row. `None` if the row has changed since it was read.
+    /// Carries out an admin command, and appends `record` to the row. `None` if the row has changed since it was read.
     pub async fn order(
         &self,
         seen: &Notification,

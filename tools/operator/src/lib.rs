@@ -1,4 +1,4 @@
-//! Builds the views, searches and operators' orders that the `covenant` command and the web page share. It prints
+//! Builds the views, searches and admin commands that the `covenant` command and the web page share. It prints
 //! nothing.
 
 pub mod branches;

@@ -1,4 +1,4 @@
-//! Builds operators' orders for the coordinator, and describes their consequences.
+//! Builds admin commands for the coordinator, and describes their consequences.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use covenant_kit::{READ_PATIENCE, operation};
 
 use crate::search;
 
-/// How long an order is retried.
+/// How long an admin command is retried.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The default rate of an order for many transactions, in transactions per second.
+/// The default rate of an admin command for many transactions, in transactions per second.
 pub const PACE: u32 = 100;
 
 /// How long a hand-over waits for the next owner.
@@ -29,21 +29,21 @@ const POLL_PERIOD: Duration = Duration::from_millis(20);
 /// The position that stands for the end of the feed.
 const NEWEST: u64 = u64::MAX;
 
-/// The fields common to all orders.
+/// The fields common to all commands.
 #[derive(Clone)]
 pub struct Terms {
-    /// Who gives the order.
+    /// Who gives the command.
     pub actor: String,
     /// The reason, for the audit.
     pub reason: String,
-    /// The etag of the state that the operator saw. The server refuses the order if the state has changed.
+    /// The etag of the state that the operator saw. The server refuses the command if the state has changed.
     pub etag: String,
     /// Only ask for the consequences.
     pub dry_run: bool,
 }
 
 impl Terms {
-    /// The request for an order to the coordinator.
+    /// The request for an admin command to the coordinator.
     pub fn request(self, order: Order) -> OperateRequest {
         OperateRequest {
             actor: self.actor,
@@ -55,7 +55,7 @@ impl Terms {
     }
 }
 
-/// Fetches the current etag of the transaction, participant or coordinator that an order targets. A heuristic's etag
+/// Fetches the current etag of the transaction, participant or coordinator that an admin command targets. A heuristic's etag
 /// comes from the list of heuristics instead.
 pub async fn etag(client: &Client, order: &Order) -> Result<String, Failure> {
     let operators = client.operators();
@@ -84,7 +84,7 @@ pub fn is_unjudged(one: &HeuristicStatus) -> bool {
     one.damage.is_none() && !one.forgetting
 }
 
-/// The consequences of an order, as sentences.
+/// The consequences of an admin command, as sentences.
 pub fn consequences(answer: &OperateResponse) -> Vec<String> {
     let sentence = |one: &Consequence| match &*one.participant {
         "" => format!("the coordinator: {}", one.what),
@@ -93,7 +93,7 @@ pub fn consequences(answer: &OperateResponse) -> Vec<String> {
     answer.consequences.iter().map(sentence).collect()
 }
 
-/// The consequences of an order about a consumer, as sentences.
+/// The consequences of an admin command about a consumer, as sentences.
 pub fn changes(changes: &[FeedChange]) -> Vec<String> {
     let sentence = |one: &FeedChange| format!("{}; then {}", one.before, one.after);
     changes.iter().map(sentence).collect()
@@ -147,7 +147,7 @@ pub fn transfer(from: &AccountPath, to: &AccountPath, amount: i64, currency: &st
 }
 
 /// Awaits the hand-over `order`, and returns the cluster as the first owner after `term` sees it. The outer error is
-/// the order's; the inner one means that no new owner answered within 30 s.
+/// the command's; the inner one means that no new owner answered within 30 s.
 pub async fn next_owner<T>(
     link: &Link,
     term: u64,

@@ -12,8 +12,8 @@ use covenant_proto::v1::{
 use covenant_kit::READ_PATIENCE;
 use covenant_kit::exit::Failure;
 
-/// How long a decision by hand may take: the coordinator is given time to answer, and the record is forced.
-const RESOLVE_PATIENCE: Duration = Duration::from_secs(20);
+/// How long a manual decision may take: the coordinator is given time to answer, and the record is forced.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One page of the branches that wait for a decision or for FORGET.
 pub async fn branches(link: &Link, page_size: u32, page_token: &str) -> Result<ListBranchesResponse, Error> {
@@ -57,7 +57,7 @@ pub async fn find(link: &Link, is_it: impl Fn(&LocalBranch) -> bool) -> Result<V
     }
 }
 
-/// Decides a branch by hand. With `validate_only`, only checks that this is allowed.
+/// Decides a branch manually. With `validate_only`, only checks that this is allowed.
 pub async fn resolve(link: &Link, request: &ResolveBranchRequest) -> Result<ResolveBranchResponse, Error> {
     let call = |channel, until| {
         let request = bounded(request.clone(), until);
@@ -67,10 +67,10 @@ pub async fn resolve(link: &Link, request: &ResolveBranchRequest) -> Result<Reso
                 .await
         }
     };
-    Ok(link.order(RESOLVE_PATIENCE, call).await?.into_inner())
+    Ok(link.order(RESOLVE_TIMEOUT, call).await?.into_inner())
 }
 
-/// Forgets a decision by hand. With `validate_only`, only checks that this is allowed.
+/// Forgets a manual decision. With `validate_only`, only checks that this is allowed.
 pub async fn forget(link: &Link, request: &ForgetBranchRequest) -> Result<ForgetBranchResponse, Error> {
     let call = |channel, until| {
         let request = bounded(request.clone(), until);
@@ -80,5 +80,5 @@ pub async fn forget(link: &Link, request: &ForgetBranchRequest) -> Result<Forget
                 .await
         }
     };
-    Ok(link.order(RESOLVE_PATIENCE, call).await?.into_inner())
+    Ok(link.order(RESOLVE_TIMEOUT, call).await?.into_inner())
 }

@@ -157,7 +157,7 @@ async fn held(
     page: impl AsyncFn(String) -> Result<ListHoldsResponse, Error>,
 ) -> Result<Vec<Option<Vec<Hold>>>, Error> {
     let attempt = |branch: &LocalBranch| branch.xid.map(ids::from_xid);
-    // A branch that was decided by hand holds nothing.
+    // A branch that was decided manually holds nothing.
     let prepared = branches.iter().filter(|one| one.state() == BranchState::Prepared);
     let mut awaited: BTreeSet<_> = prepared.filter_map(attempt).collect();
     let mut found: BTreeMap<_, Vec<Hold>> = awaited.iter().map(|xid| (*xid, Vec::new())).collect();

@@ -76,7 +76,7 @@ pub struct State {
     pub of: &'static str,
     /// The word that lists show.
     pub state: &'static str,
-    /// How to colour it: good, plain, busy, warn, bad, or hand for a person's decision.
+    /// How to colour it: good, plain, busy, warn, bad, or hand for an operator's decision.
     #[serde(skip)]
     pub tone: &'static str,
     /// The explanation.

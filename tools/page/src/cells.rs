@@ -42,13 +42,13 @@ fn labelled<'a>(of: &str, columns: impl Iterator<Item = &'a Column>, item: &Valu
         .collect()
 }
 
-pub(crate) fn is_by_hand(item: &Value) -> bool {
+pub(crate) fn is_manual(item: &Value) -> bool {
     item["by_hand"] == true || item["heuristic"].as_str().is_some_and(|word| word != "NONE")
 }
 
 pub(crate) fn state(of: &str, word: &str, item: &Value) -> Line {
     let (tone, meaning) = states::explain(of, word);
-    let is_marked = is_by_hand(item) && ["good", "plain"].contains(&tone);
+    let is_marked = is_manual(item) && ["good", "plain"].contains(&tone);
     let badge = Piece::Badge(word.to_owned(), if is_marked { "hand" } else { tone }, meaning);
     let mark = if item["heuristic"] == "HAZARD" {
         "state lost"
@@ -95,7 +95,7 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
         ("branch", "holds") if value.is_null() && may_hold(item) => Piece::badge("not known", "warn"),
         _ if text.is_empty() => return Line::default(),
         ("notification", "by_hand") => Piece::Text(text),
-        (_, "heuristic" | "by_hand") if !is_by_hand(item) => return Line::default(),
+        (_, "heuristic" | "by_hand") if !is_manual(item) => return Line::default(),
         ("transaction", "state_text") if *value == item["outcome"] => return Line::default(),
         ("note", "undo") if *value == false => return Line::default(),
         (_, "heuristic") | ("heuristic", "what") => return state("heuristic", &text, item),

@@ -103,7 +103,7 @@ pub(crate) enum Block {
     Empty(&'static str),
     Commands(String),
     Links(Line),
-    /// A problem that needs a person: its tone, title, explanation, the things that it is about, and links.
+    /// A problem that needs an operator: its tone, title, explanation, the things that it is about, and links.
     Need(&'static str, String, Line, Vec<Line>, Line),
     /// At least one row.
     Table(Vec<Row>),

@@ -1,11 +1,12 @@
 //! Serves the operators' web page. Its manual is `docs/operating/page.md`.
 //!
-//! `server` answers HTTP, and `session` tracks who is signed in. Each of `pages` calls the API with that person's
-//! rights and returns blocks from `html`. `orders` shows a dry run, and then sends exactly that order.
+//! `server` answers HTTP, and `session` tracks who is signed in. Each of `pages` calls the API with that user's
+//! rights and returns blocks from `html`. `admin` shows the dry run of an admin command, and then sends exactly that command.
 
 // The futures of a page nest deeply.
 #![recursion_limit = "256"]
 
+mod admin;
 mod audit;
 mod cells;
 mod document;
@@ -13,7 +14,6 @@ mod drawing;
 mod fields;
 mod html;
 mod ledgers;
-mod orders;
 mod pages;
 mod runbook;
 mod server;

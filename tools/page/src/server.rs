@@ -16,10 +16,10 @@ use subtle::ConstantTimeEq;
 use tokio::net::TcpListener;
 use tokio::task::{LocalSet, spawn_local};
 
+use crate::admin::Plans;
 use crate::document::Document;
 use crate::fields::Fields;
 use crate::html::{Field, Form, Page, Section, href};
-use crate::orders::Plans;
 use crate::session::{Session, Sessions};
 use crate::visit::Visit;
 use crate::{Result, Site, pages};
@@ -276,7 +276,7 @@ impl Server {
                 self.sessions.end(cookie);
                 return self.set_cookie("; Max-Age=0", "/sign-in");
             }
-            "/order" if !visit.session.may_order => Err(Failure::new(
+            "/order" if !visit.session.is_operator => Err(Failure::new(
                 Exit::NotAllowed,
                 "WRONG_ROLE",
                 "Only an operator may give orders.",

@@ -22,9 +22,9 @@ const MAX_IDLE: Duration = Duration::from_secs(3_600);
 const MAX_AGE: Duration = Duration::from_secs(12 * 3_600);
 
 /// Short, so that signing in without a coordinator ends before the gate cuts an unknown peer.
-const STATUS_PATIENCE: Duration = Duration::from_millis(1_500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The timeout of a second try, for a coordinator that accepted the call and may only be busy.
-const SLOW_STATUS_PATIENCE: Duration = Duration::from_secs(7);
+const SLOW_STATUS_TIMEOUT: Duration = Duration::from_secs(7);
 
 pub(crate) fn secret() -> String {
     let mut bytes = [0; 16];
@@ -37,10 +37,10 @@ fn is_unreadable(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{fffd}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A person who is signed in. Every link carries that person's token.
+/// A user who is signed in. Every link carries that user's token.
 pub(crate) struct Session {
     pub(crate) name: String,
-    pub(crate) may_order: bool,
+    pub(crate) is_operator: bool,
     pub(crate) csrf: String,
     pub(crate) client: Client,
     pub(crate) participants: BTreeMap<String, Link>,
@@ -69,7 +69,7 @@ impl Session {
             .map(|one| Ok((one.name.clone(), link(&one.url)?.expecting(Role::Participant))));
         let mut session = Self {
             name: form.get("name").trim().to_owned(),
-            may_order: true,
+            is_operator: true,
             csrf: secret(),
             client: Client::with_link(link(&site.server)?),
             participants: participants.collect::<Result<_>>()?,
@@ -87,7 +87,7 @@ impl Session {
             session.name = name
                 .ok_or(Failure::new(Exit::NotAllowed, "WRONG_ROLE", why))?
                 .to_owned();
-            session.may_order = named("operator ").is_some();
+            session.is_operator = named("operator ").is_some();
         } else if !(1..=MAX_NAME_BYTES).contains(&session.name.len()) {
             return Err(invalid(format!(
                 "Give your name, in at most {MAX_NAME_BYTES} bytes."
@@ -99,9 +99,9 @@ impl Session {
     }
 
     async fn identities(&self, token: &str, site: &Site) -> Result<Vec<String>> {
-        match self.status_within(STATUS_PATIENCE).await {
+        match self.status_within(STATUS_TIMEOUT).await {
             Ok(status) => Ok(status.security.unwrap_or_default().identities),
-            // Check the token locally: decisions by hand must work without a coordinator. Participants check it again.
+            // Check the token locally: manual decisions must work without a coordinator. Participants check it again.
             Err(failure) if matches!(failure.exit, Exit::NeverSent | Exit::Unknown) => {
                 let peer = site.credentials.holder_of(token);
                 let peer =
@@ -113,21 +113,21 @@ impl Session {
     }
 
     pub(crate) async fn status(&self) -> Result<GetStatusResponse> {
-        match self.status_within(STATUS_PATIENCE).await {
-            Err(failure) if failure.exit == Exit::Unknown => self.status_within(SLOW_STATUS_PATIENCE).await,
+        match self.status_within(STATUS_TIMEOUT).await {
+            Err(failure) if failure.exit == Exit::Unknown => self.status_within(SLOW_STATUS_TIMEOUT).await,
             answer => answer,
         }
     }
 
-    async fn status_within(&self, patience: Duration) -> Result<GetStatusResponse> {
+    async fn status_within(&self, timeout: Duration) -> Result<GetStatusResponse> {
         let operators = self.client.operators();
-        Ok(operators.status(Duration::from_secs(60), patience).await?)
+        Ok(operators.status(Duration::from_secs(60), timeout).await?)
     }
 
     /// The database cannot check tokens, so each call asks the coordinator whether this token still has its role.
     pub(crate) async fn notifications(&self) -> Result<Option<&Store>> {
         if self.has_token && self.notifications.is_some() {
-            let role = if self.may_order { "operator" } else { "viewer" };
+            let role = if self.is_operator { "operator" } else { "viewer" };
             let now = self.status().await?.security.unwrap_or_default().identities;
             if !now.contains(&format!("{role} {}", self.name)) {
                 let why = "The token's role has changed. Sign in again.";
@@ -147,7 +147,7 @@ impl Session {
     }
 }
 
-/// The sessions, keyed by the hash of their cookie, so that look-up timing reveals nothing about a cookie.
+/// The sessions, keyed by the hash of their cookie, so that lookup timing reveals nothing about a cookie.
 #[derive(Default)]
 pub(crate) struct Sessions(RefCell<HashMap<String, Rc<Session>>>);
 

@@ -30,7 +30,7 @@ const MAX_IN_FLIGHT: usize = 32;
 /// How long the votes of a correction may take. An abort uses up an id, so this is generous.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(20);
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const EXECUTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for a coordinator that takes no new ids, as in the minute after `clear-suspect` (R3).
 const CLEARING_TIMEOUT: Duration = Duration::from_secs(75);
@@ -209,7 +209,7 @@ impl Correction {
         let (progress, until) = (Progress::default(), Instant::now() + CLEARING_TIMEOUT);
         loop {
             let transaction = correction_transaction(&self.id, &self.participant, &self.wanted, note);
-            return Ok(match client.execute(&transaction, PATIENCE).await? {
+            return Ok(match client.execute(&transaction, EXECUTE_TIMEOUT).await? {
                 Outcome::Committed(_) => (COMMITTED, None),
                 Outcome::Aborted(view) => ("ABORTED", Some(why_aborted(&view))),
                 Outcome::Unknown(unknown) if matches!(unknown.why, Why::Said) => {
@@ -281,7 +281,7 @@ pub async fn book(client: &Client, ledgers: &[Ledger], corrections: &mut [Correc
                     ("ALREADY_DONE", None)
                 }
                 Err(error @ Error::Refused(_)) => (NOT_SENT, Some(error.to_string())),
-                // A server is away, and each further correction would wait for it in vain.
+                // A server cannot be reached, and each further correction would wait for it in vain.
                 Err(error) => (UNKNOWN, Some(error.to_string())),
             };
         });

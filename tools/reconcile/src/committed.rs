@@ -1,7 +1,7 @@
 //! Compares one page of committed transactions with their effects, and finds out what each missing effect was.
 //!
-//! The sources are, in this order: the operation that the coordinator has kept, the one that a ledger withheld by an abort
-//! by hand, and the definition of the saga. Without any of them the accounts are unknown, and nothing is guessed.
+//! The sources are, in this order: the operation that the coordinator has kept, the one that a ledger withheld by a manual
+//! abort, and the definition of the saga. Without any of them the accounts are unknown, and nothing is guessed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::difference::Difference;
 use crate::id::is_correction;
 use crate::judge::{self, Owed};
 use crate::ledgers::{Corrections, Done, Ledger, known};
-use crate::needless::needless;
+use crate::obsolete::obsolete;
 use crate::{legs, steps};
 
 pub(crate) struct Committed<'a> {
@@ -23,7 +23,7 @@ pub(crate) struct Committed<'a> {
     /// The legs of the missing effects, by ledger index and transaction id, where they are known.
     lost: BTreeMap<(usize, String), Vec<Leg>>,
     /// The missing corrections that must not be booked again.
-    needless: BTreeSet<(usize, String)>,
+    obsolete: BTreeSet<(usize, String)>,
 }
 
 impl<'a> Committed<'a> {
@@ -32,7 +32,7 @@ impl<'a> Committed<'a> {
             ledgers,
             done: Done::default(),
             lost: BTreeMap::new(),
-            needless: BTreeSet::new(),
+            obsolete: BTreeSet::new(),
         };
         let mut attempts = vec![Vec::new(); ledgers.len()];
         for view in views {
@@ -49,7 +49,7 @@ impl<'a> Committed<'a> {
             let missing: Vec<String> = ids
                 .filter(|id| !page.done.effects.contains_key(&(at, id.clone())))
                 .collect();
-            // Only a look-up by id has the operations.
+            // Only a lookup by id has the operations.
             for view in known(&client.operators(), missing.into_iter()).await? {
                 let (name, part) = (&ledgers[at].name, (at, view.transaction_id.clone()));
                 let branch = view.branches.iter().find(|one| one.participant == *name);
@@ -67,8 +67,8 @@ impl<'a> Committed<'a> {
             let corrections = attempts.iter().filter(|one| is_correction(&one.transaction_id));
             let lost = corrections
                 .filter_map(|one| Some((one, &**page.lost.get(&(at, one.transaction_id.clone()))?)));
-            let found = needless(client, (ledgers, at), &Vec::from_iter(lost)).await?;
-            page.needless.extend(found.into_iter().map(|id| (at, id)));
+            let found = obsolete(client, (ledgers, at), &Vec::from_iter(lost)).await?;
+            page.obsolete.extend(found.into_iter().map(|id| (at, id)));
         }
         Ok(page)
     }
@@ -94,7 +94,7 @@ impl<'a> Committed<'a> {
             .owed(view)
             .map(|(name, at)| (name, (at, view.transaction_id.clone())));
         let missing =
-            parts.filter(|(_, part)| !self.done.effects.contains_key(part) && !self.needless.contains(part));
+            parts.filter(|(_, part)| !self.done.effects.contains_key(part) && !self.obsolete.contains(part));
         missing
             .map(|(name, part)| (name, self.lost.get(&part).map(Vec::as_slice)))
             .collect()
@@ -120,7 +120,7 @@ impl<'a> Committed<'a> {
         let mut moved: Vec<Movement> = effects
             .flat_map(|effect| effect.movements.iter().cloned())
             .collect();
-        // Operators edit corrections by hand, so an account or an amount may be wrong.
+        // Operators edit corrections manually, so an account or an amount may be wrong.
         let corrected = if missing.len() == 1 {
             booked.of(id, self.ledgers)
         } else {

@@ -186,7 +186,7 @@ impl<'a> Comparison<'a> {
                 .map(|view| view.transaction_id)
                 .filter(|id| StepId::of(id).is_none());
             let silent = known(&client.operators(), silent).await?.into_iter();
-            // Only a look-up by id has the operations.
+            // Only a lookup by id has the operations.
             transfers.extend(silent.filter(|view| view.branches.iter().any(moves_money)));
             for view in &transfers {
                 let (id, time) = (&view.transaction_id, millis(view.decided));

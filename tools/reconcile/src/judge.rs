@@ -18,10 +18,10 @@ pub(crate) const CLOCKS_MS: u64 = 60_000;
 pub(crate) enum Verdict {
     /// The coordinator committed it.
     Decided,
-    /// No commit covers it: somebody committed by hand, or the coordinator lost its record.
+    /// No commit covers it: somebody committed manually, or the coordinator lost its record.
     NotDecided,
     /// The transaction is not decided yet.
-    Untold,
+    DecisionUnknown,
     /// The coordinator reports its record as lost, or another log decided it.
     Lost,
     /// Another coordinator's log decided it, and this one aborted the same transaction.
@@ -41,8 +41,8 @@ pub(crate) fn effect(effect: &Effect, ledger: &str, home: Option<Lineage>, known
         Outcome::Committed if known.branches.is_empty() && known.heuristic() == Heuristic::Commit => {
             return Verdict::Lost;
         }
-        // Committed by hand before the decision, which may agree.
-        Outcome::InProgress => return Verdict::Untold,
+        // Committed manually before the decision, which may agree.
+        Outcome::InProgress => return Verdict::DecisionUnknown,
         _ if is_same => return Verdict::NotDecided,
         _ => {}
     }
@@ -177,7 +177,13 @@ mod tests {
             (Outcome::Committed, attempt(2), "b", late, Verdict::NotDecided),
             (Outcome::Aborted, attempt(1), "a", 0, Verdict::NotDecided),
             (Outcome::Unknown, attempt(1), "a", 0, Verdict::NotDecided),
-            (Outcome::InProgress, attempt(1), "a", late, Verdict::Untold),
+            (
+                Outcome::InProgress,
+                attempt(1),
+                "a",
+                late,
+                Verdict::DecisionUnknown,
+            ),
             (Outcome::Unknown, None, "a", late, Verdict::Lost),
             (Outcome::Unknown, None, "a", late - 1, Verdict::Lost),
             (Outcome::NotFound, None, "a", late, Verdict::NotDecided),
@@ -198,7 +204,7 @@ mod tests {
             (Outcome::NotFound, None, Verdict::Lost),
             // This coordinator also ran the id, and the ledger answered that it already has the effect.
             (Outcome::Unknown, attempt(2), Verdict::Lost),
-            (Outcome::InProgress, attempt(2), Verdict::Untold),
+            (Outcome::InProgress, attempt(2), Verdict::DecisionUnknown),
             (Outcome::Aborted, attempt(2), Verdict::Contradicted),
         ] {
             let verdict = effect(&done(1, late), "a", home, &known(outcome, xid));

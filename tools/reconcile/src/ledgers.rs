@@ -49,7 +49,7 @@ pub(crate) struct Done {
 }
 
 impl Done {
-    /// Fetches the effects of these attempts at one ledger, and those withheld by an abort by hand.
+    /// Fetches the effects of these attempts at one ledger, and those withheld by a manual abort.
     pub(crate) async fn look_up(
         &mut self,
         ledgers: &[Ledger],

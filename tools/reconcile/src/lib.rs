@@ -13,7 +13,7 @@ mod id;
 mod judge;
 mod ledgers;
 mod legs;
-mod needless;
+mod obsolete;
 mod report;
 mod reservations;
 mod sagas;

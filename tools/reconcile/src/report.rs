@@ -36,7 +36,7 @@ pub struct Report {
     pub(crate) events: Option<EventCounts>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sagas: Option<SagaCounts>,
-    /// Damage and hazards whose branches were compared and need no correction any more.
+    /// Heuristic mismatches and hazards whose branches were compared and need no correction any more.
     #[serde(skip)]
     pub(crate) settled_heuristics: Vec<HeuristicStatus>,
 }
@@ -64,7 +64,7 @@ pub(crate) struct EventCounts {
 }
 
 impl Report {
-    /// Keeps the first differences, as many as a person would read.
+    /// Keeps the first differences, as many as an operator would read.
     pub fn cut(&mut self) {
         self.is_cut |= self.differences.len() > MAX_DIFFERENCES;
         self.differences.truncate(MAX_DIFFERENCES);

@@ -37,8 +37,8 @@ struct Scan<'a> {
     endpoint: String,
     /// The coordinator's lineage. It cannot know what other lineages decided.
     home: Option<v1::Lineage>,
-    /// Branches that were decided by hand or lost and are not forgotten; at most the coordinator's `max_heuristics`.
-    damage: BTreeMap<(Xid, String), HeuristicStatus>,
+    /// Branches that were decided manually or lost and are not forgotten; at most the coordinator's `max_heuristics`.
+    heuristics: BTreeMap<(Xid, String), HeuristicStatus>,
     /// Those of them that were compared with their decision.
     compared: BTreeSet<(Xid, String)>,
     /// The branches that were prepared when the scan began.
@@ -76,9 +76,10 @@ pub async fn reconcile_uncut(
     let operators = client.operators();
     let home = operators.status(READ_PATIENCE, READ_PATIENCE).await?.lineage;
     let heuristics = operators.all_heuristics(READ_PATIENCE).await?.into_iter();
-    let damage = heuristics.filter(|one| one.damage != Some(false));
-    let damage = damage.filter_map(|one| Some(((ids::from_xid(one.xid?), one.participant.clone()), one)));
-    let damage = damage.collect();
+    let heuristics = heuristics.filter(|one| one.damage != Some(false));
+    let heuristics =
+        heuristics.filter_map(|one| Some(((ids::from_xid(one.xid?), one.participant.clone()), one)));
+    let heuristics = heuristics.collect();
     let booked = Corrections::read(ledgers, since).await?;
     let mut scan = Scan {
         held: held(ledgers).await?,
@@ -88,7 +89,7 @@ pub async fn reconcile_uncut(
         ledgers,
         endpoint,
         home,
-        damage,
+        heuristics,
         compared: BTreeSet::new(),
         unsettled: Vec::new(),
         corrected: booked.movements.keys().cloned().collect(),
@@ -171,7 +172,7 @@ impl Scan<'_> {
                 }
                 Remedy::ByItself => {}
             }
-            if self.damage(one.attempt, &participant).is_some() {
+            if self.heuristic_is_judged(one.attempt, &participant).is_some() {
                 one.then_forget(&self.endpoint);
             }
             self.report.differences.push(one);
@@ -182,7 +183,7 @@ impl Scan<'_> {
         let settled = self
             .compared
             .iter()
-            .filter_map(|branch| self.damage.remove(branch));
+            .filter_map(|branch| self.heuristics.remove(branch));
         self.report.settled_heuristics = settled.filter(|one| !one.forgetting).collect();
         Ok(self.report)
     }
@@ -191,7 +192,7 @@ impl Scan<'_> {
     fn compare(&mut self, xid: Option<v1::Xid>, ledger: &str) {
         let branch = xid.map(|xid| (ids::from_xid(xid), ledger.to_owned()));
         self.compared
-            .extend(branch.filter(|branch| self.damage.contains_key(branch)));
+            .extend(branch.filter(|branch| self.heuristics.contains_key(branch)));
     }
 
     /// Compares effects without a decision between the ledgers. A missing side of a saga's step comes from its definition.
@@ -221,18 +222,18 @@ impl Scan<'_> {
                 .await?;
             let (mut lost, mut told) = (Vec::new(), 0);
             for (effect, known) in page.effects.iter().zip(known) {
-                let is_judged = self.damage(effect.xid, &ledger.name);
+                let is_judged = self.heuristic_is_judged(effect.xid, &ledger.name);
                 self.reservations.see_effect(&ledger.name, effect, &known);
                 match judge::effect(effect, &ledger.name, self.home, &known) {
                     Verdict::Expired if is_judged.is_none() && is_since(effect, self.booked.since) => {
                         lost.push(effect)
                     }
-                    // Decided by hand after a log was lost, so the effect may be correct.
+                    // Decided manually after a log was lost, so the effect may be correct.
                     Verdict::Expired if is_judged == Some(false) => lost.push(effect),
-                    // Skip expired effects, unless the coordinator has them on record as damage.
+                    // Skip expired effects, unless the coordinator has them on record as a heuristic mismatch.
                     Verdict::Expired if is_judged.is_none() => continue,
                     Verdict::Decided => {}
-                    Verdict::Untold => self.report.untold += 1,
+                    Verdict::DecisionUnknown => self.report.untold += 1,
                     Verdict::Lost => lost.push(effect),
                     Verdict::Contradicted => found.push(Difference::contradicted(&ledger.name, effect)),
                     Verdict::Expired | Verdict::NotDecided => {
@@ -349,9 +350,9 @@ impl Scan<'_> {
         }
     }
 
-    /// `Some` for a branch that was decided by hand or lost: whether the coordinator could judge it against a decision.
-    fn damage(&self, xid: Option<v1::Xid>, ledger: &str) -> Option<bool> {
-        let found = self.damage.get(&(ids::from_xid(xid?), ledger.to_owned()));
+    /// `Some` for a branch that was decided manually or lost: whether the coordinator could judge it against a decision.
+    fn heuristic_is_judged(&self, xid: Option<v1::Xid>, ledger: &str) -> Option<bool> {
+        let found = self.heuristics.get(&(ids::from_xid(xid?), ledger.to_owned()));
         found.map(|one| one.damage.is_some())
     }
 }

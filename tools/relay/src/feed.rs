@@ -11,7 +11,7 @@ use crate::cloudevents::FEED_SOURCE;
 use crate::{Batch, Error, Source};
 
 /// How long a call to the coordinator is retried.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Frames that have arrived are merged up to this many events, because each batch costs a forced write.
 const BATCH_EVENTS: usize = 1024;
 /// How often a slow delivery checks that its subscription is still valid.
@@ -57,7 +57,7 @@ impl FeedSource {
             subscription: self.batch.subscription,
             position,
         };
-        self.feed.acknowledge(&request, PATIENCE).await
+        self.feed.acknowledge(&request, CALL_TIMEOUT).await
     }
 
     /// Reads the stream's final error. Only that tells a take-over by another relay from a coordinator's restart.
@@ -91,7 +91,7 @@ impl Source for FeedSource {
             (None, Some(stream)) => stream,
             (None, None) => {
                 self.feed
-                    .subscribe_as(&mut self.reader, &self.request, PATIENCE)
+                    .subscribe_as(&mut self.reader, &self.request, CALL_TIMEOUT)
                     .await?
             }
         };
@@ -115,7 +115,7 @@ impl Source for FeedSource {
             return Ok(());
         };
         self.batch.events.clear();
-        let end = timeout(PATIENCE, self.why_ended()).await;
+        let end = timeout(CALL_TIMEOUT, self.why_ended()).await;
         Err(end.ok().flatten().unwrap_or(error).into())
     }
 

@@ -11,10 +11,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cloudevents::content;
 use crate::delivery::{Delivery, Item, State};
-use crate::feed::PATIENCE;
+use crate::feed::CALL_TIMEOUT;
 use crate::{Error, Options, Sink};
 
-/// How often the coordinator is asked for operators' orders while there are letters.
+/// How often the coordinator is asked for admin commands while there are letters.
 pub(crate) const POLL: Duration = Duration::from_millis(500);
 /// The prefix of the reason of a letter that represents an unreadable message. Such a letter is never delivered.
 pub(crate) const MALFORMED: &str = "not a valid event: ";
@@ -73,7 +73,7 @@ impl<'a> Letters<'a> {
         let halt = halt.child_token();
         tokio::select! {
             sent = delivery.send(&mut items, HashSet::new(), &halt) => sent?,
-            never = self.halt_after_an_order(&halt) => match never {},
+            never = self.halt_when_letters_change(&halt) => match never {},
         }
         let delivered = items.iter().filter(|item| item.state == State::Delivered);
         self.update(Vec::new(), delivered.map(|item| item.event.id.clone()).collect())
@@ -98,7 +98,7 @@ impl<'a> Letters<'a> {
     }
 
     /// Cancels `halt` when the letters change, because an operator may drop one during a long outage of the sink.
-    async fn halt_after_an_order(&self, halt: &CancellationToken) -> std::convert::Infallible {
+    async fn halt_when_letters_change(&self, halt: &CancellationToken) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(POLL).await;
             if self.own().await.is_ok_and(|letters| letters != self.known) {
@@ -146,7 +146,10 @@ impl<'a> Letters<'a> {
 
     /// If an outbox relay and a feed relay share a consumer name, neither may deliver the other's letters.
     async fn own(&self) -> Result<Vec<DeadLetter>, Error> {
-        let mut letters = self.feed.dead_letters(&self.options.consumer, PATIENCE).await?;
+        let mut letters = self
+            .feed
+            .dead_letters(&self.options.consumer, CALL_TIMEOUT)
+            .await?;
         letters.retain(|letter| {
             letter.event.as_ref().is_some_and(|event| event.position > 0) == self.reads_feed
         });
@@ -172,7 +175,7 @@ impl<'a> Letters<'a> {
             put,
             delivered,
         };
-        match self.feed.update_dead_letters(&request, PATIENCE).await {
+        match self.feed.update_dead_letters(&request, CALL_TIMEOUT).await {
             Err(covenant_client::Error::Refused(refusal)) if matches!(&refusal.kind, RefusalKind::ResourceExhausted { bound, .. } if STORE_BOUNDS.contains(&&**bound)) =>
             {
                 return Ok(false);

@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(2);
 /// The pause after a coordinator has refused a report. It may be upgraded, so the reports never end.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// How long the last report may delay the end of the process.
-const LAST_PATIENCE: Duration = Duration::from_millis(500);
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Sends the reports of one process.
 pub struct Reporter {
@@ -58,7 +58,7 @@ impl Reporter {
 
     /// Reports why the process ends. `mask` removes secrets from the text.
     pub async fn ended(&self, result: &Result<(), Error>, mask: impl Fn(&str) -> String) {
-        // After these orders the consumer is gone, belongs to another process, or has a need of its own.
+        // After these refusals the consumer is gone, belongs to another process, or has a need of its own.
         let is_known =
             |reason| ["CONSUMER_TAKEN_OVER", "CONSUMER_DELETED", "EVENTS_EXPIRED"].contains(&reason);
         let problem = match result {
@@ -68,14 +68,14 @@ impl Reporter {
             Err(error) => mask(&error.to_string()),
         };
         // Without this report the coordinator notices the silence instead.
-        let _ = timeout(LAST_PATIENCE, self.send(problem, true, LAST_PATIENCE)).await;
+        let _ = timeout(LAST_REPORT_TIMEOUT, self.send(problem, true, LAST_REPORT_TIMEOUT)).await;
     }
 
     async fn send(
         &self,
         problem: String,
         ended: bool,
-        patience: Duration,
+        call_timeout: Duration,
     ) -> Result<(), covenant_client::Error> {
         let request = ReportDeliveryRequest {
             consumer: self.consumer.clone(),
@@ -83,6 +83,6 @@ impl Reporter {
             problem,
             ended,
         };
-        self.feed.report_delivery(&request, patience).await
+        self.feed.report_delivery(&request, call_timeout).await
     }
 }

@@ -21,7 +21,7 @@ pub enum Undelivered {
         /// The minimum pause that the receiver requested.
         after: Option<Duration>,
     },
-    /// No attempt can succeed until a person acts: the event becomes a dead letter with this reason.
+    /// No attempt can succeed until an operator acts: the event becomes a dead letter with this reason.
     Refused(String),
     /// The sink is gone for good, and the relay ends with this message.
     Closed(String),

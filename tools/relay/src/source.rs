@@ -15,7 +15,7 @@ pub enum Error {
     /// The relay logs it, pauses, and calls [`Source::next`] again.
     #[error("{0}")]
     Again(String),
-    /// The relay ends: a person must act.
+    /// The relay ends: an operator must act.
     #[error("{message}")]
     Fatal {
         /// The error code, which has an entry in the runbook.

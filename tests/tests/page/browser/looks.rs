@@ -128,7 +128,7 @@ async fn each_page(browser: &Browser, check: impl AsyncFn(&Browser) -> Result<()
 }
 
 #[tokio::test]
-async fn every_page_is_accessible_fits_the_screen_and_offers_a_viewer_no_order() -> Result<()> {
+async fn every_page_is_accessible_fits_the_screen_and_offers_a_viewer_no_command() -> Result<()> {
     let (cluster, browser) = &tokio::try_join!(troubled(), Browser::start())?;
     let token = |who| std::fs::read_to_string(cluster.pki().of(who).join("token"));
     browser.open(cluster.coordinator.ready().text("page")?).await?;
@@ -156,8 +156,9 @@ async fn every_page_is_accessible_fits_the_screen_and_offers_a_viewer_no_order()
 
     browser.go("Sign out").await?;
     browser.submit("token", token("viewer vera")?.trim()).await?;
-    let no_order = "!document.querySelector('[href^=\"/order\"], [action^=\"/order\"], main [method=post]')";
-    each_page(browser, async |browser| browser.holds(no_order).await).await?;
+    let no_command =
+        "!document.querySelector('[href^=\"/order\"], [action^=\"/order\"], main [method=post]')";
+    each_page(browser, async |browser| browser.holds(no_command).await).await?;
     browser.open("/order?do=drain").await?;
     browser.sees(&["Only an operator"]).await?;
     browser.go("What the runbook says").await?;
@@ -170,10 +171,10 @@ async fn every_page_is_accessible_fits_the_screen_and_offers_a_viewer_no_order()
     cluster.pki().run("revoke viewer vera")?;
     browser.sees(&["Your session has ended"]).await?;
     browser.submit("token", token("operator anne")?.trim()).await?;
-    order(browser, "Pause retries", "", DONE).await?;
-    order(browser, "Notifications > Settle", "", BY_HAND).await?;
+    run_command(browser, "Pause retries", "", DONE).await?;
+    run_command(browser, "Notifications > Settle", "", MANUAL).await?;
     browser.open("/notifications?id=E/1").await?;
-    order(browser, "Resend", "", DONE).await?;
+    run_command(browser, "Resend", "", DONE).await?;
     let audit = cluster.json(0, "audit list").await?;
     contains(
         audit

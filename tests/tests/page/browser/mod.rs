@@ -1,7 +1,7 @@
 //! The page in a real Chromium. A test runs several cases in one browser, because starting one is slow.
 
+mod admin;
 mod looks;
-mod orders;
 mod situations;
 
 use covenant_tests::browser::Browser;
@@ -9,7 +9,7 @@ use covenant_tests::prelude::*;
 use covenant_tests::relay::{SECRET, Webhook};
 
 const DONE: &str = "Done, in the name of anne";
-const BY_HAND: &str = "Decided by hand, in the name of anne";
+const MANUAL: &str = "Decided by hand, in the name of anne";
 
 /// A saga's last step, which ledger B refuses until bob has 9,000.00.
 const FEE: &str = "do: {transfer: {from: ledger-b/bob, to: ledger-a/alice, amount: 900000}}";
@@ -22,7 +22,7 @@ async fn visit(browser: &Browser, cluster: &Cluster) -> Result<Process> {
         .await
 }
 
-/// Confirms the dry run that is open. `typed` is what a grave order asks for.
+/// Confirms the dry run that is open. `typed` is what the form asks the operator to type.
 async fn confirm(browser: &Browser, typed: &str, result: &str) -> Result<()> {
     browser.sees(&["Nothing has been done yet"]).await?;
     if !typed.is_empty() {
@@ -32,8 +32,8 @@ async fn confirm(browser: &Browser, typed: &str, result: &str) -> Result<()> {
     browser.sees(&[result]).await
 }
 
-/// Clicks its way to an order, and gives it.
-async fn order(browser: &Browser, way: &str, typed: &str, result: &str) -> Result<()> {
+/// Clicks its way to an admin command, and runs it.
+async fn run_command(browser: &Browser, way: &str, typed: &str, result: &str) -> Result<()> {
     browser.go(way).await?;
     confirm(browser, typed, result).await.context(way.to_owned())
 }

@@ -17,12 +17,12 @@ use super::*;
 const AT_B: &str = "Participants > Branches at ledger-b";
 
 #[tokio::test]
-async fn a_damaged_log_and_lost_disks_are_mended() -> Result<()> {
+async fn a_corrupt_log_and_lost_disks_are_fixed() -> Result<()> {
     let browser = &Browser::start().await?;
     coordinator_restored(browser).await?;
     coordinator_replaced(browser).await?;
     ledger_restored(browser).await?;
-    damaged_log(browser).await
+    corrupt_log(browser).await
 }
 
 async fn books_agree(browser: &Browser, cluster: &Cluster, bob: i64) -> Result<()> {
@@ -36,7 +36,7 @@ async fn books_are_unsure(browser: &Browser, cluster: &Cluster) -> Result<()> {
 }
 
 /// The decisions of T100, which committed, and of U200, which aborted, cannot be read; nor can a record about nothing known.
-async fn damaged_log(browser: &Browser) -> Result<()> {
+async fn corrupt_log(browser: &Browser) -> Result<()> {
     let mut cluster = Cluster::crashing(Who::LedgerB, "p.vote.sent:T100").await?;
     cluster
         .execute(&Transfer::new("U200", OPENING + 1))
@@ -49,12 +49,12 @@ async fn damaged_log(browser: &Browser) -> Result<()> {
         CoordinatorRecordKind::Commit as u8,
         CoordinatorRecordKind::Abort as u8,
     ];
-    let damage = |record: &mut Envelope| {
+    let corrupt = |record: &mut Envelope| {
         if decisions.contains(&record.head.kind) {
             record.payload = vec![0xff; 9];
         }
     };
-    rewrite(&cluster.coordinator.data_dir(), damage, Some(200)).await?;
+    rewrite(&cluster.coordinator.data_dir(), corrupt, Some(200)).await?;
     tokio::try_join!(cluster.coordinator.restart(), cluster.ledger_b.restart())?;
     let _page = visit(browser, &cluster).await?;
     finds(browser, "Look at it > T100", &["UNKNOWN: "]).await?;
@@ -62,9 +62,9 @@ async fn damaged_log(browser: &Browser) -> Result<()> {
     inspect(browser).await?;
     browser.go("T100 | Commit by hand").await?;
     browser.submit("participants", "ledger-a,ledger-b").await?;
-    confirm(browser, "T100", BY_HAND).await?;
-    order(browser, "Quarantine > U200 | Abort by hand", "U200", BY_HAND).await?;
-    order(browser, "Quarantine > Dismiss", "", DONE).await?;
+    confirm(browser, "T100", MANUAL).await?;
+    run_command(browser, "Quarantine > U200 | Abort by hand", "U200", MANUAL).await?;
+    run_command(browser, "Quarantine > Dismiss", "", DONE).await?;
     cluster.outcome("U200").await?.is("ABORTED")?;
     books_are_unsure(browser, &cluster).await?;
     finds(browser, "Overview", &["Healthy"]).await
@@ -96,17 +96,17 @@ async fn coordinator_restored(browser: &Browser) -> Result<()> {
     restore(&mut cluster.coordinator).await?;
     tokio::try_join!(cluster.coordinator.restart(), cluster.ledger_b.restart())?;
     let _page = visit(browser, &cluster).await?;
-    order(browser, "Serve again", "", DONE).await?;
+    run_command(browser, "Serve again", "", DONE).await?;
     cluster.wait_joined().await?;
-    order(
+    run_command(
         browser,
         &format!("{AT_B} > End as at the peers"),
         LEDGER_B,
-        BY_HAND,
+        MANUAL,
     )
     .await?;
     books_are_unsure(browser, &cluster).await?;
-    order(browser, "By hand > For all | Forget", "", DONE).await?;
+    run_command(browser, "By hand > For all | Forget", "", DONE).await?;
     finds(browser, "See how it stands now", &["No case is open"]).await
 }
 
@@ -116,9 +116,9 @@ async fn coordinator_replaced(browser: &Browser) -> Result<()> {
     fs::remove_dir_all(cluster.coordinator.data_dir())?;
     tokio::try_join!(cluster.coordinator.restart(), cluster.ledger_b.restart())?;
     let _page = visit(browser, &cluster).await?;
-    order(browser, &format!("{AT_B} > Commit by hand"), "T", BY_HAND).await?;
+    run_command(browser, &format!("{AT_B} > Commit by hand"), "T", MANUAL).await?;
     books_are_unsure(browser, &cluster).await?;
-    order(browser, &format!("{AT_B} > Forget"), "", DONE).await?;
+    run_command(browser, &format!("{AT_B} > Forget"), "", DONE).await?;
     finds(browser, "See how it stands now", &["No branch waits here"]).await
 }
 
@@ -129,7 +129,7 @@ async fn ledger_restored(browser: &Browser) -> Result<()> {
     cluster.commits(&Transfer::new("T", 5).completed()).await?;
     restore(&mut cluster.ledger_b).await?;
     let _page = visit(browser, &cluster).await?;
-    order(browser, "Participants > ledger-b > Retire", LEDGER_B, DONE).await?;
+    run_command(browser, "Participants > ledger-b > Retire", LEDGER_B, DONE).await?;
     cluster.ledger_b.restart().await?;
     browser.go("Books > Compare > Book the correction").await?;
     browser
@@ -155,7 +155,7 @@ async fn held_money_is_freed_without_a_coordinator_and_a_wrong_decision_is_corre
     .await?;
     cluster.ledger_a.kill()?;
     browser.go("Go back > Abort by hand").await?;
-    order(browser, "I have checked it myself: ask no peers", "T", BY_HAND).await?;
+    run_command(browser, "I have checked it myself: ask no peers", "T", MANUAL).await?;
     cluster.ledger_a.restart().await?;
 
     cluster.coordinator.restart().await?;
@@ -168,8 +168,8 @@ async fn held_money_is_freed_without_a_coordinator_and_a_wrong_decision_is_corre
         finds(browser, way, &[text]).await?;
         inspect(browser).await?;
     }
-    order(browser, "Book the correction", "correction:ledger-b:T", DONE).await?;
-    order(browser, "By hand > Forget", "", DONE).await?;
+    run_command(browser, "Book the correction", "correction:ledger-b:T", DONE).await?;
+    run_command(browser, "By hand > Forget", "", DONE).await?;
     books_agree(browser, &cluster, 100_000).await?;
     finds(browser, "Overview", &["Healthy"]).await
 }
@@ -182,9 +182,9 @@ async fn planned_work_needs_no_script() -> Result<()> {
         .await?;
     let _page = visit(browser, cluster).await?;
     for way in ["Overview > Drain", "Participants > ledger-b > Drain"] {
-        order(browser, way, "", DONE).await?;
+        run_command(browser, way, "", DONE).await?;
         cluster.json(1, "status").await?.has("needs.0.code=DRAINED")?;
-        order(browser, "Overview > Undrain", "", DONE).await?;
+        run_command(browser, "Overview > Undrain", "", DONE).await?;
     }
     cluster.commits(&Transfer::new("T", 5).completed()).await?;
     finds(browser, "Audit", &["Undrain", "drill"]).await?;
@@ -220,7 +220,7 @@ async fn a_log_is_handed_over_and_has_no_owner_until_etcd_is_started() -> Result
     let cluster = Plan::new()?.on_etcd(&etcd, 2)?.start().await?;
     let _page = visit(&browser, &cluster).await?;
     let old = cluster.owner().await?;
-    order(&browser, "Hand over", "", DONE).await?;
+    run_command(&browser, "Hand over", "", DONE).await?;
     eventually(async || json!({"owner": cluster.owner().await?}).has(&format!("owner={}", 1 - old))).await?;
     finds(&browser, "Overview", &["Healthy"]).await?;
     etcd.kill(0);

@@ -1,8 +1,8 @@
 //! The page without a browser, as curl sees it.
 
 mod access;
+mod admin;
 mod needs;
-mod orders;
 mod views;
 
 use std::path::PathBuf;
@@ -53,9 +53,9 @@ impl Person {
         contains(&self.get(path).await?, texts)
     }
 
-    /// The hidden fields of an order's form, as flags.
-    async fn dry_run(&self, order: &str) -> Result<String> {
-        let page = self.get(&format!("/order?do={order}")).await?;
+    /// The hidden fields of an admin command's form, as flags.
+    async fn dry_run(&self, command: &str) -> Result<String> {
+        let page = self.get(&format!("/order?do={command}")).await?;
         Ok(format!("{} {}", field(&page, "csrf")?, field(&page, "plan")?))
     }
 

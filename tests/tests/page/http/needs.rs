@@ -1,4 +1,4 @@
-//! What needs a person is shown with its ids and amounts, on the page and by the commands.
+//! What needs an operator is shown with its ids and amounts, on the page and by the commands.
 
 use super::*;
 

@@ -15,11 +15,11 @@ pub use peers::AtPeer;
 /// What to do with a branch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Commit the branch by hand.
+    /// Commit the branch manually.
     Commit,
-    /// Abort the branch by hand.
+    /// Abort the branch manually.
     Abort,
-    /// Forget that the branch was decided by hand.
+    /// Forget that the branch was decided manually.
     Forget,
 }
 
@@ -39,7 +39,7 @@ pub struct Row {
     pub peers: BTreeMap<String, AtPeer>,
     /// The action to send; `None` if there is no valid one.
     pub action: Option<Action>,
-    /// The result; `None` until the order is sent, refused or found unnecessary.
+    /// The result; `None` until the command is sent, refused or found unnecessary.
     pub result: Option<Result<&'static str, Failure>>,
 }
 
@@ -60,7 +60,7 @@ pub fn to_send(rows: &mut [Row]) -> impl Iterator<Item = &mut Row> {
     rows.iter_mut().filter(|row| row.result.is_none())
 }
 
-/// Whether an order for all branches includes this branch. Forget applies to those decided by hand, any other order to
+/// Whether an admin command for all branches includes this branch. Forget applies to those decided manually, any other command to
 /// prepared ones.
 pub fn waits_for(branch: &LocalBranch, wanted: Option<Action>) -> bool {
     (branch.state() == BranchState::Prepared) != (wanted == Some(Action::Forget))
@@ -118,7 +118,7 @@ async fn ask_peers(link: &Link, peers: &[Link], rows: &mut [Row]) -> Result<(), 
     Ok(())
 }
 
-/// Sends one order. Returns the participant's description of what it did, or would do.
+/// Sends one command. Returns the participant's description of what it did, or would do.
 pub async fn send(link: &Link, branch: &LocalBranch, action: Action, terms: Terms) -> Result<String, Error> {
     let common = ForgetBranchRequest {
         actor: terms.actor,

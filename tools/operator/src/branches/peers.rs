@@ -19,7 +19,7 @@ const MAX_ATTEMPTS: usize = 256;
 pub enum AtPeer {
     /// The attempt took effect at the peer.
     Committed,
-    /// The peer aborted it by hand, or committed another attempt of the same id.
+    /// The peer aborted it manually, or committed another attempt of the same id.
     Aborted,
     /// The attempt is in doubt at the peer too.
     Prepared,

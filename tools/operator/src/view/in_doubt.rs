@@ -93,7 +93,7 @@ pub fn undecidable(one: &v1::UndecidableBranch, endpoint: &str) -> Object {
         .with("next", next)
 }
 
-/// A branch that is prepared or was decided by hand, with what it holds in a ledger if that is known.
+/// A branch that is prepared or was decided manually, with what it holds in a ledger if that is known.
 pub fn at_participant(one: &v1::LocalBranch, holds: Option<&[Hold]>) -> Object {
     let shown = Object::default()
         .with("transaction_id", &one.transaction_id)

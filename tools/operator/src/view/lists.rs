@@ -105,7 +105,7 @@ pub fn service(one: &ServiceStatus) -> Object {
         .with("problem", text(&one.problem))
 }
 
-/// A branch that was decided by hand or lost.
+/// A branch that was decided manually or lost.
 pub fn heuristic(one: &HeuristicStatus) -> Object {
     Object::default()
         .with("participant", &one.participant)

@@ -48,7 +48,7 @@ pub const HISTORY: &[Column] = &[
     column("TEXT", "text"),
 ];
 
-/// The columns of the orders that an operator could give a saga.
+/// The columns of the commands that an operator could give a saga.
 pub const OPTIONS: &[Column] = &[
     column("ORDER", "order"),
     column("STEP", "step"),
@@ -123,7 +123,7 @@ pub fn object(saga: &Saga) -> Object {
         .with("unanswered", &saga.unanswered)
 }
 
-/// Why the saga is stuck, why it waits, or why it turned back; or else the last thing that happened.
+/// Why the saga is stuck, why it waits, or why it compensates; or else the last thing that happened.
 fn detail(saga: &Saga) -> Option<String> {
     let last = saga.history.last();
     let failure = last.filter(|note| matches!(note.kind(), SagaNoteKind::NotDone | SagaNoteKind::Unknown));
@@ -187,7 +187,7 @@ fn problem(problem: SagaProblem) -> Option<&'static str> {
     (problem != SagaProblem::Unspecified).then(|| strip(problem.as_str_name(), "SAGA_PROBLEM_"))
 }
 
-/// The order's name on the command line.
+/// The command's name on the command line.
 fn order(order: SagaOrder) -> String {
     strip(order.as_str_name(), "SAGA_ORDER_")
         .to_lowercase()

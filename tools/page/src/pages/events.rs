@@ -12,9 +12,9 @@ use covenant_operator::view::status::{CONSUMERS, consumer};
 use serde_json::{Value, json};
 
 use super::{PAGE_SIZE, needs, not_found, window};
+use crate::admin::buttons;
 use crate::cells::{self, facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Section, href};
-use crate::orders::buttons;
 use crate::visit::{CachedLetters, Visit};
 use crate::{Result, runbook};
 
@@ -117,14 +117,14 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
 
 fn letter_buttons(visit: &Visit, letter: &Value) -> Line {
     let is_dead = cell(&letter["state"]).eq_ignore_ascii_case("dead");
-    let orders = if is_dead {
+    let commands = if is_dead {
         "dead-retry dead-drop"
     } else {
         "dead-drop"
     };
     buttons(
         visit,
-        orders,
+        commands,
         &[
             ("consumer", &cell(&letter["consumer"])),
             ("id", &cell(&letter["id"])),

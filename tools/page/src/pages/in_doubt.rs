@@ -14,15 +14,15 @@ use tokio::time::timeout;
 
 use super::transactions::{fields, outlook};
 use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, nothing, search_form};
+use crate::admin::buttons;
 use crate::fields::filter;
 use crate::html::{Line, Page, Piece, Row, Section, href};
 use crate::ledgers::checked_link;
-use crate::orders::buttons;
 use crate::visit::Visit;
 use crate::{Result, cells, runbook};
 
 /// How long a participant has to name the ids and amounts of its branches. They are listed without them otherwise.
-const PARTICIPANT_PATIENCE: Duration = Duration::from_secs(1);
+const PARTICIPANT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The branches of `name` among `all`, by attempt, with the id and the amounts that this participant has.
 async fn ask(
@@ -53,7 +53,7 @@ async fn read(visit: &Visit, request: ListTransactionsRequest) -> Result<(in_dou
     let mut shown = search::in_doubt(client, &page.transactions, participant.as_deref()).await;
     let mut asked = Vec::new();
     for name in BTreeSet::from_iter(page.undecidable.iter().map(|one| &*one.participant)) {
-        asked.push(timeout(PARTICIPANT_PATIENCE, ask(visit, name, &page.undecidable)));
+        asked.push(timeout(PARTICIPANT_TIMEOUT, ask(visit, name, &page.undecidable)));
     }
     let mut known = BTreeMap::from_iter(join_all(asked).await.into_iter().flatten().flatten().flatten());
     for one in &page.undecidable {

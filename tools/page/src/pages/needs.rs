@@ -1,4 +1,4 @@
-//! Shows what needs a person as cards. Equal needs share a card, which names their ids and amounts.
+//! Shows what needs an operator as cards. Equal needs share a card, which names their ids and amounts.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{in_doubt, step_input};
+use crate::admin::buttons;
 use crate::html::{Block, Line, Piece, Section, capital, href};
-use crate::orders::buttons;
 use crate::visit::Visit;
 use crate::{cells, runbook};
 
@@ -18,9 +18,9 @@ const FIRST_FEW: usize = 5;
 /// How many cards get amounts, which cost further calls.
 const MAX_DETAILED: usize = 8;
 /// How long those calls may take. The cards matter most when servers are slow, so they are shown without amounts then.
-const DETAILS_PATIENCE: Duration = Duration::from_secs(2);
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for one of them. It also limits how long the coordinator waits for the participants of a saga.
-const CALL_PATIENCE: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The page for each command that `covenant status` proposes.
 const NEXT: [(&str, &str); 11] = [
@@ -71,11 +71,11 @@ fn subject(need: &Need) -> Option<Line> {
 async fn amounts(visit: &Visit, need: &Need) -> Option<Line> {
     let client = &visit.session.client;
     if !need.saga_id.is_empty() {
-        let (_, definition) = client.sagas().get(&need.saga_id, CALL_PATIENCE).await.ok()?;
+        let (_, definition) = client.sagas().get(&need.saga_id, CALL_TIMEOUT).await.ok()?;
         return Some(step_input::amounts(&definition));
     }
     let ids = vec![view::text(&need.transaction_id)?];
-    let found = client.operators().find(ids, CALL_PATIENCE).await.ok()?.pop()?;
+    let found = client.operators().find(ids, CALL_TIMEOUT).await.ok()?.pop()?;
     let concerned = found
         .branches
         .iter()
@@ -127,7 +127,7 @@ fn look(visit: &Visit, group: &[&Need]) -> Option<String> {
 async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
     let (need, count) = (group[0], group.len());
     let (name, id) = (("participant", &*need.participant), ("id", &*need.transaction_id));
-    let (tone, orders) = match &*need.code {
+    let (tone, commands) = match &*need.code {
         "DRAINED" => ("warn", buttons(visit, "undrain", &[name])),
         "RETRIES_PAUSED" if count == 1 => ("warn", buttons(visit, "resume", &[id])),
         "SUSPECT" => ("bad", buttons(visit, "clear-suspect", &[])),
@@ -148,7 +148,7 @@ async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
             .filter(|part| !part.is_empty()),
     );
     let detailed = match is_detailed {
-        true => timeout(DETAILS_PATIENCE, details(visit, group)).await.ok(),
+        true => timeout(DETAILS_TIMEOUT, details(visit, group)).await.ok(),
         false => None,
     };
     let mut items = detailed.unwrap_or_else(|| {
@@ -161,7 +161,7 @@ async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
     if count > FIRST_FEW {
         items.push(Line::from(&*format!("and {} more", count - FIRST_FEW)));
     }
-    let links = orders.and(Line::from_iter(
+    let links = commands.and(Line::from_iter(
         look(visit, group).map(|to| Piece::link("Look at it", to)),
     ));
     let text = Line::from(cause(need)).and(Piece::Note(need.code.clone()));

@@ -1,13 +1,13 @@
-//! Lists notifications, with those that wait for a person on top.
+//! Lists notifications, with those that wait for an operator on top.
 
 use covenant_notify::{Notification, State};
 use covenant_operator::view::event::NOTIFICATIONS;
 
 use super::{PAGE_SIZE, search_form};
 use crate::Result;
+use crate::admin::buttons;
 use crate::cells::row_with;
 use crate::html::{Field, Page, Section};
-use crate::orders::buttons;
 use crate::visit::Visit;
 
 const STATES: &[&str] = &["held", "failed", "pending", "no-recipient", "off", "sent"];

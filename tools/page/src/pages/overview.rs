@@ -1,4 +1,4 @@
-//! Shows the start page: health in one sentence, what needs a person, and what is held.
+//! Shows the start page: health in one sentence, what needs an operator, and what is held.
 
 use covenant_client::v1::{self, GetStatusResponse, ServerState};
 use covenant_kit::exit::{Exit, Failure};
@@ -8,8 +8,8 @@ use covenant_operator::view::{self, status};
 use futures_util::future::join_all;
 
 use super::{ask_participants, in_doubt, needs, nothing, participants};
+use crate::admin::buttons;
 use crate::html::{Block, Line, Page, Piece, Row, Section, Tile, cause};
-use crate::orders::buttons;
 use crate::visit::Visit;
 use crate::{Result, cells, drawing, runbook};
 
@@ -108,7 +108,7 @@ fn members(visit: &Visit, status: &GetStatusResponse) -> Vec<Row> {
         .iter()
         .zip(shown.list("members"))
         .map(|(one, shown)| {
-            let order = if one.role() == v1::MemberRole::Standby {
+            let command = if one.role() == v1::MemberRole::Standby {
                 "hand-over"
             } else {
                 ""
@@ -117,7 +117,7 @@ fn members(visit: &Visit, status: &GetStatusResponse) -> Vec<Row> {
                 "",
                 status::MEMBERS,
                 shown,
-                buttons(visit, order, &[("to", &one.address)]),
+                buttons(visit, command, &[("to", &one.address)]),
             )
         });
     rows.collect()

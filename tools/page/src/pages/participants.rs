@@ -7,14 +7,14 @@ use covenant_operator::view::lists::{DETAILS, PARTICIPANTS, SERVICES, participan
 use covenant_operator::{participant_client, search, view};
 
 use super::{PAGE_SIZE, ask_participants, needs, nothing, whole, window};
+use crate::admin::buttons;
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Row, Section, href};
 use crate::ledgers::checked_link;
-use crate::orders::buttons;
 use crate::visit::Visit;
 use crate::{Result, runbook};
 
-const ORDERS: &[&str] = &[
+const COMMANDS: &[&str] = &[
     "branch-as-peers",
     "branch-commit",
     "branch-abort",
@@ -70,16 +70,16 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         (true, false) => ("good", "It is joined and takes work."),
     };
     let about = [("participant", &*one.name)];
-    let orders = [
+    let commands = [
         ("retry", one.in_doubt > 0),
         ("drain", !one.drained),
         ("undrain", one.drained),
         ("retire", !one.joined),
     ];
-    let orders = orders
+    let commands = commands
         .iter()
         .filter(|(_, fits)| *fits)
-        .flat_map(|(order, _)| buttons(visit, order, &about).pieces);
+        .flat_map(|(command, _)| buttons(visit, command, &about).pieces);
     let mut lists = vec![
         ("Its transactions", "/transactions"),
         ("What it has in doubt", "/in-doubt"),
@@ -98,7 +98,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     Ok(Page::new("Participant")
         .about(&one.name)
         .verdict(tone, sentence)
-        .with(Section::new("").links(Line::from_iter(orders)))
+        .with(Section::new("").links(Line::from_iter(commands)))
         .with(needs::section(visit, &status, |need| need.participant == name).await)
         .with(
             Section::new("Details")
@@ -107,7 +107,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         ))
 }
 
-fn orders(visit: &Visit, branch: &LocalBranch) -> &'static str {
+fn commands(visit: &Visit, branch: &LocalBranch) -> &'static str {
     match branch.state() {
         // The overview offers no buttons, because waiting is usually right.
         _ if visit.path != "/branches" => "",
@@ -131,7 +131,7 @@ pub(super) async fn held(visit: &Visit, name: &str, size: u32) -> Result<(Vec<Ro
             "branch",
             AT_PARTICIPANT,
             shown,
-            buttons(visit, orders(visit, one), &about),
+            buttons(visit, commands(visit, one), &about),
         )
     });
     Ok((rows.collect(), page))
@@ -150,14 +150,14 @@ pub(super) async fn branches(visit: &Visit) -> Result<Page> {
             "It is away from its coordinator. Decide by hand only if that cannot come back.",
         ),
     };
-    let all = if rows.is_empty() { "" } else { &ORDERS.join(" ") };
+    let all = if rows.is_empty() { "" } else { &COMMANDS.join(" ") };
     let links = visit
         .paging(&page.next_page_token)
         .and(runbook::link("Many branches in doubt and no coordinator"));
     let mut for_some = Section::new("For some branches here");
-    if visit.session.may_order && !rows.is_empty() {
+    if visit.session.is_operator && !rows.is_empty() {
         let fields = [
-            Field::new("do", "Order").one_of(ORDERS).required(),
+            Field::new("do", "Order").one_of(COMMANDS).required(),
             Field::new("prefix", "Id begins with"),
             Field::new("age", "Older than (5m, 2h)"),
         ];

@@ -1,4 +1,4 @@
-//! Lists decisions by hand, quarantined records, certificates, the audit, differences in the books, and the states.
+//! Lists heuristics, quarantined records, certificates, the audit, differences in the books, and the states.
 
 use covenant_client::v1;
 use covenant_kit::READ_PATIENCE;
@@ -8,11 +8,11 @@ use covenant_operator::{orders::is_unjudged, states};
 use serde_json::json;
 
 use super::{PAGE_SIZE, ask_participants, needs, per_participant, whole, window};
+use crate::admin::buttons;
 use crate::audit::{count_entries, entries};
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Form, Line, Page, Piece, Section, capital};
 use crate::ledgers::compare_books;
-use crate::orders::buttons;
 use crate::visit::Visit;
 use crate::{Result, runbook};
 
@@ -71,7 +71,7 @@ pub(super) async fn quarantine(visit: &Visit) -> Result<Page> {
     records.sort_by_key(|one| !one.waiting);
     let (shown, next) = window(visit, records.len())?;
     let rows = records[shown].iter().map(|one| {
-        let orders = match (one.waiting, one.xid) {
+        let commands = match (one.waiting, one.xid) {
             (false, _) => "",
             (true, Some(_)) => "quarantine-commit quarantine-abort",
             (true, None) => "quarantine-commit quarantine-abort dismiss",
@@ -81,7 +81,7 @@ pub(super) async fn quarantine(visit: &Visit) -> Result<Page> {
             "record",
             lists::QUARANTINED,
             lists::quarantined(one),
-            buttons(visit, orders, &about),
+            buttons(visit, commands, &about),
         )
     });
     let list = Section::new("").text(

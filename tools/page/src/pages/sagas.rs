@@ -1,4 +1,4 @@
-//! Lists sagas, and shows one with its steps and what each order would do.
+//! Lists sagas, and shows one with its steps and what each admin command would do.
 
 use std::time::Instant;
 
@@ -12,9 +12,9 @@ use futures_util::future::try_join_all;
 use serde_json::json;
 
 use super::{PAGE_SIZE, SEARCH_BUDGET, nothing, search_form, step_input};
+use crate::admin::buttons;
 use crate::cells::{facts, row, row_with};
 use crate::html::{Field, Page, Section};
-use crate::orders::buttons;
 use crate::visit::Visit;
 use crate::{Result, drawing, runbook};
 
@@ -132,7 +132,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let shown = saga::object(&one);
     let word = cell(&json!(shown)["state"]);
     let (tone, meaning) = states::explain("saga", &word);
-    let (tone, by_hand) = match one.by_hand {
+    let (tone, manual) = match one.by_hand {
         true => (
             if tone == "bad" { tone } else { "hand" },
             " An operator settled part of it by hand.",
@@ -144,16 +144,16 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .iter()
         .zip(&one.options)
         .map(|(shown, option)| {
-            let order = format!("saga-{}", cell(&json!(shown)["order"]));
-            let order = if option.allowed { &order } else { "" };
+            let command = format!("saga-{}", cell(&json!(shown)["order"]));
+            let command = if option.allowed { &command } else { "" };
             row_with(
                 "",
                 OPTIONS,
                 shown,
-                buttons(visit, order, &[("id", id), ("step", &option.step)]),
+                buttons(visit, command, &[("id", id), ("step", &option.step)]),
             )
         });
-    let orders = match one.state() {
+    let commands = match one.state() {
         SagaState::Stuck => Section::new("What can be done")
             .text(&one.detail)
             .table(options, "")
@@ -179,8 +179,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     };
     Ok(Page::new("Saga")
         .about(id)
-        .verdict(tone, format!("{word}: {meaning}{by_hand}"))
-        .with(orders)
+        .verdict(tone, format!("{word}: {meaning}{manual}"))
+        .with(commands)
         .with(remembered)
         .with(Section::new("Steps").table(rows("step", STEPS, "steps"), ""))
         .with(Section::new("Input").table(step_input::rows(&definition), ""))

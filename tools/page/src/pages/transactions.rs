@@ -11,10 +11,10 @@ use covenant_operator::{search, states, view};
 use serde_json::{Value, json};
 
 use super::{PAGE_SIZE, SEARCH_BUDGET, ask_participants, nothing, search_form};
+use crate::admin::buttons;
 use crate::cells::{self, row};
 use crate::fields::filter;
 use crate::html::{Field, Line, Page, Piece, Section, href};
-use crate::orders::buttons;
 use crate::visit::Visit;
 use crate::{Result, drawing};
 
@@ -167,30 +167,30 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         ))
 }
 
-/// The state in a sentence, and the orders that fit it.
+/// The state in a sentence, and the admin commands that apply to it.
 fn head(visit: &Visit, seen: &DescribeTransactionResponse, one: &View, item: &Value) -> Page {
     let id = visit.query.get("id");
     let is_unknown = item["state"].is_null() || item["outcome"] == "UNKNOWN";
     let word = cell(&item[if is_unknown { "outcome" } else { "state_text" }]);
     let (mut tone, meaning) = states::explain("transaction", &word);
     let mut sentence = format!("{word}: {meaning}");
-    let orders = match one.state() {
+    let commands = match one.state() {
         TransactionState::Preparing => "abort",
         TransactionState::Committing if seen.paused_by.is_empty() => "retry pause",
         TransactionState::Committing => "resume",
         _ => "",
     };
-    let mut links = buttons(visit, orders, &[("id", id)]);
-    if cells::is_by_hand(item) {
-        let is_damage = one.branches.iter().any(|branch| branch.damage == Some(true));
-        let damage = if is_damage {
+    let mut links = buttons(visit, commands, &[("id", id)]);
+    if cells::is_manual(item) {
+        let is_mismatch = one.branches.iter().any(|branch| branch.damage == Some(true));
+        let mismatch = if is_mismatch {
             " That differs from the decision."
         } else {
             ""
         };
-        tone = if is_damage { "bad" } else { "hand" };
+        tone = if is_mismatch { "bad" } else { "hand" };
         sentence = format!(
-            "{word}, but not in the ordinary way. {}{damage}",
+            "{word}, but not in the ordinary way. {}{mismatch}",
             states::explain("heuristic", &cell(&item["heuristic"])).1
         );
         links = links

@@ -1,4 +1,4 @@
-//! An order changes only what its dry run showed, and only once.
+//! An admin command changes only what its dry run showed, and only once.
 
 use covenant_tests::etcd::Etcd;
 use covenant_tests::relay::{event, publish};
@@ -6,7 +6,7 @@ use covenant_tests::relay::{event, publish};
 use super::*;
 
 #[tokio::test]
-async fn an_order_acts_once_and_only_on_the_state_that_was_shown() -> Result<()> {
+async fn an_admin_command_acts_once_and_only_on_the_state_that_was_shown() -> Result<()> {
     let (mut cluster, anne) = served().await?;
     let form = anne.dry_run("drain").await?;
     contains(
@@ -60,13 +60,13 @@ async fn after_a_lost_log_neither_books_nor_peers_are_taken_for_granted() -> Res
         ensure!(!page.contains("ask no peers"));
     }
     anne.sees(&format!("{all}&prefix=U"), &["Nothing waits"]).await?;
-    for order in [
+    for command in [
         "branch-abort&participant=ledger-b&xid=%20",
         "forget&xid=%20",
         "drain&participant=",
         "retry&q=+",
     ] {
-        let page = anne.ask(400, &format!("/order?do={order}"), "").await?;
+        let page = anne.ask(400, &format!("/order?do={command}"), "").await?;
         contains(&page, &["is blank"])?;
     }
     let form = anne.dry_run("branch-commit&participant=ledger-b").await?;
@@ -88,7 +88,7 @@ async fn after_a_lost_log_neither_books_nor_peers_are_taken_for_granted() -> Res
 }
 
 #[tokio::test]
-async fn a_branch_that_no_peer_knows_is_committed_only_on_a_persons_word() -> Result<()> {
+async fn a_branch_that_no_peer_knows_is_committed_only_on_an_operators_word() -> Result<()> {
     let mut cluster = Cluster::with_ledger_b_in_doubt(5).await?;
     cluster.coordinator.kill()?;
     cluster.ledger_a.kill()?;
@@ -99,15 +99,15 @@ async fn a_branch_that_no_peer_knows_is_committed_only_on_a_persons_word() -> Re
         .start()
         .await?;
     let (_page, anne) = beside_with(&cluster, &format!("--participant shop={}", other.url())).await?;
-    let order = "branch-commit&participant=ledger-b";
+    let command = "branch-commit&participant=ledger-b";
     let said = [
         "cannot be given",
         "NO_TRACE at ledger-a",
         "shop, which is no ledger",
         "ask no peers",
     ];
-    anne.sees(&format!("/order?do={order}"), &said).await?;
-    let form = anne.dry_run(&format!("{order}&unchecked=yes")).await?;
+    anne.sees(&format!("/order?do={command}"), &said).await?;
+    let form = anne.dry_run(&format!("{command}&unchecked=yes")).await?;
     anne.confirm(200, &form, "-d confirm=ledger-b").await?;
     ensure!(cluster.bob().await? == 5);
     Ok(())
@@ -123,11 +123,11 @@ async fn a_correction_is_booked_only_while_the_books_need_it() -> Result<()> {
     cluster.coordinator.restart().await?;
     let (_page, anne) = beside(&cluster).await?;
     eventually(async || anne.sees("/books?run=yes", &["Book the correction"]).await).await?;
-    let (order, id) = (
+    let (command, id) = (
         "correct&id=correction:ledger-b:T",
         "-d confirm=correction:ledger-b:T",
     );
-    let (first, second) = (anne.dry_run(order).await?, anne.dry_run(order).await?);
+    let (first, second) = (anne.dry_run(command).await?, anne.dry_run(command).await?);
     contains(&anne.confirm(200, &first, id).await?, &["Done, in the name"])?;
     contains(&anne.confirm(200, &second, id).await?, &["The state changed"])
 }
@@ -148,12 +148,12 @@ async fn resets_and_notifications_change_only_what_was_shown() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (_page, anne) = beside(&cluster).await?;
     crate::page::undeliverable(&cluster).await?;
-    for (id, order, done) in [
+    for (id, command, done) in [
         ("F", "consumer-reset&consumer=notify&to=newest", "at position 1:"),
         ("G", "notification-settle&id=E/1&channel=push", "Decided by hand"),
         ("H", "notification-resend&id=E/1&channel=push", "then PENDING"),
     ] {
-        let (first, second) = (anne.dry_run(order).await?, anne.dry_run(order).await?);
+        let (first, second) = (anne.dry_run(command).await?, anne.dry_run(command).await?);
         publish(&cluster, id, &[event("later", 0)]).await?;
         contains(&anne.confirm(200, &first, "").await?, &[done])?;
         contains(&anne.confirm(200, &second, "").await?, &["The state changed"])?;

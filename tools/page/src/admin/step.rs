@@ -1,4 +1,4 @@
-//! Sends one request of an order, as a dry run or for real.
+//! Sends one request of an admin command, as a dry run or for real.
 
 use covenant_client::v1::cluster_service_client::ClusterServiceClient;
 use covenant_client::v1::{self, operate_feed_request, operate_request};
@@ -34,7 +34,7 @@ pub(super) struct Step {
     pub(super) subject: String,
     pub(super) call: Call,
     pub(super) etag: String,
-    /// What else the person should know, such as what the peers say.
+    /// What else the operator should know, such as what the peers say.
     pub(super) note: String,
     /// The consequences that the latest answer reported. A refused step is not sent again.
     pub(super) answer: Result<Vec<String>>,
@@ -167,9 +167,9 @@ impl Step {
         let start = format!("{}: ", self.subject);
         loop {
             let entries = audit::entries(session, None, from, 100).await?;
-            let mut orders = entries.iter().flat_map(|one| &one.order);
+            let mut commands = entries.iter().flat_map(|one| &one.order);
             let is_moved =
-                orders.any(|one| one.order.ends_with("Consumer") && one.before.starts_with(&start));
+                commands.any(|one| one.order.ends_with("Consumer") && one.before.starts_with(&start));
             if is_moved || entries.is_empty() {
                 return Ok(is_moved);
             }
@@ -177,7 +177,7 @@ impl Step {
         }
     }
 
-    /// Sends an order about a consumer. Consumers have no etag, so a second dry run must still match `shown`. A reset
+    /// Sends a command about a consumer. Consumers have no etag, so a second dry run must still match `shown`. A reset
     /// checks the audit instead, because the position moves all the time.
     async fn feed(
         &self,

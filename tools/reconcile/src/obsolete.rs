@@ -15,7 +15,7 @@ use crate::ledgers::{Done, Ledger, PAGE_SIZE, known};
 use crate::legs::{Sums, by_account, movements};
 
 /// Of these missing corrections at the ledger `at`, each with its legs, returns the ids that must not be booked again.
-pub(crate) async fn needless(
+pub(crate) async fn obsolete(
     client: &Client,
     (ledgers, at): (&[Ledger], usize),
     lost: &[(&Attempt, &[Leg])],

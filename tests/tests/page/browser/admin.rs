@@ -1,4 +1,4 @@
-//! Gives the orders for transactions, sagas and consumers. The other orders are given in `situations`.
+//! Runs the admin commands for transactions, sagas and consumers. The others are run in `situations`.
 
 use covenant_tests::relay::{event, has_letters, publish};
 use covenant_tests::rogue::{Rogue, with_rogue};
@@ -7,7 +7,7 @@ use super::looks::inspect;
 use super::*;
 
 #[tokio::test]
-async fn orders_for_transactions_sagas_and_consumers_take_effect() -> Result<()> {
+async fn admin_commands_for_transactions_sagas_and_consumers_take_effect() -> Result<()> {
     let (mut cluster, browser) = tokio::try_join!(Cluster::with_ledger_b_in_doubt(5), Browser::start())?;
     let _page = visit(&browser, &cluster).await?;
     retries(&browser, &mut cluster).await?;
@@ -17,15 +17,15 @@ async fn orders_for_transactions_sagas_and_consumers_take_effect() -> Result<()>
 }
 
 async fn retries(browser: &Browser, cluster: &mut Cluster) -> Result<()> {
-    order(browser, "T > Pause retries", "", DONE).await?;
+    run_command(browser, "T > Pause retries", "", DONE).await?;
     finds(
         browser,
         "See how it stands now",
         &["anne paused its retries: drill"],
     )
     .await?;
-    order(browser, "Resume retries", "", DONE).await?;
-    order(browser, "In doubt > Retry now", "", DONE).await?;
+    run_command(browser, "Resume retries", "", DONE).await?;
+    run_command(browser, "In doubt > Retry now", "", DONE).await?;
     let audit = cluster.json(0, "audit list").await?;
     assert_eq!(audit.column("entries", "order")?, ["Pause", "Resume", "Retry"]);
     // It comes back while the form is open.
@@ -40,7 +40,7 @@ async fn abort(browser: &Browser, cluster: &Cluster) -> Result<()> {
     let _silent = Rogue::at(cluster).await?;
     let caller = cluster.send(with_rogue(Transfer::new("SLOW", 1).within(3 * PATIENCE)));
     cluster.shows(0, "status", "in_doubt=2").await?;
-    order(
+    run_command(
         browser,
         "In doubt > SLOW > Abort",
         "SLOT",
@@ -60,8 +60,8 @@ async fn dead_letters(browser: &Browser, cluster: &Cluster) -> Result<()> {
     let relay = relay(cluster, &hook).spawn()?;
     has_letters(cluster, "mail", "E/1=Dead E/2=Dead").await?;
     hook.answer("")?;
-    order(browser, "Consumers > E/1 | Drop delivery", "", DONE).await?;
-    order(browser, "Consumers > Retry delivery", "", DONE).await?;
+    run_command(browser, "Consumers > E/1 | Drop delivery", "", DONE).await?;
+    run_command(browser, "Consumers > Retry delivery", "", DONE).await?;
     has_letters(cluster, "mail", "").await?;
     hook.accepts("E/2").await?;
     drop(relay);
@@ -72,7 +72,7 @@ async fn dead_letters(browser: &Browser, cluster: &Cluster) -> Result<()> {
     cluster
         .shows(0, "event consumer list", "consumers.0.position=0")
         .await?;
-    order(browser, "Consumers > Delete", "", DONE).await?;
+    run_command(browser, "Consumers > Delete", "", DONE).await?;
     cluster.json(0, "event consumer list").await?.has("consumers=[]")
 }
 
@@ -95,8 +95,8 @@ async fn sagas(browser: &Browser, cluster: &Cluster) -> Result<()> {
     for (id, button, result, end) in [
         ("F", "Cancel the saga", DONE, "state=COMPENSATED"),
         ("A", "Retry", DONE, "state=COMPLETED by_hand=false"),
-        ("B", "Mark as done", BY_HAND, "by_hand=true steps.1.do.state=DONE"),
-        ("C", "Skip", BY_HAND, "steps.1.do.state=SKIPPED"),
+        ("B", "Mark as done", MANUAL, "by_hand=true steps.1.do.state=DONE"),
+        ("C", "Skip", MANUAL, "steps.1.do.state=SKIPPED"),
         ("D", "Turn back", DONE, "state=COMPENSATED"),
     ] {
         browser.go(&format!("Sagas > {id} > {button}")).await?;

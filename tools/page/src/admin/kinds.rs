@@ -1,4 +1,4 @@
-//! Names each order, and makes its button.
+//! Names each admin command, and makes its button.
 
 use crate::html::{Line, Piece, href};
 use crate::visit::Visit;
@@ -50,25 +50,25 @@ impl Kind {
         Some(Self { name, label, caution })
     }
 
-    pub(super) fn is_by_hand(self) -> bool {
+    pub(super) fn is_manual(self) -> bool {
         ["-commit", "-abort", "-as-peers", "-done", "-skip", "-settle"]
             .iter()
             .any(|end| self.name.ends_with(end))
     }
 
-    /// Whether the person must type the order's subject to confirm it.
-    pub(super) fn is_grave(self) -> bool {
+    /// Whether the operator must type the command's subject to confirm it.
+    pub(super) fn needs_typed_confirmation(self) -> bool {
         ["commit", "abort", "as-peers", "retire", "correct"]
             .iter()
             .any(|end| self.name.ends_with(end))
     }
 }
 
-/// A button for each of the orders in `names`. This is the only place that makes one, and it makes none for a viewer.
+/// A button for each of the commands in `names`. This is the only place that makes one, and it makes none for a viewer.
 pub(crate) fn buttons(visit: &Visit, names: &str, about: &[(&str, &str)]) -> Line {
     let kinds = names
         .split(' ')
-        .filter(|_| visit.session.may_order)
+        .filter(|_| visit.session.is_operator)
         .filter_map(Kind::find);
     kinds
         .map(|kind| {

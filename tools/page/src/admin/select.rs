@@ -1,4 +1,4 @@
-//! Turns an order's URL query into its steps, each with the etag of the current state.
+//! Turns an admin command's URL query into its steps, each with the etag of the current state.
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ use crate::{Result, audit, cells};
 
 pub(super) const MAX_STEPS: usize = 10_000;
 
-/// The fields that narrow an order. A blank one is refused, because it would otherwise select everything.
+/// The fields that narrow a command. A blank one is refused, because it would otherwise select everything.
 const SELECTORS: &str = "id xid participant consumer channel step prefix q reason age since";
 
-/// Reads a field that the person must type. If it is missing or wrong, the failure's metadata names it under `ask`.
+/// Reads a field that the operator must type. If it is missing or wrong, the failure's metadata names it under `ask`.
 fn asked<T>(query: &Fields, name: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<T> {
     let value = query
         .parse(name, read)
@@ -65,10 +65,10 @@ pub(super) async fn steps(visit: &Visit) -> Result<Vec<Step>> {
         "pause" => return committing(visit, Order::Pause).await,
         "resume" => return committing(visit, Order::Resume).await,
         "forget" => return forget(visit).await,
-        "branch-commit" => return by_hand(visit, Some(Action::Commit)).await,
-        "branch-abort" => return by_hand(visit, Some(Action::Abort)).await,
-        "branch-forget" => return by_hand(visit, Some(Action::Forget)).await,
-        "branch-as-peers" => return by_hand(visit, None).await,
+        "branch-commit" => return at_participant(visit, Some(Action::Commit)).await,
+        "branch-abort" => return at_participant(visit, Some(Action::Abort)).await,
+        "branch-forget" => return at_participant(visit, Some(Action::Forget)).await,
+        "branch-as-peers" => return at_participant(visit, None).await,
         "saga-retry" => return saga(visit, Some(SagaOrder::Retry)).await,
         "saga-done" => return saga(visit, Some(SagaOrder::Done)).await,
         "saga-skip" => return saga(visit, Some(SagaOrder::Skip)).await,
@@ -148,7 +148,7 @@ async fn committing(visit: &Visit, order: fn(String) -> Order) -> Result<Vec<Ste
         let etag = orders::etag(client, &order).await?;
         Ok(Step::new(id, Call::Coordinator(order), etag))
     };
-    for some in ids[..ids.len().min(MAX_STEPS)].chunks(super::ORDERS_AT_ONCE) {
+    for some in ids[..ids.len().min(MAX_STEPS)].chunks(super::COMMANDS_AT_ONCE) {
         steps.extend(try_join_all(some.iter().map(&step)).await?);
     }
     Ok(steps)
@@ -235,7 +235,7 @@ async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<
     notes
 }
 
-async fn by_hand(visit: &Visit, wanted: Option<Action>) -> Result<Vec<Step>> {
+async fn at_participant(visit: &Visit, wanted: Option<Action>) -> Result<Vec<Step>> {
     let (name, xid) = (
         visit.query.get("participant"),
         visit.query.parse("xid", parse::xid)?,
@@ -339,7 +339,7 @@ async fn feed(visit: &Visit) -> Result<Vec<Step>> {
     Ok(vec![Step::new(consumer, Call::Feed(order), String::new())])
 }
 
-/// Plans the transfer that `covenant reconcile` proposes now. The person fills in its upper-case placeholders.
+/// Plans the transfer that `covenant reconcile` proposes now. The operator fills in its upper-case placeholders.
 async fn correct(visit: &Visit) -> Result<Vec<Step>> {
     let (report, id) = (compare_books(visit).await?.0, visit.query.get("id"));
     let mut proposed = report

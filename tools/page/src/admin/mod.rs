@@ -1,4 +1,4 @@
-//! Carries out an operator's order in three requests: the dry run, its confirmation, and the result.
+//! Carries out an admin command in three requests: the dry run, its confirmation, and the result.
 //!
 //! The dry run's steps are kept as a plan, which the form only names. So only what was shown is sent, and only once.
 
@@ -25,14 +25,14 @@ use kinds::Kind;
 pub(crate) use kinds::buttons;
 use step::{Call, Step};
 
-/// The oldest plans are dropped beyond these bounds, for dry runs and results separately. A running order is kept.
+/// The oldest plans are dropped beyond these bounds, for dry runs and results separately. A running command is kept.
 const MAX_PLANS: usize = 256;
 const MAX_KEPT_STEPS: usize = 4 * select::MAX_STEPS;
 const MAX_STEPS_SHOWN: usize = 200;
 const MAX_TEXT_BYTES: usize = 1_024;
 
 /// Requests in flight at once. The limit for branches is higher, because each waits up to 5 s for its coordinator.
-const ORDERS_AT_ONCE: usize = 16;
+const COMMANDS_AT_ONCE: usize = 16;
 const BRANCHES_AT_ONCE: usize = 256;
 
 const QUESTIONS: [(&str, &str); 8] = [
@@ -101,19 +101,19 @@ impl Plans {
             .ok_or(Failure::new(Exit::NotFound, "NOT_FOUND", why))
     }
 
-    /// Starts the order. If the form is incomplete, returns it again with an error.
+    /// Starts the command. If the form is incomplete, returns it again with an error.
     pub(crate) fn confirm(&self, visit: &Visit, form: &Fields) -> Result<Option<Page>> {
         let plan = self.find(visit, form.get("plan"))?;
         if let Err(failure) = plan.check(form) {
             return Ok(Some(plan.dry_run(form).failed(&failure)));
         }
         // Run it in its own task, so that a browser that disconnects does not stop it halfway.
-        let give = || {
-            give(plan.visit.clone(), plan.steps.clone(), form.clone())
+        let start = || {
+            carry_out(plan.visit.clone(), plan.steps.clone(), form.clone())
                 .boxed_local()
                 .shared()
         };
-        tokio::task::spawn_local(plan.result.get_or_init(give).clone());
+        tokio::task::spawn_local(plan.result.get_or_init(start).clone());
         Ok(None)
     }
 
@@ -127,7 +127,7 @@ impl Plans {
             .await;
         let failures = Vec::from_iter(steps.iter().filter_map(|step| step.answer.as_ref().err()));
         let (all, done) = (steps.len(), steps.len() - failures.len());
-        let (tone, word) = if plan.kind.is_by_hand() {
+        let (tone, word) = if plan.kind.is_manual() {
             ("hand", "Decided by hand")
         } else {
             ("good", "Done")
@@ -188,7 +188,7 @@ fn is_at_participant(visit: &Visit) -> bool {
     visit.query.get("do").starts_with("branch-")
 }
 
-async fn give(visit: Visit, mut steps: Vec<Step>, form: Fields) -> Vec<Step> {
+async fn carry_out(visit: Visit, mut steps: Vec<Step>, form: Fields) -> Vec<Step> {
     let (person, order) = (&visit.session.name, visit.with("page", ""));
     tracing::info!(
         person,
@@ -233,7 +233,7 @@ async fn send(visit: &Visit, steps: &mut [Step], form: Option<&Fields>) {
     let at_once = if is_at_participant(visit) {
         BRANCHES_AT_ONCE
     } else {
-        ORDERS_AT_ONCE
+        COMMANDS_AT_ONCE
     };
     let (mut open, mut silence) = (
         Vec::from_iter(steps.iter_mut().filter(|step| step.answer.is_ok())),
@@ -302,7 +302,7 @@ fn listed(title: &str, steps: &[Step], done: Option<Piece>) -> Section {
 }
 
 impl Plan {
-    /// The id or name that the order is about. For a grave order, the person must type it.
+    /// The id or name that the command is about. Some commands make the operator type it.
     fn subject(&self) -> &str {
         let is_for_all = is_at_participant(&self.visit) && self.visit.query.given("xid").is_none();
         match &*self.steps {
@@ -315,7 +315,7 @@ impl Plan {
         Page::new(self.kind.label).about(self.subject())
     }
 
-    /// The page that shows what the order is about.
+    /// The page that shows what the command is about.
     fn origin(&self) -> String {
         let [id, name, since] = ["id", "participant", "since"].map(|name| (name, self.visit.query.get(name)));
         match self.kind.name.split('-').next().unwrap_or_default() {
@@ -344,7 +344,7 @@ impl Plan {
                 )));
             }
         }
-        if self.kind.is_grave() && form.get("confirm").trim() != self.subject().trim() {
+        if self.kind.needs_typed_confirmation() && form.get("confirm").trim() != self.subject().trim() {
             return Err(invalid(format!(
                 "Nothing was done. Type {} to confirm.",
                 self.subject()
@@ -381,7 +381,7 @@ impl Plan {
                 "The action's result, if later steps need it",
             ));
         }
-        if self.kind.is_grave() {
+        if self.kind.needs_typed_confirmation() {
             fields.push(Field::new("confirm", format!("Type {} to confirm", self.subject())).required());
         }
         let form = Form::new("post", "/order", self.kind.label, fields).filled(typed);
