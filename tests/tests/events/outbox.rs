@@ -166,7 +166,7 @@ impl Shop {
             .dead_letters("relay", PATIENCE)
             .await?;
         ensure!(letters.len() == 1, "{letters:?}");
-        contains(&format!("{letters:?}"), &["is no valid event", "b\"rubbish\""])
+        contains(&format!("{letters:?}"), &["is not a valid event", "b\"rubbish\""])
     }
 
     async fn keeps_what_the_sink_did_not_confirm(&self) -> Result<()> {
@@ -255,7 +255,7 @@ async fn a_table_in_sqlite_is_published_as_its_guide_says() -> Result<()> {
     let line = guide.lines().find_map(|line| line.strip_prefix("covenant "));
     let line = line.context("the guide has no command")?;
     let relay = || covenant(line).dir(directory.path());
-    relay().exits(2).await?.says(&["shop.db\" does not open"])?;
+    relay().exits(2).await?.says(&["shop.db\" cannot be opened"])?;
     for answer in ["repeat=False", "repeat=True"] {
         let example = Cmd::new(python().await?).arg(repository().join("examples/python/sale.py"));
         example.dir(directory.path()).exits(0).await?.prints(&[answer])?;

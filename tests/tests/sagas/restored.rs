@@ -321,7 +321,7 @@ async fn without_a_kept_operation_a_step_comes_from_its_saga_and_nothing_else_is
     left.has("differences.0.transaction_id=T differences.0.legs=[]")?;
     contains(
         left.text("differences.0.detail")?,
-        &["no record tells the account"],
+        &["no record shows the account"],
     )?;
     ensure!(cluster.bob().await? == 5);
     Ok(())

@@ -151,7 +151,9 @@ impl Smtp {
             .code();
         // The library takes 3xx for success, too.
         if u16::from(code) / 100 != 2 {
-            return Err(Cause::Unknown.with(format!("the mail server answered {code} to the text")));
+            return Err(Cause::Unknown.with(format!(
+                "the mail server answered {code} to the body of the message"
+            )));
         }
         self.idle.lock().await.push((Instant::now(), connection));
         Ok(())

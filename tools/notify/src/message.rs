@@ -36,11 +36,11 @@ impl Received {
         let Transfer { amount, currency, .. } = &transfer;
         if *amount <= 0 || currency.len() != 3 || !currency.bytes().all(|byte| byte.is_ascii_uppercase()) {
             return Err(format!(
-                "give an amount above 0 and a currency of three capitals, not {amount} {currency:?}"
+                "give an amount above 0 and a currency of three capital letters, not {amount} {currency:?}"
             ));
         }
         if transfer.from != event.subject {
-            return Err("the subject differs from `from`; give the account that pays as both".into());
+            return Err("the subject differs from `from`; both must be the account that pays".into());
         }
         // Only the feed's events have positions.
         let sourced = (committed.position == 0).then(|| SourcedId::split(&committed.id));

@@ -140,7 +140,7 @@ impl Sender {
                 tracing::warn!(
                     channel = self.channel,
                     event = row.event_id,
-                    "a message needs a person: {}",
+                    "a message needs an operator: {}",
                     row.detail
                 );
             } else if row.state == State::Sent {

@@ -165,7 +165,7 @@ impl Service {
         report.check("recipients", self.recipients_check.borrow().clone());
         let help = "Events that reached the inbox, repeats included.";
         report.counter("covenant_notify_deliveries", help, self.deliveries.load(Relaxed));
-        let help = "Events that were new and got their notifications: one per transfer.";
+        let help = "New events for which notifications were created: one per transfer.";
         report.counter("covenant_notify_effects", help, self.effects.load(Relaxed));
         let mut by_channel = |name, help, counter: fn(&Sender) -> &AtomicU64| {
             let senders = self.options.senders.iter();
@@ -176,7 +176,7 @@ impl Service {
                 senders.map(|one| (one.channel, counter(one).load(Relaxed))),
             );
         };
-        by_channel("covenant_notify_attempts", "Attempts to send.", |one| {
+        by_channel("covenant_notify_attempts", "Attempts to send a message.", |one| {
             &one.attempts
         });
         by_channel("covenant_notify_sent", "Confirmed attempts.", |one| &one.sent);

@@ -169,7 +169,7 @@ pub async fn next_owner<T>(
             }
         }
     };
-    let why = format!("the order was sent, and no new owner answered within {TAKE_OVER_TIMEOUT:?}");
+    let why = format!("the command was sent, but no new owner answered within {TAKE_OVER_TIMEOUT:?}");
     let next = tokio::time::timeout(TAKE_OVER_TIMEOUT, next).await;
     Ok(next.map_err(|_| Failure::new(Exit::Unknown, "UNANSWERED", why)))
 }

@@ -53,7 +53,7 @@ pub(crate) fn state(of: &str, word: &str, item: &Value) -> Line {
     let mark = if item["heuristic"] == "HAZARD" {
         "state lost"
     } else {
-        "with a decision by hand"
+        "with a manual decision"
     };
     let unknown = (item["outcome_unknown"] == true).then(|| Piece::badge("outcome UNKNOWN", "warn"));
     [
@@ -119,7 +119,7 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
         }
         ("difference", "kind") => Piece::link(&text, crate::runbook::address(&text)),
         (_, "data") | ("branch", "next") => Piece::Code(text),
-        (_, "joined" | "connected") if *value == false => Piece::badge("away", "warn"),
+        (_, "joined" | "connected") if *value == false => Piece::badge("disconnected", "warn"),
         (_, "damage" | "waiting" | "insecure") if *value == true => Piece::badge(&text, "bad"),
         (_, "dead_letters" | "missed" | "undecidable") if *value != 0 => Piece::badge(&text, "bad"),
         _ if TIMES.split(' ').any(|time| time == key) => Piece::Time(text),

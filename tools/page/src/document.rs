@@ -20,7 +20,7 @@ const MENU: [&[(&str, &str)]; 4] = [
         ("/certificates", "Certificates"),
     ],
     &[
-        ("/heuristics", "By hand"),
+        ("/heuristics", "Heuristics"),
         ("/quarantine", "Quarantine"),
         ("/books", "Books"),
         ("/audit", "Audit"),

@@ -39,7 +39,7 @@ fn timeline(mut lanes: Vec<(String, Vec<Span>)>) -> Block {
     let (now, all) = (unix_now(), lanes.iter().flat_map(|(_, spans)| spans));
     let end = |span: &Span| span.1.unwrap_or(now).max(span.0);
     let Some(first) = all.clone().map(|span| span.0).min() else {
-        return Block::Empty("Its times are no longer kept.");
+        return Block::Empty("The timeline is no longer kept.");
     };
     let length = (all.map(end).max().unwrap_or(first) - first).max(2);
     let share = |millis: u64| millis as f32 * (100.0 - MIN_WIDTH) / length as f32;
@@ -102,7 +102,11 @@ fn after_commit(state: v1::BranchState) -> (&'static str, &'static str, bool) {
     match state {
         Committed => ("good", "committing", false),
         Prepared | Committing => ("warn", "holding, commit not acknowledged", true),
-        _ => ("hand", "until it was found decided by hand or lost", false),
+        _ => (
+            "hand",
+            "until the coordinator learned of a manual decision or lost state",
+            false,
+        ),
     }
 }
 
@@ -191,7 +195,7 @@ pub(crate) fn saga(saga: &v1::Saga) -> Block {
         let to = Some(last.map_or(from, |note| note.time_unix_ms));
         let (to, tone, what) = match run.state() {
             StepState::Stuck if saga.state() == v1::SagaState::Stuck => (None, "bad", "stuck"),
-            _ if run.by_hand => (to, "hand", "settled by hand"),
+            _ if run.by_hand => (to, "hand", "settled manually"),
             StepState::Done if undo => (to, "warn", "done"),
             StepState::Done => (to, "good", "done"),
             StepState::Failed | StepState::Skipped => (to, "plain", "not done"),
@@ -202,13 +206,13 @@ pub(crate) fn saga(saga: &v1::Saga) -> Block {
             {
                 (to, "warn", "left open")
             }
-            _ => (None, "busy", "under way"),
+            _ => (None, "busy", "in progress"),
         };
         Span(
             from,
             to,
             tone,
-            format!("{}{what}", if undo { "undo " } else { "" }),
+            format!("{}{what}", if undo { "compensation " } else { "" }),
         )
     };
     let lanes = (1..).zip(&saga.steps).map(|(number, step)| {

@@ -36,7 +36,7 @@ pub(crate) async fn is_ledger(link: &Link) -> Result<bool> {
 pub(crate) async fn compare_books(visit: &Visit) -> Result<(Report, Vec<String>)> {
     // One comparison at a time, because it reads every effect of every ledger.
     static RUNNING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let why = "The books are being compared already. Try again when that has ended.";
+    let why = "The books are already being compared. Try again when that comparison has finished.";
     let busy = |_| Failure::new(Exit::WrongState, "BOUND_REACHED", why);
     let _running = RUNNING.try_lock().map_err(busy)?;
     let (session, mut ledgers) = (&visit.session, Vec::new());
@@ -48,7 +48,7 @@ pub(crate) async fn compare_books(visit: &Visit) -> Result<(Report, Vec<String>)
     }
     if ledgers.is_empty() {
         return Err(invalid(
-            "The page knows no ledger. Start it with --participant NAME=URL (serve: --page-participant) for each.",
+            "The page knows no ledger. Start it with --participant NAME=URL for each ledger (--page-participant for `covenant serve`).",
         ));
     }
     let since = visit.query.parse("since", parse::past_time)?;

@@ -59,7 +59,7 @@ pub fn start(site: Site, listener: TcpListener) -> Result<String> {
     if site.takes_tokens() && !gate.has_tls() {
         tracing::warn!(
             "the page has no TLS, so browsers send its session cookie to every port of this host, and a program there could \
-             act as the person; give --tls-dir from `covenant pki issue monitor page --host HOST`"
+             act as the signed-in user; give --tls-dir from `covenant pki issue monitor page --host HOST`"
         );
     }
     let (scheme, prefix) = if gate.has_tls() {
@@ -184,14 +184,14 @@ impl Server {
         let mut response = if self.site.is_outdated() {
             plain(
                 503,
-                "The coordinator has turned TLS on or off since this page started. Restart it, or run `covenant page`.",
+                "The coordinator has turned TLS on or off since this page started. Restart the coordinator, or run `covenant page`.",
             )
         } else if self.gate.has_tls() && !visitor.has_tls() {
             plain(400, "This page needs https:// in its address.")
         } else if !visitor.has_tls() && !self.site.answers_to(header(&head, "host")) {
             plain(
                 421,
-                "The page does not know this host name. Use its IP address, or start it with --host NAME (serve: --page-host).",
+                "The page does not know this host name. Use its IP address, or start it with --host NAME (--page-host for `covenant serve`).",
             )
         } else if head.method == Method::POST && is_from_elsewhere(&head) {
             plain(403, "This form was sent from another site. Nothing was done.")
@@ -200,7 +200,7 @@ impl Server {
         } else {
             plain(
                 413,
-                "The form has more than 32 KiB, or did not arrive. Nothing was done.",
+                "The form is larger than 32 KiB, or did not arrive. Nothing was done.",
             )
         };
         if !is_known {
@@ -279,7 +279,7 @@ impl Server {
             "/order" if !visit.session.is_operator => Err(Failure::new(
                 Exit::NotAllowed,
                 "WRONG_ROLE",
-                "Only an operator may give orders.",
+                "Only an operator may run admin commands.",
             )),
             "/order" if is_post => match self.plans.confirm(&visit, form) {
                 Ok(None) => return redirect(&href("/result", &[("plan", form.get("plan"))])),
@@ -323,7 +323,7 @@ impl Server {
                 .hint("From: covenant pki issue operator NAME --token")
         } else {
             Field::new("name", "Your name")
-                .hint("It is recorded with your orders. This coordinator has no TLS, so nobody checks it.")
+                .hint("Your name is recorded with your admin commands. It is not verified, because this coordinator has no TLS.")
         };
         let form =
             Form::new("post", "/sign-in", "Sign in", [field.required()]).hidden("next", fields.get("next"));
@@ -333,15 +333,18 @@ impl Server {
     /// Streams a page's content as server-sent events. The servers are no longer polled once the browser disconnects.
     fn events(self: &Rc<Self>, cookie: &str, path: &str, query: Fields) -> Response {
         if Rc::strong_count(&self.streams) > MAX_STREAMS {
-            return plain(503, "64 pages refresh themselves already.");
+            return plain(503, "The limit of 64 pages with live updates is reached.");
         }
         if !pages::may_refresh(path) {
-            return plain(404, "This page does not refresh itself.");
+            return plain(404, "This page has no live updates.");
         }
         let own = self.sessions.find(cookie).map(|one| Rc::clone(&one.streams));
         // The session itself holds one more reference.
         if own.as_ref().map_or(0, Rc::strong_count) > MAX_STREAMS_OF_SESSION + 1 {
-            return plain(429, "8 pages of this session refresh themselves already.");
+            return plain(
+                429,
+                "This session has reached its limit of 8 pages with live updates.",
+            );
         }
         let letters = Rc::default();
         let (server, cookie, path) = (Rc::clone(self), cookie.to_owned(), path.to_owned());

@@ -82,7 +82,7 @@ impl Session {
         if site.takes_tokens() {
             let identities = session.identities(token, site).await?;
             let named = |role| identities.iter().find_map(|one| one.strip_prefix(role));
-            let why = "This token has neither the role operator nor viewer.";
+            let why = "This token has neither the operator role nor the viewer role.";
             let name = named("operator ").or(named("viewer "));
             session.name = name
                 .ok_or(Failure::new(Exit::NotAllowed, "WRONG_ROLE", why))?
@@ -139,7 +139,7 @@ impl Session {
 
     pub(crate) fn participant(&self, name: &str) -> Result<&Link> {
         let why = format!(
-            "The page does not know the address of '{name}'. Start it with --participant NAME=URL (serve: --page-participant)."
+            "The page does not know the address of '{name}'. Start it with --participant NAME=URL (--page-participant for `covenant serve`)."
         );
         self.participants
             .get(name)

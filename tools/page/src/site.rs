@@ -67,7 +67,7 @@ impl Site {
                 "tokens would travel in clear text; give --tls-dir from `covenant pki issue monitor page --host HOST`"
             }
             false => {
-                "anybody could give orders, because the coordinator has no TLS; give it TLS, or give --insecure"
+                "anybody could run admin commands, because the coordinator has no TLS; turn on TLS there, or give --insecure"
             }
         };
         let why = format!("the page's address {listen} is not loopback, and {why}");

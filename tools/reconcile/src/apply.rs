@@ -190,7 +190,7 @@ impl Correction {
             if needed > account.available.into() {
                 let available = account.available;
                 return Ok(Some(format!(
-                    "it needs {needed} of {name}, which has {available} available: settle the other differences, or pay money in"
+                    "the correction takes {needed} from {name}, which has only {available} available: settle the other differences first, or pay money in"
                 )));
             }
         }
@@ -315,7 +315,7 @@ pub async fn close_heuristics(
         match client.operators().operate(&request, READ_PATIENCE).await {
             Ok(_) => closed += 1,
             Err(Error::Refused(refusal)) => say(&format!(
-                "the heuristic of {} stays: {}",
+                "the heuristic of {} stays open: {}",
                 one.transaction_id, refusal.message
             )),
             Err(error) => return Err(error),

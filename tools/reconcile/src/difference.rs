@@ -111,7 +111,9 @@ impl Difference {
                 .into_iter()
                 .map(|(of, sum)| (of, -sum)),
         );
-        let detail = format!("{ledger} has it done ({done}), and nobody decided that: undo it");
+        let detail = format!(
+            "{ledger} applied this transaction ({done}), but no commit was decided for it: reverse it"
+        );
         let id = &effect.transaction_id;
         let one = Self::new("EFFECT_NOT_DECIDED", Some(ledger), id, effect.xid, detail);
         Self {
@@ -128,8 +130,9 @@ impl Difference {
         let done = listed(&legs::effect_legs(effect));
         Self {
             detail: format!(
-                "{ledger} has it done ({done}), as another coordinator's log decided, and this one aborted it: if its caller was \
-                 told COMMITTED last, leave it; else undo it at each of its ledgers, here"
+                "{ledger} applied this transaction ({done}) because another coordinator's log committed it, but this \
+                 coordinator aborted it. If the last answer to its caller was COMMITTED, leave it. Otherwise reverse it at \
+                 each of its ledgers. For this ledger, do that"
             ),
             wanted: None,
             ..one
@@ -153,11 +156,12 @@ impl Difference {
         let is_for_caller = wanted.is_none() && amounts.is_empty() && is_whole;
         let what = match &wanted {
             Some(wanted) => listed(wanted),
-            None if is_for_caller => "no record tells its accounts and amount, nor whether it moved money or only reserved it: its caller does, or `covenant log dump` of the old data directory".to_owned(),
-            None if amounts.is_empty() => "name its other ledgers, too, to see what that is".to_owned(),
-            None => format!("{}; no record tells the account", listed(&amounts)),
+            None if is_for_caller => "no record shows its accounts and amount, or whether it moved money or only reserved it; ask its caller, or run `covenant log dump` on the old data directory".to_owned(),
+            None if amounts.is_empty() => "name its other ledgers too, to see the amounts".to_owned(),
+            None => format!("{}; no record shows the account", listed(&amounts)),
         };
-        let detail = format!("it was committed, and {ledger} has not done it ({what}): do it there");
+        let detail =
+            format!("this transaction committed, but {ledger} has not applied it ({what}): apply it there");
         Self {
             wanted,
             amounts,
@@ -179,7 +183,7 @@ impl Difference {
         }
         let rest = Some(legs::of_sums(rest)).filter(|rest| !rest.is_empty())?;
         let detail = format!(
-            "its corrections at {ledger} did not book what it did ({}): book the rest ({})",
+            "the corrections at {ledger} do not add up to the original transaction ({}): book the rest ({})",
             listed(legs),
             listed(&rest)
         );
@@ -194,7 +198,8 @@ impl Difference {
     pub(crate) fn half_done(ledger: &str, url: &str, committed: &str, effect: &Effect) -> Self {
         let done = listed(&legs::effect_legs(effect));
         let detail = format!(
-            "{committed} did it ({done}), {ledger} has it in doubt, and the coordinator has no record of it: resolve the branch as its peers did"
+            "{committed} applied this transaction ({done}), it is in doubt at {ledger}, and the coordinator has no record of it: \
+             resolve the branch as its peers did"
         );
         Self {
             next: vec![look_at_holds(url)],
@@ -212,7 +217,7 @@ impl Difference {
     /// A ledger has reservations of this transaction that nobody will end.
     pub(crate) fn reservation_left(ledger: &str, id: &str, why: &str, releases: Vec<Leg>) -> Self {
         let detail = format!(
-            "{ledger} still has its reservation, and {why}: free it ({})",
+            "{ledger} still has this transaction's reservation, but {why}: release it ({})",
             listed(&releases)
         );
         Self {
@@ -227,15 +232,17 @@ impl Difference {
     pub(crate) fn amounts(transaction_id: &str, xid: Option<Xid>, done: &[Movement]) -> Self {
         let sums = net_amounts(done).into_iter();
         let sums = Vec::from_iter(sums.map(|(currency, sum)| format!("{sum:+} {currency}"))).join(", ");
-        let detail = format!("what its ledgers did does not add up to 0 but to {sums}: bring it to 0");
+        let detail = format!(
+            "the amounts at this transaction's ledgers add up to {sums} instead of 0: book the difference"
+        );
         Self::new("AMOUNTS_DIFFER", None, transaction_id, xid, detail)
     }
 
     /// These ledgers applied the transaction, no ledger that was asked has its other side, and the decision is lost.
     pub(crate) fn half(transaction_id: &str, xid: Option<Xid>, ledgers: &[&str], done: &[Movement]) -> Self {
         let detail = format!(
-            "{} did it ({}), none of the ledgers named has the other side, and the coordinator has no record of it: if no other \
-             ledger has it either, do that side, or undo this one",
+            "{} applied this transaction ({}), but none of the named ledgers has the other side, and the coordinator has no \
+             record of it. If no other ledger has the other side either, book that side or reverse this one",
             ledgers.join(" and "),
             listed(&legs::of_sums(by_account(done)))
         );
@@ -327,8 +334,8 @@ impl Difference {
     /// the money twice, because a ledger refuses only the exact id that it has applied.
     pub(crate) fn look_first(&mut self, id: &str, ledger: Option<&str>) {
         self.detail.push_str(&format!(
-            " in one transaction with the id {id}, but only if no entry has an id that begins so: whether it was made is past \
-             retention"
+            " in one transaction with the id {id}. First check that no entry's id begins with that id: the correction may have \
+             been booked already, and the coordinator no longer retains its outcome"
         ));
         let entries = |leg: &Leg| {
             let (ledger, account) = (option("--ledger", ledger?), option("--account", &leg.account));
@@ -340,7 +347,7 @@ impl Difference {
 
     /// A ledger holds something for a transaction that is over. That ends with the branch, and needs no correction.
     pub(crate) fn held(ledger: &str, url: &str, transaction_id: &str, xid: Option<Xid>) -> Self {
-        let detail = format!("{ledger} holds its money, and it does not run any more");
+        let detail = format!("{ledger} still holds money for this transaction, which is no longer running");
         Self {
             next: vec![look_at_holds(url)],
             is_waiting: true,
@@ -353,10 +360,10 @@ impl Difference {
         if let (Some(participant), Some(xid)) = (&self.participant, &self.xid)
             && !self.is_waiting
         {
-            let reason = quoted(&format!(
-                "settled by {}",
-                self.correction.as_deref().unwrap_or("hand")
-            ));
+            let reason = quoted(&match &self.correction {
+                Some(id) => format!("settled by {id}"),
+                None => "settled manually".to_owned(),
+            });
             let forget = format!(
                 "covenant heuristic forget {xid} --participant {} --reason {reason}{endpoint}",
                 quoted(participant)

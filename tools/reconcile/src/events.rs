@@ -148,7 +148,7 @@ impl<'a> Comparison<'a> {
             self.found(
                 "EVENT_DOUBLE",
                 &view.transaction_id,
-                format!("{id} is its second {EVENT_TYPE} event"),
+                format!("{id} is the second {EVENT_TYPE} event of this transaction"),
             );
         }
     }
@@ -195,7 +195,7 @@ impl<'a> Comparison<'a> {
                     self.found(
                         "EVENT_MISSING",
                         id,
-                        format!("it committed without a {EVENT_TYPE} event"),
+                        format!("this transaction committed without a {EVENT_TYPE} event"),
                     );
                 }
                 if time < kept_since && self.seen.len() < MAX_TRANSFERS {
@@ -235,7 +235,7 @@ impl<'a> Comparison<'a> {
             for (channel, has) in CHANNELS.iter().zip(has) {
                 if !has && self.is_overdue(time, kept_since) {
                     let detail = format!(
-                        "its event has no {channel}; look for a consumer that lags, or a dead letter"
+                        "its event has no {channel} notification; look for a consumer that lags, or a dead letter"
                     );
                     self.found("NOTIFICATION_MISSING", &id, detail);
                 }

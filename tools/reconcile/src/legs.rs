@@ -60,7 +60,7 @@ pub fn parse_leg(text: &str) -> Result<Leg, String> {
     };
     if account == CLEARING {
         return Err(format!(
-            "leave {CLEARING} out: the ledger books the other side to it"
+            "leave {CLEARING} out: the ledger books the other side to that account automatically"
         ));
     }
     let lasts = lasts.map(parse::duration).transpose()?.map(TryInto::try_into);

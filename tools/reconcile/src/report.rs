@@ -92,21 +92,24 @@ impl Report {
                 ("events", events.events),
                 ("notifications", events.notifications),
                 ("notifications without address or channel", events.no_recipient),
-                ("notifications resent or settled by hand", events.by_hand),
+                ("notifications resent or settled manually", events.by_hand),
                 (
                     "notifications that may have arrived twice",
                     events.possibly_repeated,
                 ),
-                ("not judged: within the grace period", events.under_way),
-                ("not judged: past retention, or lost", events.not_comparable),
+                ("not compared: within the grace period", events.under_way),
+                ("not compared: past retention, or lost", events.not_comparable),
             ]);
         }
         if let Some(sagas) = &self.sagas {
             counts.extend([
                 ("sagas", sagas.sagas),
-                ("sagas settled by hand", sagas.by_hand),
+                ("sagas settled manually", sagas.by_hand),
                 ("transactions of sagas", sagas.steps),
-                ("not judged: steps past retention, or lost", sagas.not_comparable),
+                (
+                    "not compared: steps past retention, or lost",
+                    sagas.not_comparable,
+                ),
             ]);
         }
         for (what, count) in counts {

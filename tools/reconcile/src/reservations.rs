@@ -199,7 +199,7 @@ impl Reservations {
         let remains = !kept.is_empty();
         if is_unlisted && kept.iter().any(|leg| !leg.reservation.is_empty()) {
             one.must_wait(
-                "the ledger is too old to list its reservations, which the correction depends on: upgrade it",
+                "the correction depends on the ledger's reservations, and its version is too old to list them; upgrade the ledger",
             );
         }
         one.wanted = Some(kept);
@@ -324,7 +324,9 @@ async fn why_left(
     since: Option<UnixMillis>,
 ) -> Result<Option<&'static str>, Error> {
     if open.has_ended {
-        return Ok(Some("the transaction that ended it was corrected without it"));
+        return Ok(Some(
+            "the transaction that should have ended it was corrected without ending it",
+        ));
     }
     let id = &open.reservation.transaction_id;
     let Some(step) = StepId::of(original(id)).filter(|step| !step.is_undo) else {

@@ -85,8 +85,10 @@ fn is_comparable(saga: &Saga, known: &View) -> bool {
 
 fn compare(run: &StepRun, known: &View) -> Option<Difference> {
     let detail = match (run.state(), known.outcome() == Outcome::Committed) {
-        (StepState::Done, false) => "its saga shows it as done, but it is not committed",
-        (StepState::Failed, true) => "it is committed, but its saga shows it as failed and will not undo it",
+        (StepState::Done, false) => "the saga shows this step as done, but its transaction is not committed",
+        (StepState::Failed, true) => {
+            "this transaction is committed, but the saga shows its step as failed and will not compensate it"
+        }
         _ => return None,
     };
     Some(Difference::new(
@@ -110,7 +112,10 @@ fn unfinished(saga: &Saga) -> Vec<Difference> {
             .iter()
             .any(|undo| matches!(undo.state(), StepState::Done | StepState::Skipped));
         (step.kind() == StepKind::Undoable && !is_settled).then(|| {
-            let detail = format!("its saga is COMPENSATED, but {} is not undone", step.name);
+            let detail = format!(
+                "the saga is COMPENSATED, but its step {} was not compensated",
+                step.name
+            );
             Difference::new("SAGA_UNDO_MISSING", None, &done.id, None, detail)
         })
     };

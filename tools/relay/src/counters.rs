@@ -75,7 +75,7 @@ impl Counters {
         let age_ms = figures
             .oldest_unsent
             .map_or(0, |time| unix_now().saturating_sub(time));
-        let help = "Age of the oldest event that was read and not acknowledged; 0 without one.";
+        let help = "Age of the oldest event that was read and not acknowledged; 0 if there is none.";
         report.gauge(
             "covenant_relay_oldest_unsent_age_seconds",
             help,

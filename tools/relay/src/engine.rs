@@ -177,7 +177,7 @@ impl<S: Sink> Relay<'_, S> {
         let id = &item.event.id;
         match (&item.state, &self.letters) {
             (State::Dead(why), None) => Some(format!(
-                "event {id} stays in the outbox, because there is no coordinator for dead letters: {why}; correct the receiver, \
+                "event {id} stays in the outbox, because the relay has no coordinator to store it as a dead letter: {why}; fix the receiver, \
                  or remove the event"
             )),
             (State::Dead(_) | State::Waiting, Some(_)) => Some(format!(
@@ -192,7 +192,7 @@ impl<S: Sink> Relay<'_, S> {
         match why {
             _ if why == before => {}
             Some(why) => tracing::error!(code = "RELAY_STALLED", "{why}"),
-            None => tracing::info!("the source advances again"),
+            None => tracing::info!("the relay is no longer stalled"),
         }
     }
 }

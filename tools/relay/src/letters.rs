@@ -117,8 +117,10 @@ impl<'a> Letters<'a> {
                 item.state = State::Stored;
             } else if !matches!(item.state, State::Dead(_)) {
                 // A service may emit a corrected event under the id of the one that was refused.
-                item.state =
-                    State::Dead("it came again with other content, which replaced the earlier one".into());
+                item.state = State::Dead(
+                    "the event arrived again with different content, which replaced the earlier content"
+                        .into(),
+                );
             }
             marked.insert(&item.event.id);
         }

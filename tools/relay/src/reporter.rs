@@ -50,7 +50,7 @@ impl Reporter {
             if let Some(why) = &refusal
                 && !std::mem::replace(&mut has_warned, true)
             {
-                tracing::warn!(%why, "the coordinator takes no reports, so `covenant status` cannot show why delivery fails");
+                tracing::warn!(%why, "the coordinator does not accept delivery reports, so `covenant status` cannot show why delivery fails");
             }
             sleep(refusal.map_or(PERIOD, |_| REFUSED_PAUSE)).await;
         }

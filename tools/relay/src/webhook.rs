@@ -73,7 +73,11 @@ impl Webhook {
             ("https", None) => client,
             // Plain HTTP also works on a system that has no certificates, and passes no proxy.
             ("http", None) => client.tls_certs_only([]).no_proxy(),
-            _ => return Err("the URL must begin with https://, or without a CA file with http://".into()),
+            _ => {
+                return Err(
+                    "the URL must begin with https://; http:// is allowed only without a CA file".into(),
+                );
+            }
         };
         Ok(Self {
             client: client

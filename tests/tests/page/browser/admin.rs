@@ -20,7 +20,7 @@ async fn retries(browser: &Browser, cluster: &mut Cluster) -> Result<()> {
     run_command(browser, "T > Pause retries", "", DONE).await?;
     finds(
         browser,
-        "See how it stands now",
+        "Show the current state",
         &["anne paused its retries: drill"],
     )
     .await?;
@@ -65,7 +65,7 @@ async fn dead_letters(browser: &Browser, cluster: &Cluster) -> Result<()> {
     has_letters(cluster, "mail", "").await?;
     hook.accepts("E/2").await?;
     drop(relay);
-    finds(browser, "Consumers", &["away"]).await?;
+    finds(browser, "Consumers", &["disconnected"]).await?;
     browser.go("Move position").await?;
     browser.submit("to", "oldest").await?;
     confirm(browser, "", DONE).await?;
@@ -97,7 +97,7 @@ async fn sagas(browser: &Browser, cluster: &Cluster) -> Result<()> {
         ("A", "Retry", DONE, "state=COMPLETED by_hand=false"),
         ("B", "Mark as done", MANUAL, "by_hand=true steps.1.do.state=DONE"),
         ("C", "Skip", MANUAL, "steps.1.do.state=SKIPPED"),
-        ("D", "Turn back", DONE, "state=COMPENSATED"),
+        ("D", "Compensate", DONE, "state=COMPENSATED"),
     ] {
         browser.go(&format!("Sagas > {id} > {button}")).await?;
         if id == "B" {
@@ -125,5 +125,5 @@ async fn sagas(browser: &Browser, cluster: &Cluster) -> Result<()> {
     }
     browser.open("/order?do=saga-cancel&id=A").await?;
     browser.sees(&["nothing to cancel"]).await?;
-    finds(browser, "Sagas > B", &["settled part of it by hand"]).await
+    finds(browser, "Sagas > B", &["settled part of it manually"]).await
 }

@@ -9,7 +9,7 @@ const MARKUP: &str = "\"'><x-injected>&lt;";
 
 /// Each page of [`troubled`], and what it must show. An asterisk stands for [`MARKUP`].
 const PAGES: &str = "\
-/ | things need a person | Saga stuck | Dead letters | bob +1,000.00 THB
+/ | problems need an operator | Saga stuck | Dead letters | bob +1,000.00 THB
 /transactions | COMMITTING | ABORTED | *
 /transactions?q=*&state=committed | *
 /in-doubt | T100 | bob +1,000.00 THB
@@ -17,15 +17,15 @@ const PAGES: &str = "\
 /transaction?id=* | * | COMMITTED
 /sagas | STUCK | COMPENSATED
 /saga?id=order-1 | INSUFFICIENT_FUNDS | finance
-/saga?id=order-2 | undo done
+/saga?id=order-2 | compensation done
 /events | */1
 /event?id=*/1 | HTTP 422 | mail
 /consumers | HTTP 422 | */1
 /notifications | NO_RECIPIENT | E/1
-/participants | ledger-a | away
-/participant?name=ledger-b | It is away
+/participants | ledger-a | disconnected
+/participant?name=ledger-b | It is disconnected
 /branches?participant=ledger-b | PREPARED | bob +1,000.00 THB
-/heuristics | No case is open
+/heuristics | No heuristic is open
 /quarantine | No record is in quarantine
 /books?run=yes | Compared
 /audit | admin | *
@@ -219,7 +219,7 @@ async fn tab_to(browser: &Browser, selector: &str) -> Result<()> {
 async fn the_keyboard_is_enough_and_live_updates_keep_what_is_typed() -> Result<()> {
     let (cluster, browser) = &tokio::try_join!(Cluster::start(), Browser::start())?;
     let page = visit(browser, cluster).await?;
-    finds(browser, "Transactions", &["No transaction fits"]).await?;
+    finds(browser, "Transactions", &["No transaction matches"]).await?;
     tab_to(browser, "#q").await?;
     press(browser, "inj").await?;
     cluster.commits(&Transfer::new(MARKUP, 1).completed()).await?;

@@ -9,7 +9,7 @@ use covenant_tests::prelude::*;
 use covenant_tests::relay::{SECRET, Webhook};
 
 const DONE: &str = "Done, in the name of anne";
-const MANUAL: &str = "Decided by hand, in the name of anne";
+const MANUAL: &str = "Decided manually, in the name of anne";
 
 /// A saga's last step, which ledger B refuses until bob has 9,000.00.
 const FEE: &str = "do: {transfer: {from: ledger-b/bob, to: ledger-a/alice, amount: 900000}}";

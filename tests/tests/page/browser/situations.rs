@@ -57,13 +57,13 @@ async fn corrupt_log(browser: &Browser) -> Result<()> {
     rewrite(&cluster.coordinator.data_dir(), corrupt, Some(200)).await?;
     tokio::try_join!(cluster.coordinator.restart(), cluster.ledger_b.restart())?;
     let _page = visit(browser, &cluster).await?;
-    finds(browser, "Look at it > T100", &["UNKNOWN: "]).await?;
+    finds(browser, "Show details > T100", &["UNKNOWN: "]).await?;
     browser.go("Quarantine").await?;
     inspect(browser).await?;
-    browser.go("T100 | Commit by hand").await?;
+    browser.go("T100 | Commit manually").await?;
     browser.submit("participants", "ledger-a,ledger-b").await?;
     confirm(browser, "T100", MANUAL).await?;
-    run_command(browser, "Quarantine > U200 | Abort by hand", "U200", MANUAL).await?;
+    run_command(browser, "Quarantine > U200 | Abort manually", "U200", MANUAL).await?;
     run_command(browser, "Quarantine > Dismiss", "", DONE).await?;
     cluster.outcome("U200").await?.is("ABORTED")?;
     books_are_unsure(browser, &cluster).await?;
@@ -98,16 +98,10 @@ async fn coordinator_restored(browser: &Browser) -> Result<()> {
     let _page = visit(browser, &cluster).await?;
     run_command(browser, "Serve again", "", DONE).await?;
     cluster.wait_joined().await?;
-    run_command(
-        browser,
-        &format!("{AT_B} > End as at the peers"),
-        LEDGER_B,
-        MANUAL,
-    )
-    .await?;
+    run_command(browser, &format!("{AT_B} > Follow the peers"), LEDGER_B, MANUAL).await?;
     books_are_unsure(browser, &cluster).await?;
-    run_command(browser, "By hand > For all | Forget", "", DONE).await?;
-    finds(browser, "See how it stands now", &["No case is open"]).await
+    run_command(browser, "Heuristics > For all | Forget", "", DONE).await?;
+    finds(browser, "Show the current state", &["No heuristic is open"]).await
 }
 
 async fn coordinator_replaced(browser: &Browser) -> Result<()> {
@@ -116,10 +110,10 @@ async fn coordinator_replaced(browser: &Browser) -> Result<()> {
     fs::remove_dir_all(cluster.coordinator.data_dir())?;
     tokio::try_join!(cluster.coordinator.restart(), cluster.ledger_b.restart())?;
     let _page = visit(browser, &cluster).await?;
-    run_command(browser, &format!("{AT_B} > Commit by hand"), "T", MANUAL).await?;
+    run_command(browser, &format!("{AT_B} > Commit manually"), "T", MANUAL).await?;
     books_are_unsure(browser, &cluster).await?;
     run_command(browser, &format!("{AT_B} > Forget"), "", DONE).await?;
-    finds(browser, "See how it stands now", &["No branch waits here"]).await
+    finds(browser, "Show the current state", &["No branch waits here"]).await
 }
 
 async fn ledger_restored(browser: &Browser) -> Result<()> {
@@ -133,7 +127,7 @@ async fn ledger_restored(browser: &Browser) -> Result<()> {
     cluster.ledger_b.restart().await?;
     browser.go("Books > Compare > Book the correction").await?;
     browser
-        .sees(&["0.05 THB go from ledger-b/@clearing to ledger-b/bob"])
+        .sees(&["0.05 THB moves from ledger-b/@clearing to ledger-b/bob"])
         .await?;
     confirm(browser, "correction:ledger-b:T", DONE).await?;
     books_agree(browser, &cluster, 5).await
@@ -149,19 +143,25 @@ async fn held_money_is_freed_without_a_coordinator_and_a_wrong_decision_is_corre
     inspect(browser).await?;
     finds(
         browser,
-        "Branches at ledger-b > Abort by hand",
+        "Branches at ledger-b > Abort manually",
         &["PEERS_DISAGREE"],
     )
     .await?;
     cluster.ledger_a.kill()?;
-    browser.go("Go back > Abort by hand").await?;
-    run_command(browser, "I have checked it myself: ask no peers", "T", MANUAL).await?;
+    browser.go("Go back > Abort manually").await?;
+    run_command(
+        browser,
+        "I have checked it myself: continue without the peers",
+        "T",
+        MANUAL,
+    )
+    .await?;
     cluster.ledger_a.restart().await?;
 
     cluster.coordinator.restart().await?;
     finds(browser, "Overview", &["HEURISTIC_DAMAGE"]).await?;
     for (way, text) in [
-        ("By hand", "ledger-b"),
+        ("Heuristics", "ledger-b"),
         ("T", "not in the ordinary way"),
         ("Compare the books > Compare", "EFFECT_MISSING"),
     ] {
@@ -169,7 +169,7 @@ async fn held_money_is_freed_without_a_coordinator_and_a_wrong_decision_is_corre
         inspect(browser).await?;
     }
     run_command(browser, "Book the correction", "correction:ledger-b:T", DONE).await?;
-    run_command(browser, "By hand > Forget", "", DONE).await?;
+    run_command(browser, "Heuristics > Forget", "", DONE).await?;
     books_agree(browser, &cluster, 100_000).await?;
     finds(browser, "Overview", &["Healthy"]).await
 }

@@ -108,7 +108,7 @@ async fn rights_are_those_of_the_token_also_without_a_coordinator() -> Result<()
     anne.confirm(400, &commit, "-d confirm=yes").await?;
     contains(
         &anne.confirm(200, &commit, "-d confirm=ledger-b").await?,
-        &["Decided by hand"],
+        &["Decided manually"],
     )?;
     // Its own branch is unchanged, but now a peer has committed.
     contains(

@@ -56,10 +56,11 @@ async fn after_a_lost_log_neither_books_nor_peers_are_taken_for_granted() -> Res
     let (unchecked, books) = (format!("{all}&unchecked=yes"), "/books?run=yes");
     for path in [&format!("{all}&xid={one}"), &unchecked] {
         let page = anne.get(path).await?;
-        contains(&page, &["cannot be given", "COMMITTED at ledger-a"])?;
-        ensure!(!page.contains("ask no peers"));
+        contains(&page, &["cannot be run", "COMMITTED at ledger-a"])?;
+        ensure!(!page.contains("continue without the peers"));
     }
-    anne.sees(&format!("{all}&prefix=U"), &["Nothing waits"]).await?;
+    anne.sees(&format!("{all}&prefix=U"), &["nothing for this command"])
+        .await?;
     for command in [
         "branch-abort&participant=ledger-b&xid=%20",
         "forget&xid=%20",
@@ -78,7 +79,7 @@ async fn after_a_lost_log_neither_books_nor_peers_are_taken_for_granted() -> Res
         .await?;
     // The first waits for the ledger, and the second is refused meanwhile.
     let (first, second) = tokio::join!(anne.ask(409, books, "-c x"), anne.ask(409, books, "-c y"));
-    contains(&first.or(second)?, &["being compared already"])?;
+    contains(&first.or(second)?, &["already being compared"])?;
     cluster.ledger_a.restart().await?;
     let form = anne
         .dry_run("branch-commit&participant=ledger-b&prefix=T&age=")
@@ -94,17 +95,17 @@ async fn a_branch_that_no_peer_knows_is_committed_only_on_an_operators_word() ->
     cluster.ledger_a.kill()?;
     std::fs::remove_dir_all(cluster.ledger_a.data_dir())?;
     tokio::try_join!(cluster.ledger_a.restart(), cluster.ledger_b.restart())?;
-    // A coordinator stands for a participant that is no ledger.
+    // A coordinator stands for a participant that is not a ledger.
     let other = Launch::coordinator(&cluster.directory().join("other"))?
         .start()
         .await?;
     let (_page, anne) = beside_with(&cluster, &format!("--participant shop={}", other.url())).await?;
     let command = "branch-commit&participant=ledger-b";
     let said = [
-        "cannot be given",
+        "cannot be run",
         "NO_TRACE at ledger-a",
-        "shop, which is no ledger",
-        "ask no peers",
+        "shop, which is not a ledger",
+        "continue without the peers",
     ];
     anne.sees(&format!("/order?do={command}"), &said).await?;
     let form = anne.dry_run(&format!("{command}&unchecked=yes")).await?;
@@ -150,7 +151,7 @@ async fn resets_and_notifications_change_only_what_was_shown() -> Result<()> {
     crate::page::undeliverable(&cluster).await?;
     for (id, command, done) in [
         ("F", "consumer-reset&consumer=notify&to=newest", "at position 1:"),
-        ("G", "notification-settle&id=E/1&channel=push", "Decided by hand"),
+        ("G", "notification-settle&id=E/1&channel=push", "Decided manually"),
         ("H", "notification-resend&id=E/1&channel=push", "then PENDING"),
     ] {
         let (first, second) = (anne.dry_run(command).await?, anne.dry_run(command).await?);

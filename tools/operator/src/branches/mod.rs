@@ -106,7 +106,9 @@ async fn ask_peers(link: &Link, peers: &[Link], rows: &mut [Row]) -> Result<(), 
         let page = participant_client::branches(peer, 1, "").await;
         let name = page.map_err(unasked)?.participant;
         if !names.insert(name.clone()) {
-            let why = format!("--peer {url} is {name} again; name each of the other ledgers once");
+            let why = format!(
+                "--peer {url} is {name}, which is already named; name each of the other ledgers once"
+            );
             return Err(Failure::usage("PEERS", why));
         }
         let branches: Vec<_> = to_send(rows).map(|row| &row.branch).collect();

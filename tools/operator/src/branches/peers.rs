@@ -95,10 +95,10 @@ pub(super) fn decide(
             return wanted.ok_or(("PEERS_IN_DOUBT", why));
         }
         (false, false) if wanted.is_none() => {
-            let why = "no peer has a trace of it, which proves no abort: choose --abort unless its caller was told COMMITTED";
+            let why = "no peer has a record of it, but that does not prove that it aborted: choose --abort unless its caller was told COMMITTED";
             return Err(("PEERS_IN_DOUBT", why));
         }
-        (false, _) => (Action::Abort, "the peers aborted it or do not know it"),
+        (false, _) => (Action::Abort, "the peers aborted it or have no record of it"),
     };
     match wanted {
         Some(wanted) if wanted != ended => Err(("PEERS_DISAGREE", why)),

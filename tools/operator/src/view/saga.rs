@@ -162,7 +162,7 @@ fn run(run: &StepRun) -> Object {
 
 fn run_text(run: &Value) -> String {
     let mark = |key: &str, words| if run[key] == true { words } else { "" };
-    cell(&run["state"]) + mark("by_hand", " by hand") + mark("outcome_unknown", ", outcome unknown")
+    cell(&run["state"]) + mark("by_hand", " manually") + mark("outcome_unknown", ", outcome unknown")
 }
 
 fn note(saga: &Saga, note: &SagaNote) -> Object {

@@ -151,7 +151,8 @@ pub fn described(one: &v1::DescribeTransactionResponse, wide: bool) -> (Object, 
     let paused = text(&one.paused_by).map(|by| Object::default().with("by", by).with("why", &one.paused_why));
     let waits: Vec<_> = transaction.branches.iter().zip(&one.waits).map(wait).collect();
     let moments = one.timeline.iter().map(moment);
-    let lost = "earlier times are not kept: the coordinator started since, or 1,024 others ended since";
+    let lost =
+        "earlier times are not kept: the coordinator restarted, or 1,024 other transactions have ended since";
     let lost = moment(&v1::Moment::default()).with("what", lost);
     let timeline = one.timeline_is_partial.then_some(lost).into_iter();
     let deadline = time(one.deadline).map(|at| Object::default().with("deadline", at));

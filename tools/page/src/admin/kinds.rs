@@ -5,35 +5,35 @@ use crate::visit::Visit;
 
 /// One [`Kind`] per line: its name, label and caution.
 const KINDS: &str = "\
-abort | Abort | The transaction will never commit, and its id is used up.
+abort | Abort | The transaction will never commit, and its id cannot be used again.
 retry | Retry now | The decision is sent again at once. This is always safe.
-pause | Pause retries | The decision is not sent again until you resume. Participants keep what they hold meanwhile.
+pause | Pause retries | The decision is not sent again until you resume. Until then, participants keep their holds.
 resume | Resume retries | The decision is sent again, starting now.
-drain | Drain | New transactions are refused until you undrain, also after a restart. Running ones finish.
+drain | Drain | New transactions are refused until you undrain, even after a restart. Running transactions finish.
 undrain | Undrain | New transactions are accepted again.
-retire | Retire | Only for a participant that is gone for good. Its branches of committed transactions become hazards.
-hand-over | Hand over | The standby takes the log, and the owner becomes a standby. Calls wait for a moment.
+retire | Retire | Retire a participant only if it will never come back. Its unacknowledged branches of committed transactions become hazards: nobody knows how they ended.
+hand-over | Hand over | The standby becomes the owner of the log, and the current owner becomes a standby. Calls wait for a moment.
 clear-suspect | Serve again | Transactions in the lost part of the log stay UNKNOWN. Make sure that the old coordinator cannot come back.
-dismiss | Dismiss | First decide every branch that is in doubt. What these records may concern stays UNKNOWN.
-forget | Forget | Settle the damage first: afterwards only the transaction's own record shows it.
-quarantine-commit | Commit by hand | This is final. Branches of participants that you did not name abort.
-quarantine-abort | Abort by hand | This is final. If any participant committed, the decision was commit.
-branch-commit | Commit by hand | This is final. If the coordinator decided otherwise, the books will be wrong.
-branch-abort | Abort by hand | This is final. If the coordinator decided otherwise, the books will be wrong.
-branch-as-peers | End as at the peers | This is final. Each branch ends by hand as it did at the other ledgers, if they know.
-branch-forget | Forget | Only when the coordinator's log is lost. Compare the books first, because nobody else will.
+dismiss | Dismiss | First decide every branch that is in doubt. Any transaction that these records may belong to stays UNKNOWN.
+forget | Forget | Correct the books first. After this, only the transaction's own record shows the heuristic.
+quarantine-commit | Commit manually | This is final. Any participant that you did not name will abort its branch.
+quarantine-abort | Abort manually | This is final. Do not abort if any participant committed, because then the decision was to commit.
+branch-commit | Commit manually | This is final. If the coordinator decided otherwise, the books will be wrong.
+branch-abort | Abort manually | This is final. If the coordinator decided otherwise, the books will be wrong.
+branch-as-peers | Follow the peers | This is final. Each branch gets the outcome that its transaction had at the other ledgers, if they know it. This counts as a manual decision.
+branch-forget | Forget | Do this only if the coordinator's log is lost. Compare the books first, because nothing will check these decisions later.
 saga-retry | Retry | The step is tried again, with new attempts and a new deadline.
-saga-done | Mark as done | Only if the step was done by other means. The saga is marked as settled by hand.
-saga-skip | Skip | Only if the step surely had no effect. The saga is marked as settled by hand.
-saga-turn-back | Turn back | What is done will be undone.
+saga-done | Mark as done | Do this only if the step was done in some other way. The saga is marked as settled manually.
+saga-skip | Skip | Do this only if you are sure that the step had no effect. The saga is marked as settled manually.
+saga-turn-back | Compensate | The saga compensates the steps that are done.
 saga-cancel | Cancel the saga | This is recorded in the saga's history, not in the audit.
 consumer-reset | Move position | Moving back delivers events again. Moving forward skips them.
-consumer-delete | Delete | Only for a consumer that is gone for good: its position is forgotten.
+consumer-delete | Delete | Delete a consumer only if it will never come back. Its position in the feed is forgotten.
 dead-retry | Retry delivery | The consumer must be running.
-dead-drop | Drop delivery | The events are never delivered. Those that waited behind them go on.
+dead-drop | Drop delivery | These events will never be delivered. Delivery continues with the events that waited behind them.
 notification-resend | Resend | A held message may then arrive twice. This is recorded with the message, not in the audit.
 notification-settle | Settle | The message is closed without sending it. This is recorded with the message, not in the audit.
-correct | Book the correction | This moves money, once only. It is a transfer, so the page's log records it and the audit does not.";
+correct | Book the correction | This moves money, and it cannot take effect twice. It is an ordinary transfer, so it is recorded in the page's log, not in the audit.";
 
 #[derive(Clone, Copy)]
 pub(super) struct Kind {

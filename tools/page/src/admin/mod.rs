@@ -38,10 +38,13 @@ const BRANCHES_AT_ONCE: usize = 256;
 const QUESTIONS: [(&str, &str); 8] = [
     (
         "to",
-        "Where to: oldest, newest, a time, an age (10m) or a position",
+        "The new position: oldest, newest, a time, an age (10m) or a position number",
     ),
     ("xid", "The attempt (XID), as its participants show it"),
-    ("participants", "The participants that commit, with commas"),
+    (
+        "participants",
+        "The participants that must commit, separated by commas",
+    ),
     ("account", "The account, from the caller's records"),
     ("payer", "The account that pays"),
     ("payee", "The account that is paid"),
@@ -64,7 +67,7 @@ pub(crate) struct Plans(RefCell<VecDeque<Rc<Plan>>>);
 
 impl Plans {
     pub(crate) async fn preview(&self, visit: &Visit) -> Result<Page> {
-        let kind = Kind::find(visit.query.get("do")).ok_or(invalid("There is no such order."))?;
+        let kind = Kind::find(visit.query.get("do")).ok_or(invalid("There is no such admin command."))?;
         let mut steps = match select::steps(visit).await {
             Ok(steps) => steps,
             Err(failure) => return question(visit, kind, &failure).ok_or(failure),
@@ -92,7 +95,7 @@ impl Plans {
 
     fn find(&self, visit: &Visit, key: &str) -> Result<Rc<Plan>> {
         let is_it = |plan: &&Rc<Plan>| plan.key == key && Rc::ptr_eq(&plan.visit.session, &visit.session);
-        let why = "This dry run is no longer kept. The audit shows whether its order was given.";
+        let why = "This dry run is no longer kept. The audit shows whether its command was run.";
         self.0
             .borrow()
             .iter()
@@ -122,13 +125,13 @@ impl Plans {
         let steps = plan
             .result
             .get()
-            .ok_or(invalid("This order has not been confirmed."))?
+            .ok_or(invalid("This command has not been confirmed."))?
             .clone()
             .await;
         let failures = Vec::from_iter(steps.iter().filter_map(|step| step.answer.as_ref().err()));
         let (all, done) = (steps.len(), steps.len() - failures.len());
         let (tone, word) = if plan.kind.is_manual() {
-            ("hand", "Decided by hand")
+            ("hand", "Decided manually")
         } else {
             ("good", "Done")
         };
@@ -136,19 +139,19 @@ impl Plans {
         let page = match done {
             _ if failures.iter().any(|one| one.exit == Exit::Unknown) => page.verdict(
                 "warn",
-                "UNKNOWN: no answer came, so it may have been done or not. Look before you repeat it.",
+                "UNKNOWN: there was no answer, so the command may or may not have run. Check the current state before you repeat it.",
             ),
             0 if failures.iter().any(|one| one.code == "OTHER_STATE") => page.verdict(
                 "warn",
-                "The state changed after the dry run, so nothing was done. Look again.",
+                "The state changed after the dry run, so nothing was done. Check the current state and try again.",
             ),
-            0 => page.verdict("warn", "The order was not carried out."),
+            0 => page.verdict("warn", "The command was not carried out."),
             _ if done < all => page.verdict(
                 "warn",
                 format!("{word}: {done} of {all}. The others are listed first."),
             ),
             _ if ["retry", "resume"].contains(&plan.kind.name) => {
-                let next = "A committed transaction finishes when its participants are back and answer.";
+                let next = "A committed transaction finishes when its participants reconnect and acknowledge it.";
                 page.verdict(
                     tone,
                     format!("{word}, in the name of {}. {next}", visit.session.name),
@@ -158,7 +161,7 @@ impl Plans {
         };
         Ok(page.with(
             listed("What happened", &steps, Some(Piece::badge(word, tone)))
-                .links(Piece::link("See how it stands now", plan.origin())),
+                .links(Piece::link("Show the current state", plan.origin())),
         ))
     }
 }
@@ -194,7 +197,7 @@ async fn carry_out(visit: Visit, mut steps: Vec<Step>, form: Fields) -> Vec<Step
         person,
         order,
         reason = form.get("reason"),
-        "an order from the page"
+        "an admin command from the page"
     );
     // No etag covers the peers or the books, which may have changed while the form was open.
     if is_at_participant(&visit) || visit.query.get("do") == "correct" {
@@ -290,10 +293,11 @@ fn listed(title: &str, steps: &[Step], done: Option<Piece>) -> Section {
         ];
         cells.map(|(label, line)| (label.to_owned(), line)).into()
     });
-    let section = Section::new(title).table(rows, "Nothing waits for this order.");
+    let section = Section::new(title).table(rows, "There is nothing for this command to act on.");
     match steps.len() {
-        select::MAX_STEPS => section
-            .text("One order covers at most 10,000 items, and the first 200 are shown. More may be waiting."),
+        select::MAX_STEPS => section.text(
+            "One command covers at most 10,000 items, and the first 200 are shown. More may be waiting.",
+        ),
         count if count > MAX_STEPS_SHOWN => {
             section.text(&format!("The first {MAX_STEPS_SHOWN} of {count} are shown."))
         }
@@ -361,12 +365,12 @@ impl Plan {
             let is_for_peers = |step: &Step| step.answer.as_ref().is_err_and(|why| why.code == "PEERS");
             if self.kind.name != "branch-as-peers" && self.steps.iter().any(is_for_peers) {
                 back = back.and(Piece::link(
-                    "I have checked it myself: ask no peers",
+                    "I have checked it myself: continue without the peers",
                     self.visit.with("unchecked", "yes"),
                 ));
             }
             return page
-                .verdict("warn", "This order cannot be given now.")
+                .verdict("warn", "This command cannot be run now.")
                 .with(Section::new("").links(back));
         }
         let mut fields = vec![
@@ -375,7 +379,7 @@ impl Plan {
                 .required(),
         ];
         if self.kind.name == "saga-done" {
-            fields.push(Field::new("evidence", "What shows that it was done").required());
+            fields.push(Field::new("evidence", "Evidence that the step was done").required());
             fields.push(Field::new(
                 "result",
                 "The action's result, if later steps need it",
@@ -401,7 +405,7 @@ impl Plan {
             format!("This is a dry run{scope}. Nothing has been done yet."),
         )
         .with(
-            Section::new("Give the order")
+            Section::new("Run the command")
                 .text(self.kind.caution)
                 .with(form)
                 .links(back),

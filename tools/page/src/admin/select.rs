@@ -199,7 +199,7 @@ async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<
     let (mut peers, mut notes) = (Vec::new(), Vec::new());
     for ((name, peer), is_ledger) in others.iter().zip(join_all(others.values().map(is_ledger)).await) {
         match is_ledger {
-            Ok(false) => notes.push(format!("not checked against {name}, which is no ledger")),
+            Ok(false) => notes.push(format!("not checked against {name}, which is not a ledger")),
             Err(_) if is_unchecked => {
                 notes.push(format!("not checked against {name}, which does not answer"))
             }
@@ -207,7 +207,7 @@ async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<
         }
     }
     let planned = if peers.is_empty() && !is_forget && !is_unchecked && query.given("xid").is_none() {
-        let why = "It may have ended the other way elsewhere. Start the page with every ledger.";
+        let why = "The page knows no other ledger to ask, and the transaction may have had a different outcome there. Start the page with every ledger.";
         Err(Failure::usage("PEERS", why))
     } else {
         branches::plan(link, &peers, rows, wanted).await
@@ -218,14 +218,15 @@ async fn ask_peers(visit: &Visit, link: &Link, rows: &mut [Row], wanted: Option<
             row.result = Some(Err(failure.clone()));
         } else if has_no_trace && wanted.is_some() && row.action.is_none() {
             // Another branch may be at a peer that does not answer, or at a service that is not a ledger.
-            let why = "No peer has a trace of it. Commit it only if its caller was told COMMITTED.";
+            let why =
+                "No peer has a record of this transaction. Commit it only if its caller was told COMMITTED.";
             let refusal = Failure::new(Exit::WrongState, "PEERS", why);
             (row.action, row.result) = (wanted, (!is_unchecked).then_some(Err(refusal)));
         }
         if let Some(Err(failure)) = &mut row.result {
             for (flag, words) in [
-                ("--commit", "Commit by hand"),
-                ("--abort", "Abort by hand"),
+                ("--commit", "Commit manually"),
+                ("--abort", "Abort manually"),
                 ("--peer", "the peer"),
             ] {
                 failure.message = failure.message.replace(flag, words);
@@ -285,7 +286,7 @@ async fn saga(visit: &Visit, order: Option<SagaOrder>) -> Result<Vec<Step>> {
     let (id, step) = (visit.query.get("id"), visit.query.get("step").to_owned());
     let (seen, _) = visit.session.client.sagas().get(id, READ_PATIENCE).await?;
     if order.is_none() && ![SagaState::Running, SagaState::Stuck].contains(&seen.state()) {
-        let why = "The saga has ended, turned back or passed its pivot, so there is nothing to cancel.";
+        let why = "The saga has ended, is already compensating or has passed its pivot, so there is nothing to cancel.";
         return Err(Failure::new(Exit::WrongState, "OTHER_STATE", why));
     }
     Ok(vec![Step::new(
@@ -334,7 +335,7 @@ async fn feed(visit: &Visit) -> Result<Vec<Step>> {
         "consumer-delete" => Delete(v1::DeleteConsumer {}),
         "dead-retry" => Retry(v1::EventIds { ids: ids().await? }),
         "dead-drop" => Drop(v1::EventIds { ids: ids().await? }),
-        other => return Err(invalid(format!("There is no order '{other}'."))),
+        other => return Err(invalid(format!("There is no admin command '{other}'."))),
     };
     Ok(vec![Step::new(consumer, Call::Feed(order), String::new())])
 }
@@ -381,7 +382,7 @@ async fn correct(visit: &Visit) -> Result<Vec<Step>> {
         trace: None,
     };
     let answer = Ok(vec![format!(
-        "{} go from {from} to {to}",
+        "{} moves from {from} to {to}",
         covenant_notify::amount_text(amount, &currency)
     )]);
     Ok(vec![Step {

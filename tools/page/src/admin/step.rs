@@ -44,7 +44,7 @@ pub(super) fn changed() -> Failure {
     Failure::new(
         Exit::WrongState,
         "OTHER_STATE",
-        "the state has changed since the dry run; look again",
+        "the state has changed since the dry run; check it and try again",
     )
 }
 
@@ -106,7 +106,7 @@ impl Step {
                 vec![client.sagas().resolve(&request, PATIENCE).await?.consequence]
             }
             Call::CancelSaga if dry_run => {
-                vec!["It turns back and undoes what is done, unless its pivot may be done.".to_owned()]
+                vec!["The saga compensates the steps that are done, unless its pivot step may already have run.".to_owned()]
             }
             Call::CancelSaga => {
                 if progress(&client.sagas().get(&self.subject, READ_PATIENCE).await?.0) != self.etag {
@@ -155,7 +155,7 @@ impl Step {
             return Ok(said);
         }
         let why = format!(
-            "{} did not take the log in time; see its log. {said}",
+            "{} did not take over in time; see its log messages. {said}",
             self.subject
         );
         Err(Failure::new(Exit::Negative, "NO_STANDBY", why))

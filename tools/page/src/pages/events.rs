@@ -110,7 +110,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     );
     Ok(Page::new("Events").with(Section::new("").with(find)).with(
         Section::new("")
-            .table(rows, "No event is kept.")
+            .table(rows, "The feed has no events.")
             .links(visit.paging(&next)),
     ))
 }
@@ -143,7 +143,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         let decided = seen.transaction.and_then(|one| one.decided).unwrap_or_default();
         let events = read(visit, Place::Time(decided), MAX_SEARCHED).await?;
         if events.len() == MAX_SEARCHED && events.iter().all(|one| one.id != id) {
-            let why = format!("The search was cut after {MAX_SEARCHED} events. This one may still exist.");
+            let why = format!("The search stopped after {MAX_SEARCHED} events. This event may still exist.");
             return Ok(Page::new("Event").about(id).verdict("warn", why));
         }
         found = events
@@ -152,7 +152,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
             .map(|one| json!(event(one)));
     }
     let found = found.ok_or(not_found(
-        "No such event was found. It, or its transaction, may be past retention.",
+        "No such event was found. The event or its transaction may be older than the retention period.",
     ))?;
     let position = found["position"].as_u64().filter(|position| *position > 0);
     let deliveries = consumers.iter().filter_map(|one| {
@@ -165,12 +165,12 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
             None if one.position? >= position? => said(
                 "passed",
                 "plain",
-                "Delivered, unless it began later, filters it out, or an operator skipped it.",
+                "The consumer is past this event. It received the event, unless it started after it or filters it out, or an operator skipped it.",
             ),
             None => said(
                 "not acknowledged",
                 "warn",
-                "It is delivered when the consumer gets this far.",
+                "The event is delivered when the consumer reaches it.",
             ),
         };
         let actions = letter
@@ -248,7 +248,7 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page> {
         .with(Section::new("Relays of outboxes").table(rows(false), ""))
         .with(
             Section::new("Dead letters")
-                .table(letters, "No event is put aside.")
+                .table(letters, "There are no dead letters.")
                 .links(visit.paging(&next)),
         ))
 }

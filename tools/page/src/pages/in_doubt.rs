@@ -127,7 +127,7 @@ pub(super) async fn rows(visit: &Visit, page_size: u32) -> Result<(Vec<Row>, in_
 
 pub(super) async fn page(visit: &Visit) -> Result<Page> {
     let (rows, page) = rows(visit, PAGE_SIZE).await?;
-    let mut all = Section::new("For all that fit and are committing");
+    let mut all = Section::new("For all matching transactions that are committing");
     if !page.transactions.is_empty() {
         let query = ["q", "participant", "age"].map(|name| (name, visit.query.get(name).trim()));
         all = all.links(buttons(visit, "retry pause resume", &query));
@@ -140,7 +140,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
         ),
     };
     let next = &page.next_page_token;
-    let found = Section::new("").table(rows, nothing(next, "Nothing that fits is in doubt."));
+    let found = Section::new("").table(rows, nothing(next, "No matching branch is in doubt."));
     Ok(Page::new("In doubt")
         .with(Section::new("").text(&format!(
             "These branches may still hold what they reserved. {advice}"

@@ -111,10 +111,10 @@ fn per_participant(visit: &Visit, path: &str, words: &str) -> Line {
 fn ask_participants(visit: &Visit) -> Section {
     let text = match visit.session.participants.is_empty() {
         true => {
-            "To see and decide branches without a coordinator, start the page with --participant NAME=URL (serve: --page-participant)."
+            "To see and decide branches without a coordinator, start the page with --participant NAME=URL (--page-participant for `covenant serve`)."
         }
         false => {
-            "Each participant knows what it holds, also without a coordinator. Decisions by hand are made there."
+            "Each participant knows what it holds, even without a coordinator. You make manual decisions at the participant."
         }
     };
     Section::new("Ask the participants")
@@ -131,6 +131,6 @@ fn nothing(next: &str, sentence: &'static str) -> &'static str {
     if next.is_empty() {
         sentence
     } else {
-        "Nothing fits so far. The search goes on with the next page."
+        "There is no match so far. The search continues on the next page."
     }
 }

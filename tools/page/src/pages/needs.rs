@@ -43,6 +43,16 @@ fn cause(need: &Need) -> &str {
     own.unwrap_or(&need.detail)
 }
 
+/// A card's title: the code in words. Codes cannot change, so some use an older term than the rest of the page.
+fn title(code: &str) -> String {
+    let words = code.to_lowercase().replace('_', " ");
+    capital(
+        &words
+            .replace(" away", " disconnected")
+            .replace("heuristic damage", "heuristic mismatch"),
+    )
+}
+
 /// Groups the needs that differ only in their transaction or saga.
 fn groups<'a>(needs: impl Iterator<Item = &'a Need>) -> Vec<Vec<&'a Need>> {
     let key = |need: &'a Need| (&need.code, &need.participant, cause(need));
@@ -136,7 +146,7 @@ async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
         }
         _ => ("bad", Line::default()),
     };
-    let title = capital(&need.code.to_lowercase().replace('_', " "));
+    let title = title(&need.code);
     let times = if count > 1 {
         format!("{count} times")
     } else {
@@ -162,7 +172,7 @@ async fn card(visit: &Visit, group: &[&Need], is_detailed: bool) -> Block {
         items.push(Line::from(&*format!("and {} more", count - FIRST_FEW)));
     }
     let links = commands.and(Line::from_iter(
-        look(visit, group).map(|to| Piece::link("Look at it", to)),
+        look(visit, group).map(|to| Piece::link("Show details", to)),
     ));
     let text = Line::from(cause(need)).and(Piece::Note(need.code.clone()));
     Block::Need(
@@ -185,14 +195,14 @@ pub(super) async fn section(
     for (at, group) in groups.iter().enumerate() {
         cards.push(card(visit, group, at < MAX_DETAILED));
     }
-    let mut section = Section::new("Needs a person");
+    let mut section = Section::new("Needs an operator");
     section.blocks = join_all(cards).await;
     section
         .blocks
         .sort_by_key(|block| !matches!(block, Block::Need("bad", ..)));
     match (status.needs.len() as u64, status.total_needs) {
         (listed, all) if listed < all => {
-            section.text(&format!("Only the first {listed} of all {all} needs were read."))
+            section.text(&format!("Only the first {listed} of {all} problems were read."))
         }
         _ => section,
     }

@@ -15,7 +15,7 @@ const STATES: &[&str] = &["held", "failed", "pending", "no-recipient", "off", "s
 pub(super) async fn list(visit: &Visit) -> Result<Page> {
     let (mut page, query) = (Page::new("Notifications"), &visit.query);
     let Some(store) = visit.session.notifications().await? else {
-        let how = "To see them, start the page with --notifications DATABASE (serve: --page-notifications).";
+        let how = "To see notifications, start the page with --notifications DATABASE (--page-notifications for `covenant serve`).";
         return Ok(page.verdict("plain", how));
     };
     let read = |word: &str| serde_json::from_value(word.to_uppercase().replace('-', "_").into());
@@ -33,10 +33,10 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     if (state, id, after) == (None, None, 0) {
         let mut waiting = store.list(Some(State::Held), None, 0, PAGE_SIZE).await?;
         waiting.extend(store.list(Some(State::Failed), None, 0, PAGE_SIZE).await?);
-        page = page.with(Section::new("The first that wait for a person").table(waiting.iter().map(row), ""));
+        page = page.with(Section::new("The oldest that need an operator").table(waiting.iter().map(row), ""));
     }
     let all = store.list(state, id, after, PAGE_SIZE).await?;
     let next = all.get(PAGE_SIZE as usize - 1).map(|last| last.id.to_string());
-    let list = Section::new("Oldest first").table(all.iter().map(row), "No notification fits.");
+    let list = Section::new("Oldest first").table(all.iter().map(row), "No notification matches.");
     Ok(page.with(list.links(visit.paging(&next.unwrap_or_default()))))
 }

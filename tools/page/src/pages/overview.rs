@@ -40,13 +40,13 @@ fn verdict(status: &GetStatusResponse, held: u64) -> (&'static str, String) {
     let (tone, health) = match status.total_needs {
         0 if status.joined < status.participants => (
             "warn",
-            "Nothing needs a person yet, but a participant is away".to_owned(),
+            "Nothing needs an operator yet, but a participant is disconnected".to_owned(),
         ),
         0 if held > 0 => ("good", "Healthy: nothing has waited too long".to_owned()),
-        0 => ("good", "Healthy: nothing needs a person".to_owned()),
+        0 => ("good", "Healthy: nothing needs an operator".to_owned()),
         needs => (
             "bad",
-            count(needs, "thing needs a person", "things need a person"),
+            count(needs, "problem needs an operator", "problems need an operator"),
         ),
     };
     (tone, format!("{health}, and {holds}."))
@@ -70,12 +70,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page> {
             _ => "May be held now",
         });
         let section = match in_doubt::rows(visit, FIRST_FEW).await {
-            Ok((rows, page)) => {
-                section.table(rows, nothing(&page.next_page_token, "It has just been released."))
-            }
+            Ok((rows, page)) => section.table(
+                rows,
+                nothing(&page.next_page_token, "The holds have just been released."),
+            ),
             Err(failure) => section.text(&format!("The list could not be read: {}", cause(&failure))),
         };
-        page = page.with(section.links(Piece::link("All that is in doubt", "/in-doubt")));
+        page = page.with(section.links(Piece::link("All branches in doubt", "/in-doubt")));
     }
     let about = [
         column("STATE", "state"),
@@ -132,7 +133,7 @@ async fn down(visit: &Visit, failure: &Failure) -> Page {
         ),
         _ if failure.exit == Exit::Unknown => (
             "The coordinator does not answer in time",
-            "It may only be busy. Look at its log and its machine before you restart it or decide by hand.",
+            "It may only be busy. Check its log messages and its machine before you restart it or decide a branch manually.",
             "CovenantDown",
         ),
         _ => (
@@ -158,7 +159,7 @@ async fn down(visit: &Visit, failure: &Failure) -> Page {
         }
     });
     let page = page
-        .with(Section::new("Needs a person").with(need))
+        .with(Section::new("Needs an operator").with(need))
         .with(ask_participants(visit));
     join_all(held).await.into_iter().fold(page, Page::with)
 }
@@ -203,10 +204,10 @@ fn figures(status: &GetStatusResponse, held: u64) -> Block {
         tile(
             "Participants",
             status.joined,
-            &format!("joined, of {}", status.participants),
+            &format!("joined, out of {}", status.participants),
             "/participants",
         ),
-        tile("By hand", status.heuristics, "still open", "/heuristics"),
+        tile("Heuristics", status.heuristics, "still open", "/heuristics"),
     ];
     tiles.extend(sagas);
     Block::Tiles(tiles)

@@ -57,17 +57,17 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let (tone, sentence) = match (one.joined, one.drained) {
         (false, _) => (
             "bad",
-            "It is away: stopped, frozen or cut off. Its branches end by themselves when it is back.",
+            "It is disconnected: it may be stopped, frozen or unreachable. Its branches finish automatically when it reconnects.",
         ),
         (true, true) => (
             "warn",
-            "It is joined and drained: no new transaction runs with it.",
+            "It is connected but drained, so it takes part in no new transactions.",
         ),
         (true, false) if one.undecidable > Some(0) => (
             "warn",
-            "It is joined and takes work, but holds branches that this coordinator cannot decide.",
+            "It is connected and accepts work, but holds branches that this coordinator cannot decide.",
         ),
-        (true, false) => ("good", "It is joined and takes work."),
+        (true, false) => ("good", "It is connected and accepts work."),
     };
     let about = [("participant", &*one.name)];
     let commands = [
@@ -82,7 +82,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .flat_map(|(command, _)| buttons(visit, command, &about).pieces);
     let mut lists = vec![
         ("Its transactions", "/transactions"),
-        ("What it has in doubt", "/in-doubt"),
+        ("Its branches in doubt", "/in-doubt"),
     ];
     if visit.session.participants.contains_key(name) {
         lists.extend([("Its own list of branches", "/branches"), ("Its audit", "/audit")]);
@@ -143,11 +143,11 @@ pub(super) async fn branches(visit: &Visit) -> Result<Page> {
     let (tone, sentence) = match page.joined {
         true => (
             "plain",
-            "It is joined to a coordinator, which ends every branch that it knows.",
+            "It is connected to a coordinator, which finishes every branch that it has a record of.",
         ),
         false => (
             "warn",
-            "It is away from its coordinator. Decide by hand only if that cannot come back.",
+            "It is disconnected from its coordinator. Decide a branch manually only if the coordinator cannot come back.",
         ),
     };
     let all = if rows.is_empty() { "" } else { &COMMANDS.join(" ") };
@@ -157,7 +157,7 @@ pub(super) async fn branches(visit: &Visit) -> Result<Page> {
     let mut for_some = Section::new("For some branches here");
     if visit.session.is_operator && !rows.is_empty() {
         let fields = [
-            Field::new("do", "Order").one_of(COMMANDS).required(),
+            Field::new("do", "Admin command").one_of(COMMANDS).required(),
             Field::new("prefix", "Id begins with"),
             Field::new("age", "Older than (5m, 2h)"),
         ];

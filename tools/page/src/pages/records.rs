@@ -50,11 +50,17 @@ pub(super) async fn heuristics(visit: &Visit) -> Result<Page> {
         ""
     };
     let list = Section::new("").text(
-        "Branches that a person decided, or whose state was lost. Correct the books before you forget one.",
+        "A heuristic is a branch that an operator decided manually, or whose state was lost. Correct the books before you forget one.",
     );
-    Ok(Page::new("Decided by hand")
-        .with(list.table(rows, "No case is open.").links(links))
-        .with(Section::new("For all whose damage is not known").links(buttons(visit, all, &[]))))
+    Ok(Page::new("Heuristics")
+        .with(list.table(rows, "No heuristic is open.").links(links))
+        .with(
+            Section::new("For all heuristics whose transaction has no known outcome").links(buttons(
+                visit,
+                all,
+                &[],
+            )),
+        ))
 }
 
 pub(super) async fn quarantine(visit: &Visit) -> Result<Page> {
@@ -85,7 +91,7 @@ pub(super) async fn quarantine(visit: &Visit) -> Result<Page> {
         )
     });
     let list = Section::new("").text(
-        "Records of the log that cannot be read. What they may concern is UNKNOWN until a person decides.",
+        "These log records cannot be read. Any transaction that they may belong to is UNKNOWN until an operator decides it.",
     );
     let links = visit.paging(&next).and(runbook::link("QUARANTINED"));
     Ok(Page::new("Quarantine")
@@ -100,7 +106,7 @@ pub(super) async fn certificates(visit: &Visit) -> Result<Page> {
         .list("certificates")
         .iter()
         .map(|one| row("", CERTIFICATES, one));
-    let list = Section::new("In use, the first to expire on top").table(rows, "The coordinator has no TLS.");
+    let list = Section::new("In use, sorted by expiry").table(rows, "The coordinator has no TLS.");
     Ok(Page::new("Certificates")
         .with(
             needs::section(visit, &status, |need| {
@@ -134,18 +140,18 @@ pub(super) async fn audit(visit: &Visit) -> Result<Page> {
         Line::from(Piece::link("At the coordinator", "/audit")).and(per_participant(visit, "/audit", "At"));
     let list = Section::new("")
         .links(others)
-        .table(rows, "No order has been given here.");
+        .table(rows, "No admin command has been run here.");
     Ok(Page::new("Audit")
         .about(visit.query.get("participant"))
         .with(list.links(visit.paging(&next).and(runbook::link("Proof for an auditor")))))
 }
 
 pub(super) async fn books(visit: &Visit) -> Result<Page> {
-    let since = Field::new("since", "After a loss: back to (2026-11-30T12:00:00Z)");
+    let since = Field::new("since", "After a loss: compare since (2026-11-30T12:00:00Z)");
     let form = Form::new("get", "/books", "Compare", [since])
         .hidden("run", "yes")
         .filled(&visit.query);
-    let form = Section::new("").text("Compares the ledgers with what the coordinator decided. It changes nothing, and may take a while. Amounts here are in minor units: 150 is 1.50.").with(form);
+    let form = Section::new("").text("This compares the ledgers with what the coordinator decided. It changes nothing, and may take a while. Amounts here are in minor units: 150 is 1.50.").with(form);
     let page = Page::new("Books").with(form.links(runbook::link("Books")));
     if visit.query.given("run").is_none() {
         return Ok(page);
@@ -162,7 +168,7 @@ pub(super) async fn books(visit: &Visit) -> Result<Page> {
             .flat_map(|next| match next.starts_with("covenant transfer") {
                 true => buttons(visit, "correct", &about).pieces,
                 false if next.starts_with("covenant heuristic") => {
-                    vec![Piece::link("Then close the case", "/heuristics")]
+                    vec![Piece::link("Then forget the heuristic", "/heuristics")]
                 }
                 false => vec![Piece::Note(next.clone())],
             });

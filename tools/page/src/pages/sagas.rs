@@ -87,9 +87,9 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     })?;
     let (sagas, next) = search(visit, state).await?;
     let rows = sagas.iter().map(|one| row("saga", COLUMNS, saga::object(one)));
-    let mut found = Section::new("").table(rows, nothing(&next, "No saga fits."));
+    let mut found = Section::new("").table(rows, nothing(&next, "No saga matches."));
     if !next.is_empty() && (1..PAGE_SIZE as usize).contains(&sagas.len()) {
-        found = found.text("The search was cut here. It goes on with the next page.");
+        found = found.text("The search stopped here. It continues on the next page.");
     }
     Ok(Page::new("Sagas")
         .with(search_form(
@@ -135,7 +135,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let (tone, manual) = match one.by_hand {
         true => (
             if tone == "bad" { tone } else { "hand" },
-            " An operator settled part of it by hand.",
+            " An operator settled part of it manually.",
         ),
         false => (tone, ""),
     };
@@ -172,7 +172,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
                 })
                 .table(
                     rows("", REMEMBERED, "remembered"),
-                    "None that answered remembers a step.",
+                    "No participant that answered remembers a step.",
                 )
         }
         _ => Section::new(""),

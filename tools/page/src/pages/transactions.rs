@@ -78,11 +78,11 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     let mut fields = fields();
     fields.extend([
         Field::new("state", "State").one_of(STATES),
-        Field::new("reason", "Reason of abort"),
+        Field::new("reason", "Abort reason"),
     ]);
     let found = Section::new("").table(
         page.transactions.iter().map(shown),
-        nothing(&page.next_page_token, "No transaction fits."),
+        nothing(&page.next_page_token, "No transaction matches."),
     );
     Ok(Page::new("Transactions")
         .with(search_form(visit, fields))
@@ -102,12 +102,14 @@ pub(super) fn outlook(one: &View) -> String {
         }
         _ if names.is_empty() => String::new(),
         TransactionState::Preparing => {
-            format!("Waits for the vote of {names}. Without it, it aborts by itself at its deadline.")
+            format!(
+                "Waits for the vote of {names}. Without that vote, the transaction aborts by itself at its deadline."
+            )
         }
         TransactionState::Committing => {
             format!("Committed. It finishes when {names} can answer again, unless retries are paused.")
         }
-        _ => format!("Aborted. It may be held until {names} can confirm that."),
+        _ => format!("Aborted. Its holds may remain until {names} can confirm the abort."),
     }
 }
 
@@ -146,7 +148,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let mut timeline = Section::new("Timeline").with(drawing::transaction(&seen, &one));
     if seen.timeline_is_partial {
         timeline = timeline
-            .text("Earlier times are not kept: the coordinator restarted, or 1,024 others have ended since.");
+            .text("Earlier times are not kept: the coordinator restarted, or 1,024 other transactions have ended since.");
     }
     Ok(page
         .with(
@@ -184,7 +186,7 @@ fn head(visit: &Visit, seen: &DescribeTransactionResponse, one: &View, item: &Va
     if cells::is_manual(item) {
         let is_mismatch = one.branches.iter().any(|branch| branch.damage == Some(true));
         let mismatch = if is_mismatch {
-            " That differs from the decision."
+            " This is a heuristic mismatch: it differs from the coordinator's decision."
         } else {
             ""
         };
@@ -194,7 +196,7 @@ fn head(visit: &Visit, seen: &DescribeTransactionResponse, one: &View, item: &Va
             states::explain("heuristic", &cell(&item["heuristic"])).1
         );
         links = links
-            .and(Piece::link("Open cases", "/heuristics"))
+            .and(Piece::link("Open heuristics", "/heuristics"))
             .and(Piece::link("Compare the books", "/books"));
     }
     let paused = (!seen.paused_by.is_empty())

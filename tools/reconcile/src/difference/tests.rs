@@ -59,7 +59,7 @@ fn each_difference_comes_with_the_transfer_that_settles_it_if_there_is_one() {
         one.settle_by(one.correction(1).unwrap(), "");
         assert_eq!(one.next, expected, "{}", one.detail);
     }
-    assert!(missing(None, 0, true).detail.contains("its caller does"));
+    assert!(missing(None, 0, true).detail.contains("ask its caller"));
     assert!(missing(None, 0, false).detail.contains("name its other ledgers"));
 }
 

@@ -152,7 +152,7 @@ impl KafkaSource {
                 let id = format!("{:.100}/{partition}/{first}-{last}", self.topic.name);
                 let why = format!(
                     "Kafka deleted the offsets {first} to {last} of partition {partition} before this group read them; \
-                     publish their events again, raise the topic's retention, and drop this letter"
+                     publish their events again, raise the topic's retention, and drop this dead letter"
                 );
                 self.add_letter(stand_in("DeletedKafkaMessages", id, &[]), why);
             } else if first > 0 {

@@ -17,8 +17,7 @@ const RESERVED: &str = "bootstrap.servers metadata.broker.list acks request.requ
     delivery.timeout.ms retries message.send.max.retries transactional.id delivery.report.only.error batch.num.messages \
     group.id enable.auto.commit auto.commit.enable auto.offset.reset enable.partition.eof isolation.level";
 
-pub(super) const REBUILD: &str = "TLS, SCRAM, gzip and zstd need the covenant of the package or the image, \
-    or one that was built with `--features kafka-full`";
+pub(super) const REBUILD: &str = "TLS, SCRAM, gzip and zstd need the covenant binary from the package or the container image, or one built with `--features kafka-full`";
 
 type Properties = BTreeMap<String, String>;
 

@@ -60,14 +60,14 @@ impl Entry {
         });
         let kept = &raw[..raw.len().min(KEPT_BYTES)];
         let cut = if kept.len() < raw.len() {
-            ", cut short here"
+            " (only its beginning is kept)"
         } else {
             ""
         };
         let malformed = checked
             .as_ref()
             .err()
-            .map(|why| format!("{place} is no valid event{cut}: {why}"));
+            .map(|why| format!("{place} is not a valid event{cut}: {why}"));
         let event = checked.unwrap_or_else(|_| CommittedEvent {
             id: format!("malformed-{place}/1"),
             time: Some(SystemTime::now().into()),

@@ -110,7 +110,7 @@ impl Session {
                 // The check cannot know this: managed servers grant replication through roles of their own.
                 Some(&SqlState::INSUFFICIENT_PRIVILEGE) if self.purpose == Purpose::Slot => {
                     unusable(format!(
-                        "{error}; for a slot a relay needs the attribute REPLICATION and CREATE on the database"
+                        "{error}; to use a slot, the relay's role needs the attribute REPLICATION and the privilege CREATE on the database"
                     ))
                 }
                 _ => Error::Again(error.to_string()),

@@ -87,7 +87,7 @@ impl SlotSource {
         if !has("has_publication") {
             if has("has_slot") {
                 return Err(unusable(format!(
-                    "the slot {slot} was not created by a relay of this database, and its reader would lose data; \
+                    "the slot {slot} was not created by a relay of this database, and its current reader would lose data if the relay used it; \
                      choose another name"
                 )));
             }
@@ -106,7 +106,7 @@ impl SlotSource {
             tracing::warn!("{waits}");
             let create = "SELECT FROM pg_create_logical_replication_slot($1, 'pgoutput')";
             session.query(create, &[slot]).await?;
-            tracing::info!("the slot {slot} is created: services can emit to it");
+            tracing::info!("the slot {slot} is created, so services can emit to it");
         }
         let mark = format!("COMMENT ON PUBLICATION covenant_{slot} IS 'covenant relay has created its slot'");
         session.query(&mark, &[]).await.map(drop)

@@ -37,7 +37,7 @@ impl Database {
             })
         };
         let way = "name the service's SQLite file; the relay must be allowed to write it and its directory";
-        open().map_err(|error| unusable(format!("{path:?} does not open: {error}; {way}")))
+        open().map_err(|error| unusable(format!("{path:?} cannot be opened: {error}; {way}")))
     }
 
     /// Tells whether this relay has the lock.
