@@ -112,8 +112,8 @@ fn value(of: &str, column: &Column, item: &Value) -> Line {
         ("difference", "transaction_id") if cell(&item["kind"]).starts_with("SAGA_") => id("/saga"),
         (_, "transaction_id") => id("/transaction"),
         (_, "saga_id") => id("/saga"),
+        ("remembered", "id") | (_, "xid" | "serial" | "lineage") => Piece::Id(text, String::new()),
         (_, "id" | "event_id") => id("/event"),
-        (_, "xid" | "serial" | "lineage") => Piece::Id(text, String::new()),
         (_, "participant") | ("participant", "name") => {
             Piece::link(&text, href("/participant", &[("name", &text)]))
         }

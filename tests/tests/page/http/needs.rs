@@ -99,6 +99,10 @@ async fn sagas_that_are_stuck_alike_share_a_card_and_show_their_input() -> Resul
     let one = anne.get("/saga?id=S1").await?;
     contains(&one, &["credit bob", "&#60;b&#62;12A", "<li class=\"bad\">stuck"])?;
     ensure!(!one.contains("<b>") && !one.contains("in progress:"), "{one}");
+    ensure!(
+        !one.contains("/event?"),
+        "a step's id is linked as an event: {one}"
+    );
     Ok(())
 }
 

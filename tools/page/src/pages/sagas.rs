@@ -171,7 +171,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
                     section.text(&format!("No answer from {who}."))
                 })
                 .table(
-                    rows("", REMEMBERED, "remembered"),
+                    rows("remembered", REMEMBERED, "remembered"),
                     "No participant that answered remembers a step.",
                 )
         }
