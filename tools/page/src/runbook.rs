@@ -92,3 +92,53 @@ fn marked(text: &str) -> Option<(Piece, &str)> {
     };
     Some((piece, rest))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The codes and alerts in the runbook's headings and first columns. The end-to-end tests under `monitoring` check
+    /// that these are all the codes and alerts there are.
+    fn codes() -> Vec<&'static str> {
+        let entries = TEXT
+            .lines()
+            .filter_map(|line| line.strip_prefix("### ").or(line.strip_prefix("| ")));
+        let names = entries
+            .filter_map(|entry| entry.split(" | ").next())
+            .flat_map(|names| names.split(", "));
+        let is_code = |name: &&str| {
+            let is_capitals = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+            (name.len() > 2 && is_capitals) || (name.starts_with("Covenant") && !name.contains(' '))
+        };
+        names.map(|name| name.trim_matches('`')).filter(is_code).collect()
+    }
+
+    /// The headings and alerts that the source of the pages names.
+    fn named_by_pages() -> Vec<String> {
+        let mut names = Vec::new();
+        for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/pages")).unwrap() {
+            let source = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            let pieces = Vec::from_iter(source.split('"'));
+            let is_named =
+                |pair: &&[&str]| pair[0].ends_with("runbook::link(") || pair[1].starts_with("Covenant");
+            names.extend(pieces.windows(2).filter(is_named).map(|pair| pair[1].to_owned()));
+        }
+        names
+    }
+
+    #[test]
+    fn the_link_for_each_code_leads_to_a_section_that_names_it() {
+        let html = page().to_string();
+        let resolves = |name: &str| {
+            let heading = format!("<h2 id=\"{}\">", address(name).trim_start_matches("/runbook#"));
+            let section = html.split("<section>").find(|section| section.contains(&heading));
+            section.is_some_and(|section| section.contains(name))
+        };
+        let (mut names, named) = (codes(), named_by_pages());
+        assert!(names.len() > 200 && named.len() > 10, "{names:?} {named:?}");
+        names.extend(named.iter().map(String::as_str));
+        names.retain(|name| !resolves(name));
+        assert!(names.is_empty(), "no link leads to {names:?}");
+        assert!(!resolves("NO_SUCH_CODE"));
+    }
+}

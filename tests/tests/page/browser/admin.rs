@@ -1,10 +1,11 @@
 //! Runs the admin commands for transactions, sagas and consumers. The others are run in `situations`.
 
-use covenant_tests::relay::{event, has_letters, publish};
+use covenant_tests::relay::{Webhook, event, has_letters, publish};
 use covenant_tests::rogue::{Rogue, with_rogue};
 
 use super::looks::inspect;
 use super::*;
+use crate::page::troubles::{FEE, relay, saga};
 
 #[tokio::test]
 async fn admin_commands_for_transactions_sagas_and_consumers_take_effect() -> Result<()> {

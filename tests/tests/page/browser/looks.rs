@@ -1,11 +1,9 @@
 //! Reads every page as an operator and as a viewer, and checks accessibility, layout, the keyboard and live updates.
 
-use covenant_tests::relay::{event, has_letters, publish};
 use serde_json::json;
 
 use super::*;
-
-const MARKUP: &str = "\"'><x-injected>&lt;";
+use crate::page::troubles::{MARKUP, troubled};
 
 /// Each page of [`troubled`], and what it must show. An asterisk stands for [`MARKUP`].
 const PAGES: &str = "\
@@ -33,60 +31,6 @@ const PAGES: &str = "\
 /runbook | Waiting is always safe
 /states | UNKNOWN
 /participant?name=nobody | Not found";
-
-/// Over TLS: a dead letter, a stuck and an undone saga, a drained ledger, and T100 in doubt at one that is cut off.
-async fn troubled() -> Result<Cluster> {
-    let mut plan = Plan::new()?
-        .with_tls()?
-        .crash_at(Who::LedgerB, "p.vote.sent:T100");
-    for (name, url) in [(LEDGER_A, plan.ledger_a.url()), (LEDGER_B, plan.ledger_b.url())] {
-        plan.coordinator = plan
-            .coordinator
-            .argument(format!("--page-participant={name}={url}"));
-    }
-    let notifications = plan.pki().0.with_file_name("notifications.db");
-    let notifications = format!("--page-notifications={}", notifications.display());
-    plan.coordinator = plan
-        .coordinator
-        .argument("--page=127.0.0.1:0")
-        .argument(notifications);
-    plan.pki().issue("operator anne --token")?;
-    plan.pki().issue("viewer vera --token")?;
-    let (mut cluster, hook) = (plan.start().await?, Webhook::start("http", "*=422").await?);
-    publish(&cluster, MARKUP, &[event(MARKUP, 200)]).await?;
-    let relay = relay(&cluster, &hook).spawn()?;
-    has_letters(&cluster, "mail", &format!("{MARKUP}/1=Dead"))
-        .await
-        .with_context(|| relay.tail())?;
-    crate::page::undeliverable(&cluster).await?;
-    saga(
-        &cluster,
-        "order-1",
-        &format!("{FEE}, must-succeed: true"),
-        "STUCK",
-    )
-    .await?;
-    saga(&cluster, "order-2", &format!("{FEE}, undo: none"), "COMPENSATED").await?;
-    cluster
-        .commits(&Transfer::new("0123456789abcdef".repeat(4), 1).completed())
-        .await?;
-    cluster.commits(&Transfer::new("T100", 100_000)).await?;
-    cluster.ledger_b.died_at("p.vote.sent").await?;
-    // No coordinator answers at that address.
-    cluster.ledger_b = cluster
-        .ledger_b
-        .launch()
-        .plain()
-        .joining(&cluster.ledger_a.url())
-        .start()
-        .await?;
-    cluster
-        .covenant("participant drain ledger-a --yes")
-        .args(["--reason", MARKUP])
-        .exits(0)
-        .await?;
-    Ok(cluster)
-}
 
 /// Checks the open page on each screen. With `SCREENSHOTS=DIR`, it also saves pictures of it there.
 pub(super) async fn inspect(browser: &Browser) -> Result<()> {

@@ -6,13 +6,9 @@ mod situations;
 
 use covenant_tests::browser::Browser;
 use covenant_tests::prelude::*;
-use covenant_tests::relay::{SECRET, Webhook};
 
 const DONE: &str = "Done, in the name of anne";
 const MANUAL: &str = "Decided manually, in the name of anne";
-
-/// A saga's last step, which ledger B refuses until bob has 9,000.00.
-const FEE: &str = "do: {transfer: {from: ledger-b/bob, to: ledger-a/alice, amount: 900000}}";
 
 /// Signs in to a page that runs beside the cluster.
 async fn visit(browser: &Browser, cluster: &Cluster) -> Result<Process> {
@@ -41,31 +37,4 @@ async fn run_command(browser: &Browser, way: &str, typed: &str, result: &str) ->
 async fn finds(browser: &Browser, way: &str, texts: &[&str]) -> Result<()> {
     browser.go(way).await?;
     browser.sees(texts).await
-}
-
-/// Starts a saga that pays bob and then takes one more step, and waits until it is in this state.
-async fn saga(cluster: &Cluster, id: &str, step: &str, state: &str) -> Result<()> {
-    let pay = "do: {transfer: {from: ledger-a/alice, to: ledger-b/bob, amount: 100}}, \
-               undo: {transfer: {from: ledger-b/bob, to: ledger-a/alice, amount: 100}}";
-    let file = cluster.directory().join("saga.yaml");
-    std::fs::write(
-        &file,
-        format!("owner: finance\nsteps: [{{name: pay, {pay}}}, {{name: fee, {step}}}]"),
-    )?;
-    cluster
-        .covenant("saga start")
-        .args(["--id", id])
-        .arg(file)
-        .await?;
-    let get = async || cluster.covenant("saga get -o json").arg(id).await?.json();
-    eventually(async || get().await?.has(&format!("state={state} steps.0.do.state=DONE"))).await
-}
-
-fn relay(cluster: &Cluster, hook: &Webhook) -> Cmd {
-    let relay = cluster
-        .covenant("relay --consumer mail")
-        .args(["--to", &hook.url]);
-    relay
-        .env("COVENANT_WEBHOOK_SECRET", SECRET)
-        .env("NO_PROXY", "127.0.0.1")
 }

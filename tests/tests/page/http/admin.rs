@@ -148,7 +148,7 @@ async fn a_hand_over_is_done_only_if_that_standby_owns_the_log() -> Result<()> {
 async fn resets_and_notifications_change_only_what_was_shown() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (_page, anne) = beside(&cluster).await?;
-    crate::page::undeliverable(&cluster).await?;
+    crate::page::troubles::undeliverable(&cluster).await?;
     for (id, command, done) in [
         ("F", "consumer-reset&consumer=notify&to=newest", "at position 1:"),
         ("G", "notification-settle&id=E/1&channel=push", "Decided manually"),

@@ -2,6 +2,7 @@
 
 mod access;
 mod admin;
+mod links;
 mod needs;
 mod views;
 
@@ -26,18 +27,19 @@ impl Person {
         })
     }
 
-    /// The heads of all answers and the last body; the last status must be this one.
-    async fn ask(&self, status: u16, path: &str, flags: &str) -> Result<String> {
+    /// The heads of all answers, the last body, and the last status.
+    async fn fetch(&self, path: &str, flags: &str) -> Result<String> {
         let mut curl = program("curl -sSiL --noproxy * -b jar -c jar -w %{http_code}").dir(&self.cookies);
         if self.authority.exists() {
             curl = curl.arg("--cacert").arg(&self.authority);
         }
-        let text = curl
-            .words(flags)
-            .arg(format!("{}{path}", self.url))
-            .exits(0)
-            .await?
-            .stdout;
+        let curl = curl.words(flags).arg(format!("{}{path}", self.url));
+        Ok(curl.exits(0).await?.stdout)
+    }
+
+    /// As [`Self::fetch`], but the last status must be this one.
+    async fn ask(&self, status: u16, path: &str, flags: &str) -> Result<String> {
+        let text = self.fetch(path, flags).await?;
         ensure!(
             text.trim().ends_with(&status.to_string()),
             "{path} {flags}: {text}"

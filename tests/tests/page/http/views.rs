@@ -1,4 +1,4 @@
-//! Searches, paging, users' text and links.
+//! Searches, paging and users' text.
 
 use jiff::Timestamp;
 
@@ -73,19 +73,5 @@ async fn lists_come_in_pages_and_markup_stays_text() -> Result<()> {
         .flatten()
         .filter_map(|one| one["decided"].as_u64());
     ensure!(decided.sum::<u64>() == 62, "{recent}");
-    Ok(())
-}
-
-#[tokio::test]
-async fn every_page_of_the_menu_answers_and_its_runbook_links_resolve() -> Result<()> {
-    let (_cluster, anne) = served().await?;
-    let runbook = anne.get("/runbook").await?;
-    let mut anchors = values(&runbook, "href=\"#");
-    for path in values(&runbook, "<li><a href=\"") {
-        anchors.extend(values(&anne.get(&path).await?, "href=\"/runbook#"));
-    }
-    ensure!(anchors.contains(&"participant_away".to_owned()));
-    anchors.retain(|anchor| !runbook.contains(&format!("id=\"{anchor}\"")));
-    ensure!(anchors.is_empty(), "{anchors:?}");
     Ok(())
 }
