@@ -78,7 +78,7 @@ async fn screenshots() -> Result<Value> {
         send("--id order-7731 --amount 12950")?,
     ];
     browser
-        .sees(&["rent-0412", "order-7731", "PREPARED", "away"])
+        .sees(&["rent-0412", "order-7731", "PREPARED", "disconnected"])
         .await?;
     let files = ["overview", "transaction"].map(|name| format!("docs/operating/{name}.png"));
     for (file, way, scheme) in [(&files[0], "Overview", "light"), (&files[1], "rent-0412", "dark")] {
