@@ -11,7 +11,7 @@ use covenant_client::v1::{DrainOrder, OperateRequest, operate_request::Order};
 use covenant_kit::object::Object;
 use covenant_kit::table::column;
 use covenant_operator::orders::{self, Terms};
-pub(crate) use covenant_operator::orders::{PATIENCE as COMMAND_TIMEOUT, consequences};
+pub(crate) use covenant_operator::orders::{COMMAND_TIMEOUT, consequences};
 
 use crate::args::{EndpointArgs, READ_TIMEOUT, tx_command};
 use crate::exit::{Exit, Failure};

@@ -19,4 +19,5 @@ use std::time::Duration;
 pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The former name of [`READ_TIMEOUT`].
+#[deprecated(note = "use `READ_TIMEOUT`")]
 pub const READ_PATIENCE: Duration = READ_TIMEOUT;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use covenant_client::v1::{ListTransactionsRequest, ListUndecidableRequest, UndecidableBranch};
 use covenant_client::{Client, Error, View};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 
 use crate::{search, view};
 
@@ -53,7 +53,7 @@ pub async fn page(
         page_token: token.unwrap_or_default().to_owned(),
         participant: request.participant.clone(),
     };
-    let found = match client.operators().undecidable(&asked, READ_PATIENCE).await {
+    let found = match client.operators().undecidable(&asked, READ_TIMEOUT).await {
         Err(Error::WrongServer { .. }) => {
             return Ok(Page {
                 is_partial: true,

@@ -11,12 +11,16 @@ use covenant_client::v1::{
 use covenant_client::{Branch, Client, Error, Link, from_timestamp, to_timestamp, unix_now};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::parse::{self, AccountPath, CLEARING};
-use covenant_kit::{READ_PATIENCE, operation};
+use covenant_kit::{READ_TIMEOUT, operation};
 
 use crate::search;
 
 /// How long an admin command is retried.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The former name of [`COMMAND_TIMEOUT`].
+#[deprecated(note = "use `COMMAND_TIMEOUT`")]
+pub const PATIENCE: Duration = COMMAND_TIMEOUT;
 
 /// The default rate of an admin command for many transactions, in transactions per second.
 pub const PACE: u32 = 100;
@@ -61,7 +65,7 @@ pub async fn etag(client: &Client, order: &Order) -> Result<String, Failure> {
     let operators = client.operators();
     Ok(match order {
         Order::Abort(id) | Order::Retry(id) | Order::Pause(id) | Order::Resume(id) => {
-            operators.describe(id, READ_PATIENCE).await?.etag
+            operators.describe(id, READ_TIMEOUT).await?.etag
         }
         Order::Drain(DrainOrder { participant })
         | Order::Undrain(DrainOrder { participant })
@@ -72,7 +76,7 @@ pub async fn etag(client: &Client, order: &Order) -> Result<String, Failure> {
         }
         _ => {
             operators
-                .status(Duration::from_secs(60), READ_PATIENCE)
+                .status(Duration::from_secs(60), READ_TIMEOUT)
                 .await?
                 .etag
         }
@@ -162,7 +166,7 @@ pub async fn next_owner<T>(
     let operators = Client::with_link(link.clone().on_retry(|_| ())).operators();
     let next = async {
         loop {
-            let status = operators.status(Duration::from_secs(60), READ_PATIENCE).await;
+            let status = operators.status(Duration::from_secs(60), READ_TIMEOUT).await;
             match status.ok().and_then(|status| status.cluster) {
                 Some(now) if now.term > term => return now,
                 _ => tokio::time::sleep(POLL_PERIOD).await,

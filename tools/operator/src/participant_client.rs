@@ -9,7 +9,7 @@ use covenant_proto::v1::{
     ResolveBranchRequest, ResolveBranchResponse,
 };
 
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::exit::Failure;
 
 /// How long a manual decision may take: the coordinator is given time to answer, and the record is forced.
@@ -29,7 +29,7 @@ pub async fn branches(link: &Link, page_size: u32, page_token: &str) -> Result<L
                 .await
         }
     };
-    Ok(link.ask(READ_PATIENCE, call).await?.into_inner())
+    Ok(link.ask(READ_TIMEOUT, call).await?.into_inner())
 }
 
 /// Fails if the participant at `url` is not called `name`. A participant without the admin service passes.

@@ -8,7 +8,7 @@ use covenant_client::{Client, Error, Link, Sagas, TransactionPage, View};
 use covenant_codec::ids;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::object::Object;
-use covenant_kit::{READ_PATIENCE, ledger_client, parse};
+use covenant_kit::{READ_TIMEOUT, ledger_client, parse};
 use covenant_proto::ledger::v1::{Hold, ListHoldsResponse};
 use futures_util::future::try_join_all;
 
@@ -34,7 +34,7 @@ pub async fn transactions(
     let mut found = TransactionPage::default();
     loop {
         request.page_size = size - u32::try_from(found.transactions.len()).unwrap_or(size);
-        let mut more = client.search(&request, READ_PATIENCE).await?;
+        let mut more = client.search(&request, READ_TIMEOUT).await?;
         // An older coordinator ignores this filter.
         more.transactions
             .retain(|one| one.transaction_id.contains(&request.id_contains));
@@ -70,7 +70,7 @@ pub async fn sagas(
 ) -> Result<v1::ListSagasResponse, Error> {
     let (began, mut sagas) = (Instant::now(), Vec::new());
     loop {
-        let mut page = client.list(&request, READ_PATIENCE).await?;
+        let mut page = client.list(&request, READ_TIMEOUT).await?;
         request.page_size = request.page_size.saturating_sub(page.sagas.len() as u32);
         sagas.append(&mut page.sagas);
         if request.page_size == 0 || page.next_page_token.is_empty() || began.elapsed() >= budget {
@@ -82,12 +82,12 @@ pub async fn sagas(
 
 /// The participant with this name.
 pub async fn participant(client: &Client, name: &str) -> Result<Participant, Failure> {
-    if let Some(found) = client.operators().participant(name, READ_PATIENCE).await? {
+    if let Some(found) = client.operators().participant(name, READ_TIMEOUT).await? {
         return Ok(found);
     }
     // The hint is not worth a second failure.
     let known = client
-        .participants(1_000, "", READ_PATIENCE)
+        .participants(1_000, "", READ_TIMEOUT)
         .await
         .unwrap_or_default();
     let hint = parse::near_miss(name, known.participants.iter().map(|one| &*one.name));
@@ -101,9 +101,9 @@ pub async fn participant(client: &Client, name: &str) -> Result<Participant, Fai
 /// The dead letters of one consumer, or of all.
 pub async fn letters(client: &Client, only: Option<&str>) -> Result<Vec<Object>, Error> {
     let (feed, mut rows) = (client.feed(), Vec::new());
-    for one in feed.get(READ_PATIENCE).await?.consumers {
+    for one in feed.get(READ_TIMEOUT).await?.consumers {
         if one.dead_letters > 0 && only.is_none_or(|name| name == one.name) {
-            let letters = feed.dead_letters(&one.name, READ_PATIENCE).await?.into_iter();
+            let letters = feed.dead_letters(&one.name, READ_TIMEOUT).await?.into_iter();
             rows.extend(letters.map(|letter| view::event::letter(&one.name, letter)));
         }
     }
@@ -112,7 +112,7 @@ pub async fn letters(client: &Client, only: Option<&str>) -> Result<Vec<Object>,
 
 /// The event ids of a consumer's DEAD letters; it fails if there are none.
 pub async fn dead_ids(client: &Client, consumer: &str) -> Result<Vec<String>, Failure> {
-    let mut letters = client.feed().dead_letters(consumer, READ_PATIENCE).await?;
+    let mut letters = client.feed().dead_letters(consumer, READ_TIMEOUT).await?;
     letters.retain(|letter| letter.state() == v1::DeadLetterState::Dead);
     if letters.is_empty() {
         let why = format!("{consumer} has no DEAD letter");
@@ -131,7 +131,7 @@ pub async fn in_doubt(client: &Client, transactions: &[View], participant: Optio
     for some in transactions.chunks(DESCRIBED_AT_ONCE) {
         let asked = some
             .iter()
-            .map(|one| operators.describe(&one.transaction_id, READ_PATIENCE));
+            .map(|one| operators.describe(&one.transaction_id, READ_TIMEOUT));
         // The list matters most when the coordinator is in trouble, so it is shown without amounts then.
         let described = try_join_all(asked.filter(|_| is_answering))
             .await

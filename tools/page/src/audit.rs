@@ -1,7 +1,7 @@
 //! Reads the audit of the coordinator or of a participant.
 
 use covenant_client::v1::{self, AuditEntry};
-use covenant_kit::{READ_PATIENCE, ledger_client};
+use covenant_kit::{READ_TIMEOUT, ledger_client};
 
 use crate::Result;
 use crate::session::Session;
@@ -17,7 +17,7 @@ pub(crate) async fn entries(
     let operators = session.client.operators();
     Ok(match at {
         Some(name) => ledger_client::audit(session.participant(name)?, from, page_size).await?,
-        None => operators.audit(&request, READ_PATIENCE).await?.entries,
+        None => operators.audit(&request, READ_TIMEOUT).await?.entries,
     })
 }
 

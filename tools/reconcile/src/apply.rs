@@ -11,7 +11,7 @@ use covenant_client::{Branch, Client, Error, Outcome, RefusalKind, Transaction, 
 use covenant_kit::output::say;
 use covenant_kit::progress::Progress;
 use covenant_kit::table::{Column, Table, cell, column, joined};
-use covenant_kit::{READ_PATIENCE, ledger_client};
+use covenant_kit::{READ_TIMEOUT, ledger_client};
 use covenant_proto::ledger::v1::{Direction, Leg};
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -312,7 +312,7 @@ pub async fn close_heuristics(
                 participant: one.participant.clone(),
             })),
         };
-        match client.operators().operate(&request, READ_PATIENCE).await {
+        match client.operators().operate(&request, READ_TIMEOUT).await {
             Ok(_) => closed += 1,
             Err(Error::Refused(refusal)) => say(&format!(
                 "the heuristic of {} stays open: {}",

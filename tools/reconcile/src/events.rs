@@ -12,7 +12,7 @@ use covenant_client::v1::{
     SubscribeRequest,
 };
 use covenant_client::{Client, Error, UnixMillis, View, from_timestamp, to_timestamp, unix_now};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::exit::Failure;
 use covenant_kit::progress::Progress;
 use covenant_notify::{CHANNELS, EVENT_TYPE, Notification, State, Store};
@@ -110,13 +110,13 @@ impl<'a> Comparison<'a> {
             }),
         };
         let feed = client.feed();
-        let (mut position, end) = (0, feed.get(READ_PATIENCE).await?.newest);
-        let mut stream = feed.subscribe(&request, READ_PATIENCE).await?;
+        let (mut position, end) = (0, feed.get(READ_TIMEOUT).await?.newest);
+        let mut stream = feed.subscribe(&request, READ_TIMEOUT).await?;
         while position < end {
             let frame = match stream.next().await {
                 // Expiry overtook this reader, so continue at the oldest remaining event.
                 Err(Error::Refused(refusal)) if refusal.reason == "EVENTS_EXPIRED" => {
-                    stream = feed.subscribe(&request, READ_PATIENCE).await?;
+                    stream = feed.subscribe(&request, READ_TIMEOUT).await?;
                     continue;
                 }
                 frame => frame?,
@@ -132,7 +132,7 @@ impl<'a> Comparison<'a> {
             position = frame.position;
             self.progress.show(&format!("{} events read", self.counts.events));
         }
-        let kept = feed.get(READ_PATIENCE).await?;
+        let kept = feed.get(READ_TIMEOUT).await?;
         Ok(match (kept.expired, kept.oldest) {
             (0, _) => 0,
             // Only expiry by age can empty a feed.
@@ -171,7 +171,7 @@ impl<'a> Comparison<'a> {
             is_ledger && branch.state() != BranchState::ReadOnly && !only_reserves
         };
         loop {
-            let page = client.search(&request, READ_PATIENCE).await?;
+            let page = client.search(&request, READ_TIMEOUT).await?;
             let is_asked = |view: &View| {
                 millis(view.decided) >= self.since
                     && !is_correction(&view.transaction_id)

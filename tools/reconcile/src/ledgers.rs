@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use covenant_client::{Error, Link, Operators, UnixMillis, View, from_timestamp};
 use covenant_codec::ids;
 use covenant_kit::progress::Progress;
-use covenant_kit::{READ_PATIENCE, ledger_client};
+use covenant_kit::{READ_TIMEOUT, ledger_client};
 use covenant_proto::ledger::v1::{Attempt, Effect, Movement};
 use covenant_rules::Xid;
 
@@ -36,7 +36,7 @@ pub(crate) async fn known(
 ) -> Result<Vec<View>, Error> {
     let mut known = Vec::new();
     for ids in Vec::from_iter(ids).chunks(LOOKED_UP) {
-        known.extend(operators.find(ids.to_vec(), READ_PATIENCE).await?);
+        known.extend(operators.find(ids.to_vec(), READ_TIMEOUT).await?);
     }
     Ok(known)
 }

@@ -6,7 +6,7 @@ use covenant_client::v1::{
     ListSagasRequest, Outcome, Saga, SagaState, StepKind, StepRun, StepState, StepStatus,
 };
 use covenant_client::{Client, Error, View, from_timestamp};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::parse::quoted;
 use covenant_kit::progress::Progress;
 
@@ -18,7 +18,7 @@ use crate::scan::{MAX_DIFFERENCES, Report, known};
 pub async fn reconcile_sagas(client: &Client, endpoint: &str, report: &mut Report) -> Result<(), Error> {
     let (mut request, progress) = (ListSagasRequest::default(), Progress::default());
     while !report.is_cut {
-        let page = match client.sagas().list(&request, READ_PATIENCE).await {
+        let page = match client.sagas().list(&request, READ_TIMEOUT).await {
             Err(Error::WrongServer { .. }) => break,
             page => page?,
         };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use covenant_client::v1::{self, HeuristicStatus, ListTransactionsRequest, Outcome};
 use covenant_client::{Client, Error, Operators, UnixMillis, View, from_timestamp, unix_now};
 use covenant_codec::ids;
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::ledger_client;
 use covenant_kit::progress::Progress;
 use covenant_proto::ledger::v1::{Effect, Hold};
@@ -74,8 +74,8 @@ pub async fn reconcile_uncut(
     since: Option<UnixMillis>,
 ) -> Result<Report, Error> {
     let operators = client.operators();
-    let home = operators.status(READ_PATIENCE, READ_PATIENCE).await?.lineage;
-    let heuristics = operators.all_heuristics(READ_PATIENCE).await?.into_iter();
+    let home = operators.status(READ_TIMEOUT, READ_TIMEOUT).await?.lineage;
+    let heuristics = operators.all_heuristics(READ_TIMEOUT).await?.into_iter();
     let heuristics = heuristics.filter(|one| one.damage != Some(false));
     let heuristics =
         heuristics.filter_map(|one| Some(((ids::from_xid(one.xid?), one.participant.clone()), one)));
@@ -307,8 +307,8 @@ impl Scan<'_> {
     /// Whether the coordinator, and the ledger's session if it has one, are old enough to have settled every old hold.
     async fn is_steady(&self, ledger: &Ledger) -> Result<bool, Error> {
         let is_old = |time: Option<UnixMillis>| time.is_some_and(|time| time + CLOCKS_MS < unix_now());
-        let status = self.operators.status(READ_PATIENCE, READ_PATIENCE).await?;
-        let participant = self.operators.participant(&ledger.name, READ_PATIENCE).await?;
+        let status = self.operators.status(READ_TIMEOUT, READ_TIMEOUT).await?;
+        let participant = self.operators.participant(&ledger.name, READ_TIMEOUT).await?;
         let joined = participant.and_then(|participant| participant.joined_since);
         let is_joined_lately = joined.is_some_and(|joined| !is_old(from_timestamp(&joined)));
         Ok(is_old(status.started.as_ref().and_then(from_timestamp)) && !is_joined_lately)
@@ -322,7 +322,7 @@ impl Scan<'_> {
         };
         // A cut does not end this scan, because the corrections that must run first may be the last to be found.
         loop {
-            let page = self.client.search(&request, READ_PATIENCE).await?;
+            let page = self.client.search(&request, READ_TIMEOUT).await?;
             let is_committed = |view: &&View| view.outcome() == Outcome::Committed;
             let views: Vec<&View> = page.transactions.iter().filter(is_committed).collect();
             let committed = Committed::read(&self.client, self.ledgers, &views).await?;

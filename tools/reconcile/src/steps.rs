@@ -2,7 +2,7 @@
 
 use covenant_client::v1::{Saga, SagaDefinition, SagaProblem, StepState, StepWork};
 use covenant_client::{Client, Error, RefusalKind};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_proto::ledger::v1::Leg;
 
 use crate::legs;
@@ -40,7 +40,7 @@ pub(crate) struct Known {
 impl Known {
     /// `None` if the coordinator does not know this saga, or is too old to have any.
     pub(crate) async fn get(client: &Client, saga_id: &str) -> Result<Option<Self>, Error> {
-        match client.sagas().get(saga_id, READ_PATIENCE).await {
+        match client.sagas().get(saga_id, READ_TIMEOUT).await {
             Ok((saga, definition)) => Ok(Some(Self { saga, definition })),
             Err(Error::WrongServer { .. }) => Ok(None),
             // An id that is too long for a saga is refused as invalid.

@@ -7,7 +7,7 @@ use covenant_client::v1::{self, SagaOrder, SagaState, StateFilter, operate_feed_
 use covenant_client::{Link, Transaction, Wait, unix_now};
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::table::{cell, joined};
-use covenant_kit::{READ_PATIENCE, parse};
+use covenant_kit::{READ_TIMEOUT, parse};
 use covenant_notify::State;
 use covenant_operator::branches::{self, Action, AtPeer, Row};
 use covenant_operator::{orders, participant_client, search, view};
@@ -93,7 +93,7 @@ pub(super) async fn steps(visit: &Visit) -> Result<Vec<Step>> {
 
 async fn abort(visit: &Visit, id: &str) -> Result<Vec<Step>> {
     let operators = visit.session.client.operators();
-    let seen = operators.describe(id, READ_PATIENCE).await?;
+    let seen = operators.describe(id, READ_TIMEOUT).await?;
     let mut step = Step::new(id, Call::Coordinator(Order::Abort(id.to_owned())), seen.etag);
     let holding = seen.waits.iter().filter(|wait| wait.held_since.is_some());
     let notes = holding.map(|wait| {
@@ -122,7 +122,7 @@ async fn decide(visit: &Visit, decision: v1::Decision) -> Result<(String, Order)
         .session
         .client
         .operators()
-        .quarantined(&request, READ_PATIENCE)
+        .quarantined(&request, READ_TIMEOUT)
         .await?
         .records;
     let id = records
@@ -160,7 +160,7 @@ async fn forget(visit: &Visit) -> Result<Vec<Step>> {
         .session
         .client
         .operators()
-        .all_heuristics(READ_PATIENCE)
+        .all_heuristics(READ_TIMEOUT)
         .await?;
     all.retain(|one| {
         if xid.is_some() {
@@ -284,7 +284,7 @@ async fn at_participant(visit: &Visit, wanted: Option<Action>) -> Result<Vec<Ste
 
 async fn saga(visit: &Visit, order: Option<SagaOrder>) -> Result<Vec<Step>> {
     let (id, step) = (visit.query.get("id"), visit.query.get("step").to_owned());
-    let (seen, _) = visit.session.client.sagas().get(id, READ_PATIENCE).await?;
+    let (seen, _) = visit.session.client.sagas().get(id, READ_TIMEOUT).await?;
     if order.is_none() && ![SagaState::Running, SagaState::Stuck].contains(&seen.state()) {
         let why = "The saga has ended, is already compensating or has passed its pivot, so there is nothing to cancel.";
         return Err(Failure::new(Exit::WrongState, "OTHER_STATE", why));
@@ -319,7 +319,7 @@ async fn notification(visit: &Visit, to: State) -> Result<Vec<Step>> {
 async fn reset(visit: &Visit) -> Result<Vec<Step>> {
     let (session, to) = (&visit.session, asked(&visit.query, "to", orders::place)?);
     let audited = audit::count_entries(session, None).await?.to_string();
-    let to = orders::within_feed(to, session.client.feed().get(READ_PATIENCE).await?.newest)?;
+    let to = orders::within_feed(to, session.client.feed().get(READ_TIMEOUT).await?.newest)?;
     let call = Call::Feed(operate_feed_request::Order::Reset(to));
     Ok(vec![Step::new(visit.query.get("consumer"), call, audited)])
 }

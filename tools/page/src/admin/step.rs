@@ -4,10 +4,10 @@ use covenant_client::v1::cluster_service_client::ClusterServiceClient;
 use covenant_client::v1::{self, operate_feed_request, operate_request};
 use covenant_client::{Link, Outcome, Transaction, bounded, unix_now};
 use covenant_kit::exit::{Exit, Failure};
-use covenant_kit::{READ_PATIENCE, parse};
+use covenant_kit::{READ_TIMEOUT, parse};
 use covenant_notify::{Notification, State};
 use covenant_operator::branches::{self, Action};
-use covenant_operator::orders::{self, PATIENCE, Terms};
+use covenant_operator::orders::{self, COMMAND_TIMEOUT, Terms};
 
 use crate::fields::Fields;
 use crate::session::Session;
@@ -83,7 +83,7 @@ impl Step {
             Call::Coordinator(order) => orders::consequences(
                 &client
                     .operators()
-                    .operate(&terms.request(order), PATIENCE)
+                    .operate(&terms.request(order), COMMAND_TIMEOUT)
                     .await?,
             ),
             Call::Branch(link, branch, action) => vec![branches::send(&link, &branch, action, terms).await?],
@@ -103,20 +103,26 @@ impl Step {
                     request.evidence = field("evidence");
                     request.result = form.map_or("", |form| form.get("result")).to_owned().into();
                 }
-                vec![client.sagas().resolve(&request, PATIENCE).await?.consequence]
+                vec![
+                    client
+                        .sagas()
+                        .resolve(&request, COMMAND_TIMEOUT)
+                        .await?
+                        .consequence,
+                ]
             }
             Call::CancelSaga if dry_run => {
                 vec!["The saga compensates the steps that are done, unless its pivot step may already have run.".to_owned()]
             }
             Call::CancelSaga => {
-                if progress(&client.sagas().get(&self.subject, READ_PATIENCE).await?.0) != self.etag {
+                if progress(&client.sagas().get(&self.subject, READ_TIMEOUT).await?.0) != self.etag {
                     return Err(changed());
                 }
                 let reason = format!("{}: {}", terms.actor, terms.reason);
                 vec![
                     client
                         .sagas()
-                        .cancel(&self.subject, &reason, PATIENCE)
+                        .cancel(&self.subject, &reason, COMMAND_TIMEOUT)
                         .await?
                         .turned_back,
                 ]
@@ -125,7 +131,7 @@ impl Step {
             Call::Transfer(_) | Call::Notification(..) if dry_run => shown,
             Call::Notification(seen, to) => notification(session, &seen, to, terms).await.map(|()| shown)?,
             Call::Transfer(transaction) => {
-                committed(client.execute(&transaction, PATIENCE).await?).map(|()| shown)?
+                committed(client.execute(&transaction, COMMAND_TIMEOUT).await?).map(|()| shown)?
             }
         })
     }
@@ -145,11 +151,11 @@ impl Step {
         };
         let link = session.client.link();
         if terms.dry_run {
-            let answer = link.ask(READ_PATIENCE, call).await?.into_inner();
+            let answer = link.ask(READ_TIMEOUT, call).await?.into_inner();
             let next = answer.successor.unwrap_or_default();
             return Ok(format!("{} at {} takes over.", next.name, next.address));
         }
-        let now = orders::next_owner(link, term, link.order(PATIENCE, call)).await??;
+        let now = orders::next_owner(link, term, link.order(COMMAND_TIMEOUT, call)).await??;
         let said = format!("{} owns the log now, in term {}.", now.answered_by, now.term);
         if now.answered_by == self.subject {
             return Ok(said);
@@ -200,13 +206,13 @@ impl Step {
         let has_changed = match is_reset {
             _ if terms.dry_run => false,
             true => self.was_moved(session).await?,
-            false => orders::changes(&feed.operate(&request, READ_PATIENCE).await?) != shown,
+            false => orders::changes(&feed.operate(&request, READ_TIMEOUT).await?) != shown,
         };
         if has_changed {
             return Err(changed());
         }
         request.validate_only = terms.dry_run;
-        Ok(orders::changes(&feed.operate(&request, PATIENCE).await?))
+        Ok(orders::changes(&feed.operate(&request, COMMAND_TIMEOUT).await?))
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use covenant_client::v1::feed_place::Place;
 use covenant_client::v1::{CommittedEvent, Consumer, FeedPlace, SubscribeRequest};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::exit::{Exit, Failure};
 use covenant_kit::table::cell;
 use covenant_operator::view::event::{EVENTS, LETTERS, event, letter};
@@ -43,7 +43,7 @@ async fn letters(
             for one in consumers {
                 places = places.end..places.end + one.dead_letters as usize;
                 if places.clone().any(&is_shown) {
-                    let all = feed.dead_letters(&one.name, READ_PATIENCE).await?;
+                    let all = feed.dead_letters(&one.name, READ_TIMEOUT).await?;
                     let shown = places.clone().zip(all).filter(|(at, _)| is_shown(*at));
                     rows.extend(shown.map(|(_, dead)| json!(letter(&one.name, dead))));
                     rows.retain(|row| id.is_none_or(|id| row["id"] == id));
@@ -70,11 +70,11 @@ async fn read(visit: &Visit, from: Place, count: usize) -> Result<Vec<CommittedE
         .session
         .client
         .feed()
-        .subscribe(&request, READ_PATIENCE)
+        .subscribe(&request, READ_TIMEOUT)
         .await?;
     let mut events = Vec::new();
     loop {
-        let frame = tokio::time::timeout(READ_PATIENCE, subscription.next()).await;
+        let frame = tokio::time::timeout(READ_TIMEOUT, subscription.next()).await;
         let frame = frame
             .map_err(|_| Failure::new(Exit::Unknown, "UNANSWERED", "The feed did not answer in time."))??;
         events.extend(frame.events);
@@ -86,7 +86,7 @@ async fn read(visit: &Visit, from: Place, count: usize) -> Result<Vec<CommittedE
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<Page> {
-    let feed = visit.session.client.feed().get(READ_PATIENCE).await?;
+    let feed = visit.session.client.feed().get(READ_TIMEOUT).await?;
     let last = visit
         .query
         .parse("page", str::parse::<u64>)?
@@ -134,12 +134,12 @@ fn letter_buttons(visit: &Visit, letter: &Value) -> Line {
 
 pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let (client, id) = (&visit.session.client, visit.query.get("id"));
-    let consumers = client.feed().get(READ_PATIENCE).await?.consumers;
+    let consumers = client.feed().get(READ_TIMEOUT).await?.consumers;
     let letters = letters(visit, &consumers, |_| true, Some(id)).await?;
     let transaction = id.rsplit_once('/').map_or(id, |(transaction, _)| transaction);
     let mut found = letters.first().cloned();
     if found.is_none() {
-        let seen = client.operators().describe(transaction, READ_PATIENCE).await?;
+        let seen = client.operators().describe(transaction, READ_TIMEOUT).await?;
         let decided = seen.transaction.and_then(|one| one.decided).unwrap_or_default();
         let events = read(visit, Place::Time(decided), MAX_SEARCHED).await?;
         if events.len() == MAX_SEARCHED && events.iter().all(|one| one.id != id) {

@@ -1,7 +1,7 @@
 //! Shows participants as the coordinator knows them, and branches as a participant itself has them.
 
 use covenant_client::v1::{BranchState, ListBranchesResponse, LocalBranch, Need};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_operator::view::in_doubt::{AT_PARTICIPANT, at_participant};
 use covenant_operator::view::lists::{DETAILS, PARTICIPANTS, SERVICES, participant, services};
 use covenant_operator::{participant_client, search, view};
@@ -25,7 +25,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
     let status = visit.session.status().await?;
     let client = &visit.session.client;
     let read = async |size, token: String| {
-        let page = client.participants(size, &token, READ_PATIENCE).await?;
+        let page = client.participants(size, &token, READ_TIMEOUT).await?;
         Ok((page.participants, page.next_page_token))
     };
     let mut all = whole(read).await?;

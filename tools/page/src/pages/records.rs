@@ -1,7 +1,7 @@
 //! Lists heuristics, quarantined records, certificates, the audit, differences in the books, and the states.
 
 use covenant_client::v1;
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::table::{Column, cell, column};
 use covenant_operator::view::{self, audit, lists, status};
 use covenant_operator::{orders::is_unjudged, states};
@@ -25,7 +25,7 @@ const CERTIFICATES: &[Column] = &[
 
 pub(super) async fn heuristics(visit: &Visit) -> Result<Page> {
     let operators = visit.session.client.operators();
-    let mut cases = operators.all_heuristics(READ_PATIENCE).await?;
+    let mut cases = operators.all_heuristics(READ_TIMEOUT).await?;
     cases.sort_by_key(|one| (one.damage != Some(true), one.damage.is_some()));
     let (shown, next) = window(visit, cases.len())?;
     let rows = cases[shown].iter().map(|one| {
@@ -70,7 +70,7 @@ pub(super) async fn quarantine(visit: &Visit) -> Result<Page> {
             page_size,
             page_token,
         };
-        let page = operators.quarantined(&request, READ_PATIENCE).await?;
+        let page = operators.quarantined(&request, READ_TIMEOUT).await?;
         Ok((page.records, page.next_page_token))
     };
     let mut records = whole(read).await?;

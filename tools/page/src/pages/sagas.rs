@@ -5,7 +5,7 @@ use std::time::Instant;
 use covenant_client::unix_now;
 use covenant_client::v1::{ListSagasRequest, Saga, SagaProblem, SagaState, StepState};
 use covenant_kit::table::cell;
-use covenant_kit::{READ_PATIENCE, parse};
+use covenant_kit::{READ_TIMEOUT, parse};
 use covenant_operator::states;
 use covenant_operator::view::saga::{self, COLUMNS, HISTORY, OPTIONS, REMEMBERED, STEPS};
 use futures_util::future::try_join_all;
@@ -40,7 +40,7 @@ async fn fits(visit: &Visit, one: &Saga, age_ms: u128) -> Result<bool> {
         return Ok(fits);
     }
     let sagas = visit.session.client.sagas();
-    let steps = sagas.get(&one.saga_id, READ_PATIENCE).await?.1.steps;
+    let steps = sagas.get(&one.saga_id, READ_TIMEOUT).await?.1.steps;
     let mut works = steps
         .iter()
         .flat_map(|step| step.forward.iter().chain(&step.undo));
@@ -63,7 +63,7 @@ async fn search(visit: &Visit, state: Option<SagaState>) -> Result<(Vec<Saga>, S
             page_size: PAGE_SIZE - found.len() as u32,
             page_token: rest.unwrap_or(&token).to_owned(),
         };
-        let mut page = sagas.list(&request, READ_PATIENCE).await?;
+        let mut page = sagas.list(&request, READ_TIMEOUT).await?;
         page.sagas
             .retain(|one| rest.is_none() || one.state() != SagaState::Stuck);
         let fitting = try_join_all(page.sagas.iter().map(|one| fits(visit, one, age.as_millis()))).await?;
@@ -127,7 +127,7 @@ fn mark_halted_steps(saga: &mut Saga) {
 
 pub(super) async fn one(visit: &Visit) -> Result<Page> {
     let id = visit.query.get("id");
-    let (mut one, definition) = visit.session.client.sagas().get(id, READ_PATIENCE).await?;
+    let (mut one, definition) = visit.session.client.sagas().get(id, READ_TIMEOUT).await?;
     mark_halted_steps(&mut one);
     let shown = saga::object(&one);
     let word = cell(&json!(shown)["state"]);

@@ -4,7 +4,7 @@ use covenant_client::v1::{
     BranchState, DescribeTransactionResponse, ListTransactionsRequest, StateFilter, TransactionState,
 };
 use covenant_client::{TransactionPage, View};
-use covenant_kit::READ_PATIENCE;
+use covenant_kit::READ_TIMEOUT;
 use covenant_kit::table::cell;
 use covenant_operator::view::transaction::{self, COLUMNS, DEADLINE, TIMELINE, WAIT};
 use covenant_operator::{search, states, view};
@@ -71,7 +71,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page> {
             .session
             .client
             .operators()
-            .find(vec![id], READ_PATIENCE)
+            .find(vec![id], READ_TIMEOUT)
             .await?;
         exact.retain(|one| one.xid.is_some());
     }
@@ -119,7 +119,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page> {
         .session
         .client
         .operators()
-        .describe(id, READ_PATIENCE)
+        .describe(id, READ_TIMEOUT)
         .await?;
     let (one, shown) = (
         seen.transaction.clone().unwrap_or_default(),
