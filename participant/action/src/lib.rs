@@ -1,12 +1,23 @@
 //! Serves the actions of sagas, once for each key.
 //!
-//! A service implements the `Handler` of [`sqlite`] or [`postgres`] and calls `serve`. Each answer is stored in a barrier
-//! table, in the same local transaction as the effect. The guide is docs/guides/actions.md.
+//! A service implements the `Handler` of the module `sqlite` or `postgres` and calls `serve`. Each answer is stored in a
+//! barrier table, in the same local transaction as the effect. The guide is docs/guides/actions.md.
+//!
+//! # Features
+//!
+//! A service that uses only SQLite depends on this crate with `default-features = false, features = ["sqlite"]`, and
+//! then compiles nothing for PostgreSQL. The features `sqlite` and `postgres` are both on by default. Each one adds the
+//! module of the same name and that database's variants of [`Error`].
+
+// Without a database, nothing calls the code that the two databases share.
+#![cfg_attr(not(any(feature = "postgres", feature = "sqlite")), allow(dead_code))]
 
 mod barrier;
 mod history;
+#[cfg(feature = "postgres")]
 pub mod postgres;
 mod session;
+#[cfg(feature = "sqlite")]
 pub mod sqlite;
 
 pub use covenant_proto::v1::Action;
@@ -62,12 +73,15 @@ pub enum Error {
     #[error("the coordinator: {:?}: {}", .0.code(), .0.message())]
     Coordinator(#[from] tonic::Status),
     /// There is no connection to PostgreSQL.
+    #[cfg(feature = "postgres")]
     #[error(transparent)]
     Connect(#[from] covenant_postgres::Error),
     /// PostgreSQL failed or refused.
+    #[cfg(feature = "postgres")]
     #[error("PostgreSQL: {}", .0.as_db_error().map_or_else(|| .0.to_string(), ToString::to_string))]
     Postgres(#[from] tokio_postgres::Error),
     /// SQLite failed or refused.
+    #[cfg(feature = "sqlite")]
     #[error("SQLite: {0}")]
     Sqlite(#[from] rusqlite::Error),
 }

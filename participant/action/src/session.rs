@@ -79,12 +79,15 @@ pub(crate) async fn serve(name: &str, coordinator: &str, store: impl Store) -> R
 fn is_transient(error: &Error) -> bool {
     match error {
         Error::Coordinator(status) => !matches!(status.code(), Code::InvalidArgument | Code::Unimplemented),
+        #[cfg(feature = "postgres")]
         Error::Connect(error) => error.is_away(),
         // These SQLSTATE classes mean missing rights, tables or schemas.
+        #[cfg(feature = "postgres")]
         Error::Postgres(error) => !matches!(
             error.code().and_then(|state| state.code().get(..2)),
             Some("42" | "3F")
         ),
+        #[cfg(feature = "sqlite")]
         Error::Sqlite(error) => error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy),
         _ => false,
     }

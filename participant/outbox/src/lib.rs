@@ -1,11 +1,22 @@
 //! An outbox and an inbox in a service's own database.
 //!
 //! `emit` writes events in the caller's transaction, and `covenant relay` publishes them after the commit. `once` runs an
-//! effect and records its event in the caller's transaction, so that a repeat has no second effect. Both exist for
-//! [`postgres`] and [`sqlite`], and neither begins or commits a transaction. The guide is docs/guides/outbox.md.
+//! effect and records its event in the caller's transaction, so that a repeat has no second effect. Both exist in the
+//! modules `postgres` and `sqlite`, and neither begins or commits a transaction. The guide is docs/guides/outbox.md.
+//!
+//! # Features
+//!
+//! A service that uses only SQLite depends on this crate with `default-features = false, features = ["sqlite"]`, and
+//! then compiles nothing for PostgreSQL. The features `sqlite` and `postgres` are both on by default. Each one adds the
+//! module of the same name and that database's variants of [`Error`].
+
+// Without a database, nothing calls the code that the two databases share.
+#![cfg_attr(not(any(feature = "postgres", feature = "sqlite")), allow(dead_code))]
 
 mod checks;
+#[cfg(feature = "postgres")]
 pub mod postgres;
+#[cfg(feature = "sqlite")]
 pub mod sqlite;
 
 pub use checks::{MAX_NAME_BYTES, check_event_id};
@@ -56,9 +67,11 @@ pub enum Error {
     )]
     Unfinished(String),
     /// PostgreSQL failed or refused. After a serialization failure, run the whole transaction again.
+    #[cfg(feature = "postgres")]
     #[error("PostgreSQL: {}", .0.as_db_error().map_or_else(|| .0.to_string(), ToString::to_string))]
     Postgres(#[from] tokio_postgres::Error),
     /// SQLite failed or refused.
+    #[cfg(feature = "sqlite")]
     #[error("SQLite: {0}")]
     Sqlite(#[from] rusqlite::Error),
 }
