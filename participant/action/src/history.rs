@@ -4,16 +4,8 @@ use covenant_client::Link;
 use covenant_proto::v1::history_service_client::HistoryServiceClient;
 use covenant_proto::v1::{ActionOutcome, AnswerHistoryRequest, HistoryQuestion, HistoryRecord, HistoryState};
 
-use crate::session::{CALL_TIMEOUT, Store};
-
-/// The most questions that wait. The coordinator has no more than this outstanding.
-pub(crate) const MAX_QUESTIONS: usize = 256;
-
-/// The parameters of the statement `history`: the first key, the key to stay below, the key to go on after, and the limit.
-pub(crate) type Bounds = (String, String, String, i64);
-
-/// Its columns: the key, the outcome, the result or reason, and the time.
-pub(crate) type Columns = (String, i64, Vec<u8>, i64);
+use crate::limits::CALL_TIMEOUT;
+use crate::store::{Columns, Store};
 
 pub(crate) async fn answer(name: &str, link: &Link, store: &impl Store, question: HistoryQuestion) {
     let mut answer = AnswerHistoryRequest {

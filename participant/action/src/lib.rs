@@ -14,11 +14,13 @@
 
 mod barrier;
 mod history;
+mod limits;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 mod session;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
+mod store;
 
 pub use covenant_proto::v1::Action;
 

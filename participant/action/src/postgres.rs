@@ -9,8 +9,8 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
 use crate::barrier::{self, Database, Report, Row, Value, answer, statement};
-use crate::history::{Bounds, Columns};
-use crate::session::{self, Store};
+use crate::session;
+use crate::store::{Bounds, Columns, Store};
 use crate::{Action, Answer, Error, Failure};
 
 /// How long one delivery may take with all of the handler's statements, in milliseconds. Its answer is then UNKNOWN.

@@ -17,37 +17,16 @@ use tonic::{Code, Status};
 
 use crate::Error;
 use crate::barrier::{Report, Row, is_failure};
-use crate::history::{self, Bounds, Columns};
+use crate::history;
+use crate::limits::{ACTIONS_AT_ONCE, CALL_TIMEOUT, MAX_QUESTIONS, POLL};
+use crate::store::Store;
 
 const BACKOFF: Backoff = Backoff {
     base_ms: RETRY_BASE_MS,
     cap_ms: RETRY_CAP_MS,
 };
-const ACTIONS_AT_ONCE: usize = 8;
-const POLL: Duration = Duration::from_millis(100);
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Stub = ActionServiceClient<Channel>;
-
-/// A database together with the service's handler.
-pub(crate) trait Store: Sync {
-    /// Creates the barrier with this name and id if it is missing, and returns the stored ones.
-    fn identify(
-        &self,
-        name: String,
-        id: String,
-    ) -> impl Future<Output = Result<(String, String), Error>> + Send;
-
-    fn deliver(&self, action: Action) -> impl Future<Output = ActionAnswer> + Send;
-
-    /// Runs the statement `history` of barrier.sql.
-    fn history(&self, bounds: Bounds) -> impl Future<Output = Result<Vec<Columns>, Error>> + Send;
-
-    fn next_reports(
-        &self,
-        sent: Vec<(String, Report)>,
-    ) -> impl Future<Output = Result<Vec<Row>, Error>> + Send;
-}
 
 pub(crate) async fn serve(name: &str, coordinator: &str, store: impl Store) -> Result<(), Error> {
     // Checked here, because the barrier stores the name before the coordinator sees it.
@@ -141,7 +120,7 @@ async fn session(
                 let frame = frame?.ok_or_else(ended)?;
                 waiting.extend(frame.actions);
                 questions.extend(frame.questions);
-                questions.drain(..questions.len().saturating_sub(history::MAX_QUESTIONS));
+                questions.drain(..questions.len().saturating_sub(MAX_QUESTIONS));
             }
             Some(()) = answering.next() => {}
             Some(answer) = running.next() => send(None, vec![answer]),

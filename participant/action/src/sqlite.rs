@@ -9,8 +9,8 @@ use rusqlite::{Connection, ToSql, params_from_iter};
 use tokio::sync::Mutex;
 
 use crate::barrier::{self, Database, Report, Row, Value, statement};
-use crate::history::{Bounds, Columns};
-use crate::session::{self, Store};
+use crate::session;
+use crate::store::{Bounds, Columns, Store};
 use crate::{Action, Answer, Error, Failure};
 
 /// A service's actions. The methods may block. They must not commit or roll back `tx`.
