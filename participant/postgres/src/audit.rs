@@ -6,8 +6,8 @@ use covenant_codec::{AuditLink, resolved_by_hand};
 use covenant_rules::{Decision, Operator, Xid};
 use deadpool_postgres::ClientWrapper as Connection;
 
+use crate::Error;
 use crate::sql::{execute, millis, query, signed, transaction_id, unsigned};
-use crate::{Error, Postgres, Work};
 
 /// Begins a transaction that may call [`keep`]. The lock serializes writers, since each link depends on the last.
 pub(crate) const BEGIN: &str = "BEGIN; LOCK TABLE covenant.audit IN EXCLUSIVE MODE";
@@ -49,23 +49,15 @@ pub(crate) async fn link(connection: &Connection, order: &[u8]) -> Result<(), Er
     execute(connection, link, &[&order]).await.map(drop)
 }
 
-impl<W: Work> Postgres<W> {
-    /// Lists up to `limit` operators' orders, starting at number `from`.
-    ///
-    /// # Errors
-    /// If the query fails.
-    pub async fn audit(&self, from: u64, limit: usize) -> Result<Vec<AuditLink>, Error> {
-        let connection = self.lend().await?;
-        let page =
-            "SELECT number, hash, item FROM covenant.audit WHERE number >= $1 ORDER BY number LIMIT $2";
-        let rows = query(&connection, page, &[&signed(from), &signed(limit as u64)]).await?;
-        connection.give_back();
-        let link = |row: &tokio_postgres::Row| AuditLink {
-            number: unsigned(row.get("number")),
-            // A hash of the wrong length was tampered with. It becomes zeros, which fail verification.
-            hash: row.get::<_, &[u8]>("hash").try_into().unwrap_or_default(),
-            order: row.get("item"),
-        };
-        Ok(rows.iter().map(link).collect())
-    }
+/// Reads up to `limit` entries of the chain, starting at number `from`.
+pub(crate) async fn read(connection: &Connection, from: u64, limit: usize) -> Result<Vec<AuditLink>, Error> {
+    let page = "SELECT number, hash, item FROM covenant.audit WHERE number >= $1 ORDER BY number LIMIT $2";
+    let rows = query(connection, page, &[&signed(from), &signed(limit as u64)]).await?;
+    let link = |row: &tokio_postgres::Row| AuditLink {
+        number: unsigned(row.get("number")),
+        // A hash of the wrong length was tampered with. It becomes zeros, which fail verification.
+        hash: row.get::<_, &[u8]>("hash").try_into().unwrap_or_default(),
+        order: row.get("item"),
+    };
+    Ok(rows.iter().map(link).collect())
 }

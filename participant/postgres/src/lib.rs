@@ -63,13 +63,16 @@ mod check;
 mod connect;
 mod endings;
 mod error;
+mod finding;
 mod floors;
 mod gid;
 mod history;
+mod limits;
 mod lock;
 mod password;
 mod pool;
 mod promises;
+mod purpose;
 mod resource;
 mod rights;
 mod schema;
@@ -78,16 +81,19 @@ mod start;
 mod tls;
 mod work;
 
-pub use check::{CHECK_EVERY_MS, Check, Finding, Purpose};
-pub use connect::{
-    ANSWER_TIMEOUT_MS, CONNECT_TIMEOUT_MS, Connector, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS,
-    STATEMENT_TIMEOUT_MS,
-};
+pub use check::{CHECK_EVERY_MS, Check};
+pub use connect::Connector;
 pub use endings::EARLIER_CALLS_MS;
 pub use error::{CONFLICT, Error, OPERATION_FAILED};
+pub use finding::Finding;
 pub use floors::FLOOR_ROWS;
+pub use limits::{
+    ANSWER_TIMEOUT_MS, CONNECT_TIMEOUT_MS, CONNECTIONS, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS,
+    STATEMENT_TIMEOUT_MS,
+};
 pub use lock::SessionLock;
 pub use pool::{Lent, START_LOCK_MS};
-pub use resource::{ANSWER_MS, CONNECTIONS, Options, Postgres};
+pub use purpose::Purpose;
+pub use resource::{ANSWER_MS, Options, Postgres};
 pub use schema::Schema;
 pub use work::{Announced, Answer, Connection, Work};

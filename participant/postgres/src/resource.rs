@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use covenant_codec::forgotten_by_hand;
+use covenant_codec::{AuditLink, forgotten_by_hand};
 use covenant_fault::{CrashPlan, CrashPoint};
 use covenant_participant::{
     Branch, Error as SdkError, Identity, InDoubt, Recovered, RecoveredBranch, RecoveredState, Resource,
@@ -20,10 +20,7 @@ use crate::pool::{self, Lent, Pool};
 use crate::sql::{
     batch, decision, lineage, millis, position, query, transaction_id, unsigned, within, xid as stored_xid,
 };
-use crate::{ANSWER_TIMEOUT_MS, Check, Error, Work, audit, start};
-
-/// The default size of the pool. A connection runs one step of one branch at a time.
-pub const CONNECTIONS: usize = 16;
+use crate::{ANSWER_TIMEOUT_MS, CONNECTIONS, Check, Error, Work, audit, start};
 
 /// How long [`Postgres::answers`] waits, in milliseconds.
 pub const ANSWER_MS: u64 = 2_000;
@@ -82,7 +79,7 @@ impl<W: Work> Postgres<W> {
         let connection = hosts.wait_for_server().await?;
         let check = Check::with_pool(W::PURPOSE, options.connections);
         let started = tokio::select! {
-            started = start::start(&hosts, &check, &connection, name, work, &options) => started?,
+            started = start::start(&hosts, &check, &connection, name, work, &options.crash) => started?,
             error = hosts.fall_silent() => return Err(error),
         };
         Ok(Self(Arc::new(Inner {
@@ -147,6 +144,17 @@ impl<W: Work> Postgres<W> {
     /// If the query fails.
     pub async fn announced(&self, connection: &Connection) -> Result<Vec<crate::Announced>, Error> {
         self.0.branches.in_doubt(connection).await
+    }
+
+    /// Lists up to `limit` admin commands from the audit, starting at number `from`.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub async fn audit(&self, from: u64, limit: usize) -> Result<Vec<AuditLink>, Error> {
+        let connection = self.lend().await?;
+        let links = audit::read(&connection, from, limit).await?;
+        connection.give_back();
+        Ok(links)
     }
 
     async fn prepare_once(&self, branch: &Branch) -> Result<Vote, Error> {

@@ -1,6 +1,6 @@
 //! Starts a participant: checks the server, migrates the tables, and ends what the previous process left unfinished.
 
-use covenant_fault::{CrashPoint, crash};
+use covenant_fault::{CrashPlan, CrashPoint, crash};
 use covenant_rules::{Incarnation, Lineage, Name};
 use deadpool_postgres::ClientWrapper as Connection;
 use uuid::Uuid;
@@ -9,7 +9,7 @@ use crate::branches::Branches;
 use crate::connect::Hosts;
 use crate::schema::COVENANT;
 use crate::sql::{decision, query, unsigned, xid};
-use crate::{Check, Error, Options, Work, pool, rights};
+use crate::{Check, Error, Work, pool, rights};
 
 /// The result of a start.
 pub(crate) struct Started<W> {
@@ -26,11 +26,11 @@ pub(crate) async fn start<W: Work>(
     connection: &Connection,
     name: &Name,
     work: W,
-    options: &Options,
+    plan: &CrashPlan,
 ) -> Result<Started<W>, Error> {
     Box::pin(check.admit(hosts, connection)).await?;
     pool::lock_exclusively(connection).await?;
-    if options.crash.hit(CrashPoint::PStartSynced, None) {
+    if plan.hit(CrashPoint::PStartSynced, None) {
         crash(CrashPoint::PStartSynced);
     }
     if let Err(error) = migrate(connection, &work).await {
@@ -38,7 +38,7 @@ pub(crate) async fn start<W: Work>(
     }
     let lineage = identify(connection, name).await?;
     let incarnation = begin(connection).await?;
-    let branches = Branches::new(work, lineage, options.crash.clone());
+    let branches = Branches::new(work, lineage, plan.clone());
     check_prepared(connection, &branches.prefix).await?;
     finish(connection, &branches).await?;
     let rows = query(connection, "SELECT count(*) FROM covenant.committed", &[]).await?;

@@ -2,19 +2,16 @@
 //!
 //! What a session can set for itself is no finding: `connect.rs` sets it. docs/operating/postgresql.md describes both.
 
-mod finding;
-mod purpose;
-
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub use finding::Finding;
 use futures_util::future::try_join;
-pub use purpose::Purpose;
 use tokio::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
 
 use crate::connect::{Hosts, bounded, configure, value};
+use crate::finding::{self, Finding};
+use crate::purpose::Purpose;
 use crate::sql::within;
 use crate::{CONNECTIONS, Connection, Connector, Error, SILENCE_MS};
 
@@ -115,7 +112,7 @@ impl Check {
             tracing::warn!("PostgreSQL: {new}");
         }
         state.warnings = warnings;
-        finding::refusal(found)?;
+        refusal(found)?;
         state.passed = Some(Instant::now());
         Ok(())
     }
@@ -162,4 +159,28 @@ impl Check {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The error for the findings that are refused, if there are any.
+fn refusal(mut findings: Vec<Finding>) -> Result<(), Error> {
+    findings.retain(|one| one.refused);
+    let Some(first) = findings.first() else {
+        return Ok(());
+    };
+    if let Some(setting) = first.setting.clone() {
+        return Err(Error::Setting {
+            setting: setting.name,
+            found: setting.found,
+            why: setting.why,
+            needed: format!("{}: {}", setting.needed, first.fix),
+        });
+    }
+    if findings.iter().all(|one| one.code == "privilege") {
+        let fixes = Vec::from_iter(findings.iter().map(|one| one.fix.as_str()));
+        return Err(Error::NotAllowed {
+            said: first.what.clone(),
+            way: format!("run as the owner or a superuser: {}", fixes.join("; ")),
+        });
+    }
+    Err(Error::Unsuitable(findings))
 }

@@ -4,11 +4,10 @@ use std::fmt;
 
 use tokio_postgres::Row;
 
-use super::Purpose;
-use crate::Error;
+use crate::purpose::Purpose;
 
 /// The settings that [`of_settings`] reads.
-pub(super) const SETTINGS: &str = "
+pub(crate) const SETTINGS: &str = "
     SELECT current_setting('server_version_num')::int4, current_setting('fsync'), current_setting('full_page_writes'),
         current_setting('max_prepared_transactions')::int4, current_setting('wal_level')";
 
@@ -29,16 +28,16 @@ pub struct Finding {
     pub why: String,
     /// The SQL statements that fix it, to be run one by one. A step that SQL cannot do is in a comment.
     pub fix: String,
-    setting: Option<Setting>,
+    pub(crate) setting: Option<Setting>,
 }
 
-/// The fields of [`Error::Setting`].
+/// A server setting with the wrong value. It becomes the fields of `Error::Setting`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Setting {
-    name: &'static str,
-    found: String,
-    why: &'static str,
-    needed: String,
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    pub(crate) found: String,
+    pub(crate) why: &'static str,
+    pub(crate) needed: String,
 }
 
 impl Finding {
@@ -71,7 +70,7 @@ impl Finding {
     }
 
     /// A row of catalog.sql.
-    pub(super) fn of_catalog(row: &Row) -> Self {
+    pub(crate) fn of_catalog(row: &Row) -> Self {
         Self {
             code: row.get(0),
             refused: row.get(1),
@@ -82,7 +81,7 @@ impl Finding {
         }
     }
 
-    pub(super) fn pooler(purpose: Purpose) -> Self {
+    pub(crate) fn pooler(purpose: Purpose) -> Self {
         let pooler = |why, fix| Self::setting("pool_mode", "transaction", why, "session", fix);
         if purpose.holds_lock() {
             let why =
@@ -100,7 +99,7 @@ impl Finding {
         }
     }
 
-    pub(super) fn read_only() -> Self {
+    pub(crate) fn read_only() -> Self {
         let why = "the server is a standby, or default_transaction_read_only is on";
         let fix = "/* name the primary in the address, or: */ SET default_transaction_read_only = off; \
                    ALTER ROLE CURRENT_USER SET default_transaction_read_only = off";
@@ -115,7 +114,7 @@ impl fmt::Display for Finding {
 }
 
 /// Judges the row of [`SETTINGS`]. `prepared` is the number of prepared transactions that must be possible.
-pub(super) fn of_settings(row: &Row, purpose: Purpose, prepared: usize) -> Vec<Finding> {
+pub(crate) fn of_settings(row: &Row, purpose: Purpose, prepared: usize) -> Vec<Finding> {
     let (version, most): (i32, i32) = (row.get(0), row.get(3));
     let (fsync, full_pages, level): (&str, &str, &str) = (row.get(1), row.get(2), row.get(4));
     let mut found = Vec::new();
@@ -152,28 +151,4 @@ pub(super) fn of_settings(row: &Row, purpose: Purpose, prepared: usize) -> Vec<F
         found.push(Finding::altered("wal_level", level, why, "logical", RESTART));
     }
     found
-}
-
-/// The error for the findings that are refused, if there are any.
-pub(super) fn refusal(mut findings: Vec<Finding>) -> Result<(), Error> {
-    findings.retain(|one| one.refused);
-    let Some(first) = findings.first() else {
-        return Ok(());
-    };
-    if let Some(setting) = first.setting.clone() {
-        return Err(Error::Setting {
-            setting: setting.name,
-            found: setting.found,
-            why: setting.why,
-            needed: format!("{}: {}", setting.needed, first.fix),
-        });
-    }
-    if findings.iter().all(|one| one.code == "privilege") {
-        let fixes = Vec::from_iter(findings.iter().map(|one| one.fix.as_str()));
-        return Err(Error::NotAllowed {
-            said: first.what.clone(),
-            way: format!("run as the owner or a superuser: {}", fixes.join("; ")),
-        });
-    }
-    Err(Error::Unsuitable(findings))
 }

@@ -50,7 +50,7 @@ const NOTIFICATIONS: &[Table] = &[
 ];
 
 impl Purpose {
-    pub(super) fn tables(self) -> Vec<Table> {
+    pub(crate) fn tables(self) -> Vec<Table> {
         match self {
             Self::Participant => PARTICIPANT.into(),
             Self::Ledger => [PARTICIPANT, LEDGER].concat(),
@@ -61,17 +61,17 @@ impl Purpose {
         }
     }
 
-    pub(super) fn prepares(self) -> bool {
+    pub(crate) fn prepares(self) -> bool {
         matches!(self, Self::Participant | Self::Ledger)
     }
 
     /// Whether it runs [`crate::sql::FLUSH`].
-    pub(super) fn flushes(self) -> bool {
+    pub(crate) fn flushes(self) -> bool {
         self.prepares() || self == Self::Slot
     }
 
     /// Whether a session's advisory lock keeps a second process out.
-    pub(super) fn holds_lock(self) -> bool {
+    pub(crate) fn holds_lock(self) -> bool {
         self != Self::Actions
     }
 
