@@ -11,8 +11,8 @@ use crate::effect::{EffectPage, Operations};
 use crate::entry::Entry;
 use crate::error::Error;
 use crate::read::{Hold, HoldPlace};
-use crate::service::{show_account, timestamp};
 use crate::store::Ledger;
+use crate::views::{show_account, timestamp};
 
 /// Counters of writes to a ledger's log. They only rise while its process runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

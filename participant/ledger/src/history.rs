@@ -3,29 +3,19 @@
 //! The ledger's own index finds whole ids only. So the first question reads all entries into a sorted index, later ones add what
 //! is new, and the index is dropped when the questions have stopped.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use covenant_participant::Committed;
-use covenant_rules::{TransactionId, UnixMillis};
 
 use crate::error::Error;
+use crate::step_index::StepIndex;
 use crate::store::{Inner, Ledger};
 
 /// How many entries are read while the folded state is locked.
 const ENTRIES_AT_ONCE: u64 = 2_000;
 /// How long the index is kept after a period with questions.
 const KEEP: Duration = Duration::from_secs(600);
-
-/// The ids of saga steps in the entries below `read`, each with its time.
-#[derive(Default)]
-pub(crate) struct Steps {
-    ids: BTreeMap<Box<str>, UnixMillis>,
-    read: u64,
-    questions: u64,
-}
 
 impl Ledger {
     pub(crate) async fn saga_steps(
@@ -43,43 +33,14 @@ impl Ledger {
             if steps.questions == 1 {
                 tokio::spawn(drop_when_idle(Arc::downgrade(&ledger.inner)));
             }
-            steps.extend(&ledger.inner)?;
-            let from = if after < prefix {
-                Bound::Included(&*prefix)
-            } else {
-                Bound::Excluded(&*after)
-            };
-            let asked = steps.ids.range::<str, _>((from, Bound::Unbounded));
-            let asked = asked.take_while(|(id, _)| id.starts_with(&prefix)).take(limit);
-            let committed = |id: &str, time: UnixMillis| {
-                let transaction_id = TransactionId::new(id).ok()?;
-                Some(Committed {
-                    transaction_id,
-                    time: Some(time),
-                })
-            };
-            Ok(asked.filter_map(|(id, time)| committed(id, *time)).collect())
+            let end = ledger.inner.folded()?.state.entries;
+            while steps.read < end {
+                let stop = end.min(steps.read + ENTRIES_AT_ONCE);
+                steps.extend(&*ledger.inner.folded()?, stop)?;
+            }
+            Ok(steps.list(&prefix, &after, limit))
         })
         .await
-    }
-}
-
-impl Steps {
-    fn extend(&mut self, inner: &Arc<Inner>) -> Result<(), Error> {
-        let end = inner.folded()?.state.entries;
-        while self.read < end {
-            let (folded, stop) = (inner.folded()?, end.min(self.read + ENTRIES_AT_ONCE));
-            for index in self.read..stop {
-                if let Some((entry, _)) = folded.entry(index)?
-                    && let Some(id) = entry.cause.as_ref().map(|(_, id)| id.as_str())
-                    && (id.contains("/do") || id.contains("/undo"))
-                {
-                    self.ids.insert(id.into(), entry.prepared_at);
-                }
-            }
-            self.read = stop;
-        }
-        Ok(())
     }
 }
 
@@ -90,7 +51,7 @@ async fn drop_when_idle(inner: Weak<Inner>) {
         let Some(inner) = inner.upgrade() else { return };
         if let Ok(mut steps) = inner.steps.try_lock() {
             if steps.questions == seen {
-                return *steps = Steps::default();
+                return *steps = StepIndex::default();
             }
             seen = steps.questions;
         }

@@ -5,12 +5,8 @@
 //! operation, never on balances, so replay computes the same result.
 
 use crate::account::{AccountName, Currency};
+use crate::limits::{MAX_ASSERTIONS, MAX_LEGS};
 use crate::refusal::Refusal;
-
-/// The maximum number of legs in one operation.
-pub const MAX_LEGS: usize = 64;
-/// The maximum number of assertions in one operation.
-pub const MAX_ASSERTIONS: usize = 64;
 
 /// Which way a leg goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

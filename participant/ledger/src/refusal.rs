@@ -5,7 +5,7 @@ use covenant_rules::participant::RESOURCE_EXHAUSTED;
 use covenant_rules::{NoReason, TransactionId, Xid};
 
 use crate::account::{AccountName, Currency, NameError};
-use crate::operation::{MAX_ASSERTIONS, MAX_LEGS};
+use crate::limits::{MAX_ASSERTIONS, MAX_LEGS};
 
 /// A NO vote. Its code is [`Refusal::code`], and its detail is the `Display` text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -16,6 +16,7 @@ use covenant_rules::participant::Identity;
 use covenant_rules::{Decision, Floor, Lineage, Lsn, Operator, Vote, Xid};
 
 use crate::branch;
+use crate::events::posted_events;
 use crate::live::Live;
 use crate::state::State;
 use crate::store::Ledger;
@@ -50,7 +51,7 @@ impl Resource for Ledger {
     }
 
     fn events(&self, _xid: Xid, operation: &[u8]) -> Vec<Event> {
-        crate::wire::posted_events(operation)
+        posted_events(operation)
     }
 
     async fn commit(&self, xid: Xid) -> Result<(), Error> {

@@ -2,26 +2,20 @@
 //!
 //! A caller that disconnects undoes nothing: what was appended stays.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use covenant_codec::{AuditLink, ids};
 use covenant_proto::ledger::v1 as proto;
 use covenant_proto::ledger::v1::ledger_service_server::LedgerService as Service;
 use covenant_proto::ledger::v1::reservation_service_server::ReservationService;
-use covenant_proto::v1::{BranchState, LogFigures};
+use covenant_proto::v1::LogFigures;
 use covenant_rules::{TransactionId, Xid};
-use prost::Message;
-use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
 
-use crate::account::{Account, AccountName, Currency, OpenSpec};
+use crate::account::{AccountName, OpenSpec};
 use crate::backend::Backend;
 use crate::effect::{Effect, MAX_ATTEMPTS};
-use crate::entry::Entry;
-use crate::operation::Movement;
 use crate::page::{self, PageError};
-use crate::read::{Held, Hold};
 use crate::store::Ledger;
+use crate::views::{show_effect, show_entry, show_hold};
 
 /// The gRPC service over one ledger; clones are cheap and share it.
 #[derive(Clone)]
@@ -218,80 +212,4 @@ fn attempts(asked: Vec<proto::Attempt>) -> Result<Vec<(Xid, TransactionId)>, Pag
         known.ok_or(PageError::Attempt(one.transaction_id))
     };
     asked.into_iter().map(attempt).collect()
-}
-
-fn show_effect(effect: &Effect, operation: &[u8]) -> proto::Effect {
-    use proto::Direction::{Post, Release, Reserve};
-    let mut legs = proto::Operation::decode(operation).unwrap_or_default().legs;
-    legs.retain(|leg| matches!(leg.direction(), Reserve | Post | Release));
-    let movement = |one: &Movement| proto::Movement {
-        account: one.account.to_string(),
-        currency: one.currency.to_string(),
-        amount: one.amount,
-    };
-    proto::Effect {
-        xid: Some(ids::xid(effect.xid)),
-        transaction_id: effect.transaction_id.to_string(),
-        movements: effect.movements.iter().map(movement).collect(),
-        prepared_at: Some(timestamp(effect.prepared_at)),
-        reservation_legs: legs,
-        note: proto::CorrectionNote::decode(operation).unwrap_or_default().note,
-    }
-}
-
-pub(crate) fn show_account(name: &AccountName, account: &Account) -> proto::Account {
-    proto::Account {
-        account: name.to_string(),
-        currency: account.currency.to_string(),
-        posted: account.posted,
-        pending_debit: account.pending_debit,
-        pending_credit: account.pending_credit,
-        available: account.available(),
-        closed: account.closed,
-        reserved: 0,
-        version: None,
-    }
-}
-
-fn show_entry(name: &AccountName, currency: Currency, entry: &Entry) -> Option<proto::Entry> {
-    let line = entry.line(name.as_str())?;
-    let (xid, transaction_id) = match &entry.cause {
-        Some((xid, transaction_id)) => (Some(ids::xid(*xid)), transaction_id.to_string()),
-        None => (None, String::new()),
-    };
-    Some(proto::Entry {
-        transaction_id,
-        xid,
-        account: name.to_string(),
-        currency: currency.to_string(),
-        amount: line.amount,
-        balance_after: line.balance_after,
-        posted_at: (entry.committed_at != 0).then(|| timestamp(entry.committed_at)),
-        held_for: entry
-            .held_for_ms()
-            .and_then(|ms| Duration::from_millis(ms).try_into().ok()),
-    })
-}
-
-fn show_hold(hold: &Hold) -> proto::Hold {
-    let (direction, amount, at_least) = match hold.held {
-        Held::Amount(amount) if amount < 0 => (proto::Direction::Debit, -amount, None),
-        Held::Amount(amount) => (proto::Direction::Credit, amount, None),
-        Held::AtLeast(at_least) => (proto::Direction::Unspecified, 0, Some(at_least)),
-    };
-    proto::Hold {
-        xid: Some(ids::xid(hold.xid)),
-        transaction_id: hold.transaction_id.to_string(),
-        account: hold.account.to_string(),
-        currency: hold.currency.to_string(),
-        direction: direction.into(),
-        amount,
-        at_least,
-        since: Some(timestamp(hold.since)),
-        state: BranchState::Prepared.into(),
-    }
-}
-
-pub(crate) fn timestamp(unix_ms: u64) -> Timestamp {
-    (UNIX_EPOCH + Duration::from_millis(unix_ms)).into()
 }

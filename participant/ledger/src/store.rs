@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::folded::Folded;
 use crate::live::{Appended, FLOOR_TOMBSTONES, Live};
 use crate::log::JournalLog;
+use crate::step_index::StepIndex;
 
 /// Records since the last checkpoint after which the next one is written.
 pub const CHECKPOINT_RECORDS: u64 = 50_000;
@@ -83,7 +84,7 @@ pub(crate) struct Inner {
     live: Mutex<Live>,
     folded: Mutex<Folded>,
     checkpoint_thread: Mutex<Option<JoinHandle<()>>>,
-    pub(crate) steps: Mutex<crate::history::Steps>,
+    pub(crate) steps: Mutex<StepIndex>,
 }
 
 impl Ledger {
