@@ -4,6 +4,8 @@
 //! are appended in the order of the state changes (section 2). Each record also waits here until it is durable and the
 //! folded state applies it.
 //!
+//! `vote.rs` adds the method that prepares a branch; commit and abort are here.
+//!
 //! To refuse a second effect (P2), the transaction ids of all entries stay indexed for ever. That costs 10 to 21 bytes
 //! of memory per committed branch, plus the ids since the last checkpoint. Looking up an id that is not in the index
 //! never reads the disk.
@@ -11,49 +13,22 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use covenant_codec::{MAX_OPERATION_BYTES, forgotten_by_hand};
+use covenant_codec::forgotten_by_hand;
 use covenant_journal::{Damaged, Envelope, IdIndex};
-use covenant_participant::Branch as Asked;
 use covenant_rules::{
-    Decision, Floor, Incarnation, Lineage, Lsn, Name, Noted, Operator, TransactionId, UnixMillis, Vote, Xid,
+    Decision, Floor, Incarnation, Lineage, Lsn, Name, Operator, TransactionId, UnixMillis, Xid,
 };
 
 use crate::account::{AccountName, OpenSpec};
 use crate::branch::{Branch, Phase};
-use crate::claim::Claim;
 use crate::entry::{Entry, NewEntry};
 use crate::error::Error;
 use crate::log::{Backlog, JournalLog, Log};
-use crate::operation::Movements;
-use crate::record::{ByHand, Prepared, Record};
-use crate::refusal::Refusal;
+use crate::record::{ByHand, Record};
 use crate::state::{Source, State};
-use crate::wire;
 
 /// The number of new tombstones after which a floor is recorded. A record per frame would be too many.
 pub(crate) const FLOOR_TOMBSTONES: usize = 256;
-
-/// A vote, and the record that must be durable before it leaves.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Voted {
-    /// YES, once this record is durable.
-    Yes(Lsn),
-    /// READ_ONLY, once this record is durable.
-    ReadOnly(Lsn),
-    /// NO, at once.
-    No(Refusal),
-}
-
-impl Voted {
-    /// Converts to the SDK's vote and the LSN to wait for, which is 0 for a NO.
-    pub(crate) fn told(self) -> (Vote, Lsn) {
-        match self {
-            Self::Yes(lsn) => (Vote::Yes, lsn),
-            Self::ReadOnly(lsn) => (Vote::ReadOnly, lsn),
-            Self::No(refusal) => (Vote::No(refusal.into()), 0),
-        }
-    }
-}
 
 /// An appended record that the folded state has not applied yet.
 pub(crate) struct Appended {
@@ -247,70 +222,6 @@ impl<L: Log> Live<L> {
         Ok(lsn)
     }
 
-    /// Votes on plain debits and credits (P2, P4, P5, P6). Correct only while no branch asserts a version.
-    pub(crate) fn prepare(&mut self, asked: &Asked, at: UnixMillis) -> Result<Voted, Error> {
-        if let Some(voted) = self.early_vote(asked)? {
-            return Ok(voted);
-        }
-        match self.validate(&asked.operation) {
-            Ok(movements) => self.accept(asked, movements, Vec::new(), at),
-            Err(refusal) => Ok(Voted::No(refusal)),
-        }
-    }
-
-    /// Returns the vote if it does not depend on the operation's content.
-    pub(crate) fn early_vote(&self, asked: &Asked) -> Result<Option<Voted>, Error> {
-        let xid = asked.xid;
-        if let Some(branch) = self.state.branches.get(&xid) {
-            return match &branch.phase {
-                // A repeated PREPARE. Waiting for the last appended record also covers the branch's own.
-                Phase::Prepared(prepared) if prepared.operation == asked.operation => {
-                    Ok(Some(Voted::Yes(self.appended)))
-                }
-                _ => Err(wrong_state(xid, branch, "prepare this operation")),
-            };
-        }
-        if let Some(effect) = self.effect_of(&asked.transaction_id)? {
-            return Ok(Some(Voted::No(Refusal::DuplicateTransaction {
-                transaction_id: asked.transaction_id.clone(),
-                xid: effect,
-            })));
-        }
-        if let Some(Backlog { waiting, bound }) = self.log.backlog() {
-            return Ok(Some(Voted::No(Refusal::Exhausted { waiting, bound })));
-        }
-        if self.log.is_full() {
-            return Ok(Some(Voted::No(Refusal::DiskFull)));
-        }
-        let (bytes, bound) = (asked.operation.len(), MAX_OPERATION_BYTES);
-        Ok((bytes > bound).then_some(Voted::No(Refusal::TooLarge { bytes, bound })))
-    }
-
-    /// Prepares a branch that was checked.
-    pub(crate) fn accept(
-        &mut self,
-        asked: &Asked,
-        mut movements: Movements,
-        claims: Vec<Claim>,
-        at: UnixMillis,
-    ) -> Result<Voted, Error> {
-        if movements.is_read_only() && claims.is_empty() {
-            return Ok(Voted::ReadOnly(self.appended));
-        }
-        let prepared = Prepared {
-            xid: asked.xid,
-            transaction_id: asked.transaction_id.clone(),
-            operation: Arc::clone(&asked.operation),
-            places: Noted(self.state.books.places(&mut movements)),
-            movements,
-            claims,
-            position: asked.position,
-            prepared_at: at,
-            trace: asked.trace.clone(),
-        };
-        self.append(Record::Prepared(Arc::new(prepared))).map(Voted::Yes)
-    }
-
     /// Commits a prepared branch (P12). Repeating it succeeds.
     pub(crate) fn commit(&mut self, xid: Xid, at: UnixMillis) -> Result<Lsn, Error> {
         let branch = self.state.branches.get(&xid).ok_or(Error::UnknownBranch(xid))?;
@@ -438,15 +349,9 @@ impl<L: Log> Live<L> {
         }
     }
 
-    fn validate(&self, operation: &[u8]) -> Result<Movements, Refusal> {
-        let movements = Movements::of(&wire::decode(operation)?)?;
-        self.state.books.check(&movements)?;
-        Ok(movements)
-    }
-
     /// Finds the attempt of this transaction that took effect here (P2). That may be the very attempt being prepared,
     /// if a floor has dropped its tombstone; it must not take effect twice either (S9).
-    fn effect_of(&self, transaction_id: &TransactionId) -> Result<Option<Xid>, Error> {
+    pub(crate) fn effect_of(&self, transaction_id: &TransactionId) -> Result<Option<Xid>, Error> {
         for index in self.index.candidates(transaction_id.as_str().as_bytes()) {
             if let Some((effect, id)) = self.cause(index)?
                 && id == *transaction_id
@@ -476,7 +381,7 @@ impl<L: Log> Live<L> {
     }
 }
 
-fn wrong_state(xid: Xid, branch: &Branch, call: &'static str) -> Error {
+pub(crate) fn wrong_state(xid: Xid, branch: &Branch, call: &'static str) -> Error {
     Error::WrongState {
         xid,
         state: branch.state_name(),

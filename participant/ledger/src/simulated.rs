@@ -3,7 +3,7 @@
 //!
 //! [`SimulatedLedger`] appends to memory. The simulated disk takes those records, decides which survive a crash, and
 //! recovers a new ledger from them. Calls do not wait: each returns the LSN that must be durable before its result
-//! counts (RC1). The journal, the folded state, reservations and asserted versions are left out.
+//! counts (RC1). Only the journal and the folded state are left out.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,16 +11,28 @@ use std::sync::Arc;
 use covenant_journal::{Damaged, Envelope, Head};
 use covenant_participant::{Branch, Recovered};
 use covenant_rules::participant::Identity;
-use covenant_rules::{Decision, Floor, Incarnation, Lineage, Lsn, Operator, TransactionId, UnixMillis, Xid};
+use covenant_rules::{
+    Decision, Floor, Incarnation, Lineage, Lsn, Operator, TransactionId, UnixMillis, Vote, Xid,
+};
 
 use crate::books::Books;
 use crate::live::Live;
-pub use crate::live::Voted as Prepare;
 use crate::log::{Backlog, Log};
 use crate::operation::Movements;
 use crate::record::Record;
 use crate::state::State;
-use crate::{Error, OpenSpec, resource};
+use crate::{Error, OpenSpec, Refusal, resource};
+
+/// The result of [`SimulatedLedger::prepare`]: a vote, and the record that must be durable before it is sent.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Prepare {
+    /// YES, once this record is durable.
+    Yes(Lsn),
+    /// READ_ONLY, once this record is durable.
+    ReadOnly(Lsn),
+    /// NO, at once.
+    No(Refusal),
+}
 
 /// A record as a simulated disk keeps it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -260,9 +272,26 @@ impl SimulatedLedger {
         std::mem::take(&mut self.live.log.appended)
     }
 
-    /// Prepares a branch (P2, P4, P5, P6).
+    /// Votes on a branch, exactly as the server does (P2, P4, P5, P6). The LSN is 0 for a NO.
+    pub fn vote(&mut self, branch: &Branch, at: UnixMillis) -> Result<(Vote, Lsn), Error> {
+        self.live.vote(branch, at)
+    }
+
+    /// Like [`Self::vote`], but refuses reservations and asserted versions, and returns a NO as a [`Refusal`].
+    #[deprecated(note = "use `vote`")]
     pub fn prepare(&mut self, branch: Branch, at: UnixMillis) -> Result<Prepare, Error> {
-        self.live.prepare(&branch, at)
+        if !self.live.is_repeat(&branch)? {
+            let early = self.live.early_refusal(&branch)?;
+            if let Some(refusal) = early.or_else(|| self.live.check_plain(&branch.operation).err()) {
+                return Ok(Prepare::No(refusal));
+            }
+        }
+        Ok(match self.vote(&branch, at)? {
+            (Vote::Yes, lsn) => Prepare::Yes(lsn),
+            (Vote::ReadOnly, lsn) => Prepare::ReadOnly(lsn),
+            // Only a version that was asserted through `vote` can cause this, and `Refusal` has no variant for it.
+            (Vote::No(reason), _) => Prepare::No(Refusal::Undecodable(reason.detail.to_string())),
+        })
     }
 
     /// Commits a branch (P12).
@@ -283,6 +312,11 @@ impl SimulatedLedger {
     /// Forgets a decision by hand (P19).
     pub fn forget(&mut self, xid: Xid) -> Result<Lsn, Error> {
         self.live.forget(xid)
+    }
+
+    /// Forgets a heuristic decision because an operator asked for it. The simulation keeps no audit.
+    pub fn forget_by_hand(&mut self, xid: Xid, by: &Operator, at: UnixMillis) -> Result<Lsn, Error> {
+        self.live.forget_by_hand(xid, by, at)
     }
 
     /// Raises a floor (section 6).

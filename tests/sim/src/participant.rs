@@ -23,6 +23,7 @@ pub(crate) enum Call {
     Abort(Xid),
     Resolve(Xid, Decision, Operator),
     Forget(Xid),
+    ForgetByHand(Xid, Operator),
 }
 
 /// A running participant.
@@ -161,7 +162,8 @@ impl Cluster {
             Effect::Commit(xid) => self.resource_call(who, Call::Commit(xid)),
             Effect::Abort(xid) => self.resource_call(who, Call::Abort(xid)),
             Effect::Resolve { xid, what, by } => self.resource_call(who, Call::Resolve(xid, what, by)),
-            Effect::Forget(xid) | Effect::ForgetByHand(xid, _) => self.resource_call(who, Call::Forget(xid)),
+            Effect::Forget(xid) => self.resource_call(who, Call::Forget(xid)),
+            Effect::ForgetByHand(xid, by) => self.resource_call(who, Call::ForgetByHand(xid, by)),
             Effect::Floor { lineage, floor } => {
                 let Some(process) = &mut self.participants[who].process else {
                     return;

@@ -3,9 +3,9 @@
 
 use covenant_fault::CrashPoint;
 use covenant_ledger::OpenSpec;
-use covenant_ledger::simulated::{Prepare, Shown, SimulatedLedger};
+use covenant_ledger::simulated::{Shown, SimulatedLedger};
+use covenant_rules::Lsn;
 use covenant_rules::participant::Event;
-use covenant_rules::{Lsn, NoReason, Vote};
 
 use crate::cluster::{Cluster, Task};
 use crate::node::Node;
@@ -23,17 +23,9 @@ impl Cluster {
         process.called = true;
         let ledger = &mut process.ledger;
         let done: Result<(Option<Lsn>, Event), _> = match call.clone() {
-            Call::Prepare(branch) => {
-                let xid = branch.xid;
-                ledger.prepare(branch, at).map(|prepare| match prepare {
-                    Prepare::Yes(lsn) => (Some(lsn), Event::Prepared(xid, Vote::Yes)),
-                    Prepare::ReadOnly(lsn) => (Some(lsn), Event::Prepared(xid, Vote::ReadOnly)),
-                    Prepare::No(refusal) => {
-                        let reason = NoReason::from(refusal);
-                        (None, Event::Prepared(xid, Vote::No(reason)))
-                    }
-                })
-            }
+            Call::Prepare(branch) => ledger
+                .vote(&branch, at)
+                .map(|(vote, lsn)| (Some(lsn), Event::Prepared(branch.xid, vote))),
             Call::Commit(xid) => ledger
                 .commit(xid, at)
                 .map(|lsn| (Some(lsn), Event::Committed(xid))),
@@ -42,6 +34,9 @@ impl Cluster {
                 .resolve(xid, what, by, at)
                 .map(|lsn| (Some(lsn), Event::Resolved(xid))),
             Call::Forget(xid) => ledger.forget(xid).map(|lsn| (Some(lsn), Event::Forgotten(xid))),
+            Call::ForgetByHand(xid, by) => ledger
+                .forget_by_hand(xid, &by, at)
+                .map(|lsn| (Some(lsn), Event::Forgotten(xid))),
         };
         let node = Node::Participant(who);
         match done {

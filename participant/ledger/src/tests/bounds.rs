@@ -4,7 +4,7 @@ use covenant_journal::Journal;
 use covenant_journal::limits::MAX_BACKLOG_BYTES;
 
 use super::support::*;
-use crate::live::{FLOOR_TOMBSTONES, Voted};
+use crate::live::FLOOR_TOMBSTONES;
 use crate::{MAX_ACCOUNTS, OpenRefusal};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,14 +49,14 @@ async fn past_the_journals_bound_new_work_is_refused_and_decisions_are_not() {
     let refused = (2..2_000).find_map(|seq| {
         let mut asked = branch(seq, "");
         asked.operation = payload.clone().into();
-        match ledger.inner.change(|live| live.prepare(&asked, 0)).unwrap() {
-            Voted::No(refusal) => Some((seq, refusal)),
+        match ledger.inner.change(|live| live.vote(&asked, 0)).unwrap() {
+            (Vote::No(refusal), _) => Some((seq, refusal)),
             _ => None,
         }
     });
     let (seq, refusal) = refused.unwrap();
-    assert_eq!(refusal.code(), "RESOURCE_EXHAUSTED");
-    says(&refusal, &MAX_BACKLOG_BYTES.to_string());
+    assert_eq!(&*refusal.code, "RESOURCE_EXHAUSTED");
+    says(&refusal.detail, &MAX_BACKLOG_BYTES.to_string());
     assert!(seq > 500, "refused after {seq} branches");
     let spec = "dave=1:THB".parse().unwrap();
     assert!(matches!(

@@ -19,8 +19,8 @@ fn a_simulated_ledger_is_the_fold_of_what_it_appended_whether_checkpointed_or_no
     let (recovered, start) = ledger.start(Lineage(1), 5, 0).unwrap();
     assert_eq!((recovered.identity.incarnation.counter, start), (1, 2));
     ledger.open_account(&"alice=100:THB".parse().unwrap(), 0).unwrap();
-    assert_eq!(ledger.prepare(asked(1), 0).unwrap(), Prepare::Yes(4));
-    assert_eq!(ledger.prepare(asked(2), 0).unwrap(), Prepare::Yes(5));
+    assert_eq!(ledger.vote(&asked(1), 0).unwrap(), (Vote::Yes, 4));
+    assert_eq!(ledger.vote(&asked(2), 0).unwrap(), (Vote::Yes, 5));
     assert_eq!(ledger.commit(xid(1), 0).unwrap(), 6);
     let log = ledger.take_appended();
     let whole = recover(&Checkpoint::default(), &log);
@@ -38,7 +38,7 @@ fn a_simulated_ledger_is_the_fold_of_what_it_appended_whether_checkpointed_or_no
             xid: xid(3),
             ..asked(1)
         };
-        assert!(matches!(again.prepare(another, 0).unwrap(), Prepare::No(_)));
+        assert!(matches!(again.vote(&another, 0).unwrap(), (Vote::No(_), 0)));
     }
 }
 
@@ -48,7 +48,7 @@ fn tombstones_of_earlier_starts_count_towards_a_floor_record() {
     ledger.start(Lineage(1), 5, 0).unwrap();
     ledger.open_account(&"alice=100:THB".parse().unwrap(), 0).unwrap();
     for seq in 1..=FLOOR_TOMBSTONES as u64 {
-        ledger.prepare(asked(seq), 0).unwrap();
+        ledger.vote(&asked(seq), 0).unwrap();
         ledger.commit(xid(seq), 0).unwrap();
     }
     let mut again = recover(&Checkpoint::default(), &ledger.take_appended());
@@ -58,4 +58,25 @@ fn tombstones_of_earlier_starts_count_towards_a_floor_record() {
     let shown: Vec<_> = appended.iter().map(StoredRecord::shown).collect();
     assert_eq!(shown, [Shown::Floor(COORDINATOR, floor)]);
     assert_eq!(again.branches(), 0);
+}
+
+#[test]
+#[expect(deprecated, reason = "the released method must keep its answers")]
+fn the_deprecated_prepare_votes_and_returns_typed_refusals() {
+    let mut ledger = recover(&Checkpoint::default(), &[]);
+    ledger.start(Lineage(1), 5, 0).unwrap();
+    ledger.open_account(&"alice=10:THB".parse().unwrap(), 0).unwrap();
+    // The repeat is a YES although the first call holds all the money.
+    for _ in 0..2 {
+        assert_eq!(ledger.prepare(asked(1), 0).unwrap(), Prepare::Yes(4));
+    }
+    let refused = ledger.prepare(asked(2), 0).unwrap();
+    assert!(matches!(
+        refused,
+        Prepare::No(crate::Refusal::InsufficientFunds { .. })
+    ));
+    assert_eq!(
+        ledger.prepare(branch(3, "alice>0"), 0).unwrap(),
+        Prepare::ReadOnly(4)
+    );
 }
