@@ -49,11 +49,11 @@ impl AdminService {
     /// Validates the xid, and checks that the branch still has the etag that the operator saw.
     async fn as_seen(&self, xid: Option<v1::Xid>, seen: &str, validate_only: bool) -> Result<Xid, Status> {
         let xid = xid.map(ids::from_xid);
-        let xid = xid.ok_or_else(|| invalid("xid", "it is required: the attempt"))?;
+        let xid = xid.ok_or_else(|| invalid("xid", "it is required; give the xid of the attempt"))?;
         if seen.is_empty() && !validate_only {
             return Err(invalid(
                 "etag",
-                "it is required: the etag of the branch as you saw it",
+                "it is required; give the etag that was listed with the branch",
             ));
         }
         let present = self
@@ -64,7 +64,7 @@ impl AdminService {
         let is_as_seen = seen == present || (validate_only && seen.is_empty());
         // An unknown branch passes here, because the state machine refuses it with a better message.
         if !is_as_seen && !present.is_empty() {
-            let why = "the branch is not as it was when you looked at it, and nothing was done; look again";
+            let why = "the branch's state changed since you read it (etag mismatch), so nothing was done; read it again";
             return Err(refusal(Code::FailedPrecondition, "OTHER_STATE", why));
         }
         Ok(xid)
@@ -84,9 +84,12 @@ impl ParticipantAdminService for AdminService {
         };
         let from = match &*request.page_token {
             "" => None,
-            token => Some(
-                unhex(token).ok_or_else(|| invalid("page_token", "it is not one that this server gave"))?,
-            ),
+            token => Some(unhex(token).ok_or_else(|| {
+                invalid(
+                    "page_token",
+                    "it was not issued by this server; leave it empty for the first page",
+                )
+            })?),
         };
         let page = self.handle.branches(from, limit).await.map_err(status)?;
         let (joined, away) = match &*self.handle.joined().borrow() {
@@ -138,7 +141,7 @@ impl ParticipantAdminService for AdminService {
         let result = self.handle.forget(xid, by).await;
         result.map_err(status)?;
         Ok(Response::new(ForgetBranchResponse {
-            what: "nobody is told any more that the branch was decided by hand; its effect stays as it is"
+            what: "the participant stops reporting that the branch was decided manually; its effect does not change"
                 .to_owned(),
         }))
     }
@@ -147,10 +150,10 @@ impl ParticipantAdminService for AdminService {
 fn brings(decision: Decision) -> &'static str {
     match decision {
         Decision::Commit => {
-            "the branch has its effect, and releases what it held; if the decision was ABORT, that is damage"
+            "the branch commits and releases its holds; if the coordinator decided ABORT, that is a heuristic mismatch"
         }
         Decision::Abort => {
-            "the branch has no effect, and releases what it held; if the decision was COMMIT, that is damage"
+            "the branch aborts and releases its holds; if the coordinator decided COMMIT, that is a heuristic mismatch"
         }
     }
 }
@@ -187,7 +190,10 @@ fn operator(peer: &Peer, typed: &str, reason: &str) -> Result<Operator, Status> 
 
 fn text(field: &str, text: &str, max: usize) -> Result<Arc<str>, Status> {
     if text.trim().is_empty() || text.len() > max {
-        let why = format!("it has {} bytes; give 1 to {max} that say something", text.len());
+        let why = format!(
+            "it has {} bytes; give 1 to {max} bytes that are not all blank",
+            text.len()
+        );
         return Err(invalid(field, &why));
     }
     Ok(Arc::from(text))

@@ -16,7 +16,7 @@ pub enum Error {
     Resource(#[source] Box<dyn StdError + Send + Sync>),
     /// Returned by a [`Resource`](crate::Resource) if somebody else already ended the branch the other way (RC11). The
     /// driver treats it as an answer and does not repeat the call.
-    #[error("somebody ended the branch by hand: it is {0:?}")]
+    #[error("the branch was already ended manually, with the decision {0:?}")]
     EndedByHand(Decision),
     /// The coordinator's address cannot be used.
     #[error(
@@ -44,15 +44,15 @@ pub enum Error {
         listed: usize,
     },
     /// An operator's decision was refused (P14, P21); nothing changed.
-    #[error("nothing was done by hand: {}", refusal(.0))]
+    #[error("the admin command was refused: {}", refusal(.0))]
     Refused(Refusal),
     /// The participant has stopped, so nothing can be asked of it.
     #[error("the participant has stopped; start it again")]
     Stopped,
     /// The participant shut down with calls still running or messages unsent. Nothing that was durable is lost.
     #[error(
-        "left with {calls} resource calls under way and {messages} messages unsent: the {deadline_ms} ms for leaving \
-         were over, or the session ended; the next start repeats what is due"
+        "shut down with {calls} resource calls in progress and {messages} messages unsent, because the timeout of \
+         {deadline_ms} ms passed or the session ended; the next start repeats the unfinished work"
     )]
     Leaving {
         /// The number of calls still running.
@@ -69,19 +69,21 @@ pub enum Error {
     #[error("{}", status(.0))]
     Status(#[source] tonic::Status),
     /// Connecting and joining took longer than the bound.
-    #[error("no Welcome within DIAL_TIMEOUT_MS = {0} ms")]
+    #[error("the coordinator sent no Welcome within {0} ms (DIAL_TIMEOUT_MS)")]
     Welcome(u64),
     /// The coordinator's first frame has no Welcome.
-    #[error("the first frame has no Welcome: this is no coordinator")]
+    #[error("the first frame has no Welcome, so this server is not a coordinator")]
     NoWelcome,
     /// The coordinator sent what this version does not understand.
-    #[error("the coordinator sent a frame that does not decode")]
+    #[error("the coordinator sent a frame that cannot be decoded")]
     Frame(#[source] covenant_codec::Error),
     /// The coordinator ended the stream.
     #[error("the coordinator ended the session")]
     Ended,
     /// The coordinator stopped reading messages, so the participant closed the session.
-    #[error("the coordinator left MAX_OUTGOING_MESSAGES = {0} messages waiting: the session is cut")]
+    #[error(
+        "the session was closed because the coordinator left {0} messages unread (MAX_OUTGOING_MESSAGES)"
+    )]
     NotDraining(usize),
 }
 
@@ -116,11 +118,11 @@ fn refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::NotFound => "no such branch is known here".to_owned(),
         Refusal::NotPrepared(state) => {
-            format!("it is {state:?}, and only a PREPARED branch may be decided by hand")
+            format!("it is {state:?}, and only a PREPARED branch can be decided manually")
         }
         Refusal::OtherAttempt(xid) => {
             format!(
-                "attempt {xid} of the same transaction is prepared or has its effect here; abort is possible"
+                "attempt {xid} of the same transaction is prepared or committed here, so this one can only be aborted"
             )
         }
         Refusal::Answered(at) => match judge(Case::Resolve(*at)) {
@@ -133,7 +135,7 @@ fn refusal(refusal: &Refusal) -> String {
         },
         Refusal::TooManyQuestions => {
             format!(
-                "operators ask about {MAX_QUESTIONS} other branches (MAX_QUESTIONS); try again in a moment"
+                "admin commands for {MAX_QUESTIONS} other branches are waiting for the coordinator (MAX_QUESTIONS); try again in a moment"
             )
         }
     }

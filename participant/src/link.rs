@@ -110,7 +110,10 @@ impl Link {
     }
 
     pub(crate) fn dial(&mut self, hello: Hello) {
-        assert!(matches!(self.state, State::Pausing(_)), "a dial follows a pause");
+        assert!(
+            matches!(self.state, State::Pausing(_)),
+            "a connection attempt follows a pause"
+        );
         self.dials += 1;
         self.state = State::Dialling(Box::pin(session::dial(
             self.endpoint.clone(),

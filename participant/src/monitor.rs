@@ -27,8 +27,8 @@ impl Monitored for Monitor {
         let joined = match &*self.handle.joined.borrow() {
             JoinState::Joined { .. } => Ok(()),
             JoinState::Away { reason } => Err(format!(
-                "away from the coordinator ({}); it goes on dialling",
-                reason.as_deref().unwrap_or("not reached yet")
+                "disconnected from the coordinator ({}); reconnecting",
+                reason.as_deref().unwrap_or("not connected yet")
             )),
             JoinState::Ended { reason } => Err(reason.to_string()),
         };
@@ -46,7 +46,7 @@ impl Monitored for Monitor {
 }
 
 fn metrics(report: &mut Report, is_joined: bool, figures: &Figures) {
-    let help = "1 while a session with the coordinator is up.";
+    let help = "1 while the participant is connected to the coordinator, otherwise 0.";
     report.gauge("covenant_joined", help, f64::from(u8::from(is_joined)));
     let help = "Branches that voted YES and do not know the decision.";
     report.gauge("covenant_branches_in_doubt", help, figures.in_doubt as f64);
@@ -57,7 +57,7 @@ fn metrics(report: &mut Report, is_joined: bool, figures: &Figures) {
             .ok()
     };
     let since = figures.oldest_in_doubt.and_then(since);
-    let help = "Since when the oldest branch is in doubt, at most since this start, in Unix time; absent if none is.";
+    let help = "Unix time at which the oldest branch became in doubt, but not before this process started. Absent if no branch is in doubt.";
     let name = "covenant_branches_in_doubt_oldest_start_timestamp_seconds";
     report.gauge(name, help, since.map(|since| since.as_secs_f64()));
     let votes = [
@@ -65,7 +65,7 @@ fn metrics(report: &mut Report, is_joined: bool, figures: &Figures) {
         ("NO", figures.votes_no),
         ("READ_ONLY", figures.votes_read_only),
     ];
-    let help = "Votes sent, repeated ones included.";
+    let help = "Votes sent, including repeats.";
     report.counters("covenant_votes", help, "vote", votes);
     let ended = [
         ("COMMIT", figures.commits),
@@ -78,10 +78,10 @@ fn metrics(report: &mut Report, is_joined: bool, figures: &Figures) {
         let help = covenant_trace::Figures::HELP;
         report.counters("covenant_spans", help, "result", spans.by_result());
     }
-    let help = "Questions to the coordinator about branches in doubt.";
+    let help = "Inquiries sent to the coordinator about branches in doubt.";
     report.counter("covenant_inquiries", help, figures.inquiries);
     let alarms = figures.alarms.iter().map(|(code, count)| (code.as_str(), *count));
     report.counters("covenant_alarms", "Alarms, by code.", "code", alarms);
-    let help = "How long branches held what they needed, from YES to the decision.";
+    let help = "How long branches kept their holds, from the YES vote to the decision.";
     report.histogram("covenant_hold_duration_seconds", help, 0.001, &figures.held_ms);
 }

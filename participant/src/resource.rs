@@ -115,7 +115,7 @@ pub trait Resource: Send + Sync + 'static {
     /// Forgets a heuristic on an operator's order, because no coordinator can send FORGET. A resource with an audit
     /// trail should record the order; the default only logs it.
     fn forget_by_hand(&self, xid: Xid, by: Operator) -> impl Future<Output = Result<(), Error>> + Send {
-        tracing::warn!(%xid, who = &*by.who, why = &*by.why, "an operator lets a decision by hand be forgotten");
+        tracing::warn!(%xid, who = &*by.who, why = &*by.why, "forgetting a heuristic decision at an operator's request");
         self.forget(xid)
     }
 

@@ -28,7 +28,7 @@ RETURNING key, outcome, CAST(detail AS bytea), digest, undoes, accepted, undone;
 -- name: start
 -- UNKNOWN is only ever committed by a handler that commits by itself. It prevents a second effect.
 UPDATE covenant_barrier SET outcome = 6, digest = $2, undoes = $3,
-    detail = 'the handler committed the transaction itself, which it must not do; check its effect by hand'
+    detail = 'the handler committed the transaction itself, which it must not do; check its effect manually'
 WHERE key = $1;
 
 -- name: answer

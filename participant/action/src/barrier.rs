@@ -232,7 +232,7 @@ async fn call_handler(
 pub(crate) async fn complete(tx: &impl Database, key: &str, given: Answer) -> Result<bool, Error> {
     if given == Answer::Accepted {
         return Err(Error::Invalid(
-            "Accepted is no completion; give Done or Refused".into(),
+            "Accepted does not complete an action; give Done or Refused".into(),
         ));
     }
     let given = encode(given).map_err(Error::Invalid)?;

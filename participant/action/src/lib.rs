@@ -43,7 +43,7 @@ pub enum Answer {
 pub enum Failure {
     /// Another try may work. `?` turns any error into this.
     TryAgain(String),
-    /// No try will work until a person acts.
+    /// No try will work until an operator acts.
     Impossible(String),
 }
 

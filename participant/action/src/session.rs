@@ -133,7 +133,7 @@ async fn answer(store: &impl Store, action: Action) -> NumberedActionAnswer {
     let (number, key) = (action.number, action.key.clone());
     let answer = store.deliver(action).await;
     if is_failure(&answer) {
-        tracing::warn!(key, outcome = ?answer.outcome(), reason = answer.reason, "an action did not end");
+        tracing::warn!(key, outcome = ?answer.outcome(), reason = answer.reason, "an action failed");
     }
     NumberedActionAnswer {
         number,
@@ -171,7 +171,7 @@ async fn report(link: &Link, Row { key, answer, .. }: Row) -> (String, Report) {
             tracing::error!(
                 key,
                 why,
-                "the coordinator rejected a completion; check its effect by hand"
+                "the coordinator rejected a completion; check its effect manually"
             );
             (key, Report::Rejected)
         }

@@ -292,7 +292,7 @@ impl Books {
         for assertion in &movements.assertions {
             let floors = &mut self.account_mut(&assertion.account).floors;
             let at = floors.binary_search(&assertion.at_least);
-            floors.remove(at.expect("a prepared branch keeps its floor"));
+            floors.remove(at.expect("a prepared branch keeps its asserted minimum"));
         }
     }
 

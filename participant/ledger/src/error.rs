@@ -25,8 +25,8 @@ pub enum Error {
     },
     /// A prepared branch holds something, and its operation is damaged.
     #[error(
-        "the PREPARED record of {xid} (transaction {transaction_id}) is damaged and the branch has not ended, so it \
-         cannot be told which accounts it holds; keep the directory, copy it, and restore from a backup"
+        "the PREPARED record of {xid} (transaction {transaction_id}) is corrupt and the branch has not ended, so the \
+         accounts that it holds are unknown; keep the directory, copy it, and restore from a backup"
     )]
     Unreadable {
         /// The attempt.
@@ -39,7 +39,7 @@ pub enum Error {
     NoLineage,
     /// The directory belongs to a ledger with another name.
     #[error(
-        "this data directory is that of the ledger {found}, not of {asked}; start it as {found}, or name another directory"
+        "this data directory belongs to the ledger {found}, not to {asked}; start it as {found}, or use another directory"
     )]
     OtherName {
         /// The name that it was first opened with.
@@ -48,7 +48,9 @@ pub enum Error {
         asked: Name,
     },
     /// An entry of the archive does not decode.
-    #[error("entry {index} does not decode ({why}); keep the directory, copy it, and restore from a backup")]
+    #[error(
+        "entry {index} cannot be decoded ({why}); keep the directory, copy it, and restore from a backup"
+    )]
     Entry {
         /// Its number.
         index: u64,
@@ -56,7 +58,7 @@ pub enum Error {
         why: String,
     },
     /// The operating system gave no random bytes.
-    #[error("no random bytes for the identity of the ledger ({0}); start it again")]
+    #[error("cannot get random bytes for the ledger's identity ({0}); start it again")]
     Random(getrandom::Error),
     /// The thread that opens the journal ended without a result.
     #[error("opening the ledger's journal ended without a result; start it again")]
@@ -71,7 +73,9 @@ pub enum Error {
     #[error(transparent)]
     Close(#[from] CloseRefusal),
     /// Too many bytes are waiting to be forced.
-    #[error("{waiting} bytes wait to be forced, more than MAX_BACKLOG_BYTES, {bound}; try again later")]
+    #[error(
+        "{waiting} bytes are waiting to be written to disk; the bound MAX_BACKLOG_BYTES is {bound}; try again later"
+    )]
     Backlogged {
         /// The bytes waiting.
         waiting: usize,
@@ -79,13 +83,13 @@ pub enum Error {
         bound: usize,
     },
     /// A call to the ledger's database failed.
-    #[error("the ledger's database did not answer as it should; try again")]
+    #[error("a call to the ledger's database failed; try again")]
     Database(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The account to show does not exist.
     #[error("this ledger has no account {0:?}; list the accounts to see which there are")]
     NoAccount(AccountName),
     /// A page cursor does not point to an entry of this account.
-    #[error("entry {index} is no entry of the account {account}; begin with the first page")]
+    #[error("entry {index} does not belong to the account {account}; begin with the first page")]
     NoSuchPlace {
         /// The account whose entries are listed.
         account: AccountName,
@@ -93,7 +97,7 @@ pub enum Error {
         index: u64,
     },
     /// A page cursor for the list of effects is invalid.
-    #[error("the page token is none of this ledger's effects; begin with the first page")]
+    #[error("the page token does not belong to this ledger's list of effects; begin with the first page")]
     NoSuchPage,
     /// A call about a branch that the log does not know.
     #[error("the branch {0} is unknown here; nothing changed")]
@@ -110,7 +114,7 @@ pub enum Error {
     },
     /// A branch committed by hand would be a second effect of its transaction (P14).
     #[error(
-        "the transaction {transaction_id} took effect here as attempt {effect}, so {xid} cannot be committed by hand"
+        "the transaction {transaction_id} took effect here as attempt {effect}, so {xid} cannot be committed manually"
     )]
     SecondEffect {
         /// The branch.

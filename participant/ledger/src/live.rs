@@ -259,7 +259,7 @@ impl<L: Log> Live<L> {
             return Ok(self.appended);
         }
         if branch.prepared().is_none() {
-            return Err(wrong_state(xid, branch, "be decided so by hand"));
+            return Err(wrong_state(xid, branch, "be given this manual decision"));
         }
         let transaction_id = branch.transaction_id.clone();
         if what == Decision::Commit

@@ -18,13 +18,15 @@ pub(crate) const MAX_TOKEN_BYTES: usize = 256;
 pub(crate) enum PageError {
     #[error("page_size is {0}; the bound is {MAX_PAGE_SIZE}, and 0 stands for {DEFAULT_PAGE_SIZE}")]
     Size(u32),
-    #[error("page_token {0:?} is none of this list; leave it empty for the first page")]
+    #[error("page_token {0:?} does not belong to this list; leave it empty for the first page")]
     Token(String),
     #[error("page_token has {0} bytes; the bound is {MAX_TOKEN_BYTES}; leave it empty for the first page")]
     TokenTooLong(usize),
-    #[error("{0} attempts are asked for; the bound is {MAX_ATTEMPTS}: ask for the others in another call")]
+    #[error(
+        "the request has {0} attempts; the bound is {MAX_ATTEMPTS}, so ask for the others in another call"
+    )]
     Attempts(usize),
-    #[error("an attempt is asked for without its xid or with a bad transaction id ({0:?})")]
+    #[error("an attempt in the request has no xid or an invalid transaction id ({0:?})")]
     Attempt(String),
 }
 

@@ -104,7 +104,7 @@ pub enum Refusal {
         bound: i64,
     },
     /// Less is available than asserted, with the debits of the same branch already held.
-    #[error("the account {account} has {available} available; asserted was at least {at_least}")]
+    #[error("the account {account} has {available} available; the assertion requires at least {at_least}")]
     AssertionFailed {
         /// The account.
         account: AccountName,
@@ -123,11 +123,13 @@ pub enum Refusal {
     },
     /// The disk of the log has no room for new work; the same transaction may be tried again.
     #[error(
-        "the disk of the ledger's log is full: fewer than MIN_ROOM_BYTES, {MIN_ROOM_BYTES}, are free; make room"
+        "the disk of the ledger's log is full: fewer than {MIN_ROOM_BYTES} bytes (MIN_ROOM_BYTES) are free; free some space"
     )]
     DiskFull,
     /// Too many bytes are waiting to be forced; the same transaction may be tried again.
-    #[error("{waiting} bytes wait to be forced, more than MAX_BACKLOG_BYTES, {bound}; try again later")]
+    #[error(
+        "{waiting} bytes are waiting to be written to disk; the bound MAX_BACKLOG_BYTES is {bound}; try again later"
+    )]
     Exhausted {
         /// The bytes waiting.
         waiting: usize,

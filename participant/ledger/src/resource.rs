@@ -79,7 +79,7 @@ impl Resource for Ledger {
 
     fn floor(&self, lineage: Lineage, floor: Floor) {
         if let Err(error) = self.inner.change(|live| live.raise_floor(lineage, floor)) {
-            tracing::warn!(%error, "a floor was not recorded; tombstones stay longer");
+            tracing::warn!(%error, "a low-water mark was not recorded, so finished branches are kept longer");
         }
     }
 

@@ -254,7 +254,7 @@ impl SimulatedLedger {
     pub fn checkpoint(&self, before: &Checkpoint) -> Checkpoint {
         assert!(
             self.live.unfolded.is_empty(),
-            "a checkpoint folds durable records only"
+            "a checkpoint covers durable records only"
         );
         let mut entries = before.entries.to_vec();
         entries.extend_from_slice(&self.made);

@@ -158,9 +158,7 @@ impl State {
             Salvage::Start => self.damaged_starts += 1,
             Salvage::Holds(xid, transaction_id) => drop(self.unreadable.insert(xid, transaction_id)),
             Salvage::Nothing => {
-                return Err(format!(
-                    "it is damaged ({why}), and it cannot be told what it touches"
-                ));
+                return Err(format!("it is corrupt ({why}), and its effect is unknown"));
             }
         }
         Ok(None)

@@ -292,7 +292,7 @@ impl Inner {
         };
         if let Err(error) = self.fold(&mut folded) {
             // The live state accepted the same records, so the states disagree and serving more would be wrong.
-            panic!("the durable records do not fold: {error}");
+            panic!("a durable record cannot be applied: {error}");
         }
         self.start_checkpoint_if_due(&folded);
     }
@@ -323,7 +323,9 @@ impl Inner {
             .spawn(write)
         {
             Ok(thread) => *running = Some(thread),
-            Err(error) => tracing::warn!(%error, "no thread for a checkpoint; the log stays as it is"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot start the thread for a checkpoint; the log stays as it is")
+            }
         }
     }
 
@@ -359,7 +361,7 @@ fn replay_into(live: &mut Live, replay: Replay) -> Result<VecDeque<Vec<u8>>, Err
             lsn = quarantined.lsn,
             xid,
             why = &*quarantined.why,
-            "a damaged record is quarantined"
+            "a corrupt record is quarantined"
         );
     }
     Ok(waiting)

@@ -50,7 +50,7 @@ pub enum Error {
     /// The event is older than the inbox's horizon, so its record may have been pruned.
     #[error(
         "the event {event_id} is older than the inbox remembers (its time is {time_ms} ms, the horizon {horizon_ms} ms); \
-         check by hand whether it had its effect"
+         check manually whether it had its effect"
     )]
     TooOld {
         /// The event's id.
@@ -63,7 +63,7 @@ pub enum Error {
     /// The event has a record without a result.
     #[error(
         "the effect of the event {0} began and did not end: it called `once` for itself, or was committed half done; \
-         check it by hand, then delete its row in covenant_inbox"
+         check it manually, then delete its row in covenant_inbox"
     )]
     Unfinished(String),
     /// PostgreSQL failed or refused. After a serialization failure, run the whole transaction again.

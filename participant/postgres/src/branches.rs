@@ -278,7 +278,7 @@ impl<W: Work> Branches<W> {
         };
         let is_missing = insert_announced(connection, &branch).await?;
         if is_missing {
-            tracing::error!(%xid, "somebody deleted this branch from covenant.announced; it is written again from memory");
+            tracing::error!(%xid, "this branch was deleted from covenant.announced; restoring its row from memory");
         }
         Ok(is_missing)
     }

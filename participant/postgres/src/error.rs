@@ -110,7 +110,7 @@ pub enum Error {
     },
     /// Another process has started on this database since.
     #[error(
-        "start {newest} of this participant has taken the place of start {own}, which can do nothing more"
+        "another process has started as this participant (start {newest}) and replaced this one (start {own}), which must stop"
     )]
     Superseded {
         /// The newest incarnation counter.
@@ -120,7 +120,7 @@ pub enum Error {
     },
     /// The database belongs to a participant with another name.
     #[error(
-        "this database is that of the participant {found}, not of {asked}; start it as {found}, or use another database"
+        "this database belongs to the participant {found}, not to {asked}; start it as {found}, or use another database"
     )]
     OtherName {
         /// The name that it was first opened with.
@@ -150,7 +150,7 @@ pub enum Error {
     },
     /// A prepared transaction is named like a branch of this participant, but has no announcement.
     #[error(
-        "the prepared transaction {gid} has the name of a branch, but none was announced; look at it, and end it by hand: ROLLBACK PREPARED '{gid}'"
+        "the prepared transaction {gid} has the name of a branch, but none was announced; inspect it, and end it manually: ROLLBACK PREPARED '{gid}'"
     )]
     Stray {
         /// Its name.
@@ -170,7 +170,7 @@ pub enum Error {
         call: &'static str,
     },
     /// A stored value is invalid.
-    #[error("{what} is stored as {found}, which cannot be; restore the database from a backup")]
+    #[error("{what} is stored as {found}, which is invalid; restore the database from a backup")]
     Stored {
         /// The kind of value.
         what: &'static str,
@@ -178,7 +178,7 @@ pub enum Error {
         found: String,
     },
     /// The operating system gave no random bytes.
-    #[error("no random bytes for the identity of the participant ({0}); start it again")]
+    #[error("cannot get random bytes for the participant's identity ({0}); start it again")]
     Random(getrandom::Error),
     /// An error from the program's own operations.
     #[error(transparent)]

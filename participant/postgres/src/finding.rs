@@ -131,7 +131,7 @@ pub(crate) fn of_settings(row: &Row, purpose: Purpose, prepared: usize) -> Vec<F
         ));
     }
     if fsync == "off" {
-        let why = "a power cut could take back what was confirmed or published";
+        let why = "a power cut could lose commits that were confirmed or published";
         found.push(Finding::altered("fsync", fsync, why, "on", RELOAD));
     }
     if full_pages == "off" {

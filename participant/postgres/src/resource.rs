@@ -357,7 +357,7 @@ impl<W: Work> Resource for Postgres<W> {
                 Ok::<_, Error>(())
             };
             if let Err(error) = deleting.await {
-                tracing::warn!(%error, "rows below the floor were not deleted; the next floor takes them");
+                tracing::warn!(%error, "rows below the low-water mark were not deleted; the next cleanup will delete them");
             }
         });
     }

@@ -153,7 +153,7 @@ def test_rc8_a_prepare_waits_for_a_commit_that_is_retried_but_not_for_ever(
             assert session.next() == ("VOTE_KIND_YES", 2)
 
 
-def test_a_session_without_a_welcome_that_it_knows_is_left_and_dialled_again(coordinator: Coordinator, tally: Tally) -> None:
+def test_a_session_without_a_welcome_that_it_knows_is_left_and_reconnected(coordinator: Coordinator, tally: Tally) -> None:
     with Participant("tally", coordinator.url, tally) as participant:
         coordinator.joined(version=2)
         _, session = coordinator.sessions.get(timeout=WAIT_S)
@@ -172,7 +172,7 @@ def test_an_operator_decides_without_a_coordinator_and_the_report_follows(coordi
         coordinator.sessions.get(timeout=WAIT_S)
         participant.resolve(branch(1).xid, Decision.COMMIT, BY)
         assert tally.sums() == (0, 1)
-        with pytest.raises(Refused, match="only a prepared one"):
+        with pytest.raises(Refused, match="only a prepared branch"):
             participant.resolve(branch(1).xid, Decision.ABORT, BY)
         _, session = coordinator.joined()
         session.hears("report", 1)
@@ -218,7 +218,7 @@ def test_a_name_and_an_address_that_are_none_are_refused(tally: Tally) -> None:
 def test_a_code_that_is_none_is_said_in_the_detail_and_texts_are_cut() -> None:
     (frame,) = wire.frames([Say("vote", branch(1).xid, No("sold out", "é" * 600))], wire.MAX_FRAME_BYTES)
     reason = frame.messages[0].vote.reason
-    assert reason.code == "INVALID_REASON_CODE" and reason.detail.startswith('"sold out" is no code of a NO: é')
+    assert reason.code == "INVALID_REASON_CODE" and reason.detail.startswith('"sold out" is not a valid code for a NO: é')
     assert len(reason.detail.encode()) <= wire.MAX_DETAIL_BYTES
     many = [Say("inquiry", branch(seq).xid) for seq in range(100)]
     frames = list(wire.frames(many, 1000))

@@ -167,7 +167,7 @@ def test_a_file_system_in_memory_and_a_file_of_something_else_are_refused(path: 
         with pytest.raises(StoreError, match="in memory"):
             Tally("/dev/shm/tally.db").start("tally")
     path.write_text("no database, but long enough to be looked at: " + "x" * 4096)
-    with pytest.raises(StoreError, match="does not open"):
+    with pytest.raises(StoreError, match="cannot open"):
         Tally(path).start("tally")
 
 

@@ -56,7 +56,7 @@ impl<R: Resource> Driver<R> {
     fn start_leaving(&mut self, cx: &mut Context<'_>, deadline: Duration, reply: Option<Reply>) {
         tracing::info!(
             calls = self.calls.len(),
-            "leaving: no new work, what is under way completes"
+            "shutting down: taking no new work, and finishing the calls in progress"
         );
         self.leave = Some(Shutdown::new(deadline, reply));
         self.again = true;

@@ -121,13 +121,13 @@ impl<R: Resource> Driver<R> {
             () = std::future::poll_fn(|cx| self.poll(cx)) => {}
             reason = resource.ended() => {
                 let reason: Arc<str> = reason.into();
-                tracing::error!(%reason, "the resource has ended, and the participant with it");
+                tracing::error!(%reason, "the participant has stopped because its resource has ended");
                 self.joined.send_replace(JoinState::Ended { reason });
                 return;
             }
         }
         let (calls, in_doubt) = (self.calls.len(), self.machine.in_doubt().count());
-        tracing::info!(calls, in_doubt, "the participant has left");
+        tracing::info!(calls, in_doubt, "the participant has shut down");
         if let Some(leave) = self.leave.take() {
             leave.done(calls, self.outgoing.len());
         }
@@ -250,7 +250,7 @@ impl<R: Resource> Driver<R> {
             self.link.close();
         }
         if let Some(reason) = news {
-            tracing::warn!(%reason, "away from the coordinator; dialling until it takes us");
+            tracing::warn!(%reason, "disconnected from the coordinator; reconnecting");
             self.joined.send_replace(JoinState::Away { reason: Some(reason) });
         }
         self.again = true;
@@ -330,7 +330,7 @@ impl<R: Resource> Driver<R> {
             let session = self
                 .link
                 .session()
-                .expect("the machine sends while a session is up, and not else");
+                .expect("the machine sends only while a session is up");
             match session.outbound.poll_reserve(cx) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => return self.away(cx, &Error::Ended),

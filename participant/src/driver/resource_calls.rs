@@ -138,7 +138,7 @@ fn until_answered<R: Resource>(resource: Arc<R>, call: Call, backoff: Backoff) -
                     // Log only at powers of two: a resource that is down has thousands of calls waiting.
                     if (failures + 1).is_power_of_two() {
                         let (xid, cause) = (call.xid(), error.report());
-                        tracing::warn!(call = call.name(), %xid, failures, cause, "the resource did not answer; calling again");
+                        tracing::warn!(call = call.name(), %xid, failures, cause, "the resource call failed; retrying");
                     }
                     let pause_ms = backoff.pause(call.xid(), call.name(), failures);
                     failures = failures.saturating_add(1).min(u32::MAX - 1);
@@ -173,7 +173,7 @@ async fn once<R: Resource>(resource: &R, call: &Call) -> Result<Event, Error> {
     match done {
         Ok(()) => Ok(event),
         Err(Error::EndedByHand(what)) => {
-            tracing::error!(%xid, ?what, "somebody ended this branch by hand, unlike it was asked to; the coordinator is told");
+            tracing::error!(%xid, ?what, "this branch was already ended manually with the opposite decision; reporting that to the coordinator");
             Ok(Event::EndedByHand(xid, what))
         }
         Err(error) => Err(error),
@@ -189,8 +189,8 @@ fn complain_of_code(xid: Xid, vote: &Vote) {
         tracing::error!(
             %xid,
             code = ?shown,
-            "RC14: the code of a NO is A to Z, 0 to 9 and '_', begins with a letter and has at most 64 bytes; \
-             INVALID_REASON_CODE is sent"
+            "RC14: the code of a NO must begin with a letter, use only A to Z, 0 to 9 and '_', and have at most 64 bytes; \
+             sending INVALID_REASON_CODE instead"
         );
     }
 }

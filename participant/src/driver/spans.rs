@@ -62,8 +62,8 @@ impl Traced {
         };
         if let Some(what) = by_hand {
             span = span.failed(match what {
-                Decision::Commit => "somebody had committed it by hand",
-                Decision::Abort => "somebody had aborted it by hand",
+                Decision::Commit => "the branch had been committed manually",
+                Decision::Abort => "the branch had been aborted manually",
             });
         }
         self.spans.add(span);

@@ -110,7 +110,7 @@ impl<R: Resource, F: AsyncFn() -> R> Subject<'_, R, F> {
         let (committed, by_hand) = (self.prepared().await, self.prepared().await);
         self.commit(committed.xid).await;
         self.resolve(by_hand.xid, Decision::Commit).await;
-        for after in ["its effect", "a floor", "a restart"] {
+        for after in ["its effect", "a new low-water mark", "a restart"] {
             for branch in [&committed, &by_hand] {
                 let retry = self.retry(branch);
                 match self.prepare(&retry).await {
@@ -125,7 +125,7 @@ impl<R: Resource, F: AsyncFn() -> R> Subject<'_, R, F> {
     }
 
     pub(super) async fn rc10_floors_drop_no_doubt_and_no_heuristic(&mut self) {
-        self.rule = "RC10: a floor never drops a branch in doubt or a heuristic";
+        self.rule = "RC10: a low-water mark never drops a branch in doubt or a heuristic";
         let (doubt, by_hand) = (self.prepared().await.xid, self.prepared().await.xid);
         self.resolve(by_hand, Decision::Abort).await;
         let floor = self.raise_floor();
@@ -134,7 +134,7 @@ impl<R: Resource, F: AsyncFn() -> R> Subject<'_, R, F> {
         self.restart().await;
         self.check(matches!(self.recovered(doubt), Some(Prepared { .. })), true);
         self.check(self.recovered(by_hand), Some(Heuristic(Decision::Abort)));
-        self.rule = "RC10: no stored floor is higher than the one that was given";
+        self.rule = "RC10: no stored low-water mark is higher than the one that was given";
         let mut stored = self.recovered.floors.iter();
         self.check(stored.find(|(of, is)| *of == COORDINATOR && *is > floor), None);
         self.commit(doubt).await;
@@ -144,7 +144,7 @@ impl<R: Resource, F: AsyncFn() -> R> Subject<'_, R, F> {
 
     pub(super) async fn rc11_heuristics_last_until_forgotten(&mut self) {
         for (what, committed) in [(Decision::Commit, true), (Decision::Abort, false)] {
-            self.rule = "RC11: a decision by hand has its effect and ends the doubt";
+            self.rule = "RC11: a manual decision has its effect and ends the doubt";
             let (before, xid) = (self.state(), self.prepared().await.xid);
             self.resolve(xid, what).await;
             let after = self.state();

@@ -94,7 +94,10 @@ async fn another_version_a_missing_welcome_and_garbage_cut_the_session_and_nothi
     for (spoil, words) in [
         (version_9, "9"),
         (|first| first.welcome = None, "no Welcome"),
-        (|first| first.messages.push(Default::default()), "not decode"),
+        (
+            |first| first.messages.push(Default::default()),
+            "cannot be decoded",
+        ),
     ] {
         let mut coordinator = Coordinator::start().await;
         coordinator.script().spoil = Some(spoil);

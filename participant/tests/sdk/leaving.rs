@@ -26,7 +26,7 @@ async fn leaving_ends_at_its_deadline_and_says_what_was_under_way() {
     let (_, handle, mut session, _) = joined(Shelf::slow()).await;
     session.asks("prepare 1 +5, prepare 2 ?", "READ_ONLY 2").await;
     let error = handle.shutdown(Duration::from_millis(50)).await.unwrap_err();
-    let words = "1 resource calls under way and 0 messages unsent: the 50 ms";
+    let words = "1 resource calls in progress and 0 messages unsent, because the timeout of 50 ms";
     assert!(error.to_string().contains(words), "{error}");
 }
 

@@ -104,7 +104,7 @@ async fn who_is_in_doubt_and_since_when_is_seen_from_both_sides() -> Result<()> 
     samples.value("covenant_branches_in_doubt_oldest_start_timestamp_seconds")?;
     let unready = ready(&cluster.ledger_b.launch().metrics()?).await?;
     ensure!(
-        unready.status == 503 && unready.text.contains("[-] joined: away"),
+        unready.status == 503 && unready.text.contains("[-] joined: disconnected"),
         "{unready:?}"
     );
     Ok(())

@@ -72,6 +72,6 @@ async fn a_ledger_whose_place_was_taken_ends_at_once_and_says_so() -> Result<()>
     let mut other = launch.start().await?;
     cluster.ledger_b.process().go_on()?;
     let ended = cluster.ledger_b.process().finished(AT_ONCE).await?;
-    ended.exits(6)?.says(&["has taken the place of start"])?;
+    ended.exits(6)?.says(&["and replaced this one"])?;
     other.stop_cleanly().await
 }

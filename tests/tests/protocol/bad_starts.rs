@@ -131,7 +131,7 @@ async fn a_ledgers_directory_under_another_name_is_refused_and_its_books_are_kep
     let before = cluster.commits(&Transfer::new("before", 100)).await?;
     cluster.ledger_a.stop_cleanly().await?;
     let directory = cluster.ledger_a.data_dir();
-    let words = [LEDGER_A, "other", "name another directory"];
+    let words = [LEDGER_A, "other", "use another directory"];
     refuses(&LEDGER.replace(LEDGER_A, "other"), &directory, 2, &words).await?;
     cluster.ledger_a.restart().await?;
     cluster.wait_joined().await?;

@@ -98,7 +98,7 @@ fn every_refusal_has_its_code_and_says_values_and_bounds() {
         ("z>0", "ACCOUNT_CLOSED", "z is closed"),
         ("", "MALFORMED_OPERATION", "no legs and no assertions"),
         (&"a+1 ".repeat(65), "MALFORMED_OPERATION", "MAX_LEGS is 64"),
-        ("a>61", "ASSERTION_FAILED", "asserted was at least 61"),
+        ("a>61", "ASSERTION_FAILED", "requires at least 61"),
         ("a-30 a>31", "ASSERTION_FAILED", "a has 30 available"),
     ] {
         let refusal = hold(&mut books, operation).unwrap_err();

@@ -47,7 +47,7 @@ async fn a_log_keeps_the_first_name_that_it_is_opened_with() {
             restart(ledger, &image).await.close().unwrap();
             says(
                 refusal(&image, "bank-b").await,
-                "not of bank-b; start it as bank-a",
+                "not to bank-b; start it as bank-a",
             );
         }
     }

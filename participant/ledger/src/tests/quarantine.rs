@@ -88,11 +88,11 @@ async fn a_damaged_start_takes_its_counter_with_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_whose_effect_is_unknown_refuses_to_start() {
     for (what, words) in [
-        ("prepared", "(transaction T2) is damaged"),
+        ("prepared", "(transaction T2) is corrupt"),
         ("committed", "cannot be applied"),
-        ("account", "cannot be told what it touches"),
-        ("lineage", "cannot be told what it touches"),
-        ("header", "cannot be told what it touches"),
+        ("account", "its effect is unknown"),
+        ("lineage", "its effect is unknown"),
+        ("header", "its effect is unknown"),
         ("archive", "archive"),
     ] {
         let ((ledger, image), mut space) = (two_branches().await, Space::Log);

@@ -66,7 +66,7 @@ WHERE subenabled AND subdbid = (SELECT oid FROM pg_database WHERE datname = curr
 
 UNION ALL
 SELECT 'asynchronous_standby', false, 'the server has a standby, and synchronous_standby_names is empty',
-    'a fail-over to it loses the newest commits, although they were confirmed or published',
+    'a failover to it loses the newest commits, although they were confirmed or published',
     'ALTER SYSTEM SET synchronous_standby_names = ''*''; SELECT pg_reload_conf()'
 WHERE current_setting('synchronous_standby_names') = '' AND EXISTS (SELECT FROM pg_stat_replication r
     WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND slot_type = 'logical'))

@@ -64,7 +64,7 @@ class TryAgain(Exception):
 
 
 class Impossible(Exception):
-    """No try will work until a person acts."""
+    """No try will work until an operator acts."""
 
 
 class CannotComplete(Exception):
@@ -111,7 +111,7 @@ def complete(tx: sqlite3.Connection, key: str, answer: Done | Refused) -> bool:
     """
     given = _encode(answer)
     if given.outcome not in (DONE, REFUSED):
-        raise ValueError(given.reason or "Accepted is no completion; give Done or Refused")
+        raise ValueError(given.reason or "Accepted does not complete an action; give Done or Refused")
     _database.require_transaction(tx)
     row = _lock(tx, key, "")
     if not row.accepted:

@@ -162,6 +162,6 @@ class Service:
 
 def _await_report(key: str, call: grpc.Call) -> int:
     if call.code() in _REJECTIONS:
-        log.error("the coordinator rejected the completion of %s; check its effect by hand: %s", key, call.details())
+        log.error("the coordinator rejected the completion of %s; check its effect manually: %s", key, call.details())
         return _REJECTED
     return _TAKEN if call.code() == grpc.StatusCode.OK else _WAITING

@@ -41,7 +41,7 @@ def crash_point(text: str) -> tuple[str, str]:
     """Reads NAME[:TRANSACTION_ID]."""
     point, _, transaction_id = text.partition(":")
     if point not in CRASH_POINTS:
-        raise argparse.ArgumentTypeError(f"{point!r} is none of {', '.join(CRASH_POINTS)}")
+        raise argparse.ArgumentTypeError(f"{point!r} is not one of {', '.join(CRASH_POINTS)}")
     return point, transaction_id
 
 
@@ -54,10 +54,10 @@ def arguments() -> argparse.Namespace:
         "prepared. Exit codes: 0 stopped; 2 a wrong argument; 6 the port or the directory is in use; 70 anything else.",
     )
     add = parser.add_argument
-    add("--name", required=True, help="the name under which it joins; the same for the life of its data")
-    add("--data-dir", required=True, type=Path, metavar="DIR", help="where its database is; on a disk, not on a tmpfs")
+    add("--name", required=True, help="the name under which it joins the coordinator; it must never change")
+    add("--data-dir", required=True, type=Path, metavar="DIR", help="the directory of its database; not on a tmpfs")
     add("--coordinator", default="http://127.0.0.1:7400", metavar="URL", help="the coordinator to join (%(default)s)")
-    add("--listen", default="127.0.0.1:7410", metavar="ADDRESS", help="port 0 takes a free one (%(default)s)")
+    add("--listen", default="127.0.0.1:7410", metavar="ADDRESS", help="its address; port 0 picks a free one (%(default)s)")
     add("--open", action="append", default=[], type=opening, metavar="NAME=AMOUNT:CURRENCY", help="open an account")
     add("--tls-dir", metavar="DIR", help="its credentials, as `covenant pki issue` makes them (COVENANT_TLS_DIR)")
     for setting, name in FILES.items():

@@ -97,7 +97,7 @@ class Ledger(SqliteResource):
             _, own = movements.get(balance.name, ("", 0))
             available = balance.available + min(own, 0)
             if available < assertion.at_least:
-                asserted = f"asserted was at least {assertion.at_least}"
+                asserted = f"the assertion requires at least {assertion.at_least}"
                 raise No("ASSERTION_FAILED", f"the account {balance.name} has {available} available; {asserted}")
         if not movements:
             return Vote.READ_ONLY
@@ -195,7 +195,7 @@ def _decode(payload: bytes) -> pb.Operation:
     try:
         operation = pb.Operation.FromString(payload)
     except DecodeError as error:
-        raise No("MALFORMED_OPERATION", f"the operation is no covenant.ledger.v1.Operation: {error}") from None
+        raise No("MALFORMED_OPERATION", f"the operation is not a valid covenant.ledger.v1.Operation: {error}") from None
     legs, assertions = len(operation.legs), len(operation.assertions)
     if not 0 < max(legs, assertions) <= MAX_LEGS:
         has = f"the operation has {legs} legs and {assertions} assertions"

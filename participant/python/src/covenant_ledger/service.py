@@ -120,7 +120,7 @@ class LedgerService(ledger_pb2_grpc.LedgerServiceServicer):
         size = _page_size(request.page_size)
         (below,) = _token(request.page_token, r"([0-9a-f]{80})") or ("ff" * 41,)
         if len(request.attempts) > MAX_ATTEMPTS:
-            why = f"{len(request.attempts)} attempts are asked for; the bound is {MAX_ATTEMPTS}"
+            why = f"the request has {len(request.attempts)} attempts; the bound is {MAX_ATTEMPTS}"
             raise Problem("INVALID_ARGUMENT", "INVALID_ATTEMPTS", why)
         query = "SELECT DISTINCT xid FROM entry WHERE xid < ? ORDER BY xid DESC LIMIT ?"
         with self.ledger.reading() as db:
@@ -170,7 +170,7 @@ def _token(token: str, pattern: str) -> Sequence[str] | None:
         return None
     if found := re.fullmatch(pattern, token, re.ASCII):
         return found.groups()
-    why = f"page_token {token[:64]!r} is none of this list; leave it empty for the first page"
+    why = f"page_token {token[:64]!r} does not belong to this list; leave it empty for the first page"
     raise Problem("INVALID_ARGUMENT", "INVALID_PAGE_TOKEN", why)
 
 

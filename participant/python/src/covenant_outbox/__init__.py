@@ -120,7 +120,7 @@ def _claim(tx: Connection, consumer: str, event_id: str, time_ms: int) -> bytes 
     if horizon_ms is not None and time_ms < horizon_ms:
         raise TooOld(
             f"the event {event_id} is older than the inbox remembers (its time is {time_ms} ms, the horizon "
-            f"{horizon_ms} ms); check by hand whether it had its effect"
+            f"{horizon_ms} ms); check manually whether it had its effect"
         )
     if claim.rowcount != 1:
         raise RuntimeError(

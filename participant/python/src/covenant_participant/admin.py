@@ -41,8 +41,8 @@ CALLER: ContextVar[tuple[str, str] | None] = ContextVar("caller", default=None)
 """During a call that a `Gate` with TLS admitted: the caller's name, and the certificate or token that proved it."""
 
 _BRINGS = {
-    Decision.COMMIT: "the branch has its effect, and releases what it held; if the decision was ABORT, that is damage",
-    Decision.ABORT: "the branch has no effect, and releases what it held; if the decision was COMMIT, that is damage",
+    Decision.COMMIT: "the branch commits and releases its holds; if the coordinator decided ABORT, that is a heuristic mismatch",
+    Decision.ABORT: "the branch aborts and releases its holds; if the coordinator decided COMMIT, that is a heuristic mismatch",
 }
 
 
@@ -64,7 +64,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
         """Lists the branches that wait for a decision or for FORGET, by xid. The page token is the next xid."""
         size = min(request.page_size or DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE)
         if request.page_token and not re.fullmatch(r"[0-9a-f]{80}", request.page_token, re.ASCII):
-            _invalid(context, "page_token", "it is not one that this server gave")
+            _invalid(context, "page_token", "it was not issued by this server; leave it empty for the first page")
         token = bytes.fromhex(request.page_token)
         branches = [branch for branch in self._branches(context) if branch.xid.to_bytes() >= token]
         away = self._participant.away
@@ -79,7 +79,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
     def ResolveBranch(self, request: pb.ResolveBranchRequest, context: grpc.ServicerContext) -> pb.ResolveBranchResponse:
         """Decides a prepared branch by hand, unless the coordinator answers."""
         if request.decision not in (types.DECISION_COMMIT, types.DECISION_ABORT):
-            _invalid(context, "decision", "it is required: COMMIT or ABORT")
+            _invalid(context, "decision", "it is required; give COMMIT or ABORT")
         xid, by = self._ordered(request, context)
         what = Decision.COMMIT if request.decision == types.DECISION_COMMIT else Decision.ABORT
         with _refusals(context):
@@ -97,7 +97,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
                 self._participant.may_forget(xid)
             else:
                 self._participant.forget(xid, by)
-        what = "nobody is told any more that the branch was decided by hand; its effect stays as it is"
+        what = "the participant stops reporting that the branch was decided manually; its effect does not change"
         return pb.ForgetBranchResponse(what=what)
 
     def _ordered(
@@ -109,16 +109,16 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
             ("reason", request.reason, MAX_REASON_BYTES),
         ):
             if not text.strip() or len(text.encode()) > most:
-                _invalid(context, field, f"it has {len(text.encode())} bytes; give 1 to {most} that say something")
+                _invalid(context, field, f"it has {len(text.encode())} bytes; give 1 to {most} bytes that are not all blank")
         if not request.HasField("xid"):
-            _invalid(context, "xid", "it is required: the attempt")
+            _invalid(context, "xid", "it is required; give the xid of the attempt")
         if not request.etag and not request.validate_only:
-            _invalid(context, "etag", "it is required: the etag of the branch as you saw it")
+            _invalid(context, "etag", "it is required; give the etag that was listed with the branch")
         xid = wire.from_xid(request.xid)
         present = next((branch.state for branch in self._branches(context) if branch.xid == xid), None)
         # An unknown branch is left to the machine, whose refusal is more precise.
         if request.etag and present and request.etag != present:
-            why = "the branch is not as it was when you looked at it, and nothing was done; look again"
+            why = "the branch's state changed since you read it (etag mismatch), so nothing was done; read it again"
             refuse(context, "FAILED_PRECONDITION", "OTHER_STATE", why)
         return xid, Operator(_who(request.actor, context), request.reason)
 

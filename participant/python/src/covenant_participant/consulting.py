@@ -52,9 +52,9 @@ class Questions:
         """Asks the coordinator, unless the order is refused at once."""
         refusal = self._machine.refusal(xid, question.what)
         if refusal is None and xid in self._open:
-            refusal = Refusal("NOT_PREPARED", "somebody else decides the branch at this moment")
+            refusal = Refusal("NOT_PREPARED", "another admin command is deciding this branch")
         if refusal is None and len(self._open) >= MAX_QUESTIONS:
-            refusal = Refusal("BOUND_REACHED", f"MAX_QUESTIONS is {MAX_QUESTIONS}; try again in a moment")
+            refusal = Refusal("BOUND_REACHED", f"{MAX_QUESTIONS} other admin commands are waiting (MAX_QUESTIONS); try again in a moment")
         if refusal:
             return question.answer(refusal)
         self._open[xid] = now + ANSWER_SILENCE_MS, question

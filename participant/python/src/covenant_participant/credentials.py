@@ -215,9 +215,9 @@ def _follow(reference: weakref.ref[Credentials], loaded: dict[str, bytes | str])
             loaded = seen
             credentials.current, problems = credentials.current.updated(seen)
             for problem in problems:
-                log.error("a changed file is not in force: %s", problem)
+                log.error("a changed TLS file was not loaded: %s", problem)
             if not problems:
-                log.info("the changed TLS files are in force")
+                log.info("the changed TLS files were loaded")
         del credentials
         time.sleep(POLL_S)
 

@@ -46,7 +46,7 @@ _CAUSES = {
     9: ("CERTIFICATE_NOT_YET_VALID", "check the clocks of both machines"),
     10: ("CERTIFICATE_EXPIRED", "run `covenant pki renew`, and copy the files to the server"),
     **dict.fromkeys((2, 7, 18, 19, 20, 21), ("UNKNOWN_AUTHORITY", "give both sides the same ca.crt (--tls-dir)")),
-    **dict.fromkeys((62, 64), ("WRONG_HOST", "dial a host that it names, or add this one: `covenant pki issue --host`")),
+    **dict.fromkeys((62, 64), ("WRONG_HOST", "connect to a host that it names, or add this one: `covenant pki issue --host`")),
 }
 
 
@@ -173,5 +173,5 @@ def _fetch_certificate(target: str, files: Snapshot, ip: str = "") -> x509.Certi
         raise SecurityError(code, f"the certificate of {target} is refused ({error.verify_message}); {way_out}") from None
     except OSError as error:
         if re.search("wrong.version.number|record.layer.failure", str(error), re.IGNORECASE):
-            raise SecurityError("NOT_TLS", f"{target} does not speak TLS; give it --tls-dir, or dial http://") from None
+            raise SecurityError("NOT_TLS", f"{target} does not speak TLS; give it --tls-dir, or connect with http://") from None
         raise ConnectionError(f"no TLS connection to {target} ({error}); check that it runs, with --tls-dir") from None

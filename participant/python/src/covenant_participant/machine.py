@@ -212,7 +212,7 @@ class Machine:
         """Starts a session, and sends the inquiries (P13) and reports (P18) at once."""
         self.session = lineage
         if lineage not in self._known and len(self._known) >= MAX_LINEAGES:
-            self._alarm("TOO_MANY_LINEAGES", None, "floor and position of this coordinator are not kept")
+            self._alarm("TOO_MANY_LINEAGES", None, "the low-water mark and position of this coordinator are not kept")
         else:
             self._coordinator(lineage)
         speaking = [entry for entry in self._branches.values() if entry.state in _SPEAKS]
@@ -275,7 +275,7 @@ class Machine:
         if entry is None:
             return Refusal("BRANCH_UNKNOWN", "no such branch is known here")
         if entry.state is not State.PREPARED:
-            why = f"the branch {entry.state.value}; only a prepared one may be decided by hand"
+            why = f"the branch {entry.state.value}; only a prepared branch can be decided manually"
             return Refusal("NOT_PREPARED", why)
         if what is Decision.COMMIT:
             for other in self._other_attempts(entry):
@@ -302,10 +302,10 @@ class Machine:
         if entry.state is not State.HEURISTIC:
             return Refusal("NOT_BY_HAND", f"the branch {entry.state.value}; there is nothing to forget")
         if self.session is None:
-            why = "no coordinator is joined, and the one that decided may come back; start it, or whoever takes its place"
+            why = "no coordinator is connected, and the one that decided may come back; start it or its replacement"
             return Refusal("COORDINATOR_AWAY", why)
         if self.session == xid.lineage:
-            return Refusal("COORDINATOR_KNOWS", "the coordinator that is joined knows of it; let it be forgotten there")
+            return Refusal("COORDINATOR_KNOWS", "the connected coordinator knows this branch; forget it there")
         return None
 
     def forget(self, xid: Xid, by: Operator) -> Refusal | None:
@@ -381,9 +381,9 @@ class Machine:
         effect = next((other for other in attempts if other.has_effect), None)
         waits = any(other.state in _HOLDS for other in attempts)
         if xid.is_below(known.floor):
-            no = No("BELOW_FLOOR", f"the floor is {known.floor.counter}/{known.floor.seq}")
+            no = No("BELOW_FLOOR", f"the low-water mark is {known.floor.counter}/{known.floor.seq}")
         elif effect:
-            no = No(DUPLICATE_TRANSACTION, f"attempt {effect.xid} has its effect here")
+            no = No(DUPLICATE_TRANSACTION, f"attempt {effect.xid} has already taken effect here")
         elif len(self._branches) >= MAX_BRANCHES:
             no = No("RESOURCE_EXHAUSTED", f"MAX_BRANCHES is {MAX_BRANCHES}; try again later")
         elif waits and len(self._waiting) >= MAX_WAITING:

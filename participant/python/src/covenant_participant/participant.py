@@ -110,7 +110,7 @@ class Participant:
         self._unconfirmed_aborts: set[Xid] = set()
         self._alarms: Counter[tuple[str, int]] = Counter()
         self._joined = threading.Event()
-        self._away = "not reached yet"
+        self._away = "not connected yet"
         self._stopping = False
         self._error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="covenant-participant", daemon=True)
@@ -135,7 +135,7 @@ class Participant:
         """Blocks until `stop`. Raises `RuntimeError` if an error ended the participant; the process should then exit."""
         self._thread.join()
         if self._error is not None:
-            raise RuntimeError("the participant ended by itself; start it again") from self._error
+            raise RuntimeError("the participant stopped unexpectedly; start it again") from self._error
 
     def stop(self) -> None:
         """Finishes the current round and disconnects; prepared branches stay prepared. May be called more than once."""
@@ -223,7 +223,7 @@ class Participant:
             while not self._stopping:
                 self._round()
         except BaseException as error:
-            log.exception("the participant ends")
+            log.exception("the participant is stopping after an error")
             self._error = error
         finally:
             self._joined.clear()
@@ -244,7 +244,7 @@ class Participant:
         if self._session is None and now >= self._dial_at and not self._stopping:
             self._dial(now)
         elif self._session and not self._joined.is_set() and now >= self._session_since + WELCOME_TIMEOUT_MS:
-            self._lost(f"no Welcome within {WELCOME_TIMEOUT_MS} ms")
+            self._lost(f"the coordinator sent no Welcome within {WELCOME_TIMEOUT_MS} ms")
         self._machine.tick(now)
         self._questions.tick(now)
         self._perform(now)
@@ -335,7 +335,7 @@ class Participant:
             )
         # Log only a new reason, so that an hour of refusals is one line.
         if why != self._away:
-            log.warning("away from the coordinator, dialling until it takes us: %s", why)
+            log.warning("disconnected from the coordinator; reconnecting: %s", why)
             self._away = why
 
     def _perform(self, now: int) -> None:
@@ -379,7 +379,7 @@ class Participant:
             frames = wire.frames(said, self._longest_frame, events)
             for frame in (*frames, *wire.confirmations(released, self._longest_frame)):
                 if not self._session.send(frame):
-                    return self._lost("the coordinator does not take what is sent")
+                    return self._lost("the session was closed because the coordinator stopped reading messages")
         return None
 
     @contextmanager
@@ -437,7 +437,7 @@ class Participant:
                 return error
             # The result is unknown, so retry and send nothing. Log the 1st, 2nd, 4th, 8th, ... failure.
             if (failures + 1) & failures == 0:
-                log.exception("%s of %s is not known; calling again", call.method, call.xid)
+                log.exception("the result of %s for %s is unknown; retrying", call.method, call.xid)
             pause = pause_ms(call.xid.to_bytes(), failures, 200, 10_000)
             self._again.append((now + pause, failures + 1, call))
             # Only a prepare can be refused. A `No` from any other call must not count as its completion.

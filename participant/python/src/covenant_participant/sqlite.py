@@ -176,7 +176,7 @@ class SqliteResource(Resource):
             for directory in (self.path.parent, self.path.parent.parent):
                 _sync_directory(directory)
         except sqlite3.DatabaseError as error:
-            raise StoreError(f"{self.path} does not open: {error}") from error
+            raise StoreError(f"cannot open {self.path}: {error}") from error
         return recovered
 
     def _settle(self) -> None:
@@ -202,7 +202,7 @@ class SqliteResource(Resource):
                 raise RuntimeError(f"{branch.xid} {kept.state.value}; it cannot be prepared")
             effect = db.execute("SELECT xid FROM covenant_effect WHERE transaction_id = ?", [branch.transaction_id])
             if other := effect.fetchone():
-                raise No(DUPLICATE_TRANSACTION, f"attempt {Xid.from_bytes(other[0])} has its effect here")
+                raise No(DUPLICATE_TRANSACTION, f"attempt {Xid.from_bytes(other[0])} has already taken effect here")
             if self._hold(db, branch) is Vote.READ_ONLY:
                 db.execute("ROLLBACK TO one_call")
                 return Vote.READ_ONLY
@@ -337,7 +337,7 @@ class SqliteResource(Resource):
         known = db.execute("SELECT name, lineage, counter FROM covenant_identity").fetchone()
         found, lineage, counter = known or (name, uuid4().bytes, 0)
         if found != name:
-            raise StoreError(f"{self.path} is that of {found}, not of {name}; start it as {found}, or name another one")
+            raise StoreError(f"{self.path} belongs to {found}, not to {name}; start it as {found}, or use another file")
         incarnation = Incarnation(counter + 1, secrets.randbits(64))
         db.execute(
             "INSERT OR REPLACE INTO covenant_identity VALUES (1, ?, ?, ?, ?)",

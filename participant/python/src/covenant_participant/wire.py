@@ -108,7 +108,7 @@ def from_welcome(frame: pb.JoinResponse) -> tuple[UUID, int]:
     """The coordinator's lineage, and the maximum size of a frame to it in bytes."""
     welcome = frame.welcome
     if not frame.HasField("welcome") or not welcome.HasField("lineage"):
-        raise ProtocolError("the first frame has no Welcome: this is no coordinator")
+        raise ProtocolError("the first frame has no Welcome, so this server is not a coordinator")
     if welcome.protocol_version != PROTOCOL_VERSION:
         raise ProtocolError(f"the coordinator chose protocol version {welcome.protocol_version}, not {PROTOCOL_VERSION}")
     longest = min(welcome.max_frame_bytes or MAX_FRAME_BYTES, MAX_FRAME_BYTES)
@@ -176,7 +176,7 @@ def _reason(no: No) -> types.NoReason:
     """The reason of a NO. An invalid code is replaced by INVALID_REASON_CODE, and quoted in the detail."""
     if _CODE.fullmatch(no.code):
         return types.NoReason(code=no.code, detail=cut(no.detail, MAX_DETAIL_BYTES))
-    detail = f"{json.dumps(cut(no.code, MAX_CODE_BYTES))} is no code of a NO: {no.detail}"
+    detail = f"{json.dumps(cut(no.code, MAX_CODE_BYTES))} is not a valid code for a NO: {no.detail}"
     return types.NoReason(code="INVALID_REASON_CODE", detail=cut(detail, MAX_DETAIL_BYTES))
 
 
