@@ -124,7 +124,7 @@ impl ParticipantAdminService for AdminService {
         };
         result.map_err(status)?;
         Ok(Response::new(ResolveBranchResponse {
-            what: brings(decision).to_owned(),
+            what: consequence(decision).to_owned(),
         }))
     }
 
@@ -147,13 +147,13 @@ impl ParticipantAdminService for AdminService {
     }
 }
 
-fn brings(decision: Decision) -> &'static str {
+fn consequence(decision: Decision) -> &'static str {
     match decision {
         Decision::Commit => {
-            "the branch commits and releases its holds; if the coordinator decided ABORT, that is a heuristic mismatch"
+            "the branch commits and frees its holds; if the decision was ABORT, that is a heuristic mismatch"
         }
         Decision::Abort => {
-            "the branch aborts and releases its holds; if the coordinator decided COMMIT, that is a heuristic mismatch"
+            "the branch aborts and frees its holds; if the decision was COMMIT, that is a heuristic mismatch"
         }
     }
 }
@@ -215,7 +215,7 @@ fn refusal(code: Code, reason: &str, message: &str) -> Status {
 
 fn status(error: Error) -> Status {
     let Error::Refused(refused) = &error else {
-        // No ErrorInfo, because the order may have been carried out.
+        // No ErrorInfo, because the admin command may have been carried out.
         return Status::unavailable(error.to_string());
     };
     match (refused.denial(), refused) {

@@ -34,13 +34,13 @@ pub const CONNECT_TIMEOUT_MS: u64 = 1_000;
 /// The timeout for connecting and joining together, until Welcome arrives.
 pub const DIAL_TIMEOUT_MS: u64 = 5_000;
 
-/// The first pause between two dials.
+/// The first pause between two attempts to connect.
 pub const DIAL_BASE_MS: u64 = 50;
 
-/// The longest pause between two dials.
+/// The longest pause between two attempts to connect.
 pub const DIAL_CAP_MS: u64 = 1_000;
 
-/// After a session that lasted this long, the pause between dials is reset to its first value.
+/// After a session that lasted this long, the pause between attempts to connect is reset to its first value.
 pub const STABLE_SESSION_MS: u64 = 1_000;
 
 /// The interval between keep-alive pings on a silent connection (section 8).

@@ -13,9 +13,9 @@ use crate::tally::Figures;
 /// Whether a session is up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JoinState {
-    /// There is no session: the participant is dialling, or was refused.
+    /// There is no session: the participant is connecting, or was refused.
     Away {
-        /// Why the last dial or session ended; `None` before the first.
+        /// Why the last connection attempt or session ended; `None` before the first.
         reason: Option<Arc<str>>,
     },
     /// Joined to this coordinator.

@@ -1,7 +1,7 @@
 //! Connects to the coordinator, and again whenever the session is lost (protocol.md, section 8).
 //!
-//! The pauses between dials grow with jitter up to [`DIAL_CAP_MS`] (100 ms in a cluster), and a stable session resets
-//! them. A repeated failure reason is logged only once.
+//! The pauses between attempts grow with jitter up to [`DIAL_CAP_MS`] (100 ms in a cluster), and a stable session
+//! resets them. A repeated failure reason is logged only once.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,14 +21,14 @@ use crate::Error;
 use crate::config::{DIAL_BASE_MS, DIAL_CAP_MS, SLOW_KEEP_ALIVE_INTERVAL_MS, STABLE_SESSION_MS};
 use crate::session::{self, Session};
 
-const DIAL_BACKOFF: Backoff = Backoff {
+const RECONNECT_BACKOFF: Backoff = Backoff {
     base_ms: DIAL_BASE_MS,
     cap_ms: DIAL_CAP_MS,
 };
 
 pub(crate) enum LinkInput {
-    /// The pause is over: dial.
-    Dial,
+    /// The pause is over, so the driver may connect.
+    Connect,
     /// A session is up.
     Joined {
         lineage: Lineage,
@@ -36,15 +36,15 @@ pub(crate) enum LinkInput {
     },
     /// A frame of the session that is up.
     Frame(JoinResponse),
-    /// The dial failed or the session ended.
+    /// The attempt to connect failed or the session ended.
     Lost(Error),
 }
 
-type Dialling = Pin<Box<dyn Future<Output = Result<Session, Error>> + Send>>;
+type Connecting = Pin<Box<dyn Future<Output = Result<Session, Error>> + Send>>;
 
 enum State {
     Pausing(Pin<Box<Sleep>>),
-    Dialling(Dialling),
+    Connecting(Connecting),
     Up(Box<Session>),
     /// Closed for good.
     Down,
@@ -56,7 +56,7 @@ pub(crate) struct Link {
     name: Name,
     identity: Identity,
     state: State,
-    dials: u64,
+    attempts: u64,
     /// Failures since the last stable session.
     failures: u32,
     /// The last reason logged; cleared on joining.
@@ -64,7 +64,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// A link that dials at once.
+    /// A link that connects at once.
     pub(crate) fn new(endpoint: Endpoint, dialer: Dialer, name: Name, identity: Identity) -> Self {
         let state = State::Pausing(Box::pin(tokio::time::sleep(Duration::ZERO)));
         Self {
@@ -73,7 +73,7 @@ impl Link {
             name,
             identity,
             state,
-            dials: 0,
+            attempts: 0,
             failures: 0,
             told: None,
         }
@@ -84,9 +84,9 @@ impl Link {
         match &mut self.state {
             State::Pausing(pause) => {
                 ready!(pause.as_mut().poll(cx));
-                Poll::Ready(LinkInput::Dial)
+                Poll::Ready(LinkInput::Connect)
             }
-            State::Dialling(dialling) => match ready!(dialling.as_mut().poll(cx)) {
+            State::Connecting(connecting) => match ready!(connecting.as_mut().poll(cx)) {
                 Ok(session) => {
                     let (lineage, incarnation) = (session.welcome.lineage, session.welcome.incarnation);
                     self.told = None;
@@ -109,13 +109,13 @@ impl Link {
         }
     }
 
-    pub(crate) fn dial(&mut self, hello: Hello) {
+    pub(crate) fn connect(&mut self, hello: Hello) {
         assert!(
             matches!(self.state, State::Pausing(_)),
             "a connection attempt follows a pause"
         );
-        self.dials += 1;
-        self.state = State::Dialling(Box::pin(session::dial(
+        self.attempts += 1;
+        self.state = State::Connecting(Box::pin(session::connect(
             self.endpoint.clone(),
             self.dialer.clone(),
             hello,
@@ -125,11 +125,11 @@ impl Link {
     pub(crate) fn session(&mut self) -> Option<&mut Session> {
         match &mut self.state {
             State::Up(session) => Some(session),
-            State::Pausing(_) | State::Dialling(_) | State::Down => None,
+            State::Pausing(_) | State::Connecting(_) | State::Down => None,
         }
     }
 
-    /// Drops the dial or session and schedules the next dial. Returns the reason unless it repeats the last one.
+    /// Drops the connection and schedules the next attempt. Returns the reason unless it repeats the last one.
     pub(crate) fn lost(&mut self, error: &Error) -> Option<Arc<str>> {
         let stable = Duration::from_millis(STABLE_SESSION_MS);
         if self
@@ -138,14 +138,14 @@ impl Link {
         {
             self.failures = 0;
         }
-        // The back-off derives its jitter from an xid, so make one from the dial's number.
+        // The backoff derives its jitter from an xid, so make one from the attempt's number.
         let Identity { lineage, incarnation } = self.identity;
         let about = Xid {
             lineage,
             incarnation,
-            seq: self.dials,
+            seq: self.attempts,
         };
-        let pause_ms = DIAL_BACKOFF.pause(about, self.name.as_str(), self.failures);
+        let pause_ms = RECONNECT_BACKOFF.pause(about, self.name.as_str(), self.failures);
         self.failures = self.failures.saturating_add(1);
         let usual = Duration::from_millis(pause_ms);
         let pause = match error {
@@ -172,7 +172,7 @@ impl Link {
         Some(reason)
     }
 
-    /// Drops the dial or session, and never dials again.
+    /// Drops the connection, and never reconnects.
     pub(crate) fn close(&mut self) {
         self.state = State::Down;
     }

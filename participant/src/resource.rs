@@ -48,7 +48,7 @@ pub struct Committed {
 ///   with no second effect and no second hold.
 /// * **RC3, one at a time.** The driver has at most one call per branch under way; calls of different branches
 ///   overlap freely.
-/// * **RC4, `Err` is "not known".** Never a vote, never an outcome. The driver calls again with back-off until it gets
+/// * **RC4, `Err` is "not known".** Never a vote, never an outcome. The driver calls again with backoff until it gets
 ///   an answer: what can never work (an operation that does not decode) is a NO. [`Error::EndedByHand`] is an answer, too.
 /// * **RC5, holds survive.** What a prepared branch holds is back before `start` returns, and `in_doubt` lists exactly
 ///   the prepared branches.
@@ -60,8 +60,8 @@ pub struct Committed {
 ///   `commit` may build on its effect; outside readers see the effect when it is durable.
 /// * **RC9, once per transaction.** While it keeps an entry of an effect (by `commit` or `resolve`), `prepare` of
 ///   another xid with that transaction id is NO(`DUPLICATE_TRANSACTION`), also after `floor` and restarts (P2).
-/// * **RC10, floors.** After `floor` COMMITTED and FORGOTTEN branches of that lineage below it may be dropped, once
-///   the floor itself is durable; PREPARED and HEURISTIC_x ones never (section 6).
+/// * **RC10, low-water marks.** `floor` reports a lineage's low-water mark. Once the mark is durable, the COMMITTED and
+///   FORGOTTEN branches below it may be dropped. PREPARED and HEURISTIC_x branches must never be dropped (section 6).
 /// * **RC11, heuristics.** `resolve` forces a record of who, when and why before holds or effects change. `forget`
 ///   remembers whether there was an effect. If others can end a prepared branch, as a database administrator can,
 ///   `commit`, `abort` and `resolve` must detect that. If the branch was ended the other way, they force HEURISTIC_x,
@@ -112,15 +112,15 @@ pub trait Resource: Send + Sync + 'static {
     /// Forgets a heuristic (P19, RC11).
     fn forget(&self, xid: Xid) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Forgets a heuristic on an operator's order, because no coordinator can send FORGET. A resource with an audit
-    /// trail should record the order; the default only logs it.
+    /// Forgets a heuristic because an operator asks for it, when no coordinator can send FORGET. A resource with an
+    /// audit trail should record the admin command; the default only logs it.
     fn forget_by_hand(&self, xid: Xid, by: Operator) -> impl Future<Output = Result<(), Error>> + Send {
         tracing::warn!(%xid, who = &*by.who, why = &*by.why, "forgetting a heuristic decision at an operator's request");
         self.forget(xid)
     }
 
-    /// Reports that a floor rose (RC10). It must not block. It is called for almost every frame, so note the floor in
-    /// memory and write a lazy record only now and then.
+    /// Reports that a low-water mark rose (RC10). It must not block. It is called for almost every frame, so note the
+    /// mark in memory and write a lazy record only now and then.
     fn floor(&self, lineage: Lineage, floor: Floor);
 
     /// The prepared branches, in any order.

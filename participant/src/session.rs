@@ -53,7 +53,7 @@ pub(crate) struct Session {
 }
 
 /// Connects, says Hello and waits for Welcome, all within [`DIAL_TIMEOUT_MS`].
-pub(crate) async fn dial(endpoint: Endpoint, dialer: Dialer, hello: Hello) -> Result<Session, Error> {
+pub(crate) async fn connect(endpoint: Endpoint, dialer: Dialer, hello: Hello) -> Result<Session, Error> {
     let timeout = Duration::from_millis(DIAL_TIMEOUT_MS);
     match tokio::time::timeout(timeout, join(endpoint, dialer, hello)).await {
         Ok(joined) => joined,
@@ -165,8 +165,8 @@ impl Session {
     }
 }
 
-/// Decodes a frame. It came on the same stream as the Welcome, so its floor and position belong to the lineage that the
-/// Welcome named.
+/// Decodes a frame. It came on the same stream as the Welcome, so its low-water mark and position belong to the
+/// lineage that the Welcome named.
 pub(crate) fn event(frame: JoinResponse) -> Result<Event, Error> {
     let messages = frame
         .messages

@@ -137,7 +137,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
         std::future::ready(Ok(Vec::new()))
     }
 
-    /// Lists up to `limit` operators' orders, starting at number `from`.
+    /// Lists up to `limit` admin commands, starting at number `from`.
     fn audit(&self, from: u64, limit: usize) -> impl Future<Output = Result<Vec<AuditLink>, Error>> + Send;
 
     /// Returns the counters of writes to the log.
@@ -178,7 +178,7 @@ impl Backend for Ledger {
         self.expire().await?;
         // Read the accounts again, so that balance and version come from the same moment.
         let read = move |ledger: &Self| {
-            let state = &ledger.inner.folded()?.state;
+            let state = &ledger.inner.durable()?.state;
             let shown = accounts.iter().filter_map(|(name, _)| {
                 let mut shown = show_account(name, state.books.get(name.as_str())?);
                 shown.reserved = state.reservations.reserved(name);
@@ -253,7 +253,7 @@ impl Backend for Ledger {
     ) -> Result<Vec<proto::Reservation>, Error> {
         self.expire().await?;
         let read = move |ledger: &Self| {
-            let state = &ledger.inner.folded()?.state;
+            let state = &ledger.inner.durable()?.state;
             let from = after.map_or(Bound::Unbounded, |(account, name)| {
                 Bound::Excluded((account, name.into()))
             });

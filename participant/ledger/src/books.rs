@@ -2,7 +2,7 @@
 //!
 //! Double entry: the amounts of every opening and every branch add up to 0 per currency, so the posted balances always
 //! do too. A prepared debit is subtracted from what is available. A prepared credit is checked for overflow together
-//! with all others, and becomes available only when posted. A prepared assertion is a *floor* under what is available.
+//! with all others, and becomes available only when posted. A prepared assertion is a minimum for what is available.
 //! So whichever prepared branches commit, no customer's account goes below 0 and no balance overflows 64 bits.
 //!
 //! The books do not know branches: a caller that holds movements must later post or release the same ones.
@@ -233,7 +233,7 @@ impl Books {
         Ok(())
     }
 
-    /// Checks a branch and holds what it needs to commit: debits, credits, floors.
+    /// Checks a branch and holds what it needs to commit: debits, credits, asserted minimums.
     ///
     /// # Errors
     /// As [`Books::check`]; nothing is held then.
@@ -245,7 +245,7 @@ impl Books {
         Ok(())
     }
 
-    /// Returns the indexes of the movements' accounts, to save look-ups in hold and post. Also replaces each name with
+    /// Returns the indexes of the movements' accounts, to save lookups in hold and post. Also replaces each name with
     /// the books' own `Arc`, so that names compare by pointer.
     pub(crate) fn places(&self, movements: &mut Movements) -> Vec<usize> {
         let place = |movement: &mut Movement| {
@@ -267,9 +267,9 @@ impl Books {
             }
         }
         for assertion in &movements.assertions {
-            let floors = &mut self.account_mut(&assertion.account).floors;
-            let at = floors.partition_point(|floor| *floor <= assertion.at_least);
-            floors.insert(at, assertion.at_least);
+            let minimums = &mut self.account_mut(&assertion.account).floors;
+            let at = minimums.partition_point(|least| *least <= assertion.at_least);
+            minimums.insert(at, assertion.at_least);
         }
     }
 
@@ -285,14 +285,14 @@ impl Books {
         for movement in &movements.movements {
             release_one(self.account_mut(&movement.account), movement);
         }
-        self.release_floors(movements);
+        self.release_minimums(movements);
     }
 
-    fn release_floors(&mut self, movements: &Movements) {
+    fn release_minimums(&mut self, movements: &Movements) {
         for assertion in &movements.assertions {
-            let floors = &mut self.account_mut(&assertion.account).floors;
-            let at = floors.binary_search(&assertion.at_least);
-            floors.remove(at.expect("a prepared branch keeps its asserted minimum"));
+            let minimums = &mut self.account_mut(&assertion.account).floors;
+            let at = minimums.binary_search(&assertion.at_least);
+            minimums.remove(at.expect("a prepared branch keeps its asserted minimum"));
         }
     }
 
@@ -331,7 +331,7 @@ impl Books {
             sum += i128::from(movement.amount);
         }
         assert!(sum == 0, "a branch's amounts add up to {sum}, not to 0");
-        self.release_floors(movements);
+        self.release_minimums(movements);
     }
 
     /// The sum of the posted balances per currency; each should be 0.
@@ -442,7 +442,7 @@ fn check_debit(account: &Account, movement: &Movement) -> Result<(), Refusal> {
     let pending = i128::from(account.pending_debit) - i128::from(movement.amount);
     let left = i128::from(account.posted) - pending;
     if !name.is_system() {
-        let must_stay = account.floors.last().map_or(0, |floor| (*floor).max(0));
+        let must_stay = account.floors.last().map_or(0, |least| (*least).max(0));
         if left < i128::from(must_stay) {
             return Err(Refusal::InsufficientFunds {
                 account: name.clone(),

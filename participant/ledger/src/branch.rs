@@ -77,7 +77,7 @@ impl Branch {
         }
     }
 
-    /// Whether the branch may be dropped once the floor passes it (section 6).
+    /// Whether the branch may be dropped once the low-water mark passes it (section 6).
     pub(crate) fn is_tombstone(&self) -> bool {
         matches!(self.phase, Phase::Committed { .. } | Phase::Forgotten(_))
     }

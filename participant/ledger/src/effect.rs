@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use covenant_rules::{TransactionId, UnixMillis, Xid};
 
 use crate::branch::Branch;
+use crate::durable::DurableState;
 use crate::entry::Line;
 use crate::error::Error;
-use crate::folded::Folded;
 use crate::operation::Movement;
 use crate::store::Ledger;
 
@@ -50,7 +50,7 @@ impl Ledger {
     /// Lists up to `limit` effects, newest first, starting at the cursor `from` or at the newest.
     ///
     /// # Errors
-    /// [`Error::NoSuchPage`]; [`Error::Journal`] and [`Error::Entry`] if the archive is damaged.
+    /// [`Error::NoSuchPage`]; [`Error::Journal`] and [`Error::Entry`] if the archive is corrupt.
     pub fn effects(&self, from: Option<&[u8]>, limit: usize) -> Result<EffectPage, Error> {
         self.read_effects(from, limit, &mut Operations::new())
     }
@@ -61,19 +61,19 @@ impl Ledger {
         limit: usize,
         operations: &mut Operations,
     ) -> Result<EffectPage, Error> {
-        let folded = self.inner.folded()?;
+        let durable = self.inner.durable()?;
         let mut below = match from {
             Some(place) => u64::from_be_bytes(place.try_into().map_err(|_| Error::NoSuchPage)?),
-            None => folded.state.entries,
+            None => durable.state.entries,
         };
-        below = below.min(folded.state.entries);
+        below = below.min(durable.state.entries);
         let mut effects = Vec::new();
         for _ in 0..MAX_SCANNED {
             if below == 0 || effects.len() == limit {
                 break;
             }
             below -= 1;
-            effects.extend(effect(&folded, below, operations)?);
+            effects.extend(effect(&durable, below, operations)?);
         }
         let next = (below > 0).then(|| below.to_be_bytes().to_vec());
         Ok(EffectPage {
@@ -87,7 +87,7 @@ impl Ledger {
     /// hand.
     ///
     /// # Errors
-    /// [`Error::Journal`] and [`Error::Entry`] if the archive is damaged.
+    /// [`Error::Journal`] and [`Error::Entry`] if the archive is corrupt.
     pub fn effects_of(&self, attempts: &[(Xid, TransactionId)]) -> Result<EffectPage, Error> {
         self.find_effects(attempts, &mut Operations::new())
     }
@@ -97,20 +97,20 @@ impl Ledger {
         attempts: &[(Xid, TransactionId)],
         operations: &mut Operations,
     ) -> Result<EffectPage, Error> {
-        // Only the live state has the index. The entries come from the folded state, so they are durable.
+        // Only the live state has the index. The entries come from the durable state.
         let indexes = self.inner.change(|live| {
             let of = |(_, id): &(Xid, TransactionId)| live.candidates(id);
             attempts.iter().map(of).collect::<Vec<_>>()
         });
-        let folded = self.inner.folded()?;
+        let durable = self.inner.durable()?;
         let mut page = EffectPage::default();
         for ((xid, transaction_id), indexes) in attempts.iter().zip(indexes) {
             for index in indexes {
-                let effect = effect(&folded, index, operations)?;
+                let effect = effect(&durable, index, operations)?;
                 page.effects
                     .extend(effect.filter(|effect| effect.transaction_id == *transaction_id));
             }
-            if let Some(by_hand) = folded.state.branches.get(xid).and_then(Branch::by_hand)
+            if let Some(by_hand) = durable.state.branches.get(xid).and_then(Branch::by_hand)
                 && let Ok((movements, _)) = crate::claim::decode(&by_hand.withheld)
             {
                 operations.insert(*xid, by_hand.withheld.to_vec());
@@ -127,8 +127,8 @@ impl Ledger {
 }
 
 /// Reads entry `index` as an effect; `None` for an opening or an entry that is not durable yet.
-fn effect(folded: &Folded, index: u64, operations: &mut Operations) -> Result<Option<Effect>, Error> {
-    let Some((entry, operation)) = folded.entry(index)? else {
+fn effect(durable: &DurableState, index: u64, operations: &mut Operations) -> Result<Option<Effect>, Error> {
+    let Some((entry, operation)) = durable.entry(index)? else {
         return Ok(None);
     };
     let Some((xid, transaction_id)) = entry.cause else {
@@ -138,7 +138,7 @@ fn effect(folded: &Folded, index: u64, operations: &mut Operations) -> Result<Op
         operations.insert(xid, operation);
     }
     let movement = |line: Line| {
-        let known = folded.state.books.get(line.account.as_str());
+        let known = durable.state.books.get(line.account.as_str());
         let currency = known
             .ok_or_else(|| Error::NoAccount(line.account.clone()))?
             .currency;

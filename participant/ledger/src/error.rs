@@ -12,7 +12,7 @@ pub enum Error {
     /// The journal failed.
     #[error(transparent)]
     Journal(#[from] covenant_journal::Error),
-    /// A record contradicts the ones before it, or is so damaged that its effect is unknown.
+    /// A record contradicts the ones before it, or is so corrupt that its effect is unknown.
     #[error(
         "the ledger's record {} cannot be applied: {why}; keep the directory, copy it, and restore from a backup",
         place(*lsn)
@@ -23,7 +23,7 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// A prepared branch holds something, and its operation is damaged.
+    /// A prepared branch holds something, and its operation is corrupt.
     #[error(
         "the PREPARED record of {xid} (transaction {transaction_id}) is corrupt and the branch has not ended, so the \
          accounts that it holds are unknown; keep the directory, copy it, and restore from a backup"
@@ -127,7 +127,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether stored records are damaged or missing.
+    /// Whether stored records are corrupt or missing.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {

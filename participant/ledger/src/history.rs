@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::step_index::StepIndex;
 use crate::store::{Inner, Ledger};
 
-/// How many entries are read while the folded state is locked.
+/// How many entries are read while the durable state is locked.
 const ENTRIES_AT_ONCE: u64 = 2_000;
 /// How long the index is kept after a period with questions.
 const KEEP: Duration = Duration::from_secs(600);
@@ -33,10 +33,10 @@ impl Ledger {
             if steps.questions == 1 {
                 tokio::spawn(drop_when_idle(Arc::downgrade(&ledger.inner)));
             }
-            let end = ledger.inner.folded()?.state.entries;
+            let end = ledger.inner.durable()?.state.entries;
             while steps.read < end {
                 let stop = end.min(steps.read + ENTRIES_AT_ONCE);
-                steps.extend(&*ledger.inner.folded()?, stop)?;
+                steps.extend(&*ledger.inner.durable()?, stop)?;
             }
             Ok(steps.list(&prefix, &after, limit))
         })

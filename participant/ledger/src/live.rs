@@ -1,8 +1,8 @@
 //! Validates new work and appends its records, against a state that includes what is not durable yet.
 //!
 //! Validating, changing the state and appending happen under one lock, which is never held during a force. So records
-//! are appended in the order of the state changes (section 2). Each record also waits here until it is durable and the
-//! folded state applies it.
+//! are appended in the order of the state changes (section 2). Each record also waits here until it is forced and the
+//! durable state applies it.
 //!
 //! `vote.rs` adds the method that prepares a branch; commit and abort are here.
 //!
@@ -27,10 +27,10 @@ use crate::log::{Backlog, JournalLog, Log};
 use crate::record::{ByHand, Record};
 use crate::state::{Source, State};
 
-/// The number of new tombstones after which a floor is recorded. A record per frame would be too many.
-pub(crate) const FLOOR_TOMBSTONES: usize = 256;
+/// The number of new tombstones after which a low-water mark is recorded. A record per frame would be too many.
+pub(crate) const TOMBSTONES_PER_MARK: usize = 256;
 
-/// An appended record that the folded state has not applied yet.
+/// An appended record that the durable state has not applied yet.
 pub(crate) struct Appended {
     pub(crate) lsn: Lsn,
     pub(crate) record: Record,
@@ -49,8 +49,8 @@ struct Recent {
 /// The live state with its log and its index of transaction ids.
 pub(crate) struct Live<L = JournalLog> {
     pub(crate) state: State,
-    /// Records that the folded state has not applied yet, in order.
-    pub(crate) unfolded: VecDeque<Appended>,
+    /// Records that the durable state has not applied yet, in order.
+    pub(crate) pending: VecDeque<Appended>,
     pub(crate) log: L,
     index: IdIndex,
     recent: Recent,
@@ -58,23 +58,23 @@ pub(crate) struct Live<L = JournalLog> {
     appended: Lsn,
     /// The LSN of the last EXPIRED since the start, or 0.
     pub(crate) last_expiry: Lsn,
-    /// Tombstones made since a floor was recorded, and those that replay found.
+    /// Tombstones made since a low-water mark was recorded, and those that replay found.
     tombstones: usize,
-    /// The value of `tombstones` at which a floor is recorded.
-    floor_tombstones: usize,
+    /// The value of `tombstones` at which a low-water mark is recorded.
+    tombstones_per_mark: usize,
 }
 
 impl<L: Log> Live<L> {
     /// Starts with an empty state and an empty index; call `index_archive` and `replay` next.
-    pub(crate) fn new(log: L, floor_tombstones: usize) -> Self {
+    pub(crate) fn new(log: L, tombstones_per_mark: usize) -> Self {
         let archived = log.archived();
         Self {
             state: State::new(archived.end),
-            unfolded: VecDeque::new(),
+            pending: VecDeque::new(),
             appended: log.next_lsn() - 1,
             last_expiry: 0,
             tombstones: 0,
-            floor_tombstones,
+            tombstones_per_mark,
             index: IdIndex::new(archived.start),
             recent: Recent {
                 first: archived.end,
@@ -119,18 +119,18 @@ impl<L: Log> Live<L> {
                     .state
                     .quarantine(lsn, Some(&envelope.head), &why, &envelope.payload, source),
             },
-            Err(damaged) => {
+            Err(corrupt) => {
                 self.state
-                    .quarantine(lsn, damaged.head.as_ref(), damaged.why, &damaged.bytes, source)
+                    .quarantine(lsn, corrupt.head.as_ref(), corrupt.why, &corrupt.bytes, source)
             }
         };
         let made = taken.map_err(|why| Error::Record { lsn, why })?;
         Ok(made.map(|made| self.note(made)))
     }
 
-    /// Finishes a replay. Fails if a damaged PREPARED leaves a branch's holds unknown.
+    /// Finishes a replay. Fails if a corrupt PREPARED leaves a branch's holds unknown.
     pub(crate) fn replayed(&mut self) -> Result<(), Error> {
-        // Count the old tombstones too, or a series of short runs would never record a floor.
+        // Count the old tombstones too, or a series of short runs would never record a low-water mark.
         let tombstones = self.state.branches.values().filter(|one| one.is_tombstone());
         self.tombstones = tombstones.count();
         match self.state.unreadable.iter().next() {
@@ -218,7 +218,7 @@ impl<L: Log> Live<L> {
             "record {lsn} was appended as {}: somebody else appends",
             self.appended
         );
-        self.unfolded.push_back(Appended { lsn, record, entry });
+        self.pending.push_back(Appended { lsn, record, entry });
         Ok(lsn)
     }
 
@@ -293,15 +293,15 @@ impl<L: Log> Live<L> {
         }
     }
 
-    /// Like `forget`, and adds the operator's order to the audit.
+    /// Like `forget`, and adds the admin command to the audit.
     pub(crate) fn forget_by_hand(&mut self, xid: Xid, by: &Operator, at: UnixMillis) -> Result<Lsn, Error> {
         let before = self.appended;
         let lsn = self.forget(xid)?;
         if let Some(branch) = self.state.branches.get(&xid).filter(|_| lsn != before)
             && let Some(by_hand) = branch.by_hand()
         {
-            let order = forgotten_by_hand(at, by, &branch.transaction_id, xid, by_hand.what);
-            self.log.keep(order);
+            let command = forgotten_by_hand(at, by, &branch.transaction_id, xid, by_hand.what);
+            self.log.keep(command);
         }
         Ok(lsn)
     }
@@ -332,10 +332,14 @@ impl<L: Log> Live<L> {
         self.append(Record::AccountClosed(name.clone()))
     }
 
-    /// Records a floor once enough tombstones have gathered (section 6). Skipping one is safe: the next is higher.
-    pub(crate) fn raise_floor(&mut self, lineage: Lineage, floor: Floor) -> Result<(), Error> {
-        let risen = self.state.floors.get(&lineage).is_none_or(|known| *known < floor);
-        if !risen || self.tombstones < self.floor_tombstones {
+    /// Records a low-water mark once enough tombstones have gathered (section 6). Skipping one is safe: the next is higher.
+    pub(crate) fn raise_low_water_mark(&mut self, lineage: Lineage, floor: Floor) -> Result<(), Error> {
+        let risen = self
+            .state
+            .low_water_marks
+            .get(&lineage)
+            .is_none_or(|known| *known < floor);
+        if !risen || self.tombstones < self.tombstones_per_mark {
             return Ok(());
         }
         self.tombstones = 0;
@@ -350,7 +354,7 @@ impl<L: Log> Live<L> {
     }
 
     /// Finds the attempt of this transaction that took effect here (P2). That may be the very attempt being prepared,
-    /// if a floor has dropped its tombstone; it must not take effect twice either (S9).
+    /// if a low-water mark has dropped its tombstone; it must not take effect twice either (S9).
     pub(crate) fn effect_of(&self, transaction_id: &TransactionId) -> Result<Option<Xid>, Error> {
         for index in self.index.candidates(transaction_id.as_str().as_bytes()) {
             if let Some((effect, id)) = self.cause(index)?

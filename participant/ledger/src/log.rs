@@ -30,8 +30,8 @@ pub(crate) trait Log {
 
     fn append(&mut self, record: &Record) -> Lsn;
 
-    /// Adds an operator's order to the audit, in the same batch as the last appended record.
-    fn keep(&mut self, _order: Vec<u8>) {}
+    /// Adds an admin command to the audit, in the same batch as the last appended record.
+    fn keep(&mut self, _command: Vec<u8>) {}
 
     /// `Some` if too many bytes are waiting to be forced.
     fn backlog(&self) -> Option<Backlog>;
@@ -128,8 +128,8 @@ impl Log for JournalLog {
         self.next_lsn() - 1
     }
 
-    fn keep(&mut self, order: Vec<u8>) {
-        self.waiting.keep(order);
+    fn keep(&mut self, command: Vec<u8>) {
+        self.waiting.keep(command);
     }
 
     fn backlog(&self) -> Option<Backlog> {

@@ -1,6 +1,6 @@
 //! Encodes and decodes the payloads of records, the `covenant.log.v1.Ledger*` messages.
 //!
-//! Decoding never panics. If a payload is damaged, [`Header::salvage`] recovers what the envelope's head still tells.
+//! Decoding never panics. If a payload is corrupt, [`Header::salvage`] recovers what the envelope's head still tells.
 //! For many kinds that is the whole effect, and only details for display are lost.
 
 use std::sync::Arc;
@@ -79,10 +79,10 @@ impl Record {
                 lsn,
             }
             .encode(buffer),
-            Self::Quarantined(damaged) => proto::LedgerQuarantined {
-                lsn: damaged.lsn.unwrap_or(0),
-                why: damaged.why.to_string(),
-                bytes: damaged.bytes.to_vec(),
+            Self::Quarantined(corrupt) => proto::LedgerQuarantined {
+                lsn: corrupt.lsn.unwrap_or(0),
+                why: corrupt.why.to_string(),
+                bytes: corrupt.bytes.to_vec(),
             }
             .encode(buffer),
         }
@@ -192,7 +192,7 @@ fn write_prepared(prepared: &Prepared, buffer: &mut Vec<u8>) {
 pub(crate) enum Salvage {
     /// The whole effect is known; only times, names and reasons are lost.
     Effect(Record),
-    /// Safe to lose: a floor or position that will come again, or quarantined bytes.
+    /// Safe to lose: a low-water mark or position that will come again, or quarantined bytes.
     Harmless,
     /// An INCARNATION whose counter is unknown.
     Start,

@@ -114,7 +114,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Reads on a blocking thread: a checkpoint may hold the folded state's lock, and old entries are on disk.
+    /// Reads on a blocking thread: a checkpoint may hold the durable state's lock, and old entries are on disk.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
@@ -129,8 +129,8 @@ impl Ledger {
     /// # Errors
     /// [`Error::NoAccount`].
     pub fn account(&self, name: &AccountName) -> Result<Account, Error> {
-        let folded = self.inner.folded()?;
-        let account = folded.state.books.get(name.as_str()).cloned();
+        let durable = self.inner.durable()?;
+        let account = durable.state.books.get(name.as_str()).cloned();
         account.ok_or_else(|| Error::NoAccount(name.clone()))
     }
 
@@ -144,8 +144,8 @@ impl Ledger {
         limit: usize,
         with_system: bool,
     ) -> Result<Vec<(AccountName, Account)>, Error> {
-        let folded = self.inner.folded()?;
-        let behind = folded.state.books.after(after.map(AccountName::as_str));
+        let durable = self.inner.durable()?;
+        let behind = durable.state.books.after(after.map(AccountName::as_str));
         let asked = behind.filter(|(name, _)| with_system || !name.is_system());
         Ok(asked
             .take(limit)
@@ -158,14 +158,14 @@ impl Ledger {
     ///
     /// # Errors
     /// [`Error::NoAccount`]; [`Error::NoSuchPlace`] if `from` is no entry of the account; [`Error::Journal`] and
-    /// [`Error::Entry`] if the archive is damaged.
+    /// [`Error::Entry`] if the archive is corrupt.
     pub fn entries(
         &self,
         account: &AccountName,
         from: Option<u64>,
         limit: usize,
     ) -> Result<(Vec<Entry>, Option<u64>), Error> {
-        self.inner.folded()?.entries(account, from, limit)
+        self.inner.durable()?.entries(account, from, limit)
     }
 
     /// Lists up to `limit` holds after the cursor `after`, oldest branch first. Also returns the last hold's cursor.
@@ -177,11 +177,11 @@ impl Ledger {
         after: Option<HoldPlace>,
         limit: usize,
     ) -> Result<(Vec<Hold>, Option<HoldPlace>), Error> {
-        let folded = self.inner.folded()?;
-        Ok(Hold::page(folded.state.prepared().collect(), after, limit))
+        let durable = self.inner.durable()?;
+        Ok(Hold::page(durable.state.prepared().collect(), after, limit))
     }
 
-    /// Lists up to `limit` operators' orders, starting at number `from`.
+    /// Lists up to `limit` admin commands, starting at number `from`.
     ///
     /// # Errors
     /// [`Error::Journal`] if it cannot be read.
@@ -200,7 +200,7 @@ impl Ledger {
     /// # Errors
     /// [`Error::Record`] if a durable record cannot be applied.
     pub fn quarantined(&self) -> Result<Vec<Quarantined>, Error> {
-        Ok(self.inner.folded()?.state.quarantined.clone())
+        Ok(self.inner.durable()?.state.quarantined.clone())
     }
 }
 

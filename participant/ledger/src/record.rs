@@ -17,7 +17,7 @@ use crate::claim::Claim;
 use crate::operation::Movements;
 use crate::reservations::{Key, Reservation};
 
-/// The maximum bytes of a damaged record that one QUARANTINED record carries.
+/// The maximum bytes of a corrupt record that one QUARANTINED record carries.
 pub(crate) const QUARANTINE_PIECE_BYTES: usize = 40_000;
 
 /// A branch and what it holds, as PREPARED stores it.
@@ -51,7 +51,7 @@ pub(crate) struct ByHand {
 }
 
 impl ByHand {
-    /// Encodes the order for the audit.
+    /// Encodes the admin command for the audit.
     pub(crate) fn audited(&self) -> Vec<u8> {
         resolved_by_hand(self.at, &self.by, &self.transaction_id, self.xid, self.what)
     }
@@ -80,7 +80,7 @@ pub(crate) enum Record {
     Lineage(Lineage, UnixMillis, Option<Name>),
     /// **Forced.** One start.
     Incarnation(Incarnation),
-    /// **Forced** before YES leaves (P6). The live and the folded state share the `Arc`.
+    /// **Forced** before YES leaves (P6). The live and the durable state share the `Arc`.
     Prepared(Arc<Prepared>),
     /// Includes the effect. Lazy, but durable before ACK leaves (P12). In a checkpoint it is a tombstone.
     Committed(Xid, TransactionId, UnixMillis),

@@ -74,7 +74,7 @@ pub enum Refusal {
         currency: Currency,
         /// Posted minus pending debits.
         available: i64,
-        /// 0, or the highest floor of a prepared branch.
+        /// 0, or the highest minimum that a prepared branch asserts.
         must_stay: i64,
         /// What the branch would take.
         debit: i64,

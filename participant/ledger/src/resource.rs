@@ -78,7 +78,10 @@ impl Resource for Ledger {
     }
 
     fn floor(&self, lineage: Lineage, floor: Floor) {
-        if let Err(error) = self.inner.change(|live| live.raise_floor(lineage, floor)) {
+        if let Err(error) = self
+            .inner
+            .change(|live| live.raise_low_water_mark(lineage, floor))
+        {
             tracing::warn!(%error, "a low-water mark was not recorded, so finished branches are kept longer");
         }
     }
@@ -144,7 +147,7 @@ pub(crate) fn recovered(identity: Identity, state: &State) -> Recovered {
     };
     Recovered {
         identity,
-        floors: state.floors.clone().into_iter().collect(),
+        floors: state.low_water_marks.clone().into_iter().collect(),
         positions: state.positions.clone().into_iter().collect(),
         branches: state.branches.iter().map(branch).collect(),
     }

@@ -3,7 +3,7 @@
 //!
 //! [`SimulatedLedger`] appends to memory. The simulated disk takes those records, decides which survive a crash, and
 //! recovers a new ledger from them. Calls do not wait: each returns the LSN that must be durable before its result
-//! counts (RC1). Only the journal and the folded state are left out.
+//! counts (RC1). Only the journal and the durable state are left out.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -97,7 +97,7 @@ impl StoredRecord {
         matches!(&self.0, Ok(record) if record.force() == covenant_journal::Force::Now)
     }
 
-    /// Returns a copy with a damaged payload and an intact head.
+    /// Returns a copy with a corrupt payload and an intact head.
     #[must_use]
     pub fn damaged(&self) -> Self {
         let Ok(Envelope { head, .. }) = self.replayed() else {
@@ -209,18 +209,18 @@ impl SimulatedLedger {
     /// Replays a checkpoint and the records after it. Call `start` next.
     ///
     /// # Errors
-    /// As [`crate::Ledger::open`] for a damaged or inconsistent log.
+    /// As [`crate::Ledger::open`] for a corrupt or inconsistent log.
     pub fn replay(
         checkpoint: &Checkpoint,
         log: &[StoredRecord],
-        floor_tombstones: usize,
+        tombstones_per_mark: usize,
     ) -> Result<Self, Error> {
         let memory = MemoryLog {
             next: checkpoint.lsn + log.len() as Lsn + 1,
             appended: Vec::new(),
             entries: Arc::clone(&checkpoint.entries),
         };
-        let mut live = Live::new(memory, floor_tombstones);
+        let mut live = Live::new(memory, tombstones_per_mark);
         live.index_archive()?;
         let mut made = Vec::new();
         for record in &checkpoint.records {
@@ -253,7 +253,7 @@ impl SimulatedLedger {
     #[must_use]
     pub fn checkpoint(&self, before: &Checkpoint) -> Checkpoint {
         assert!(
-            self.live.unfolded.is_empty(),
+            self.live.pending.is_empty(),
             "a checkpoint covers durable records only"
         );
         let mut entries = before.entries.to_vec();
@@ -268,7 +268,7 @@ impl SimulatedLedger {
 
     /// What was appended since the last call, in order.
     pub fn take_appended(&mut self) -> Vec<StoredRecord> {
-        self.live.unfolded.clear();
+        self.live.pending.clear();
         std::mem::take(&mut self.live.log.appended)
     }
 
@@ -319,12 +319,12 @@ impl SimulatedLedger {
         self.live.forget_by_hand(xid, by, at)
     }
 
-    /// Raises a floor (section 6).
+    /// Raises a low-water mark (section 6).
     ///
     /// # Errors
     /// [`Error::Record`] if the record cannot be applied.
     pub fn raise_floor(&mut self, lineage: Lineage, floor: Floor) -> Result<(), Error> {
-        self.live.raise_floor(lineage, floor)
+        self.live.raise_low_water_mark(lineage, floor)
     }
 
     /// Opens an account; it counts once the returned LSN is durable.

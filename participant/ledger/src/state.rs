@@ -1,7 +1,7 @@
 //! Applies records to the accounts and branches of a ledger.
 //!
 //! A ledger keeps two states. The *live* one has every appended record, and new work is validated against it. The
-//! *folded* one has only durable records, and serves readers and checkpoints. Both use [`State::apply`], as replay
+//! *durable* one has only forced records, and serves readers and checkpoints. Both use [`State::apply`], as replay
 //! does, so they cannot disagree. Replay checks each record against the state and refuses an inconsistent log. New
 //! records are checked once, before they are appended.
 
@@ -35,13 +35,13 @@ pub(crate) enum Source {
     /// About to be appended, and already checked against this state.
     Checked,
     /// Durable, and already applied to the live state, which made its entry.
-    Folded,
+    Durable,
 }
 
 /// Why a record contradicts the ones before it.
 type Inconsistent = String;
 
-/// The entry that a record made, if any. The folded state makes none.
+/// The entry that a record made, if any. The durable state makes none.
 type Applied = Result<Option<NewEntry>, Inconsistent>;
 
 fn out_of_order(record: &str, xid: Xid) -> Inconsistent {
@@ -57,9 +57,9 @@ pub(crate) struct State {
     pub(crate) name: Option<Name>,
     /// Every start, ascending.
     pub(crate) incarnations: Vec<Incarnation>,
-    /// Damaged INCARNATION records after the last intact one. Their counters must not be reused.
-    pub(crate) damaged_starts: u64,
-    pub(crate) floors: BTreeMap<Lineage, Floor>,
+    /// Corrupt INCARNATION records after the last intact one. Their counters must not be reused.
+    pub(crate) corrupt_starts: u64,
+    pub(crate) low_water_marks: BTreeMap<Lineage, Floor>,
     pub(crate) positions: BTreeMap<Lineage, Lsn>,
     pub(crate) books: Books,
     pub(crate) reservations: Reservations,
@@ -82,7 +82,7 @@ impl State {
 
     /// The counter of the next start.
     pub(crate) fn next_counter(&self) -> u64 {
-        self.incarnations.last().map_or(0, |last| last.counter) + self.damaged_starts + 1
+        self.incarnations.last().map_or(0, |last| last.counter) + self.corrupt_starts + 1
     }
 
     /// Applies one record. After an error nothing has changed.
@@ -105,11 +105,11 @@ impl State {
                 let (by_hand, branch) = found.ok_or_else(|| out_of_order("FORGOTTEN", *xid))?;
                 branch.phase = Phase::Forgotten(Box::new(by_hand));
             }
-            Record::Floor(lineage, floor) => self.raise_floor(*lineage, *floor),
+            Record::Floor(lineage, floor) => self.raise_low_water_mark(*lineage, *floor),
             Record::AccountOpened(spec, at) => {
                 let posted = self.books.open(spec).map_err(|why| why.to_string())?;
                 let made = (!posted.is_empty()).then(|| self.opening(&posted, *at));
-                return Ok(made.filter(|_| source != Source::Folded));
+                return Ok(made.filter(|_| source != Source::Durable));
             }
             Record::AccountClosed(account) => self.books.close(account).map_err(|why| why.to_string())?,
             Record::Account(name, account, version) => {
@@ -133,7 +133,7 @@ impl State {
         Ok(None)
     }
 
-    /// Applies a damaged record as far as its head allows. Fails if its effect is unknown.
+    /// Applies a corrupt record as far as its head allows. Fails if its effect is unknown.
     pub(crate) fn quarantine(
         &mut self,
         lsn: Option<Lsn>,
@@ -155,7 +155,7 @@ impl State {
         match about.map_or(Salvage::Nothing, |about| about.salvage()) {
             Salvage::Effect(record) => return self.apply(&record, source),
             Salvage::Harmless => {}
-            Salvage::Start => self.damaged_starts += 1,
+            Salvage::Start => self.corrupt_starts += 1,
             Salvage::Holds(xid, transaction_id) => drop(self.unreadable.insert(xid, transaction_id)),
             Salvage::Nothing => {
                 return Err(format!("it is corrupt ({why}), and its effect is unknown"));
@@ -191,7 +191,7 @@ impl State {
             .chain(self.books.after(None).map(account))
             .chain(reservations.map(|(key, one)| Record::Reservation(key.clone(), one.clone())))
             .chain(self.positions.iter().map(position))
-            .chain(self.floors.iter().map(floor))
+            .chain(self.low_water_marks.iter().map(floor))
             .chain(self.branches.iter().flat_map(|(xid, branch)| branch.records(xid)))
             .chain(self.quarantined.iter().cloned().map(Record::Quarantined))
     }
@@ -230,8 +230,8 @@ impl State {
             return Err(format!("start {} after start {last}", incarnation.counter));
         }
         self.incarnations.push(incarnation);
-        // This counter already skipped those of the damaged starts.
-        self.damaged_starts = 0;
+        // This counter already skipped those of the corrupt starts.
+        self.corrupt_starts = 0;
         Ok(())
     }
 
@@ -247,7 +247,7 @@ impl State {
         }
         let (movements, claims) = (&prepared.movements, &prepared.claims);
         match source {
-            Source::Checked | Source::Folded => {}
+            Source::Checked | Source::Durable => {}
             _ if claims.is_empty() => self.books.check(movements).map_err(|why| why.to_string())?,
             _ => {
                 let checked = self.reservations.check(&self.books, movements, claims);
@@ -290,11 +290,11 @@ impl State {
         Ok(self.post(&prepared, committed_at, source))
     }
 
-    /// Posts a prepared branch. Returns its entry, except in the folded state.
+    /// Posts a prepared branch. Returns its entry, except in the durable state.
     fn post(&mut self, prepared: &Prepared, committed_at: UnixMillis, source: Source) -> Option<NewEntry> {
         let index = self.next_entry();
         let (xid, transaction_id) = (prepared.xid, &prepared.transaction_id);
-        let mut item = (source != Source::Folded).then(|| ItemWriter::new(Some((xid, transaction_id))));
+        let mut item = (source != Source::Durable).then(|| ItemWriter::new(Some((xid, transaction_id))));
         self.books
             .post_each(&prepared.movements, &prepared.places.0, |account, movement| {
                 let previous = account.last_entry.replace(index);
@@ -337,9 +337,9 @@ impl State {
         Ok(())
     }
 
-    /// Raises a floor and drops the tombstones of its lineage below it (section 6).
-    fn raise_floor(&mut self, lineage: Lineage, floor: Floor) {
-        let known = self.floors.entry(lineage).or_default();
+    /// Raises a low-water mark and drops the tombstones of its lineage below it (section 6).
+    fn raise_low_water_mark(&mut self, lineage: Lineage, floor: Floor) {
+        let known = self.low_water_marks.entry(lineage).or_default();
         *known = floor.max(*known);
         let floor = *known;
         let lowest = Xid {

@@ -6,8 +6,8 @@ use std::ops::Bound;
 use covenant_participant::Committed;
 use covenant_rules::{TransactionId, UnixMillis};
 
+use crate::durable::DurableState;
 use crate::error::Error;
-use crate::folded::Folded;
 
 /// The ids of saga steps in the entries below `read`, each with its time.
 #[derive(Default)]
@@ -20,9 +20,9 @@ pub(crate) struct StepIndex {
 
 impl StepIndex {
     /// Adds the entries from `read` up to, but not including, `end`.
-    pub(crate) fn extend(&mut self, folded: &Folded, end: u64) -> Result<(), Error> {
+    pub(crate) fn extend(&mut self, durable: &DurableState, end: u64) -> Result<(), Error> {
         for index in self.read..end {
-            if let Some((entry, _)) = folded.entry(index)?
+            if let Some((entry, _)) = durable.entry(index)?
                 && let Some(id) = entry.cause.as_ref().map(|(_, id)| id.as_str())
                 && (id.contains("/do") || id.contains("/undo"))
             {

@@ -1,11 +1,11 @@
-//! Opens a ledger on a journal, keeps its live and folded states in step, and writes checkpoints.
+//! Opens a ledger on a journal, keeps its live and durable states in step, and writes checkpoints.
 //!
-//! The *live* state has everything that was appended; new work is validated and held there. The *folded* state has only
-//! what is durable, and serves all reads and checkpoints. Each change is one record, so a branch's effect, its entry
+//! The *live* state has everything that was appended; new work is validated and held there. The *durable* state has only
+//! what is on disk, and serves all reads and checkpoints. Each change is one record, so a branch's effect, its entry
 //! and COMMITTED are atomic. The wall clock decides only when reservations expire.
 //!
 //! Opening replays the checkpoint and the records after it, so the holds are back before any new work is taken. It
-//! refuses damage whose effect is unknown (section 2), appends INCARNATION, and returns when that is durable.
+//! refuses corruption whose effect is unknown (section 2), appends INCARNATION, and returns when that is durable.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -18,9 +18,9 @@ use covenant_journal::{Image, Journal, Opened, Options as JournalOptions, Replay
 use covenant_rules::{Incarnation, Lineage, Lsn, Name, UnixMillis};
 
 use crate::crash::Armed;
+use crate::durable::DurableState;
 use crate::error::Error;
-use crate::folded::Folded;
-use crate::live::{Appended, FLOOR_TOMBSTONES, Live};
+use crate::live::{Appended, Live, TOMBSTONES_PER_MARK};
 use crate::log::JournalLog;
 use crate::step_index::StepIndex;
 
@@ -28,8 +28,8 @@ use crate::step_index::StepIndex;
 pub const CHECKPOINT_RECORDS: u64 = 50_000;
 /// Bytes of log since the last checkpoint after which the next one is written: 64 MiB.
 pub const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
-/// When this many records are waiting, a change also updates the folded state.
-const FOLD_RECORDS: usize = 256;
+/// When this many records are waiting, a change also updates the durable state.
+const CATCH_UP_RECORDS: usize = 256;
 /// The role in the data directory's format file.
 const ROLE: &str = "ledger";
 
@@ -82,7 +82,7 @@ pub(crate) struct Inner {
     clock: Clock,
     checkpoint_records: u64,
     live: Mutex<Live>,
-    folded: Mutex<Folded>,
+    durable: Mutex<DurableState>,
     checkpoint_thread: Mutex<Option<JoinHandle<()>>>,
     pub(crate) steps: Mutex<StepIndex>,
 }
@@ -91,8 +91,8 @@ impl Ledger {
     /// Opens the ledger in a data directory, creating the directory if needed.
     ///
     /// # Errors
-    /// The journal's errors for a bad directory, damaged bytes or a lost tail; [`Error::Record`],
-    /// [`Error::Unreadable`], [`Error::NoLineage`] and [`Error::Entry`] for damage that cannot be quarantined;
+    /// The journal's errors for a bad directory, corrupt bytes or a lost tail; [`Error::Record`],
+    /// [`Error::Unreadable`], [`Error::NoLineage`] and [`Error::Entry`] for corruption that cannot be quarantined;
     /// [`Error::OtherName`].
     pub async fn open(directory: &Path, options: Options) -> Result<Self, Error> {
         let (directory, room) = (directory.to_owned(), Room::of(directory));
@@ -149,8 +149,8 @@ impl Ledger {
     /// # Errors
     /// The journal's error if it has stopped; [`Error::Record`].
     pub fn checkpoint(&self) -> Result<bool, Error> {
-        let mut folded = self.inner.folded()?;
-        self.inner.checkpoint(&mut folded)
+        let mut durable = self.inner.durable()?;
+        self.inner.checkpoint(&mut durable)
     }
 
     /// The underlying journal.
@@ -208,12 +208,12 @@ impl Inner {
             ..
         } = opened;
         let log = JournalLog::new(journal.clone(), archive.clone(), armed, room);
-        let mut live = Live::new(log, FLOOR_TOMBSTONES);
+        let mut live = Live::new(log, TOMBSTONES_PER_MARK);
         live.index_archive()?;
         let waiting = replay_into(&mut live, replay)?;
         let replayed = live.appended();
         let now = (options.clock)();
-        let folded = Folded::new(live.state.clone(), replayed, archive, waiting);
+        let durable = DurableState::new(live.state.clone(), replayed, archive, waiting);
         let new = Lineage(uuid::Uuid::new_v4().as_u128());
         let lineage = live.identify(new, options.name, now)?;
         let bits = getrandom::u64().map_err(Error::Random)?;
@@ -226,7 +226,7 @@ impl Inner {
             clock: options.clock,
             checkpoint_records: options.checkpoint_records.max(1),
             live: Mutex::new(live),
-            folded: Mutex::new(folded),
+            durable: Mutex::new(durable),
             checkpoint_thread: Mutex::new(None),
             steps: Mutex::default(),
         };
@@ -242,16 +242,17 @@ impl Inner {
         self.journal.wait_durable(lsn).await;
     }
 
-    /// Runs `work` on the live state, hands its records to the journal, and folds if many records are waiting.
+    /// Runs `work` on the live state, hands its records to the journal, and updates the durable state if many
+    /// records are waiting.
     pub(crate) fn change<T>(self: &Arc<Self>, work: impl FnOnce(&mut Live) -> T) -> T {
         let (result, waiting) = {
             let mut live = self.live();
             let result = work(&mut live);
             live.log.hand_over();
-            (result, live.unfolded.len())
+            (result, live.pending.len())
         };
-        if waiting >= FOLD_RECORDS {
-            self.fold_if_free();
+        if waiting >= CATCH_UP_RECORDS {
+            self.catch_up_if_free();
         }
         result
     }
@@ -261,47 +262,49 @@ impl Inner {
         lock(&self.live)
     }
 
-    /// Locks the folded state and brings it up to date with everything durable.
-    pub(crate) fn folded(self: &Arc<Self>) -> Result<MutexGuard<'_, Folded>, Error> {
-        let mut folded = lock(&self.folded);
-        self.fold(&mut folded)?;
-        self.start_checkpoint_if_due(&folded);
-        Ok(folded)
+    /// Locks the durable state and brings it up to date with everything durable.
+    pub(crate) fn durable(self: &Arc<Self>) -> Result<MutexGuard<'_, DurableState>, Error> {
+        let mut durable = lock(&self.durable);
+        self.catch_up(&mut durable)?;
+        self.start_checkpoint_if_due(&durable);
+        Ok(durable)
     }
 
-    /// Applies the durable records to the folded state. Lock order: always folded before live.
-    fn fold(&self, folded: &mut Folded) -> Result<(), Error> {
-        let durable = self.journal.durable_lsn();
+    /// Applies the newly forced records to the durable state. Lock order: always durable before live.
+    fn catch_up(&self, durable: &mut DurableState) -> Result<(), Error> {
+        let durable_lsn = self.journal.durable_lsn();
         let ready: Vec<Appended> = {
             let mut live = self.live();
-            let count = live.unfolded.partition_point(|appended| appended.lsn <= durable);
-            live.unfolded.drain(..count).collect()
+            let count = live
+                .pending
+                .partition_point(|appended| appended.lsn <= durable_lsn);
+            live.pending.drain(..count).collect()
         };
         for appended in ready {
-            folded.take(appended)?;
+            durable.take(appended)?;
         }
         Ok(())
     }
 
-    /// Folds unless the lock is taken; a reader or checkpoint that holds it folds anyway.
-    fn fold_if_free(self: &Arc<Self>) {
-        let mut folded = match self.folded.try_lock() {
-            Ok(folded) => folded,
+    /// Catches up unless the lock is taken; a reader or checkpoint that holds it catches up anyway.
+    fn catch_up_if_free(self: &Arc<Self>) {
+        let mut durable = match self.durable.try_lock() {
+            Ok(durable) => durable,
             Err(TryLockError::WouldBlock) => return,
             Err(TryLockError::Poisoned(_)) => panicked_before(),
         };
-        if let Err(error) = self.fold(&mut folded) {
+        if let Err(error) = self.catch_up(&mut durable) {
             // The live state accepted the same records, so the states disagree and serving more would be wrong.
             panic!("a durable record cannot be applied: {error}");
         }
-        self.start_checkpoint_if_due(&folded);
+        self.start_checkpoint_if_due(&durable);
     }
 
     /// Builds a checkpoint on a thread of its own: encoding all accounts would hold up the callers.
-    fn start_checkpoint_if_due(self: &Arc<Self>, folded: &Folded) {
+    fn start_checkpoint_if_due(self: &Arc<Self>, durable: &DurableState) {
         let status = *self.journal.checkpoints().borrow();
-        let due = folded.lsn >= status.lsn + self.checkpoint_records
-            || (folded.lsn > status.lsn && self.journal.log_bytes() >= CHECKPOINT_BYTES);
+        let due = durable.lsn >= status.lsn + self.checkpoint_records
+            || (durable.lsn > status.lsn && self.journal.log_bytes() >= CHECKPOINT_BYTES);
         if !due || status.running.is_some() {
             return;
         }
@@ -312,8 +315,8 @@ impl Inner {
         let inner = Arc::clone(self);
         let write = move || {
             let queued = inner
-                .folded()
-                .and_then(|mut folded| inner.checkpoint(&mut folded));
+                .durable()
+                .and_then(|mut durable| inner.checkpoint(&mut durable));
             if let Err(error) = queued {
                 tracing::warn!(%error, "no checkpoint was written; the log stays as it is");
             }
@@ -329,14 +332,14 @@ impl Inner {
         }
     }
 
-    fn checkpoint(&self, folded: &mut Folded) -> Result<bool, Error> {
+    fn checkpoint(&self, durable: &mut DurableState) -> Result<bool, Error> {
         let status = *self.journal.checkpoints().borrow();
-        if status.running.is_some() || folded.lsn > self.journal.durable_lsn() || folded.lsn == status.lsn {
+        if status.running.is_some() || durable.lsn > self.journal.durable_lsn() || durable.lsn == status.lsn {
             return Ok(false);
         }
         match self
             .journal
-            .start_checkpoint(folded.checkpoint(), Default::default())
+            .start_checkpoint(durable.checkpoint(), Default::default())
         {
             Ok(()) => Ok(true),
             Err(covenant_journal::Error::CheckpointBusy { .. }) => Ok(false),

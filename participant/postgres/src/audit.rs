@@ -41,12 +41,12 @@ pub(crate) async fn keep(
     .await
 }
 
-/// Appends an order to the chain, in the open transaction.
-pub(crate) async fn link(connection: &Connection, order: &[u8]) -> Result<(), Error> {
+/// Appends an admin command to the chain, in the open transaction.
+pub(crate) async fn link(connection: &Connection, command: &[u8]) -> Result<(), Error> {
     let link = "INSERT INTO covenant.audit SELECT coalesce(max(number) + 1, 0), sha256(coalesce( \
                 (SELECT hash FROM covenant.audit ORDER BY number DESC LIMIT 1), decode(repeat('00', 32), 'hex')) || $1), $1 \
                 FROM covenant.audit";
-    execute(connection, link, &[&order]).await.map(drop)
+    execute(connection, link, &[&command]).await.map(drop)
 }
 
 /// Reads up to `limit` entries of the chain, starting at number `from`.

@@ -214,7 +214,7 @@ impl<W: Work> Branches<W> {
             why: why.into(),
         };
         let bytes = xid.to_bytes();
-        // The row already exists if an operator's order came too late.
+        // The row already exists if an admin command came too late.
         let insert = "INSERT INTO covenant.heuristic (xid, transaction_id, committed, who, why) \
                       SELECT xid, transaction_id, $2, $3, $4 FROM covenant.announced WHERE xid = $1 \
                       ON CONFLICT (xid) DO UPDATE SET committed = excluded.committed, who = excluded.who, why = excluded.why \

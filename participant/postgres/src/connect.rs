@@ -1,4 +1,4 @@
-//! Opens one connection to a server that accepts writes, and sets the time-outs of its session.
+//! Opens one connection to a server that accepts writes, and sets the timeouts of its session.
 
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ const SESSION_SETTINGS: [(&str, u64); 8] = [
     ("tcp_user_timeout", SILENCE_MS),
 ];
 
-/// Opens single connections with the passwords, TLS, fail-over and session time-outs of a participant.
+/// Opens single connections with the passwords, TLS, failover and session timeouts of a participant.
 pub struct Connector(pub(crate) Hosts);
 
 impl Connector {
@@ -140,7 +140,7 @@ impl Hosts {
         Err(failure)
     }
 
-    /// Connects, and tries again for [`START_WAIT_MS`] while the server is away.
+    /// Connects, and tries again for [`START_WAIT_MS`] while the server is unavailable.
     pub(crate) async fn wait_for_server(&self) -> Result<Connection, Error> {
         let until = Instant::now() + Duration::from_millis(START_WAIT_MS);
         let mut last = None;
@@ -159,7 +159,7 @@ impl Hosts {
         Err(last.unwrap_or(Error::Silent))
     }
 
-    /// Completes when the host in use stops answering. A frozen server enforces none of the session's time-outs.
+    /// Completes when the host in use stops answering. A frozen server enforces none of the session's timeouts.
     pub(crate) async fn fall_silent(&self) -> Error {
         let host = &self.all[self.last_good.load(Ordering::Relaxed)];
         loop {

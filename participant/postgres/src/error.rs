@@ -198,7 +198,7 @@ pub(crate) fn said(error: &tokio_postgres::Error) -> String {
 
 /// Whether the error is temporary: the connection failed (08), or the server is starting or stopping (57P) or read-only
 /// (25006).
-pub(crate) fn is_away(error: &tokio_postgres::Error) -> bool {
+pub(crate) fn is_unavailable(error: &tokio_postgres::Error) -> bool {
     let is_broken = |cause: &(dyn std::error::Error + 'static)| cause.is::<std::io::Error>();
     match error.code() {
         Some(code) => ["08", "57P", "25006"]
@@ -217,7 +217,7 @@ impl Error {
     #[must_use]
     pub fn is_away(&self) -> bool {
         match self {
-            Self::Database(error) => is_away(error),
+            Self::Database(error) => is_unavailable(error),
             Self::Pool(_) | Self::Silent | Self::ReadOnly => true,
             Self::Unanswered { .. } | Self::Abandoned { .. } => true,
             _ => false,

@@ -32,12 +32,13 @@
 //!
 //! `max_prepared_transactions` is 0 by default. Set it to the maximum number of transactions in doubt at a time; beyond
 //! it branches are refused. One database is one participant. [`Check`] refuses an unsuitable one, at the start and while
-//! running; `docs/operating/postgresql.md` lists what it requires. `docs/guides/participants.md` covers passwords, fail-over and backups.
+//! running; `docs/operating/postgresql.md` lists what it requires. `docs/guides/participants.md` covers passwords,
+//! failover and backups.
 //!
 //! A branch in doubt keeps its locks, holds VACUUM back, and survives restarts until its coordinator decides. Never end
 //! one by hand with `COMMIT PREPARED` or `ROLLBACK PREPARED`; use `covenant branch resolve`, which asks the coordinator
-//! first. A wrong guess is damage. It is detected when the decision comes, and reported as HEURISTIC COMMIT or ABORT,
-//! or only as HAZARD if the participant restarted after a `ROLLBACK PREPARED`.
+//! first. A wrong guess is a heuristic mismatch. It is detected when the decision comes, and reported as HEURISTIC
+//! COMMIT or ABORT, or only as HAZARD if the participant restarted after a `ROLLBACK PREPARED`.
 //!
 //! # Conflicts and order (RC8)
 //!
@@ -64,11 +65,11 @@ mod connect;
 mod endings;
 mod error;
 mod finding;
-mod floors;
 mod gid;
 mod history;
 mod limits;
 mod lock;
+mod low_water;
 mod password;
 mod pool;
 mod promises;
@@ -86,12 +87,12 @@ pub use connect::Connector;
 pub use endings::EARLIER_CALLS_MS;
 pub use error::{CONFLICT, Error, OPERATION_FAILED};
 pub use finding::Finding;
-pub use floors::FLOOR_ROWS;
 pub use limits::{
     ANSWER_TIMEOUT_MS, CONNECT_TIMEOUT_MS, CONNECTIONS, LOCK_TIMEOUT_MS, SILENCE_MS, START_WAIT_MS,
     STATEMENT_TIMEOUT_MS,
 };
 pub use lock::SessionLock;
+pub use low_water::FLOOR_ROWS;
 pub use pool::{Lent, START_LOCK_MS};
 pub use purpose::Purpose;
 pub use resource::{ANSWER_MS, Options, Postgres};

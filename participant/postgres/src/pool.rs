@@ -95,7 +95,7 @@ impl Pool {
         }
     }
 
-    /// Keeps the lock across server restarts and fail-overs. Completes when the database no longer belongs to this
+    /// Keeps the lock across server restarts and failovers. Completes when the database no longer belongs to this
     /// process.
     pub(crate) async fn keep_lock(&self) -> Error {
         let mut keeper = self.keeper.lock().await;

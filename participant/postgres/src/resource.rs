@@ -15,7 +15,7 @@ use deadpool_postgres::ClientWrapper as Connection;
 use crate::branches::{Branches, COMMIT};
 use crate::connect::{Hosts, check_writable};
 use crate::endings::Endings;
-use crate::floors::{FLOOR_ROWS, Floors, delete_below};
+use crate::low_water::{FLOOR_ROWS, LowWaterMarks, delete_below};
 use crate::pool::{self, Lent, Pool};
 use crate::sql::{
     batch, decision, lineage, millis, position, query, transaction_id, unsigned, within, xid as stored_xid,
@@ -30,7 +30,7 @@ pub const ANSWER_MS: u64 = 2_000;
 pub struct Options {
     /// The size of the pool; [`CONNECTIONS`] by default, at least 2. One more connection is held for the lock.
     pub connections: usize,
-    /// The number of commits after which the rows below the floor are deleted; [`FLOOR_ROWS`] by default.
+    /// The number of commits after which the rows below the low-water mark are deleted; [`FLOOR_ROWS`] by default.
     pub floor_rows: usize,
     /// Crash points for tests; none by default.
     pub crash: CrashPlan,
@@ -54,7 +54,7 @@ struct Inner<W> {
     branches: Branches<W>,
     pool: Pool,
     endings: Endings,
-    floors: Floors,
+    marks: LowWaterMarks,
 }
 
 impl<W> Clone for Postgres<W> {
@@ -90,7 +90,7 @@ impl<W: Work> Postgres<W> {
             branches: started.branches,
             pool: Pool::new(hosts, check, options.connections, started.incarnation, connection),
             endings: Endings::new(),
-            floors: Floors::new(started.rows, options.floor_rows),
+            marks: LowWaterMarks::new(started.rows, options.floor_rows),
         })))
     }
 
@@ -174,7 +174,7 @@ impl<W: Work> Postgres<W> {
         connection.give_back();
         self.0.endings.end(xid);
         if found == Decision::Commit {
-            self.0.floors.count();
+            self.0.marks.count();
         }
         Ok(found)
     }
@@ -203,7 +203,7 @@ impl<W: Work> Postgres<W> {
         self.end(xid, decided).await
     }
 
-    /// Forgets a heuristic. `by` is set if an operator ordered that, and the order then goes to the audit.
+    /// Forgets a heuristic. `by` is set if an operator asked for that, and the admin command then goes to the audit.
     async fn forget_once(&self, xid: Xid, by: Option<&Operator>) -> Result<(), Error> {
         let connection = self.lend().await?;
         let forget = "UPDATE covenant.heuristic SET forgotten = true WHERE xid = $1 AND NOT forgotten \
@@ -213,8 +213,8 @@ impl<W: Work> Postgres<W> {
         if let (Some(row), Some(by)) = (forgotten.first(), by) {
             let what = decision(row.get(1));
             let now = millis(SystemTime::now());
-            let order = forgotten_by_hand(now, by, &transaction_id(row.get(0))?, xid, what);
-            audit::link(&connection, &order).await?;
+            let command = forgotten_by_hand(now, by, &transaction_id(row.get(0))?, xid, what);
+            audit::link(&connection, &command).await?;
         }
         batch(&connection, COMMIT).await?;
         for row in forgotten {
@@ -345,14 +345,14 @@ impl<W: Work> Resource for Postgres<W> {
     }
 
     fn floor(&self, lineage: Lineage, floor: Floor) {
-        let Some(floors) = self.0.floors.raise(lineage, floor) else {
+        let Some(marks) = self.0.marks.raise(lineage, floor) else {
             return;
         };
         let participant = self.clone();
         tokio::spawn(async move {
             let deleting = async {
                 let connection = participant.lend().await?;
-                within(ANSWER_TIMEOUT_MS, delete_below(&connection, floors)).await?;
+                within(ANSWER_TIMEOUT_MS, delete_below(&connection, marks)).await?;
                 connection.give_back();
                 Ok::<_, Error>(())
             };

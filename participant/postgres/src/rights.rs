@@ -5,7 +5,7 @@ use tokio_postgres::Config;
 use tokio_postgres::error::SqlState;
 
 use crate::Error;
-use crate::error::{is_away, said};
+use crate::error::{is_unavailable, said};
 use crate::schema::COVENANT;
 
 /// Classifies a failed login. `advice` says where to correct the password.
@@ -23,7 +23,7 @@ pub(crate) fn refused(config: &Config, error: tokio_postgres::Error, advice: Str
         format!("run as its owner: GRANT CONNECT ON DATABASE {database} TO {user}")
     } else if code == SqlState::INVALID_CATALOG_NAME.code()
         || says(&["no such", "unsupported startup parameter"])
-        || (code.is_empty() && !is_away(&error))
+        || (code.is_empty() && !is_unavailable(&error))
     {
         return Error::Address(error);
     } else {

@@ -158,7 +158,7 @@ def test_each_start_is_a_new_incarnation_of_one_lineage_under_one_name(path: Pat
             Tally(path).start("tally")
         tally.close()
     assert seen == [(seen[0][0], counter) for counter in (1, 2, 3)]
-    with pytest.raises(StoreError, match="that of tally"):
+    with pytest.raises(StoreError, match="belongs to tally"):
         Tally(path).start("other")
 
 

@@ -1,7 +1,7 @@
 //! Runs the participant's state machine in one loop. Its inputs:
 //!
 //! 1. completions of resource calls,
-//! 2. the link: a pause that ended, a dial that joined or failed, a frame, the end of a session,
+//! 2. the link: a pause that ended, a connection attempt that joined or failed, a frame, the end of a session,
 //! 3. commands from [`Handle`](crate::Handle)s,
 //! 4. the clock, at the machine's next deadline.
 //!
@@ -52,7 +52,7 @@ pub(crate) struct Driver<R> {
     link: Link,
     outgoing: VecDeque<session::Outgoing>,
     aborts: UnconfirmedAborts,
-    floors: BTreeMap<Lineage, Floor>,
+    low_water_marks: BTreeMap<Lineage, Floor>,
     commands: mpsc::Receiver<Command>,
     answers: BTreeMap<u64, Reply>,
     next_request: u64,
@@ -97,7 +97,7 @@ impl<R: Resource> Driver<R> {
             link,
             outgoing: VecDeque::new(),
             aborts: UnconfirmedAborts::default(),
-            floors: BTreeMap::new(),
+            low_water_marks: BTreeMap::new(),
             commands,
             answers: BTreeMap::new(),
             next_request: 0,
@@ -142,7 +142,7 @@ impl<R: Resource> Driver<R> {
         self.again = false;
         let more = self.take_inputs(cx);
         self.again |= more;
-        for (lineage, floor) in std::mem::take(&mut self.floors) {
+        for (lineage, floor) in std::mem::take(&mut self.low_water_marks) {
             self.resource.floor(lineage, floor);
         }
         self.calls.hand_over();
@@ -203,7 +203,7 @@ impl<R: Resource> Driver<R> {
     fn poll_link(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let reading = self.leave.is_none();
         match ready!(self.link.poll(cx, reading)) {
-            LinkInput::Dial => self.step(cx, Event::Dialed),
+            LinkInput::Connect => self.step(cx, Event::Dialed),
             LinkInput::Joined { lineage, incarnation } => {
                 tracing::info!(%lineage, incarnation = incarnation.counter, "joined");
                 self.joined
@@ -221,10 +221,10 @@ impl<R: Resource> Driver<R> {
                         self.points.received(&event);
                         self.step(cx, event);
                     }
-                    Err(error) => self.away(cx, &error),
+                    Err(error) => self.disconnected(cx, &error),
                 }
             }
-            LinkInput::Lost(error) => self.away(cx, &error),
+            LinkInput::Lost(error) => self.disconnected(cx, &error),
         }
         Poll::Ready(())
     }
@@ -240,8 +240,8 @@ impl<R: Resource> Driver<R> {
         Poll::Ready(())
     }
 
-    /// Drops the session, if there is one, and schedules the next dial.
-    fn away(&mut self, cx: &mut Context<'_>, error: &Error) {
+    /// Drops the session, if there is one, and schedules the next attempt to connect.
+    fn disconnected(&mut self, cx: &mut Context<'_>, error: &Error) {
         let unsent = self.outgoing.len();
         self.outgoing.clear();
         let news = self.link.lost(error);
@@ -281,7 +281,7 @@ impl<R: Resource> Driver<R> {
 
     fn perform(&mut self, cx: &mut Context<'_>, effect: Effect) {
         match effect {
-            Effect::Hello(hello) => self.link.dial(hello),
+            Effect::Hello(hello) => self.link.connect(hello),
             Effect::Send(ToCoordinator::Vote(xid, Vote::Yes)) => self.vote_yes(xid),
             Effect::Send(message) => self.outgoing.push_back((message, Vec::new())),
             Effect::Prepare(branch) => self.calls.make(cx, Call::Prepare(branch)),
@@ -291,7 +291,7 @@ impl<R: Resource> Driver<R> {
             Effect::Forget(xid) => self.calls.make(cx, Call::Forget(xid)),
             Effect::ForgetByHand(xid, by) => self.calls.make(cx, Call::ForgetByHand(xid, by)),
             Effect::Floor { lineage, floor } => {
-                self.floors.insert(lineage, floor);
+                self.low_water_marks.insert(lineage, floor);
             }
             Effect::Answer { request, result } => {
                 if let Some(reply) = self.answers.remove(&request) {
@@ -333,9 +333,9 @@ impl<R: Resource> Driver<R> {
                 .expect("the machine sends only while a session is up");
             match session.outbound.poll_reserve(cx) {
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(_)) => return self.away(cx, &Error::Ended),
+                Poll::Ready(Err(_)) => return self.disconnected(cx, &Error::Ended),
                 Poll::Pending if self.outgoing.len() > MAX_OUTGOING_MESSAGES + self.machine.branches() => {
-                    return self.away(cx, &Error::NotDraining(MAX_OUTGOING_MESSAGES));
+                    return self.disconnected(cx, &Error::NotDraining(MAX_OUTGOING_MESSAGES));
                 }
                 Poll::Pending => return,
             }
@@ -345,7 +345,7 @@ impl<R: Resource> Driver<R> {
                 point.is_some()
             });
             if session.send(frame).is_err() {
-                return self.away(cx, &Error::Ended);
+                return self.disconnected(cx, &Error::Ended);
             }
             if let Some(point) = point {
                 let left = session.left_the_socket();

@@ -127,7 +127,7 @@ pub(crate) enum Call {
 
 type Running = Pin<Box<dyn Future<Output = Event> + Send>>;
 
-/// Repeats the call with back-off until it gets an answer.
+/// Repeats the call with backoff until it gets an answer.
 fn until_answered<R: Resource>(resource: Arc<R>, call: Call, backoff: Backoff) -> Running {
     Box::pin(async move {
         let mut failures: u32 = 0;

@@ -60,6 +60,8 @@ pub async fn run<R: Resource>(open: impl AsyncFn() -> R, samples: &Samples<R>) {
     subject.rc12_no_and_read_only_leave_no_trace().await;
     subject.rc11_heuristics_last_until_forgotten().await;
     subject.rc9_once_per_transaction().await;
-    subject.rc10_floors_drop_no_doubt_and_no_heuristic().await;
+    subject
+        .rc10_low_water_marks_drop_no_doubt_and_no_heuristic()
+        .await;
     subject.rc13_identity_and_positions().await;
 }

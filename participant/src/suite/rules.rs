@@ -119,16 +119,16 @@ impl<R: Resource, F: AsyncFn() -> R> Subject<'_, R, F> {
                 }
             }
             self.restart().await;
-            self.raise_floor();
+            self.raise_low_water_mark();
         }
         self.forget(by_hand.xid).await;
     }
 
-    pub(super) async fn rc10_floors_drop_no_doubt_and_no_heuristic(&mut self) {
+    pub(super) async fn rc10_low_water_marks_drop_no_doubt_and_no_heuristic(&mut self) {
         self.rule = "RC10: a low-water mark never drops a branch in doubt or a heuristic";
         let (doubt, by_hand) = (self.prepared().await.xid, self.prepared().await.xid);
         self.resolve(by_hand, Decision::Abort).await;
-        let floor = self.raise_floor();
+        let floor = self.raise_low_water_mark();
         // Forces whatever was lazy, on a store that appends in order.
         let later = self.prepared().await.xid;
         self.restart().await;

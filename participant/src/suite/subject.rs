@@ -89,8 +89,8 @@ impl<'a, R: Resource, F: AsyncFn() -> R> Subject<'a, R, F> {
         }
     }
 
-    /// Raises the floor above all attempts so far.
-    pub(super) fn raise_floor(&self) -> Floor {
+    /// Raises the low-water mark above all attempts so far.
+    pub(super) fn raise_low_water_mark(&self) -> Floor {
         let floor = Floor {
             counter: INCARNATION.counter,
             seq: self.next,

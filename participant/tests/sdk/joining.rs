@@ -38,7 +38,7 @@ async fn a_cut_session_is_joined_again_with_a_higher_number_and_an_inquiry() {
 async fn a_restarted_participant_inquires_and_does_not_start_without_its_holds() {
     let (shelf, handle, mut session, coordinator) = joined(Shelf::default()).await;
     session.asks("prepare 1 +5", "YES 1").await;
-    handle.shutdown(PATIENCE).await.unwrap();
+    handle.shutdown(TIMEOUT).await.unwrap();
     let broken = Participant::start(config(&coordinator.url), shelf.reopen(Fault::HidesDoubt).into());
     assert!(matches!(broken.await, Err(Error::Contract { listed: 0, .. })));
     let (_, handle, mut session, _) = joined(shelf.reopen(Fault::None)).await;
@@ -52,21 +52,24 @@ async fn a_restarted_participant_inquires_and_does_not_start_without_its_holds()
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_once_and_dialling_goes_on_with_growing_pauses() {
+async fn a_refusal_is_told_once_and_reconnecting_goes_on_with_growing_pauses() {
     let coordinator = Coordinator::start().await;
     coordinator.script().refusal = Some("replaying the log");
     let handle = coordinator.participant(&Arc::default()).await;
-    away(&handle, "replaying the log").await;
+    disconnected(&handle, "replaying the log").await;
     let mut joined = handle.joined();
     joined.mark_unchanged();
-    let dials = || coordinator.script().dials.clone();
-    while dials().len() < 5 {
-        assert!(dials()[0].elapsed() < PATIENCE, "it dials no more");
+    let attempts = || coordinator.script().attempts.clone();
+    while attempts().len() < 5 {
+        assert!(attempts()[0].elapsed() < TIMEOUT, "it stopped reconnecting");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(!joined.has_changed().unwrap());
-    let dials = dials();
-    assert!(dials[4] - dials[3] > 2 * (dials[1] - dials[0]), "{dials:?}");
+    let attempts = attempts();
+    assert!(
+        attempts[4] - attempts[3] > 2 * (attempts[1] - attempts[0]),
+        "{attempts:?}"
+    );
     coordinator.script().refusal = None;
     soon(joined.wait_for(JoinState::is_joined)).await.unwrap();
 }
@@ -83,9 +86,9 @@ async fn a_bad_address_is_refused_and_an_unreachable_one_is_told_and_does_not_de
     let without_authority = start(&format!("https://{address}")).await;
     assert!(matches!(without_authority, Err(Error::Credentials(_))));
     let handle = start(&format!("http://{address}")).await.unwrap();
-    away(&handle, "cannot be reached").await;
-    away(&handle, "refused").await;
-    soon(handle.shutdown(2 * PATIENCE)).await.unwrap();
+    disconnected(&handle, "cannot be reached").await;
+    disconnected(&handle, "refused").await;
+    soon(handle.shutdown(2 * TIMEOUT)).await.unwrap();
 }
 
 #[tokio::test]
@@ -104,7 +107,7 @@ async fn another_version_a_missing_welcome_and_garbage_cut_the_session_and_nothi
         let handle = coordinator.participant(&Arc::default()).await;
         let mut spoilt = coordinator.session().await;
         coordinator.script().spoil = None;
-        away(&handle, words).await;
+        disconnected(&handle, words).await;
         spoilt.hears("end").await;
         let mut session = coordinator.session().await;
         session.asks("prepare 1 ?", "READ_ONLY 1").await;
@@ -132,6 +135,6 @@ async fn a_coordinator_that_does_not_take_its_messages_is_cut_and_joined_again()
     for _ in 0..MAX_OUTGOING_MESSAGES / 10_000 + 30 {
         session.send(&below).await;
     }
-    away(&handle, "MAX_OUTGOING_MESSAGES").await;
+    disconnected(&handle, "MAX_OUTGOING_MESSAGES").await;
     coordinator.session().await;
 }

@@ -12,7 +12,7 @@ use crate::shelf::Shelf;
 async fn a_call_under_way_completes_and_its_vote_leaves_before_the_session_ends() {
     let (shelf, handle, mut session, _) = joined(Shelf::slow()).await;
     session.asks("prepare 1 +5, prepare 2 ?", "READ_ONLY 2").await;
-    let mut shutdown = Box::pin(handle.shutdown(PATIENCE));
+    let mut shutdown = Box::pin(handle.shutdown(TIMEOUT));
     assert!(shutdown.as_mut().now_or_never().is_none());
     shelf.let_force(1);
     session.hears("YES 1, end").await;

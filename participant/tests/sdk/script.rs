@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::shelf::Shelf;
 
 /// The timeout for everything that a test expects.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const HOME: Lineage = Lineage(42);
 pub(crate) const START: Incarnation = Incarnation { counter: 3, bits: 33 };
@@ -33,17 +33,20 @@ pub(crate) fn xid(seq: u64) -> Xid {
 }
 
 pub(crate) async fn soon<T>(awaited: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, awaited).await.unwrap()
+    tokio::time::timeout(TIMEOUT, awaited).await.unwrap()
 }
 
 pub(crate) fn config(url: &str) -> Config {
     Config::new(Name::new("shelf-1").unwrap(), url)
 }
 
-/// Waits until the participant is away, which must be for this reason.
-pub(crate) async fn away(handle: &Handle, words: &str) {
-    let is_away = |state: &JoinState| matches!(state, JoinState::Away { reason: Some(_) });
-    let state = format!("{:?}", *soon(handle.joined().wait_for(is_away)).await.unwrap());
+/// Waits until the participant is disconnected, which must be for this reason.
+pub(crate) async fn disconnected(handle: &Handle, words: &str) {
+    let is_disconnected = |state: &JoinState| matches!(state, JoinState::Away { reason: Some(_) });
+    let state = format!(
+        "{:?}",
+        *soon(handle.joined().wait_for(is_disconnected)).await.unwrap()
+    );
     assert!(state.contains(words), "{state}");
 }
 
@@ -80,13 +83,13 @@ fn show(message: ToCoordinator) -> String {
     }
 }
 
-/// How dials are answered, and when they came.
+/// How connection attempts are answered, and when they came.
 #[derive(Default)]
 pub(crate) struct Script {
     pub(crate) refusal: Option<&'static str>,
     /// Changes the frame with the Welcome.
     pub(crate) spoil: Option<fn(&mut JoinResponse)>,
-    pub(crate) dials: Vec<Instant>,
+    pub(crate) attempts: Vec<Instant>,
 }
 
 struct Service(Arc<Mutex<Script>>, mpsc::UnboundedSender<Session>);
@@ -102,7 +105,7 @@ impl ParticipantService for Service {
         let hello = inbound.message().await?.unwrap().hello.unwrap();
         let (hello, version) = frame::from_hello(&hello).unwrap();
         let mut script = self.0.lock().unwrap();
-        script.dials.push(Instant::now());
+        script.attempts.push(Instant::now());
         if let Some(refusal) = script.refusal {
             return Err(Status::unavailable(refusal));
         }
@@ -177,7 +180,7 @@ impl Session {
 
     /// Expects these messages, or `end`. Unexpected inquiries and reports are skipped, because a timer repeats them.
     pub(crate) async fn hears(&mut self, expected: &str) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         for expected in expected.split(", ") {
             while let said = self.next().await.unwrap_or("end".into())
                 && said != expected

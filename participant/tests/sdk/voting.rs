@@ -103,7 +103,7 @@ async fn with_the_coordinator_gone_for_good_an_operator_resolves_and_the_record_
         let handle = Participant::start(config, Arc::clone(&shelf)).await.unwrap();
         resolve(&handle, what).await.unwrap();
         assert_eq!(handle.in_doubt().await.unwrap().total, 0);
-        handle.shutdown(PATIENCE).await.unwrap();
+        handle.shutdown(TIMEOUT).await.unwrap();
         let (shelf, _handle, mut session, _) = joined(shelf.reopen(Fault::None)).await;
         session.hears(&format!("report 1 {what:?}")).await;
         assert_eq!(shelf.stock(), stock);
@@ -111,7 +111,7 @@ async fn with_the_coordinator_gone_for_good_an_operator_resolves_and_the_record_
 }
 
 #[tokio::test]
-async fn a_floor_reaches_the_resource_and_commit_below_it_is_acknowledged() {
+async fn a_low_water_mark_reaches_the_resource_and_commit_below_it_is_acknowledged() {
     let (shelf, _handle, mut session, _) = joined(Shelf::default()).await;
     session.floor = Some(9);
     session.send("").await;

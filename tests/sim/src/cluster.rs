@@ -52,16 +52,16 @@ pub(crate) enum Happening {
     Down(SessionId, Down),
     /// A task for one process of a node; dropped if that process has died.
     Process(Node, u64, Task),
-    DialTimeout(SessionId),
+    ConnectTimeout(SessionId),
     Asks(RequestId, crate::requests::Ask),
     Answers(RequestId, Response),
     CallerActs(usize),
     CallerAborts(usize),
     /// The caller stops waiting for the answer to its call with this number.
-    CallerImpatient(usize, u32),
+    CallerTimeout(usize, u32),
     Fault(Fault),
     Restart(Node),
-    /// A take-over step. The number is the old owner's process id.
+    /// A takeover step. The number is the old owner's process id.
     TakeOver(u64, take_over::Step),
 }
 
@@ -72,7 +72,7 @@ pub(crate) enum Task {
     Tick,
     Clock,
     CheckpointDone,
-    Dial(usize),
+    Connect(usize),
     Complete(usize, ParticipantEvent),
     CallAgain(usize, crate::participant::Call),
 }
@@ -222,11 +222,11 @@ impl Cluster {
             Happening::Down(session, down) => self.down_arrives(session, down),
             Happening::Process(node, process, task) if self.lives(node, process) => self.run_task(node, task),
             Happening::Process(..) => {}
-            Happening::DialTimeout(session) => self.dial_timed_out(session),
+            Happening::ConnectTimeout(session) => self.connect_timed_out(session),
             Happening::Asks(request, ask) => self.ask_arrives(request, ask),
             Happening::Answers(request, answer) => self.answer_arrives(request, answer),
             Happening::CallerActs(caller) => self.caller_acts(caller),
-            Happening::CallerImpatient(caller, tries) => self.caller_impatient(caller, tries),
+            Happening::CallerTimeout(caller, tries) => self.caller_timed_out(caller, tries),
             Happening::CallerAborts(caller) => self.caller_aborts(caller),
             Happening::Fault(fault) => self.fault(fault),
             Happening::Restart(node) => self.restart(node),
@@ -243,7 +243,7 @@ impl Cluster {
             (Task::Tick, _) => self.tick(node),
             (Task::LazyForce, _) => self.lazy_due(node),
             (Task::Clock, _) => self.clock_told(),
-            (Task::Dial(who), _) => self.dial(who),
+            (Task::Connect(who), _) => self.connect(who),
             (Task::Complete(who, event), _) => self.participant_step(who, event),
             (Task::CallAgain(who, call), _) => {
                 self.resource_call(who, call);

@@ -137,13 +137,13 @@ impl Cluster {
             Fault::NewDisk(who) => self.new_disk(who),
             Fault::WipeCoordinator => self.wipe_coordinator(),
             Fault::LoseTail { records, noted } => self.lose_coordinators_tail(records, noted),
-            Fault::Damage { which, hidden } => self.damage(which, hidden),
+            Fault::Damage { which, hidden } => self.corrupt_record(which, hidden),
             // There is nothing to clear before the loss is noted.
             Fault::Resolve if self.history.unnoted_loss.is_some() => {
                 self.after(100_000, Happening::Fault(Fault::Resolve));
             }
             Fault::Resolve => self.resolve_damage(),
-            Fault::DamageBranch(who, which) => self.damage_branch(who, which),
+            Fault::DamageBranch(who, which) => self.corrupt_branch(who, which),
             Fault::TakeOver => self.begin_take_over(),
             Fault::TakeOverAtWrite => self.take_overs.is_armed = true,
         }
@@ -266,7 +266,7 @@ impl Cluster {
     }
 
     /// Corrupts a durable decision record above the checkpoint, and restarts the coordinator.
-    fn damage(&mut self, which: usize, hidden: bool) {
+    fn corrupt_record(&mut self, which: usize, hidden: bool) {
         let disk = &self.coordinator.disk;
         let decision = |at: &usize| matches!(disk.records[*at], Record::Commit(_) | Record::Abort(_));
         let decisions: Vec<usize> = (0..disk.durable().len()).filter(decision).collect();
@@ -293,7 +293,7 @@ impl Cluster {
         self.after(5_000, Happening::Restart(Node::Coordinator));
     }
 
-    fn damage_branch(&mut self, who: usize, which: usize) {
+    fn corrupt_branch(&mut self, who: usize, which: usize) {
         let disk = &self.participants[who].disk;
         let ends = |at: &usize| {
             let shown = disk.records[*at].shown();

@@ -95,7 +95,7 @@ pub(crate) struct History {
     /// Attempts whose decision record was damaged.
     pub(crate) damaged: BTreeSet<Xid>,
     /// Whether some damaged record hides its attempt.
-    pub(crate) damage_hides: bool,
+    pub(crate) corruption_hides: bool,
     /// Attempts whose durable decision was lost with the tail of the coordinator's log.
     pub(crate) lost: BTreeSet<Xid>,
     /// The last start of the coordinator before an operator cleared SUSPECT.
@@ -252,7 +252,7 @@ impl History {
             Seen::Damaged { xid, shows } => {
                 self.faults += 1;
                 self.damaged.insert(*xid);
-                self.damage_hides |= !shows;
+                self.corruption_hides |= !shows;
             }
             Seen::TailLost { noted } => {
                 self.faults += 1;

@@ -25,7 +25,7 @@ struct Args {
     /// How many seeds.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// The first seed. Those from 1000000000 on have take-overs.
+    /// The first seed. Those from 1000000000 on have takeovers.
     #[arg(long, default_value_t = 0)]
     from: u64,
     /// This seed alone.

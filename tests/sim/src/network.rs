@@ -12,7 +12,7 @@ use crate::node::{Micros, Node};
 use crate::seen::Seen;
 
 /// How long a participant waits for a Welcome.
-const DIAL_TIMEOUT_US: Micros = 2_000_000;
+const CONNECT_TIMEOUT_US: Micros = 2_000_000;
 
 /// From a participant to the coordinator.
 #[derive(Clone, Debug)]
@@ -91,18 +91,18 @@ impl Cluster {
         found.map(|(session, _)| *session).collect()
     }
 
-    pub(crate) fn dial(&mut self, who: usize) {
+    pub(crate) fn connect(&mut self, who: usize) {
         let Some(process) = &mut self.participants[who].process else {
             return;
         };
         if process.session.is_none() && process.machine.is_some() {
-            process.dials += 1;
+            process.connect_attempts += 1;
             self.participant_step(who, ParticipantEvent::Dialed);
         }
     }
 
     /// Opens a session for the Hello that the machine has produced.
-    pub(crate) fn dialled(&mut self, who: usize, hello: Hello) {
+    pub(crate) fn send_hello(&mut self, who: usize, hello: Hello) {
         let Some(process) = &self.participants[who].process else {
             return;
         };
@@ -123,10 +123,10 @@ impl Cluster {
         );
         self.stop(session, Message::Hello);
         self.send_up(session, Up::Hello(hello));
-        self.after(DIAL_TIMEOUT_US, Happening::DialTimeout(session));
+        self.after(CONNECT_TIMEOUT_US, Happening::ConnectTimeout(session));
     }
 
-    pub(crate) fn dial_timed_out(&mut self, session: SessionId) {
+    pub(crate) fn connect_timed_out(&mut self, session: SessionId) {
         let waits = self
             .links
             .get(&session)
@@ -280,7 +280,7 @@ impl Cluster {
                 link.welcomed = true;
                 trace!(self, Node::Participant(who), "<- c   WELCOME");
                 if let Some(process) = &mut self.participants[who].process {
-                    process.dials = 0;
+                    process.connect_attempts = 0;
                 }
                 self.participant_step(who, ParticipantEvent::Welcomed { lineage, incarnation });
             }
@@ -349,10 +349,10 @@ impl Cluster {
             return;
         }
         process.session = None;
-        let dials = process.dials;
+        let connect_attempts = process.connect_attempts;
         self.participant_step(who, ParticipantEvent::SessionEnded);
-        let pause = self.between(self.setup.timing.dial_us) << dials.min(4);
-        self.timer(Node::Participant(who), pause, Task::Dial(who));
+        let pause = self.between(self.setup.timing.dial_us) << connect_attempts.min(4);
+        self.timer(Node::Participant(who), pause, Task::Connect(who));
     }
 
     /// Breaks a participant's connection, optionally losing the messages in transit in each direction.

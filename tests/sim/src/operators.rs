@@ -23,13 +23,13 @@ pub(crate) fn operator() -> Operator {
 impl Cluster {
     /// Orders FORGET for every heuristic that may be damage.
     pub(crate) fn operators_forget(&mut self) {
-        for (xid, participant) in self.unforgotten_damage() {
+        for (xid, participant) in self.unforgotten_mismatches() {
             self.ask(Ask::Forget(xid, participant));
         }
     }
 
     /// Heuristics that are not known to agree with the decision and have no FORGET yet.
-    pub(crate) fn unforgotten_damage(&self) -> Vec<(Xid, Name)> {
+    pub(crate) fn unforgotten_mismatches(&self) -> Vec<(Xid, Name)> {
         let Some(machine) = self.coordinator() else {
             return Vec::new();
         };
@@ -98,7 +98,7 @@ impl Cluster {
     /// later.
     fn hidden_attempts(&self) -> BTreeSet<Xid> {
         let history = &self.history;
-        if history.damage_hides {
+        if history.corruption_hides {
             return history.minted.keys().copied().collect();
         }
         let last_start = if history.suspect {

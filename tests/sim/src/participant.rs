@@ -36,7 +36,7 @@ pub(crate) struct Process {
     pub(crate) recovered: Option<(Recovered, Lsn)>,
     pub(crate) started: Micros,
     pub(crate) session: Option<SessionId>,
-    pub(crate) dials: u32,
+    pub(crate) connect_attempts: u32,
     outgoing: Vec<ToCoordinator>,
     /// Completions and the record that each waits for.
     pub(crate) waiting: Vec<(Lsn, Event)>,
@@ -96,7 +96,7 @@ impl Cluster {
             recovered: Some((recovered, start)),
             started: self.now,
             session: None,
-            dials: 0,
+            connect_attempts: 0,
             outgoing: Vec::new(),
             waiting: Vec::new(),
             tick_at: None,
@@ -156,7 +156,7 @@ impl Cluster {
     fn participant_effect(&mut self, who: usize, effect: Effect) {
         let node = Node::Participant(who);
         match effect {
-            Effect::Hello(hello) => self.dialled(who, hello),
+            Effect::Hello(hello) => self.send_hello(who, hello),
             Effect::Send(message) => self.participant_says(who, message),
             Effect::Prepare(branch) => self.resource_call(who, Call::Prepare(branch)),
             Effect::Commit(xid) => self.resource_call(who, Call::Commit(xid)),
@@ -214,7 +214,7 @@ impl Cluster {
         if let Some(process) = &mut self.participants[who].process {
             process.machine = Some(machine);
         }
-        self.dial(who);
+        self.connect(who);
     }
 
     /// An operator decides a prepared branch by hand (P14).

@@ -15,7 +15,7 @@ use crate::sometimes::Sometimes;
 use crate::take_over::Planted;
 use crate::workload::Caller;
 
-/// Seeds from here on have take-overs, instead of lost disks and a damaged coordinator log.
+/// Seeds from here on have takeovers, instead of lost disks and a damaged coordinator log.
 pub const TAKE_OVER_SEEDS: u64 = 1_000_000_000;
 /// The period during which callers arrive and faults are injected.
 const ACTIVE_US: Micros = 8_000_000;
@@ -60,7 +60,7 @@ pub fn run_traced(seed: u64) -> Report {
     play(seed, true, None)
 }
 
-/// Runs a seed with a rule of take-over left out.
+/// Runs a seed with a rule of takeover left out.
 pub fn run_planted(seed: u64, planted: Planted) -> Report {
     play(seed, false, Some(planted))
 }
@@ -260,7 +260,7 @@ fn caller(rng: &mut fastrand::Rng, cluster: &Cluster, number: usize, at: Micros)
             };
             caller.other = Some(other.execute());
         }
-        48..96 => caller.impatient_us = Some(rng.u64(1_000..600_000)),
+        48..96 => caller.short_timeout_us = Some(rng.u64(1_000..600_000)),
         _ => {}
     }
     caller

@@ -36,7 +36,7 @@ pub const ALL: [&str; 20] = [
     "a caller was told EXPIRED",
 ];
 
-/// The conditions for seeds with take-overs.
+/// The conditions for seeds with takeovers.
 pub const TAKE_OVER: [&str; 8] = [
     "a take-over",
     "a standby had to catch up",

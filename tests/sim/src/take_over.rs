@@ -29,7 +29,7 @@ pub enum Planted {
 #[derive(Default)]
 pub(crate) struct TakeOvers {
     pub(crate) planted: Option<Planted>,
-    /// Whether the owner's next write starts a take-over.
+    /// Whether the owner's next write starts a takeover.
     pub(crate) is_armed: bool,
     /// The old owner's process, while etcd still names it.
     owner: Option<u64>,
@@ -38,7 +38,7 @@ pub(crate) struct TakeOvers {
     held: BTreeMap<u64, Vec<Happening>>,
 }
 
-/// A step in the take-over from one old owner.
+/// A step in the takeover from one old owner.
 pub(crate) enum Step {
     /// A copy of its write of the records after the first LSN, up to the second, reaches etcd.
     Write(Lsn, Lsn),

@@ -12,7 +12,7 @@ const MAX_TRIES: u32 = 8;
 /// The factor by which the retry pause grows after a refusal for lack of room.
 const FULL_PAUSES: Micros = 8;
 /// How long a caller waits for an answer before it asks again.
-const PATIENCE_US: Micros = 7_000_000;
+const TIMEOUT_US: Micros = 7_000_000;
 
 /// One caller and its one transaction.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Caller {
     /// If set, the caller also sends this different content under the same id, once.
     pub(crate) other: Option<Execute>,
     /// If set, a shorter timeout for the first call.
-    pub(crate) impatient_us: Option<Micros>,
+    pub(crate) short_timeout_us: Option<Micros>,
     /// The final answer.
     pub(crate) told: Option<OutcomeKind>,
     /// Whether a final answer or UNKNOWN arrived after the faults had ended.
@@ -41,7 +41,7 @@ impl Caller {
             transaction,
             aborts_after: None,
             other: None,
-            impatient_us: None,
+            short_timeout_us: None,
             told: None,
             heard_healed: false,
             tries: 0,
@@ -74,7 +74,7 @@ impl Cluster {
         caller.tries += 1;
         caller.waits = true;
         let (transaction, tries) = (caller.transaction.clone(), caller.tries);
-        let patience = caller.impatient_us.take().unwrap_or(PATIENCE_US);
+        let timeout = caller.short_timeout_us.take().unwrap_or(TIMEOUT_US);
         let (aborts, other) = (caller.aborts_after.take(), caller.other.take());
         if let Some(other) = other {
             self.ask_as(None, Ask::Execute(other));
@@ -88,10 +88,10 @@ impl Cluster {
         if let Some(after) = aborts {
             self.after(after, Happening::CallerAborts(number));
         }
-        self.after(patience, Happening::CallerImpatient(number, tries));
+        self.after(timeout, Happening::CallerTimeout(number, tries));
     }
 
-    pub(crate) fn caller_impatient(&mut self, number: usize, tries: u32) {
+    pub(crate) fn caller_timed_out(&mut self, number: usize, tries: u32) {
         let waits = self
             .callers
             .get(number)

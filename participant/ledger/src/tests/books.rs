@@ -1,4 +1,4 @@
-//! Tests the books alone: double entry, holds and floors under random interleavings, and every refusal.
+//! Tests the books alone: double entry, holds and minimums under random interleavings, and every refusal.
 
 use proptest::prelude::*;
 
@@ -39,8 +39,8 @@ pub(super) fn check(books: &Books, prepared: &[Movements]) {
         assert_eq!(account.pending_credit, pending(1), "{name}");
         assert!(name.is_system() || account.available() >= 0, "{name} is below 0");
     }
-    for floor in prepared.iter().flat_map(|branch| &branch.assertions) {
-        assert!(books.get(floor.account.as_str()).unwrap().available() >= floor.at_least);
+    for minimum in prepared.iter().flat_map(|branch| &branch.assertions) {
+        assert!(books.get(minimum.account.as_str()).unwrap().available() >= minimum.at_least);
     }
 }
 
@@ -49,7 +49,7 @@ proptest! {
 
     /// Each step prepares an operation, and may then commit or abort one of those that are prepared.
     #[test]
-    fn any_interleaving_keeps_double_entry_holds_and_floors(
+    fn any_interleaving_keeps_double_entry_holds_and_minimums(
         [a, b, c, d] in prop::array::uniform4(prop_oneof![3 => 0..500i64, 1 => Just(i64::MAX / 2)]),
         steps in prop::collection::vec((operations(), 0..12usize, any::<bool>()), 1..40),
     ) {
@@ -109,13 +109,13 @@ fn every_refusal_has_its_code_and_says_values_and_bounds() {
 }
 
 #[test]
-fn branches_on_one_account_are_prepared_together_down_to_the_highest_floor() {
+fn branches_on_one_account_are_prepared_together_down_to_the_highest_minimum() {
     let mut books = books("a=100:THB b=0:THB");
-    let floor = hold(&mut books, "a-30 b+30 a>60").unwrap();
+    let minimum = hold(&mut books, "a-30 b+30 a>60").unwrap();
     let second = hold(&mut books, "a-10").unwrap();
     says(hold(&mut books, "a-1").unwrap_err(), "of which 60 must stay");
     books.release(&second);
-    books.post(&floor);
+    books.post(&minimum);
     hold(&mut books, "a-70 b-30").unwrap();
 }
 

@@ -4,13 +4,13 @@ use covenant_journal::Journal;
 use covenant_journal::limits::MAX_BACKLOG_BYTES;
 
 use super::support::*;
-use crate::live::FLOOR_TOMBSTONES;
+use crate::live::TOMBSTONES_PER_MARK;
 use crate::{MAX_ACCOUNTS, OpenRefusal};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_floor_drops_tombstones_and_never_a_hold_or_a_heuristic() {
+async fn a_low_water_mark_drops_tombstones_and_never_a_hold_or_a_heuristic() {
     let (ledger, image) = ledger().await;
-    let last = FLOOR_TOMBSTONES as u64 + 3;
+    let last = TOMBSTONES_PER_MARK as u64 + 3;
     for seq in 1..=last {
         prepare(&ledger, seq, "alice-1 bob+1").await;
     }
@@ -144,22 +144,22 @@ fn the_last_account_opens_and_the_next_is_refused_by_the_bound() {
     }
 }
 
-/// The longest time for which the test holds the folded state's lock.
+/// The longest time for which the test holds the durable state's lock.
 const HOLD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A large checkpoint holds that lock for long, and waiting on an async thread would stall every call of the process.
 #[tokio::test]
-async fn opening_an_account_does_not_wait_on_an_async_thread_for_the_folded_side() {
+async fn opening_an_account_does_not_wait_on_an_async_thread_for_the_durable_state() {
     let (ledger, _) = ledger().await;
     let (release, released) = std::sync::mpsc::channel::<()>();
     let (held, holding) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn({
         let ledger = ledger.clone();
         move || {
-            let folded = ledger.inner.folded().unwrap();
+            let durable = ledger.inner.durable().unwrap();
             held.send(()).unwrap();
             let in_time = released.recv_timeout(HOLD_TIMEOUT).is_ok();
-            drop(folded);
+            drop(durable);
             in_time
         }
     });
@@ -184,11 +184,11 @@ async fn a_poisoned_lock_stops_the_ledger() {
     let (ledger, _) = ledger().await;
     let poisoned = ledger.clone();
     let panicked = std::thread::spawn(move || {
-        let _folded = poisoned.inner.folded().unwrap();
+        let _durable = poisoned.inner.durable().unwrap();
         panic!("planted");
     });
     assert!(panicked.join().is_err());
-    // Sooner or later a change tries to fold, and meets the poisoned lock.
+    // Sooner or later a change tries to update the durable state, and meets the poisoned lock.
     let changes = tokio::spawn(async move {
         for seq in 1..2_000 {
             prepare(&ledger, seq, "bob+1").await;

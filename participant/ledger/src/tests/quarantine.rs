@@ -1,4 +1,4 @@
-//! Tests damaged records: the ledger starts if their effect is known, and refuses to otherwise (section 2).
+//! Tests corrupt records: the ledger starts if their effect is known, and refuses to otherwise (section 2).
 
 use covenant_journal::{Batch, Image, Key, Space};
 
@@ -12,7 +12,7 @@ fn varint(value: u64) -> Vec<u8> {
 }
 
 /// Closes the ledger, flips a bit where these bytes are first stored, and opens it again.
-async fn damaged(ledger: &Ledger, image: &MemoryImage, space: Space, at: &[u8]) -> Result<Ledger, Error> {
+async fn corrupt(ledger: &Ledger, image: &MemoryImage, space: Space, at: &[u8]) -> Result<Ledger, Error> {
     ledger.close().unwrap();
     let first = Key::new(&[]).unwrap();
     for item in image.scan(space, &first) {
@@ -45,9 +45,9 @@ async fn two_branches() -> (Ledger, MemoryImage) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_committed_keeps_its_effect_and_loses_only_its_time() {
+async fn a_corrupt_committed_keeps_its_effect_and_loses_only_its_time() {
     let (ledger, image) = two_branches().await;
-    let opened = damaged(&ledger, &image, Space::Log, &varint(COMMITTED_AT)).await;
+    let opened = corrupt(&ledger, &image, Space::Log, &varint(COMMITTED_AT)).await;
     let ledger = opened.unwrap();
     assert_eq!(balance(&ledger, "bob"), (100, 0, 0));
     let (entries, _) = ledger.entries(&name("bob"), None, 10).unwrap();
@@ -65,20 +65,20 @@ async fn a_damaged_committed_keeps_its_effect_and_loses_only_its_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_prepared_that_aborted_touched_nothing() {
+async fn a_corrupt_prepared_that_aborted_touched_nothing() {
     let (ledger, image) = two_branches().await;
     ledger.abort(xid(2)).await.unwrap();
-    let opened = damaged(&ledger, &image, Space::Log, &varint(PREPARED_AT)).await;
+    let opened = corrupt(&ledger, &image, Space::Log, &varint(PREPARED_AT)).await;
     let ledger = opened.unwrap();
     assert_eq!(balance(&ledger, "alice"), (400, 0, 0));
     assert_eq!(ledger.quarantined().unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_start_takes_its_counter_with_it() {
+async fn a_corrupt_start_takes_its_counter_with_it() {
     let (ledger, image) = ledger().await;
     let bits = ledger.incarnation().bits.to_le_bytes();
-    let opened = damaged(&ledger, &image, Space::Log, &bits).await;
+    let opened = corrupt(&ledger, &image, Space::Log, &bits).await;
     let ledger = opened.unwrap();
     assert_eq!(ledger.incarnation().counter, 2);
     ledger.close().unwrap();
@@ -86,7 +86,7 @@ async fn a_damaged_start_takes_its_counter_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_whose_effect_is_unknown_refuses_to_start() {
+async fn corruption_whose_effect_is_unknown_refuses_to_start() {
     for (what, words) in [
         ("prepared", "(transaction T2) is corrupt"),
         ("committed", "cannot be applied"),
@@ -108,7 +108,7 @@ async fn damage_whose_effect_is_unknown_refuses_to_start() {
             checkpoint(&ledger).await;
             space = Space::Archive;
         }
-        let opened = damaged(&ledger, &image, space, &bytes).await;
+        let opened = corrupt(&ledger, &image, space, &bytes).await;
         says(opened.err().unwrap(), words);
     }
 }

@@ -1,4 +1,4 @@
-//! Random logs: records decode as they were written, damage never panics, and a checkpoint changes no state.
+//! Random logs: records decode as they were written, corruption never panics, and a checkpoint changes no state.
 
 use covenant_journal::{Envelope, Records};
 use covenant_proto::log::v1 as proto;
@@ -119,7 +119,7 @@ proptest! {
     fn replay_live_state_and_a_checkpoint_anywhere_agree(log in logs(), cut: Index) {
         let replayed = apply(State::new(0), &log, Source::Log);
         check(&replayed.books, &replayed.prepared().map(|one| one.movements.clone()).collect::<Vec<_>>());
-        for source in [Source::Checked, Source::Folded] {
+        for source in [Source::Checked, Source::Durable] {
             prop_assert_eq!(&apply(State::new(0), &log, source), &replayed);
         }
         let (below, above) = log.split_at(cut.index(log.len()));
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn a_record_comes_back_and_a_damaged_one_is_refused_or_is_a_record(
+    fn a_record_comes_back_and_a_corrupt_one_is_refused_or_is_a_record(
         log in logs(), at: Index, flip in 1..=255_u8, kind in 0..20u8, noise: Vec<u8>,
     ) {
         for record in apply(State::new(0), &log, Source::Log).checkpoint().chain(log) {
@@ -146,9 +146,9 @@ proptest! {
                 *at.get_mut(&mut flipped.payload) ^= flip;
             }
             (foreign.head.kind, foreign.payload) = (kind, noise.clone());
-            for damaged in [flipped, foreign] {
-                drop(Header::of(&damaged.head).map(|header| header.salvage()));
-                if let Ok(taken) = Record::decode(&damaged) {
+            for corrupt in [flipped, foreign] {
+                drop(Header::of(&corrupt.head).map(|header| header.salvage()));
+                if let Ok(taken) = Record::decode(&corrupt) {
                     prop_assert_eq!(Record::decode(&stored(&taken)), Ok(taken));
                 }
             }
@@ -156,7 +156,7 @@ proptest! {
     }
 
     #[test]
-    fn an_operation_comes_back_and_a_damaged_one_is_refused_or_is_an_operation(
+    fn an_operation_comes_back_and_a_corrupt_one_is_refused_or_is_an_operation(
         legs in prop::collection::vec(("[!-.0-?A-~]{1,64}", any::<bool>(), any::<i64>()), 0..5),
         assertions in prop::collection::vec(("[a-z]{1,64}", any::<i64>()), 0..5),
         currency in "[A-Z]{3}",

@@ -3,18 +3,18 @@
 use super::support::*;
 use crate::simulated::{Checkpoint, Prepare, Shown, SimulatedLedger, StoredRecord};
 
-const FLOOR_TOMBSTONES: usize = 4;
+const TOMBSTONES_PER_MARK: usize = 4;
 
 fn asked(seq: u64) -> Branch {
     branch(seq, "alice-10")
 }
 
 fn recover(checkpoint: &Checkpoint, log: &[StoredRecord]) -> SimulatedLedger {
-    SimulatedLedger::replay(checkpoint, log, FLOOR_TOMBSTONES).unwrap()
+    SimulatedLedger::replay(checkpoint, log, TOMBSTONES_PER_MARK).unwrap()
 }
 
 #[test]
-fn a_simulated_ledger_is_the_fold_of_what_it_appended_whether_checkpointed_or_not() {
+fn a_simulated_ledger_is_rebuilt_from_what_it_appended_whether_checkpointed_or_not() {
     let mut ledger = recover(&Checkpoint::default(), &[]);
     let (recovered, start) = ledger.start(Lineage(1), 5, 0).unwrap();
     assert_eq!((recovered.identity.incarnation.counter, start), (1, 2));
@@ -24,9 +24,9 @@ fn a_simulated_ledger_is_the_fold_of_what_it_appended_whether_checkpointed_or_no
     assert_eq!(ledger.commit(xid(1), 0).unwrap(), 6);
     let log = ledger.take_appended();
     let whole = recover(&Checkpoint::default(), &log);
-    let folded = recover(&Checkpoint::default(), &log[..4]).checkpoint(&Checkpoint::default());
-    assert_eq!(folded.lsn, 4);
-    let halves = recover(&folded, &log[4..]);
+    let first_half = recover(&Checkpoint::default(), &log[..4]).checkpoint(&Checkpoint::default());
+    assert_eq!(first_half.lsn, 4);
+    let halves = recover(&first_half, &log[4..]);
     for again in [&whole, &halves] {
         assert_eq!(again.books(), ledger.books());
         assert_eq!(again.prepared().map(|(xid, _)| xid).collect::<Vec<_>>(), [xid(2)]);
@@ -43,11 +43,11 @@ fn a_simulated_ledger_is_the_fold_of_what_it_appended_whether_checkpointed_or_no
 }
 
 #[test]
-fn tombstones_of_earlier_starts_count_towards_a_floor_record() {
+fn tombstones_of_earlier_starts_count_towards_a_low_water_mark_record() {
     let mut ledger = recover(&Checkpoint::default(), &[]);
     ledger.start(Lineage(1), 5, 0).unwrap();
     ledger.open_account(&"alice=100:THB".parse().unwrap(), 0).unwrap();
-    for seq in 1..=FLOOR_TOMBSTONES as u64 {
+    for seq in 1..=TOMBSTONES_PER_MARK as u64 {
         ledger.vote(&asked(seq), 0).unwrap();
         ledger.commit(xid(seq), 0).unwrap();
     }

@@ -8,7 +8,7 @@ use super::support::*;
 use crate::Held;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_keeps_holds_and_floors() {
+async fn a_restart_keeps_holds_and_minimums() {
     let (first, image) = ledger().await;
     run(&first, 1, "alice-200 bob+200").await;
     prepare(&first, 2, "alice-100 bob+100 alice>150").await;
@@ -17,7 +17,7 @@ async fn a_restart_keeps_holds_and_floors() {
     let second = restart(first, &image).await;
     let balances = ["alice", "bob", "carol"].map(|name| balance(&second, name));
     assert_eq!(balances, [(300, 100, 0), (200, 0, 100), (100, 0, 0)]);
-    // 200 are available, and the floor of T2 keeps 150 of them.
+    // 200 are available, and the assertion of T2 keeps 150 of them.
     refuses(&second, branch(4, "alice-51"), "INSUFFICIENT_FUNDS").await;
     prepare(&second, 5, "alice-50").await;
 }

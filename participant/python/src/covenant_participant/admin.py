@@ -32,7 +32,7 @@ DEFAULT_PAGE_SIZE = 100
 MAX_PAGE_SIZE = 1_000
 """The maximum page size."""
 MAX_ACTOR_BYTES = 256
-"""The maximum length of an order's actor."""
+"""The maximum length of an admin command's actor."""
 MAX_REASON_BYTES = 1_024
 """The longest reason."""
 SERVER_OPTIONS = [("grpc.http2.min_ping_interval_without_data_ms", 1_000), ("grpc.keepalive_permit_without_calls", 1)]
@@ -41,8 +41,8 @@ CALLER: ContextVar[tuple[str, str] | None] = ContextVar("caller", default=None)
 """During a call that a `Gate` with TLS admitted: the caller's name, and the certificate or token that proved it."""
 
 _BRINGS = {
-    Decision.COMMIT: "the branch commits and releases its holds; if the coordinator decided ABORT, that is a heuristic mismatch",
-    Decision.ABORT: "the branch aborts and releases its holds; if the coordinator decided COMMIT, that is a heuristic mismatch",
+    Decision.COMMIT: "the branch commits and frees its holds; if the decision was ABORT, that is a heuristic mismatch",
+    Decision.ABORT: "the branch aborts and frees its holds; if the decision was COMMIT, that is a heuristic mismatch",
 }
 
 
@@ -103,7 +103,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
     def _ordered(
         self, request: pb.ResolveBranchRequest | pb.ForgetBranchRequest, context: grpc.ServicerContext
     ) -> tuple[Xid, Operator]:
-        """Validates an order and its etag, and returns its branch and its operator."""
+        """Validates an admin command and its etag, and returns its branch and its operator."""
         for field, text, most in (
             ("actor", request.actor, MAX_ACTOR_BYTES),
             ("reason", request.reason, MAX_REASON_BYTES),
@@ -152,7 +152,7 @@ def _refusals(context: grpc.ServicerContext) -> Iterator[None]:
 
 
 def _unknown(context: grpc.ServicerContext, error: RuntimeError) -> NoReturn:
-    """Ends the call without an ErrorInfo, because the order may have been carried out."""
+    """Ends the call without an ErrorInfo, because the command may have been carried out."""
     context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
 
 

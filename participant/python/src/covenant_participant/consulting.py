@@ -1,7 +1,7 @@
 """Asks the coordinator before an operator decides a prepared branch (P14).
 
-The question is an ordinary inquiry. If the answer is a decision, the machine carries it out and the operator's order is
-refused. The order applies only after UNKNOWN, or if no answer comes in time.
+The question is an ordinary inquiry. If the answer is a decision, the machine carries it out and the admin command is
+refused. The command applies only after UNKNOWN, or if no answer comes in time.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from .values import Decision, Operator, Refusal, Xid
 MAX_QUESTIONS = 256
 """The maximum number of branches with an open question."""
 ANSWER_SILENCE_MS = 5_000
-"""How long to wait for the coordinator's answer before the operator's order applies."""
+"""How long to wait for the coordinator's answer before the admin command applies."""
 
 _TOLD = {
     "commit": Refusal(
@@ -32,13 +32,13 @@ _TOLD = {
 
 
 class Question(NamedTuple):
-    """An operator's order that waits for the coordinator's answer."""
+    """An admin command that waits for the coordinator's answer."""
 
     what: Decision
     by: Operator | None
     """None for a dry run."""
     answer: Callable[[Refusal | None], None]
-    """Called once, with the refusal, or with None if the order was accepted."""
+    """Called once, with the refusal, or with None if the command was accepted."""
 
 
 class Questions:
@@ -49,12 +49,14 @@ class Questions:
         self._open: dict[Xid, tuple[int, Question]] = {}
 
     def ask(self, now: int, xid: Xid, question: Question) -> None:
-        """Asks the coordinator, unless the order is refused at once."""
+        """Asks the coordinator, unless the command is refused at once."""
         refusal = self._machine.refusal(xid, question.what)
         if refusal is None and xid in self._open:
             refusal = Refusal("NOT_PREPARED", "another admin command is deciding this branch")
         if refusal is None and len(self._open) >= MAX_QUESTIONS:
-            refusal = Refusal("BOUND_REACHED", f"{MAX_QUESTIONS} other admin commands are waiting (MAX_QUESTIONS); try again in a moment")
+            refusal = Refusal(
+                "BOUND_REACHED", f"{MAX_QUESTIONS} other admin commands are waiting (MAX_QUESTIONS); try again in a moment"
+            )
         if refusal:
             return question.answer(refusal)
         self._open[xid] = now + ANSWER_SILENCE_MS, question
@@ -79,6 +81,6 @@ class Questions:
             return
         _, (what, by, answer) = found
         if told is None and by is not None:
-            # `resolve` checks the order again: another attempt may have been prepared meanwhile.
+            # `resolve` checks the command again: another attempt may have been prepared meanwhile.
             told = self._machine.resolve(xid, what, by)
         answer(told)

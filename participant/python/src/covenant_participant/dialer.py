@@ -46,14 +46,16 @@ _CAUSES = {
     9: ("CERTIFICATE_NOT_YET_VALID", "check the clocks of both machines"),
     10: ("CERTIFICATE_EXPIRED", "run `covenant pki renew`, and copy the files to the server"),
     **dict.fromkeys((2, 7, 18, 19, 20, 21), ("UNKNOWN_AUTHORITY", "give both sides the same ca.crt (--tls-dir)")),
-    **dict.fromkeys((62, 64), ("WRONG_HOST", "connect to a host that it names, or add this one: `covenant pki issue --host`")),
+    **dict.fromkeys(
+        (62, 64), ("WRONG_HOST", "connect to a host that it names, or add this one: `covenant pki issue --host`")
+    ),
 }
 
 
 class Dialer:
-    """Dials the coordinator at https://HOST:PORT or http://HOST:PORT. Credentials come from the environment by default.
+    """Connects to the coordinator at https://HOST:PORT or http://HOST:PORT. Credentials default to the environment.
 
-    For a cluster, give its addresses separated by commas, or a name that resolves to all of them. It then dials the owner.
+    For a cluster, give its addresses separated by commas, or a name that resolves to all of them. It connects to the owner.
     """
 
     def __init__(self, coordinator: str, credentials: Credentials | None = None) -> None:
@@ -173,5 +175,7 @@ def _fetch_certificate(target: str, files: Snapshot, ip: str = "") -> x509.Certi
         raise SecurityError(code, f"the certificate of {target} is refused ({error.verify_message}); {way_out}") from None
     except OSError as error:
         if re.search("wrong.version.number|record.layer.failure", str(error), re.IGNORECASE):
-            raise SecurityError("NOT_TLS", f"{target} does not speak TLS; give it --tls-dir, or connect with http://") from None
+            raise SecurityError(
+                "NOT_TLS", f"{target} does not speak TLS; give it --tls-dir, or connect with http://"
+            ) from None
         raise ConnectionError(f"no TLS connection to {target} ({error}); check that it runs, with --tls-dir") from None

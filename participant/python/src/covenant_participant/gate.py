@@ -124,7 +124,9 @@ class Gate(grpc.ServerInterceptor):
             return files.identify_token(str(header).partition(" ")[2].strip())
         shown: Any = context.auth_context().get("x509_pem_cert")
         if not shown:
-            raise SecurityError("NO_CREDENTIALS", "this port takes only tokens; give --token-file, or connect to the main port")
+            raise SecurityError(
+                "NO_CREDENTIALS", "this port takes only tokens; give --token-file, or connect to the main port"
+            )
         certificate = x509.load_pem_x509_certificate(shown[0])
         removed = self._ever_trusted - files.authorities
         if is_issued_by(certificate, removed) and not is_issued_by(certificate, files.authorities):

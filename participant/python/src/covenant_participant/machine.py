@@ -46,7 +46,7 @@ MAX_LINEAGES = 64
 """The maximum number of coordinator lineages whose floor and position are kept."""
 
 _SLOWEST = 32
-"""A number of failures at which the back-off has reached its cap."""
+"""A number of failures at which the backoff has reached its cap."""
 
 _HOLDS = {State.PREPARING, State.PREPARED, State.ABORTING, State.RESOLVING}
 _BY_HAND = {State.HEURISTIC, State.FORGETTING, State.FORGOTTEN}
@@ -240,7 +240,7 @@ class Machine:
             "report_recorded": self._on_report_recorded,
         }
         for message in messages:
-            # PENDING and UNKNOWN (section 5): everything stays held, and the back-off asks again.
+            # PENDING and UNKNOWN (section 5): everything stays held, and the backoff asks again.
             if row := rows.get(message.kind):
                 row(now, message)
         known = self._known.get(self.session)

@@ -36,11 +36,11 @@ from .values import Decision, No, OpenBranch, Operator, Refusal, State, Vote, Xi
 MAX_INPUTS = 256
 """The maximum number of inputs (frames, requests) that one round takes before it calls the resource."""
 DIAL_BASE_MS = 50
-"""The first pause between two dials."""
+"""The first pause between two attempts to connect."""
 DIAL_CAP_MS = 1_000
-"""The maximum pause between two dials. A session that lasted this long resets the back-off."""
+"""The maximum pause between two attempts to connect. A session that lasted this long resets the backoff."""
 WELCOME_TIMEOUT_MS = 5_000
-"""How long dialling and joining may take together."""
+"""How long connecting and joining may take together."""
 BUSY_PAUSE_MS = 200
 """The minimum pause before a call is retried on a busy store."""
 ORDERED_FAILURES = 3
@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 
 class Refused(Exception):
-    """An operator's order was refused; nothing was decided by hand."""
+    """An admin command was refused; nothing was decided by hand."""
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.why)
@@ -79,7 +79,7 @@ class Participant:
         *,
         credentials: Credentials | None = None,
     ) -> None:
-        """Starts the resource and begins to dial. Returns without waiting for a session.
+        """Starts the resource and begins to connect. Returns without waiting for a session.
 
         `name` is the same for the life of the resource's data, `coordinator` and `credentials` are as for `Dialer`.
         For tests, `passing` is called with the name of each crash point (protocol.md, section 9) and the transaction id.
@@ -103,14 +103,14 @@ class Participant:
         self._longest_frame = 0
         self._takes_events = False
         self._keep_alive_ms = KEEP_ALIVE_MS
-        self._session_since = self._dial_at = 0
-        self._connection = self._failures = self._floor_failures = 0
+        self._session_since = self._connect_at = 0
+        self._connection = self._failures = self._mark_failures = 0
         self._again: list[tuple[int, int, Call]] = []
         self._answers: list[tuple[Future[Any], Any]] = []
         self._unconfirmed_aborts: set[Xid] = set()
         self._alarms: Counter[tuple[str, int]] = Counter()
         self._joined = threading.Event()
-        self._away = "not connected yet"
+        self._why_disconnected = "not connected yet"
         self._stopping = False
         self._error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="covenant-participant", daemon=True)
@@ -124,7 +124,7 @@ class Participant:
 
     def wait_joined(self, timeout_s: float | None = None) -> str | None:
         """Waits for a session. Returns None once there is one, or after the timeout the reason why there is none."""
-        return None if self._joined.wait(timeout_s) else self._away
+        return None if self._joined.wait(timeout_s) else self._why_disconnected
 
     @property
     def is_running(self) -> bool:
@@ -154,7 +154,7 @@ class Participant:
     @property
     def away(self) -> str:
         """Why there is no session now; empty if one is up."""
-        return "" if self._joined.is_set() else self._away or "the session ended"
+        return "" if self._joined.is_set() else self._why_disconnected or "the session ended"
 
     def resolve(self, xid: Xid, what: Decision, by: Operator) -> None:
         """Decides a branch in doubt by hand; durable when it returns. Raises `Refused`.
@@ -241,8 +241,8 @@ class Participant:
                 self._from_session(what)
             # Otherwise the input comes from a dropped session, and is ignored (section 8).
         now = self._now()
-        if self._session is None and now >= self._dial_at and not self._stopping:
-            self._dial(now)
+        if self._session is None and now >= self._connect_at and not self._stopping:
+            self._connect(now)
         elif self._session and not self._joined.is_set() and now >= self._session_since + WELCOME_TIMEOUT_MS:
             self._lost(f"the coordinator sent no Welcome within {WELCOME_TIMEOUT_MS} ms")
         self._machine.tick(now)
@@ -260,7 +260,7 @@ class Participant:
         """Waits until an input arrives or a timer is due, and returns the queued inputs."""
         due = [self._machine.next_deadline(), self._questions.next_deadline(), *(at for at, _, _ in self._again)]
         if self._session is None:
-            due.append(self._dial_at)
+            due.append(self._connect_at)
         elif not self._joined.is_set():
             due.append(self._session_since + WELCOME_TIMEOUT_MS)
         times = [at for at in due if at is not None]
@@ -280,7 +280,7 @@ class Participant:
     def _stop(self) -> None:
         self._stopping = True
 
-    def _dial(self, now: int) -> None:
+    def _connect(self, now: int) -> None:
         self._connection += 1
         recovered = self.recovered
         hello = wire.hello(self.name, recovered.lineage, recovered.incarnation, self._connection, self._machine.seen)
@@ -296,7 +296,7 @@ class Participant:
                 lineage, self._longest_frame = wire.from_welcome(what)
                 self._takes_events = what.welcome.takes_events
                 log.info("joined the coordinator %s", lineage)
-                self._session_since, self._away = now, ""
+                self._session_since, self._why_disconnected = now, ""
                 self._joined.set()
                 self._machine.welcomed(now, lineage)
             messages, floor, position = wire.from_frame(what)
@@ -312,7 +312,7 @@ class Participant:
         return None
 
     def _lost(self, why: str) -> None:
-        """Drops the session and schedules the next dial, with jitter."""
+        """Drops the session and schedules the next attempt to connect, with jitter."""
         assert self._session is not None
         self._session.close()
         now = self._now()
@@ -320,7 +320,7 @@ class Participant:
             self._failures = 0
         about = self.name.encode() + self.recovered.incarnation.bits.to_bytes(8, "big")
         usual_ms = pause_ms(about, self._failures, DIAL_BASE_MS, DIAL_CAP_MS)
-        self._dial_at = now + round(1000 * self._dialer.pause_s(usual_ms / 1000))
+        self._connect_at = now + round(1000 * self._dialer.pause_s(usual_ms / 1000))
         self._failures += 1
         self._session = None
         self._joined.clear()
@@ -334,9 +334,9 @@ class Participant:
                 SLOW_KEEP_ALIVE_MS // 1000,
             )
         # Log only a new reason, so that an hour of refusals is one line.
-        if why != self._away:
+        if why != self._why_disconnected:
             log.warning("disconnected from the coordinator; reconnecting: %s", why)
-            self._away = why
+            self._why_disconnected = why
 
     def _perform(self, now: int) -> None:
         """Carries out the machine's effects and the retries that are due, until none is left, then sends the messages."""
@@ -353,7 +353,7 @@ class Participant:
                 elif isinstance(effect, Call):
                     calls.append(effect)
                 elif isinstance(effect, RaiseFloor):
-                    self._raise_floor(effect)
+                    self._raise_low_water_mark(effect)
                 else:
                     self._alarm(now, effect)
             if calls:
@@ -394,13 +394,13 @@ class Participant:
                 raise Busy(f"batch() was interrupted by {describe(error)}") from error
             yield
 
-    def _raise_floor(self, floor: RaiseFloor) -> None:
+    def _raise_low_water_mark(self, floor: RaiseFloor) -> None:
         try:
             self._resource.floor(*floor)
         except BaseException:
             # Old tombstones only take space. Log the 1st, 2nd, 4th, 8th, ... failure.
-            self._floor_failures += 1
-            if self._floor_failures.bit_count() == 1:
+            self._mark_failures += 1
+            if self._mark_failures.bit_count() == 1:
                 log.exception("floor() failed; its tombstones may stay until the next start")
 
     def _vote_yes(self, yes: Say, events: dict[Xid, list[Event]]) -> list[Say]:

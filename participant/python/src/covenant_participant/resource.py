@@ -25,7 +25,7 @@ class Resource(ABC):
       result is unknown, end the process (`os.abort()`): the next start finds out what is on the disk.
     * **Calls are repeatable.** The same call may come again, after an exception or a restart, and gives the same result
       without a second effect. Only `No` from `prepare` is a vote. After anything else that a call raises, also
-      `asyncio.CancelledError`, it is retried with back-off.
+      `asyncio.CancelledError`, it is retried with backoff.
     * **Holds survive.** The holds of prepared branches are restored before `start` returns.
     * **Once.** Where another attempt of the same `transaction_id` took effect, `prepare` raises
       `No(DUPLICATE_TRANSACTION)`, for as long as the effect's entry is kept.

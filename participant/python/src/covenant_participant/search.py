@@ -60,7 +60,7 @@ class Search:
         self._standby: Member | None = None
 
     def run(self, hint: str) -> Member:
-        """Returns the owner, or else a standby, or else the first address, so that dialling it reports the error."""
+        """Returns the owner, or else a standby, or else the first address, so that connecting reports the error."""
         for target in (*self._given, hint):
             self._add(target)
         self._ended.wait(SEARCH_S)

@@ -1,6 +1,6 @@
 """One session with a coordinator: a connection, Hello and Welcome, then two streams of frames (section 8).
 
-A session has its own thread, which dials and reads. It tags everything that it puts into the input queue with the session,
+A session has its own thread, which connects and reads. It tags all that it puts into the input queue with the session,
 so that the loop can ignore the frames of a dropped one.
 """
 
@@ -24,7 +24,7 @@ MAX_WAITING_FRAMES = 1_024
 
 
 class Session:
-    """One session, from the dial until it ends."""
+    """One session, from connecting until it ends."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Session:
         look_up: LookUp,
         keep_alive_ms: int = KEEP_ALIVE_MS,
     ) -> None:
-        """Begins to dial. `inputs` gets each frame, and finally a string that says why the session ended."""
+        """Begins to connect. `inputs` gets each frame, and finally a string that says why the session ended."""
         self._inputs, self._name, self._look_up = inputs, hello.name, look_up
         self._channel: grpc.Channel | None = None
         self._closed = False
@@ -69,7 +69,7 @@ class Session:
         except grpc.RpcError as error:
             why = f"{error.code().name}: {error.details()}" if isinstance(error, grpc.Call) else str(error)
         except (ValueError, OSError) as error:
-            # The dial failed, or the channel was closed before it was used.
+            # Connecting failed, or the channel was closed before it was used.
             why = str(error)
         self._inputs.put((self, why))
 

@@ -87,7 +87,7 @@ class SqliteResource(Resource):
             require_synchronous(method, getattr(self, method))
         self.path = Path(path)
         self._lock = threading.RLock()
-        self._floors: dict[UUID, Floor] = {}
+        self._low_water_marks: dict[UUID, Floor] = {}
         self._ended: list[Xid] = []
         self._was_busy = False
         self.forces = 0
@@ -292,16 +292,16 @@ class SqliteResource(Resource):
 
     def floor(self, lineage: UUID, floor: Floor, ended: Iterable[Xid]) -> None:
         """Notes the floor. It is stored only once `FLOOR_TOMBSTONES` tombstones can be deleted, to save forces."""
-        self._floors[lineage] = floor
+        self._low_water_marks[lineage] = floor
         self._ended.extend(ended)
         if len(self._ended) < FLOOR_TOMBSTONES or self._was_busy:
             return
         with suppress(Busy):
-            self._record_floors()
+            self._record_low_water_marks()
 
-    def _record_floors(self) -> None:
+    def _record_low_water_marks(self) -> None:
         with self.batch() as db:
-            for of, (counter, seq) in self._floors.items():
+            for of, (counter, seq) in self._low_water_marks.items():
                 db.execute(
                     "INSERT INTO covenant_coordinator (lineage, floor_counter, floor_seq) VALUES (?, ?, ?) "
                     "ON CONFLICT (lineage) DO UPDATE "
@@ -422,7 +422,7 @@ def _refuse_memory(directory: Path) -> None:
 
 
 def _keep(db: sqlite3.Connection, item: bytes) -> None:
-    """Appends an order to the audit, with a hash over the previous entry's hash and the order."""
+    """Appends an admin command to the audit, with a hash over the previous entry's hash and the command."""
     last = db.execute("SELECT number, hash FROM covenant_audit ORDER BY number DESC LIMIT 1").fetchone()
     number, before = last or (-1, bytes(32))
     db.execute("INSERT INTO covenant_audit VALUES (?, ?, ?)", [number + 1, hashlib.sha256(before + item).digest(), item])

@@ -55,7 +55,7 @@ def from_xid(value: types.Xid) -> Xid:
 
 
 def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Operator, now: int) -> bytes:
-    """The encoded audit order for a branch that was decided by hand, in the form that all participants use."""
+    """The encoded audit entry for a branch that was decided by hand, in the form that all participants use."""
     order = types.AuditedOrder(
         time_unix_ms=now,
         reason=by.why,
@@ -65,11 +65,11 @@ def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Oper
         before="PREPARED",
         after=f"HEURISTIC_{what.name}",
     )
-    return _encode_order(order, by)
+    return _encode_command(order, by)
 
 
 def forgotten_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Operator, now: int) -> bytes:
-    """The encoded audit order for forgetting a branch that was decided by hand."""
+    """The encoded audit entry for forgetting a branch that was decided by hand."""
     order = types.AuditedOrder(
         time_unix_ms=now,
         reason=by.why,
@@ -79,10 +79,10 @@ def forgotten_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Ope
         before=f"HEURISTIC_{what.name}",
         after="FORGOTTEN",
     )
-    return _encode_order(order, by)
+    return _encode_command(order, by)
 
 
-def _encode_order(order: types.AuditedOrder, by: Operator) -> bytes:
+def _encode_command(order: types.AuditedOrder, by: Operator) -> bytes:
     known = AUTHENTICATED_ACTOR.fullmatch(by.who)
     order.actor, order.authenticated_by = known.groups() if known else (by.who, "")
     return order.SerializeToString(deterministic=True)

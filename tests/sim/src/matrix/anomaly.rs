@@ -5,7 +5,7 @@ use covenant_rules::Lineage;
 
 use super::Message;
 use super::message::Value;
-use super::script::{JOINED_MS, OVER_MS, PATIENCE_MS, Script};
+use super::script::{JOINED_MS, OVER_MS, Script, TIMEOUT_MS};
 use crate::cluster::Cluster;
 use crate::node::Node;
 
@@ -125,7 +125,7 @@ fn held_back(script: &mut Script, anomaly: Anomaly, message: Message) -> Result<
     let (who, up) = (message.who(), message.is_up());
     script.cluster.stop_at(who, message);
     message.begin(script)?;
-    let sent = script.cluster.run_until(PATIENCE_MS, Cluster::is_stopped);
+    let sent = script.cluster.run_until(TIMEOUT_MS, Cluster::is_stopped);
     ensure!(sent, "{} is never sent", message.word());
     let from = script.mark();
     let welcome = format!("-> p{}  WELCOME", who + 1);

@@ -6,7 +6,7 @@ use covenant_fault::CrashPoint;
 
 use super::Mix;
 use super::plan::{How, Plan};
-use super::script::{AWAY_MS, JOINED_MS, PATIENCE_MS, Script};
+use super::script::{DOWNTIME_MS, JOINED_MS, Script, TIMEOUT_MS};
 use crate::{Cluster, Death, Node};
 
 #[derive(Clone, Copy, PartialEq)]
@@ -52,7 +52,7 @@ pub(super) fn play(point: CrashPoint, mix: Mix, plan: Plan, dying: Dying, late: 
         cluster.lose_power(node, 0);
     }
     if late {
-        cluster.run_for(AWAY_MS);
+        cluster.run_for(DOWNTIME_MS);
     }
     ensure!(cluster.running(node).is_none(), "{node} lives on");
     cluster.restart(node);
@@ -81,9 +81,10 @@ fn reach(script: &mut Script, point: CrashPoint, (node, how): Plan, death: Death
         }
         How::ByHand(what) => {
             script.by_hand(what)?;
-            let stops =
-                |cluster: &Cluster| cluster.crashed_at.is_some() || !cluster.unforgotten_damage().is_empty();
-            script.cluster.run_until(PATIENCE_MS, stops);
+            let stops = |cluster: &Cluster| {
+                cluster.crashed_at.is_some() || !cluster.unforgotten_mismatches().is_empty()
+            };
+            script.cluster.run_until(TIMEOUT_MS, stops);
             if script.cluster.crashed_at.is_none() {
                 script.cluster.operators_forget();
             }

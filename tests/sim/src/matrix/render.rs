@@ -17,7 +17,7 @@ pub(crate) struct Rendering {
     coordinator_is_down: bool,
     /// The previous line was a crash point, which is already shown as a death.
     died_there: bool,
-    dial_in_vain: BTreeSet<String>,
+    failed_to_connect: BTreeSet<String>,
     replays: bool,
     last: Option<Micros>,
     lines: Vec<String>,
@@ -41,7 +41,7 @@ impl Rendering {
             self.coordinator_is_down &= !text.starts_with("starts as");
         }
         if text.starts_with("-> c   HELLO") && self.coordinator_is_down {
-            self.dial_in_vain.insert(node.to_owned());
+            self.failed_to_connect.insert(node.to_owned());
             return;
         }
         // The line after a finished start implies the replay, so show it only if a crash point comes first.
@@ -64,7 +64,7 @@ impl Rendering {
     fn pause(&mut self, at: Micros) {
         let passed = at - self.last.unwrap_or(at);
         self.last = Some(at);
-        let dial: Vec<String> = std::mem::take(&mut self.dial_in_vain).into_iter().collect();
+        let dial: Vec<String> = std::mem::take(&mut self.failed_to_connect).into_iter().collect();
         if passed < SHOWN_PAUSE_US {
             return;
         }

@@ -12,11 +12,11 @@ use crate::{Ask, Cluster, Death, Does, Node, Response, Setup, Transaction};
 /// The opening balance of every account.
 const OPENING: i64 = 1_000;
 /// The longest wait for the next step of a script.
-pub(super) const PATIENCE_MS: u64 = 10_000;
+pub(super) const TIMEOUT_MS: u64 = 10_000;
 /// Long enough for a transaction without further faults to finish.
 pub(super) const OVER_MS: u64 = 5_000;
 /// Longer than the deadline (5 s), the keep-alive (3 s), the alarm (10 s) and the backdating of a new log (5 s).
-pub(super) const AWAY_MS: u64 = 12_000;
+pub(super) const DOWNTIME_MS: u64 = 12_000;
 /// Long enough for everybody to join and inquire.
 pub(super) const JOINED_MS: u64 = 500;
 
@@ -88,7 +88,7 @@ impl Script {
         let of_node = format!(" {node:<3} ");
         let fits = |line: &String| line.contains(&of_node) && line.contains(text);
         let said = |cluster: &Cluster| cluster.trace.lines()[from..].iter().any(fits);
-        let done = self.cluster.run_until(PATIENCE_MS, said);
+        let done = self.cluster.run_until(TIMEOUT_MS, said);
         ensure!(done, "{node} never does {text:?}");
         Ok(())
     }
@@ -103,14 +103,14 @@ impl Script {
     pub(super) fn until_crashed(&mut self, node: Node, point: CrashPoint) -> Result<()> {
         let dead =
             |cluster: &Cluster| cluster.crashed_at == Some((point, node)) && cluster.running(node).is_none();
-        let died = self.cluster.run_until(2 * PATIENCE_MS, dead);
+        let died = self.cluster.run_until(2 * TIMEOUT_MS, dead);
         ensure!(died, "{node} never dies at {point}");
         Ok(())
     }
 
     pub(super) fn until_answered(&mut self, call: RequestId) -> Result<Response> {
         let answered = |cluster: &Cluster| cluster.answer(call).is_some();
-        self.cluster.run_until(PATIENCE_MS, answered);
+        self.cluster.run_until(TIMEOUT_MS, answered);
         self.cluster.answer(call).cloned().context("no answer")
     }
 
@@ -122,7 +122,7 @@ impl Script {
     /// Keeps the coordinator down until the others time out, then gives it an empty disk.
     pub(super) fn replace_coordinator(&mut self) {
         self.cluster.kill(Node::Coordinator, Death::Process);
-        self.cluster.run_for(AWAY_MS);
+        self.cluster.run_for(DOWNTIME_MS);
         self.cluster.wipe_coordinator();
     }
 
@@ -135,7 +135,7 @@ impl Script {
     /// An operator decides p2's branch as soon as it is prepared.
     pub(super) fn by_hand(&mut self, what: Decision) -> Result<()> {
         let in_doubt = |cluster: &Cluster| !cluster.in_doubt(1).is_empty();
-        ensure!(self.cluster.run_until(PATIENCE_MS, in_doubt), "p2 never prepares");
+        ensure!(self.cluster.run_until(TIMEOUT_MS, in_doubt), "p2 never prepares");
         self.cluster.resolve(1, self.attempt()?, what);
         Ok(())
     }

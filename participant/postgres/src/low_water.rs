@@ -1,7 +1,7 @@
-//! Deletes the rows of finished branches below the coordinator's floor (protocol.md, section 6).
+//! Deletes the rows of finished branches below the coordinator's low-water mark (protocol.md, section 6).
 //!
-//! Almost every frame carries a floor, so floors are only noted in memory. After a number of commits, one transaction
-//! stores the floor and deletes the rows below it.
+//! Almost every frame carries a mark, so marks are only noted in memory. After a number of commits, one transaction
+//! stores the mark and deletes the rows below it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,7 @@ use crate::Error;
 use crate::branches::see;
 use crate::sql::{execute, query, signed};
 
-/// The number of commits after which the rows below the floor are deleted.
+/// The number of commits after which the rows below the low-water mark are deleted.
 pub const FLOOR_ROWS: usize = 256;
 
 #[derive(Default)]
@@ -23,13 +23,13 @@ struct State {
     rows: usize,
 }
 
-/// The highest floors received, and the number of commits since the last deletion.
-pub(crate) struct Floors {
+/// The highest low-water marks received, and the number of commits since the last deletion.
+pub(crate) struct LowWaterMarks {
     state: Mutex<State>,
     due_after: usize,
 }
 
-impl Floors {
+impl LowWaterMarks {
     /// `rows` is the number of committed rows found at start-up.
     pub(crate) fn new(rows: usize, due_after: usize) -> Self {
         let highest = BTreeMap::new();
@@ -44,7 +44,7 @@ impl Floors {
         self.lock().rows += 1;
     }
 
-    /// Notes a floor. Returns all floors if it is time to delete.
+    /// Notes a low-water mark. Returns all marks if it is time to delete.
     pub(crate) fn raise(&self, lineage: Lineage, floor: Floor) -> Option<BTreeMap<Lineage, Floor>> {
         let mut state = self.lock();
         let known = state.highest.entry(lineage).or_default();
@@ -61,14 +61,14 @@ impl Floors {
     }
 }
 
-/// Stores these floors and deletes the rows below them, in one transaction.
+/// Stores these low-water marks and deletes the rows below them, in one transaction.
 pub(crate) async fn delete_below(
     connection: &Connection,
-    floors: BTreeMap<Lineage, Floor>,
+    marks: BTreeMap<Lineage, Floor>,
 ) -> Result<(), Error> {
     const BELOW: &str =
         "substring(xid FOR 16) = $1 AND (substring(xid FROM 17 FOR 8), substring(xid FROM 33)) < ($2, $3)";
-    // The floor does not wait for ABORTs. So keep the rows that an ABORT still needs to detect a commit by hand.
+    // The mark does not wait for ABORTs. So keep the rows that an ABORT still needs to detect a manual commit.
     let committed = format!(
         "DELETE FROM covenant.committed c WHERE {BELOW} \
          AND NOT EXISTS (SELECT FROM covenant.announced a WHERE a.xid = c.xid) \
@@ -79,7 +79,7 @@ pub(crate) async fn delete_below(
                 SET counter = excluded.counter, seq = excluded.seq \
                 WHERE (covenant.floor.counter, covenant.floor.seq) < (excluded.counter, excluded.seq)";
     connection.batch_execute("BEGIN").await?;
-    for (lineage, floor) in floors {
+    for (lineage, floor) in marks {
         let (whose, counter, seq) = (
             lineage.0.to_be_bytes(),
             floor.counter.to_be_bytes(),

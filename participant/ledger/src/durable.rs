@@ -15,7 +15,7 @@ use crate::live::Appended;
 use crate::state::{Source, State};
 
 /// The durable state and the entries that the archive does not have yet.
-pub(crate) struct Folded {
+pub(crate) struct DurableState {
     pub(crate) state: State,
     /// The LSN of the last record applied.
     pub(crate) lsn: Lsn,
@@ -25,7 +25,7 @@ pub(crate) struct Folded {
     waiting: VecDeque<Vec<u8>>,
 }
 
-impl Folded {
+impl DurableState {
     /// Starts from the state after replay and the entries that replay produced.
     pub(crate) fn new(state: State, lsn: Lsn, archive: ArchiveReader, waiting: VecDeque<Vec<u8>>) -> Self {
         let first = archive.end();
@@ -47,7 +47,7 @@ impl Folded {
     /// Applies the next durable record, and keeps the entry that the live state made for it.
     pub(crate) fn take(&mut self, Appended { lsn, record, entry }: Appended) -> Result<(), Error> {
         assert!(lsn == self.lsn + 1, "record {lsn} does not follow {}", self.lsn);
-        let applied = self.state.apply(&record, Source::Folded);
+        let applied = self.state.apply(&record, Source::Durable);
         applied.map_err(|why| Error::Record { lsn: Some(lsn), why })?;
         self.lsn = lsn;
         self.waiting.extend(entry);
