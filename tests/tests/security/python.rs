@@ -69,7 +69,7 @@ async fn transfers_go_on_through_a_rotation_without_a_restart() -> Result<()> {
     cluster.wait_joined().await?;
     cluster.commits(&Transfer::new("last", 1)).await?;
     pki.run("revoke coordinator c1")?;
-    cluster.ledger_b.says(&["takes us: CERTIFICATE_REVOKED"]).await
+    cluster.ledger_b.says(&["reconnecting: CERTIFICATE_REVOKED"]).await
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn an_intermediate_alone_is_trusted_until_it_is_revoked() -> Result<()> {
     ledger.exits(0, "in-doubt").await?;
     fs::write(own.join("access"), "revoked 77")?;
     ledger
-        .says(&["no access file", "takes us: CERTIFICATE_REVOKED"])
+        .says(&["no access file", "reconnecting: CERTIFICATE_REVOKED"])
         .await
 }
 
