@@ -185,21 +185,27 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<Exit, Failure> {
         return summary.show(args.output);
     };
     let restore = backup.restore(&directory, mebibytes("restored"))?;
-    let (after, next) = if backup.header.role == "coordinator" {
+    let (after, next, section) = if backup.header.role == "coordinator" {
         let renewed = covenant_coordinator::renew_lineage(restore.open()?).await;
         let (former, new) = renewed.map_err(|error| Failure::internal("COORDINATOR", error.to_string()))?;
         (summary.former_lineage, summary.lineage) = (Some(former.to_string()), Some(new.to_string()));
         let next = "make sure that the old coordinator has stopped, start this one, and run `covenant coordinator clear-suspect`";
-        (format!("lineage {new}, former {former}"), next)
+        (
+            format!("lineage {new}, former {former}"),
+            next,
+            "docs/operating/runbook.md, Restore a coordinator",
+        )
     } else {
         restore.open()?.journal.close()?;
         let next = "make sure that the old ledger has stopped, run `covenant participant retire`, start this one, and settle what `covenant reconcile --since` lists";
-        ("same lineage".to_owned(), next)
+        (
+            "same lineage".to_owned(),
+            next,
+            "docs/operating/runbook.md, Restore a ledger",
+        )
     };
     restore.finish(&args.by.entry("Restore", &backup, &after))?;
-    say(&format!(
-        "restored ({after}); now {next} (docs/operating/runbook.md, Restore)"
-    ));
+    say(&format!("restored ({after}); now {next} ({section})"));
     summary.show(args.output)
 }
 
