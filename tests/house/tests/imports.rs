@@ -157,9 +157,12 @@ fn crates() -> Result<(BTreeMap<String, String>, Graph)> {
         assert!(ours("build-dependencies").is_empty(), "{}", source.name);
         let name = manifest["package"]["name"]
             .as_str()
-            .unwrap()
+            .unwrap_or_default()
             .replace("covenant-", "");
-        folders.insert(name.clone(), source.name.split('/').next().unwrap().to_owned());
+        folders.insert(
+            name.clone(),
+            source.name.split('/').next().unwrap_or_default().to_owned(),
+        );
         graph.insert(name, ours("dependencies"));
     }
     Ok((folders, graph))

@@ -49,8 +49,8 @@ impl Crate {
         let is_module = |end: &usize| self.0.contains_key(&path[..*end]);
         let (module, rest) = path.split_at((0..=path.len()).rfind(is_module).unwrap_or(0));
         let is_source = |other: &&Path| {
-            let (name, from) = other.split_last().unwrap();
-            rest.first() == Some(name) && from != module && self.0.contains_key(from)
+            let from = &other[..other.len().saturating_sub(1)];
+            rest.first() == other.last() && from != module && self.0.contains_key(from)
         };
         let source = self.0.get(module).and_then(|paths| paths.iter().find(is_source));
         source.map_or(module, |source| &source[..source.len() - 1]).into()
