@@ -69,7 +69,10 @@ async fn transfers_go_on_through_a_rotation_without_a_restart() -> Result<()> {
     cluster.wait_joined().await?;
     cluster.commits(&Transfer::new("last", 1)).await?;
     pki.run("revoke coordinator c1")?;
-    cluster.ledger_b.says(&["reconnecting: CERTIFICATE_REVOKED"]).await
+    cluster
+        .ledger_b
+        .says(&["reconnecting: CERTIFICATE_REVOKED"])
+        .await
 }
 
 #[tokio::test]
