@@ -228,7 +228,7 @@ impl Header {
             Kind::Committed => self.committed(0),
             Kind::HeuristicCommit | Kind::HeuristicAbort => self.by_hand(proto::LedgerHeuristic {
                 who: "unknown".into(),
-                why: "the record is damaged".into(),
+                why: "the record is corrupt".into(),
                 ..Default::default()
             }),
             Kind::Aborted => self.xid().map(Record::Aborted),

@@ -128,7 +128,7 @@ impl Saga {
         self.mark_as_manual(at);
         if order.what == SagaOrder::Done {
             self.done(at, order.result.clone());
-            return "counts as done, by hand";
+            return "is marked as done manually";
         }
         self.set(at, StepState::Skipped);
         self.edit(at).abandoned = false;
@@ -136,9 +136,9 @@ impl Saga {
             self.compensate("an operator skipped the pivot");
         }
         match (self.run(at).undo, self.run(at).uncertain) {
-            (true, _) => "is left out, by hand: the step's effect may stay",
-            (false, true) => "counts as not done, by hand, although it may be done",
-            (false, false) => "is left out, by hand",
+            (true, _) => "is skipped manually: the step's effect may stay",
+            (false, true) => "is marked as not done manually, although it may be done",
+            (false, false) => "is skipped manually",
         }
     }
 
@@ -148,7 +148,7 @@ impl Saga {
                 "it goes on, unless its participants remember that it was being compensated"
             }
             (SagaProblem::HistoryLost, what) => self.close(what == SagaOrder::Skip)?,
-            (_, SagaOrder::Done) => "it counts as put right by hand",
+            (_, SagaOrder::Done) => "it counts as fixed manually",
             _ => return other("no step can be sent to fix this; fix it manually, then mark it as done"),
         };
         self.note(None, Note::Order, &format!("{did}: {}", order.note));
@@ -187,9 +187,9 @@ impl Saga {
             }
         }
         Ok(if is_undone {
-            "nothing is sent: all its steps count as undone by hand"
+            "nothing is sent: all its steps count as compensated manually"
         } else {
-            "nothing is sent: all its steps count as done by hand"
+            "nothing is sent: all its steps count as done manually"
         })
     }
 

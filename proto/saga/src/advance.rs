@@ -68,7 +68,7 @@ impl Saga {
                 StepState::Waiting | StepState::Accepted | StepState::Stuck
             );
             if is_open && !run.undo && !run.cancelling && run.problem() != SagaProblem::BarrierLost {
-                self.give_up(at, "the saga turned back");
+                self.give_up(at, "the saga began to compensate");
             }
         }
         let mut last_first = stages(self.steps()).into_iter().rev();
@@ -246,10 +246,10 @@ impl Saga {
             }
         }
         if self.steps().is_empty() {
-            let why = "the record with its definition is damaged; finish or undo it by hand";
+            let why = "the record with its definition is corrupt; finish or compensate it manually";
             self.halt(SagaProblem::DefinitionLost, why);
         } else if !self.is_halted() {
-            let why = "the log was restored or damaged, so it may have gone further, or back; `covenant saga resolve resume` asks its participants";
+            let why = "the log was restored or is corrupt, so the saga may have continued or compensated; `covenant saga resolve resume` asks its participants";
             self.halt(SagaProblem::HistoryLost, why);
         }
     }

@@ -19,7 +19,7 @@ impl From<&View> for Answer {
             .iter()
             .any(|branch| branch.heuristic.is_some() && branch.damage != Some(false))
         {
-            return unknown("a branch was lost, or decided by hand against the decision");
+            return unknown("a branch was lost, or decided manually against the outcome");
         }
         match (view.outcome, &view.aborted) {
             (OutcomeKind::Committed, _) => Self::Done(Vec::new()),
@@ -137,7 +137,7 @@ impl Saga {
         }
         if self.is_compensating() && self.step(at).kind() == StepKind::Pivot {
             let why = format!(
-                "the pivot {} took effect after the saga had turned back, and has no undo",
+                "the pivot {} took effect after the saga had begun to compensate, and has no undo",
                 self.step(at).name
             );
             self.halt(SagaProblem::LatePivot, &why);

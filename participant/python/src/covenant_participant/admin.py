@@ -3,7 +3,7 @@
 `covenant in-doubt` and `covenant branch` ask for it with `--participant-endpoint`. Add it to the server of a `gate.Gate`:
 `participant_admin_pb2_grpc.add_ParticipantAdminServiceServicer_to_server(AdminService(participant), gate.server)`. It needs
 the package's extra `admin`. On a server of your own it checks no roles. That server needs `SERVER_OPTIONS` and 256 threads:
-a decision by hand takes a thread for up to 5 s, and `covenant branch resolve` sends that many at once.
+a manual decision takes a thread for up to 5 s, and `covenant branch resolve` sends that many at once.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
         )
 
     def ResolveBranch(self, request: pb.ResolveBranchRequest, context: grpc.ServicerContext) -> pb.ResolveBranchResponse:
-        """Decides a prepared branch by hand, unless the coordinator answers."""
+        """Decides a prepared branch manually, unless the coordinator answers."""
         if request.decision not in (types.DECISION_COMMIT, types.DECISION_ABORT):
             _invalid(context, "decision", "it is required; give COMMIT or ABORT")
         xid, by = self._ordered(request, context)
@@ -90,7 +90,7 @@ class AdminService(participant_admin_pb2_grpc.ParticipantAdminServiceServicer):
         return pb.ResolveBranchResponse(what=_BRINGS[what])
 
     def ForgetBranch(self, request: pb.ForgetBranchRequest, context: grpc.ServicerContext) -> pb.ForgetBranchResponse:
-        """Forgets a branch that was decided by hand, unless its coordinator may still send FORGET."""
+        """Forgets a branch that was decided manually, unless its coordinator may still send FORGET."""
         xid, by = self._ordered(request, context)
         with _refusals(context):
             if request.validate_only:

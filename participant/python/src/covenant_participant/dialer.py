@@ -75,7 +75,7 @@ class Dialer:
         return ",".join(self._targets)
 
     def pause_s(self, usual_s: float) -> float:
-        """The pause before the next `connect`: `usual_s`, or at most 0.1 s if a take-over may help."""
+        """The pause before the next `connect`: `usual_s`, or at most 0.1 s if a takeover may help."""
         return min(usual_s, search.POLL_S * random.uniform(1, 2)) if self._is_cluster and not self._was_refused else usual_s
 
     @contextmanager

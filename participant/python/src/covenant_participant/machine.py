@@ -43,7 +43,7 @@ MAX_BRANCHES = 100_000
 MAX_WAITING = 10_000
 """The maximum number of PREPAREs that wait for another attempt of their transaction (P3)."""
 MAX_LINEAGES = 64
-"""The maximum number of coordinator lineages whose floor and position are kept."""
+"""The maximum number of coordinator lineages whose low-water mark and position are kept."""
 
 _SLOWEST = 32
 """A number of failures at which the backoff has reached its cap."""
@@ -80,7 +80,7 @@ class Call(NamedTuple):
 
 
 class RaiseFloor(NamedTuple):
-    """The floor rose; the resource may delete the branches in `ended`."""
+    """The low-water mark rose; the resource may delete the branches in `ended`."""
 
     lineage: UUID
     floor: Floor
@@ -134,7 +134,7 @@ class Seen(NamedTuple):
     position: int = 0
     """The highest position seen of that log."""
     promised: Floor = Floor()
-    """An attempt above every kept branch of that lineage, and not below its floor."""
+    """An attempt above every kept branch of that lineage, and not below its low-water mark."""
 
 
 @dataclass(slots=True)
@@ -142,7 +142,7 @@ class _Coordinator:
     floor: Floor = field(default_factory=Floor)
     position: int = 0
     tombstones: list[tuple[int, int, Xid]] = field(default_factory=list)
-    """A heap by (counter, seq), the order in which a floor drops them."""
+    """A heap by (counter, seq), the order in which a low-water mark drops them."""
 
 
 class Machine:
@@ -229,7 +229,7 @@ class Machine:
             self._remove(xid)
 
     def frame(self, now: int, messages: Iterable[Heard], floor: Floor | None, position: int) -> None:
-        """Handles a frame of the current session; floor and position apply after the messages."""
+        """Handles a frame of the current session; low-water mark and position apply after the messages."""
         if self.session is None:
             return
         rows: dict[str, Callable[[int, Heard], None]] = {
@@ -285,7 +285,7 @@ class Machine:
         return None
 
     def resolve(self, xid: Xid, what: Decision, by: Operator) -> Refusal | None:
-        """Decides a prepared branch by hand (P14), after its coordinator was asked. Returns the refusal, if any."""
+        """Decides a prepared branch manually (P14), after its coordinator was asked. Returns the refusal, if any."""
         if refusal := self.refusal(xid, what):
             return refusal
         entry = self._branches[xid]
@@ -309,7 +309,7 @@ class Machine:
         return None
 
     def forget(self, xid: Xid, by: Operator) -> Refusal | None:
-        """Forgets a branch that was decided by hand, on an operator's order (P19). Returns the refusal, if any."""
+        """Forgets a branch that was decided manually, on an admin command (P19). Returns the refusal, if any."""
         if refusal := self.forget_refusal(xid):
             return refusal
         self._leave_doubt(self._branches[xid], State.FORGETTING)

@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 
 class Refused(Exception):
-    """An admin command was refused; nothing was decided by hand."""
+    """An admin command was refused; nothing was decided manually."""
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.why)
@@ -157,7 +157,7 @@ class Participant:
         return "" if self._joined.is_set() else self._why_disconnected or "the session ended"
 
     def resolve(self, xid: Xid, what: Decision, by: Operator) -> None:
-        """Decides a branch in doubt by hand; durable when it returns. Raises `Refused`.
+        """Decides a branch in doubt manually; durable when it returns. Raises `Refused`.
 
         The coordinator is asked first, and its decision is carried out instead. The operator's decision applies only if the
         coordinator answers UNKNOWN, or does not answer within 5 s.
@@ -169,7 +169,7 @@ class Participant:
         self._decide(xid, what, None)
 
     def forget(self, xid: Xid, by: Operator) -> None:
-        """Forgets a branch decided by hand whose coordinator was replaced; durable when it returns. Raises `Refused`."""
+        """Forgets a branch decided manually whose coordinator was replaced; durable when it returns. Raises `Refused`."""
         if refusal := self._ask(lambda: self._machine.forget(xid, by)):
             raise Refused(refusal)
 

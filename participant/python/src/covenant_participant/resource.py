@@ -71,23 +71,23 @@ class Resource(ABC):
 
     @abstractmethod
     def resolve(self, xid: Xid, what: Decision, by: Operator) -> None:
-        """Commits or aborts a prepared branch by hand, and records who, when and why."""
+        """Commits or aborts a prepared branch manually, and records who, when and why."""
 
     @abstractmethod
     def forget(self, xid: Xid, by: Operator | None = None) -> None:
-        """Records FORGOTTEN for a branch that was decided by hand, and keeps whether it took effect."""
+        """Records FORGOTTEN for a branch that was decided manually, and keeps whether it took effect."""
 
     @abstractmethod
     def floor(self, lineage: UUID, floor: Floor, ended: Iterable[Xid]) -> None:
-        """Notes that a floor rose; the tombstones in `ended` may now be deleted. Called often, outside a batch."""
+        """Notes that a low-water mark rose; the tombstones in `ended` may now be deleted. Called often, outside a batch."""
 
     def committed_ids(self, prefix: str, after: str, limit: int) -> Sequence[tuple[str, int]] | None:
-        """Lists the transactions that took effect here, also by hand, each with its time in Unix milliseconds, or 0.
+        """Lists the transactions that took effect here, also manually, each with its time in Unix milliseconds, or 0.
 
         Return the first `limit` ids that begin with `prefix` and sort after `after`, in the order of their bytes. Ids that
         contain neither `/do` nor `/undo` may be left out. Another thread calls this; it must see every batch that has ended.
 
         After a coordinator's log is lost, this tells it how far its sagas had come. With the default, None, an operator
-        must look here by hand.
+        must look here manually.
         """
         return None

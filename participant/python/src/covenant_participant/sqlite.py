@@ -40,7 +40,7 @@ from .values import (
 )
 
 FLOOR_TOMBSTONES = 256
-"""How many tombstones must be below the floors before the floors are stored and the tombstones deleted."""
+"""How many tombstones must be below the low-water marks before the low-water marks are stored and the tombstones deleted."""
 BUSY_TIMEOUT_S = 5.0
 """How long one attempt waits for the lock of another connection."""
 START_ATTEMPTS = 12
@@ -291,7 +291,7 @@ class SqliteResource(Resource):
             self._record(db, xid, State.FORGOTTEN)
 
     def floor(self, lineage: UUID, floor: Floor, ended: Iterable[Xid]) -> None:
-        """Notes the floor. It is stored only once `FLOOR_TOMBSTONES` tombstones can be deleted, to save forces."""
+        """Notes the low-water mark. It is stored only once `FLOOR_TOMBSTONES` tombstones can be deleted, to save forces."""
         self._low_water_marks[lineage] = floor
         self._ended.extend(ended)
         if len(self._ended) < FLOOR_TOMBSTONES or self._was_busy:

@@ -41,7 +41,7 @@ class Xid(NamedTuple):
         return cls(UUID(bytes=data[:16]), *struct.unpack(">QQQ", data[16:]))
 
     def is_below(self, floor: Floor) -> bool:
-        """Whether the attempt lies below the floor of its own lineage."""
+        """Whether the attempt lies below the low-water mark of its own lineage."""
         return (self.counter, self.seq) < floor
 
     def __str__(self) -> str:
@@ -49,7 +49,7 @@ class Xid(NamedTuple):
 
 
 class Decision(enum.Enum):
-    """The decision for a transaction, or for one branch that is decided by hand."""
+    """The decision for a transaction, or for one branch that is decided manually."""
 
     COMMIT = "COMMIT"
     ABORT = "ABORT"
@@ -93,7 +93,7 @@ class Branch:
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """Who decided something by hand, and why."""
+    """Who decided something manually, and why."""
 
     who: str
     why: str
@@ -146,7 +146,7 @@ class Kept:
     operation: bytes = b""
     """The operation from PREPARE; only for a prepared branch."""
     by_hand: Decision | None = None
-    """The decision made by hand; only for a HEURISTIC or FORGOTTEN branch."""
+    """The decision made manually; only for a HEURISTIC or FORGOTTEN branch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +157,7 @@ class Recovered:
     incarnation: Incarnation
     """The new incarnation, already durable."""
     floors: dict[UUID, Floor]
-    """The floor for each coordinator lineage."""
+    """The low-water mark for each coordinator lineage."""
     positions: dict[UUID, int]
     """The highest position seen of each coordinator lineage."""
     branches: list[Kept]

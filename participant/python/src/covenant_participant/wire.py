@@ -55,7 +55,7 @@ def from_xid(value: types.Xid) -> Xid:
 
 
 def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Operator, now: int) -> bytes:
-    """The encoded audit entry for a branch that was decided by hand, in the form that all participants use."""
+    """The encoded audit entry for a branch that was decided manually, in the form that all participants use."""
     order = types.AuditedOrder(
         time_unix_ms=now,
         reason=by.why,
@@ -69,7 +69,7 @@ def resolved_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Oper
 
 
 def forgotten_by_hand(transaction_id: str, attempt: Xid, what: Decision, by: Operator, now: int) -> bytes:
-    """The encoded audit entry for forgetting a branch that was decided by hand."""
+    """The encoded audit entry for forgetting a branch that was decided manually."""
     order = types.AuditedOrder(
         time_unix_ms=now,
         reason=by.why,
@@ -116,7 +116,7 @@ def from_welcome(frame: pb.JoinResponse) -> tuple[UUID, int]:
 
 
 def from_frame(frame: pb.JoinResponse) -> tuple[list[Heard], Floor | None, int]:
-    """The messages of a frame, then floor and position."""
+    """The messages of a frame, then low-water mark and position."""
     heard = []
     for message in frame.messages:
         kind = message.WhichOneof("content")
