@@ -1,6 +1,6 @@
 //! Events with real processes: the feed, relays, the outbox and the inbox, and notifications.
 
-mod bank;
+pub(crate) mod bank;
 mod feed;
 mod inbox;
 mod keeping;

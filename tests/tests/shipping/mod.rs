@@ -8,6 +8,8 @@ mod go_back;
 pub(crate) mod install;
 mod released;
 mod released_program;
+mod released_services;
+mod shop;
 
 use covenant_tests::prelude::*;
 use covenant_tests::server::READY_TIMEOUT;

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{read, read_to_string};
+use std::path::Path;
 
 use covenant_tests::chaos::clock::{self, Clock};
 use covenant_tests::postgres::{Postgres, connect};
@@ -19,7 +20,7 @@ const LEDGERS: [(&str, u32, u32, u32); 3] = [
     ("postgres", 2, 1, 1022),
 ];
 
-fn unpack(name: &str) -> Result<TempDir> {
+pub(super) fn unpack(name: &str) -> Result<TempDir> {
     let directory = scratch()?;
     let fixture = repository().join(format!("tests/fixtures/{name}.tar.gz"));
     program("tar xf").arg(fixture).dir(&directory).output()?;
@@ -36,14 +37,20 @@ async fn the_stores_of_the_release_continue_long_after_retention() -> Result<()>
     continue_after(20 * 365 * 24).await
 }
 
+/// A clock that shows so many hours after the fixture in this directory was written; and that time.
+pub(super) fn clock_after(fixture: &Path, hours: i64) -> Result<(Clock, i64)> {
+    let written: i64 = read_to_string(fixture.join("written_ms"))?.trim().parse()?;
+    let then = written + hours * 3_600_000;
+    let clock = Clock::new(&clock::build(fixture)?, &fixture.join("clock"))?;
+    clock.step(then - jiff::Timestamp::now().as_millisecond())?;
+    Ok((clock, then))
+}
+
 /// The fixture's coordinator, with its clock so many hours after the fixture was written; and that time.
 fn coordinator_after(fixture: &TempDir, hours: i64) -> Result<(Launch, i64)> {
-    let path = |name: &str| fixture.path().join(name);
-    let then = read_to_string(path("written_ms"))?.trim().parse::<i64>()? + hours * 3_600_000;
-    let clock = Clock::new(&clock::build(fixture.path())?, &path("clock"))?;
-    clock.step(then - jiff::Timestamp::now().as_millisecond())?;
-    let coordinator = clock.governs(Launch::coordinator(&path("coordinator"))?);
-    Ok((coordinator, then))
+    let (clock, then) = clock_after(fixture.path(), hours)?;
+    let coordinator = Launch::coordinator(&fixture.path().join("coordinator"))?;
+    Ok((clock.governs(coordinator), then))
 }
 
 async fn continue_after(hours: i64) -> Result<()> {
