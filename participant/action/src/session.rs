@@ -133,7 +133,7 @@ async fn answer(store: &impl Store, action: Action) -> NumberedActionAnswer {
     let (number, key) = (action.number, action.key.clone());
     let answer = store.deliver(action).await;
     if is_failure(&answer) {
-        tracing::warn!(key, outcome = ?answer.outcome(), reason = answer.reason, "an action failed");
+        tracing::warn!(key, outcome = ?answer.outcome(), reason = answer.reason, "an action was not done, or its result is unknown");
     }
     NumberedActionAnswer {
         number,

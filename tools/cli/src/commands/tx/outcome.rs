@@ -158,7 +158,7 @@ mod tests {
             assert_eq!(next, [get, "again"][..suggested], "{text}");
         }
         let (text, _) = advice(&Outcome::NotFound(view(0).into()), "T", None, &endpoint, None);
-        assert!(text.contains("With --created"), "{text}");
+        assert!(text.contains("give --created"), "{text}");
         let text = wrong_address("T", None, "there", ServerKind::Ledger);
         assert!(text.contains("UNKNOWN") && text.ends_with("--endpoint http://HOST:PORT T"));
     }
