@@ -8,4 +8,4 @@ lint:
     - COMMENTS
 breaking:
   use:
-    - WIRE
+    - FILE
