@@ -9,6 +9,20 @@ use covenant_rules::TransactionId;
 
 use crate::played::*;
 
+/// Copies without `cp`: until a child process has started, it holds the directory locks of the other tests.
+fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in from.read_dir().unwrap() {
+        let path = entry.unwrap().path();
+        let target = to.join(path.file_name().unwrap());
+        if path.is_dir() {
+            copy_directory(&path, &target);
+        } else {
+            std::fs::copy(path, target).unwrap();
+        }
+    }
+}
+
 /// Appends items to the archive, with a checkpoint that changes nothing else.
 async fn archive(dir: &Path, archive: Vec<Vec<u8>>) {
     let opened = Journal::open(dir, Options::new("coordinator")).unwrap();
@@ -92,9 +106,7 @@ async fn a_log_that_ends_below_what_was_forced_is_suspect_until_an_operator_clea
     let (coordinator, mut a) = start().await;
     coordinator.commit("T1", &mut a).await;
     let (whole, mut cut) = (coordinator.stop().await, tempfile::tempdir().unwrap());
-    let mut copy = std::process::Command::new("cp");
-    copy.arg("-rT").args([whole.path(), cut.path()]);
-    assert!(copy.status().unwrap().success());
+    copy_directory(whole.path(), cut.path());
     let coordinator = Coordinator::start(whole).await;
     let mut a = coordinator.join("a", 2).await;
     coordinator.commit("T2", &mut a).await;
