@@ -165,6 +165,6 @@ mod tests {
         assert_eq!(LostTail::of(5, Some(5)), None);
         assert_eq!(LostTail::of(6, Some(5)), None);
         let lost = LostTail::of(5, Some(9)).map(|lost| lost.to_string());
-        assert!(lost.is_some_and(|words| words.contains("records 6 to 9 are gone")));
+        assert!(lost.is_some_and(|words| words.contains("records 6 to 9 are lost")));
     }
 }

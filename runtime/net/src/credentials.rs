@@ -284,8 +284,8 @@ fn follow(shared: &Weak<Shared>) {
             }
         });
         match problem {
-            Some(problem) => tracing::error!(code = "TLS_FILES", "a changed file is not in force: {problem}"),
-            None => tracing::info!("the changed TLS files are in force"),
+            Some(problem) => tracing::error!(code = "TLS_FILES", "a changed file was not loaded: {problem}"),
+            None => tracing::info!("the changed TLS files were loaded"),
         }
     }
 }

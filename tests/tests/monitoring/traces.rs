@@ -255,7 +255,7 @@ async fn a_collector_that_hangs_or_is_away_disturbs_nothing_and_costs_a_line() -
     for who in [Who::Coordinator, Who::LedgerA, Who::LedgerB] {
         let server = cluster.server(who);
         reaches(server, DROPPED, 50).await?;
-        server.says(&["collector takes no spans"]).await?;
+        server.says(&["collector is not accepting spans"]).await?;
         let lines = server.process().stderr();
         let about = lines.iter().filter(|line| line.contains("collector"));
         ensure!(about.count() == 1, "{who:?}: {lines:#?}");

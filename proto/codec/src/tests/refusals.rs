@@ -87,7 +87,7 @@ fn invalid_votes_and_reports_are_refused() {
     says(vote(0, None), "Vote.kind has the value 0");
     says(vote(99, None), "Vote.kind has the value 99");
     says(vote(no, None), "Vote.reason is missing");
-    says(with(yes, "C", 1), "Vote.reason is set*only NO");
+    says(with(yes, "C", 1), "Vote.reason must not be set*only NO");
     says(with(no, &"C".repeat(65), 1), "NoReason.code has 65 bytes*64");
     says(with(no, "C", 513), "NoReason.detail has 513 bytes*512");
     assert!(with(no, &"C".repeat(64), 512).is_ok());
@@ -105,9 +105,9 @@ fn invalid_votes_and_reports_are_refused() {
 #[test]
 fn another_version_is_refused_before_anything_else_is_read() {
     let hello = changed(v1::Hello::default(), |m| m.protocol_versions = vec![2, 3]);
-    says(frame::from_hello(&hello), "[2, 3]*this side speaks 1");
+    says(frame::from_hello(&hello), "[2, 3]*supports only version 1");
     let welcome = changed(v1::Welcome::default(), |m| m.protocol_version = 2);
-    says(frame::from_welcome(&welcome), "version 2*this side speaks 1");
+    says(frame::from_welcome(&welcome), "version 2*supports only version 1");
 }
 
 #[test]
@@ -146,7 +146,10 @@ fn outcomes_that_contradict_themselves_or_hold_unknown_numbers_are_refused() {
     };
     let abort = |change| from_log(Kind::Abort, changed(valid.clone(), change));
     assert!(abort(|_| ()).is_ok());
-    says(from_log(Kind::Commit, valid.clone()), "reason is set*COMMIT");
+    says(
+        from_log(Kind::Commit, valid.clone()),
+        "reason must not be set*COMMIT",
+    );
     says(abort(|m| m.reason = None), "OutcomeRecord.reason is missing");
     says(abort(|m| m.fingerprint_high = Some(1)), "fingerprint is missing");
     says(abort(|m| m.branches[0].vote = 9), "StoredBranch.vote*value 9");

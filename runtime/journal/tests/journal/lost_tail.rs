@@ -207,7 +207,7 @@ fn a_log_that_ends_below_what_was_forced_says_so(store: &Store) {
     store.alter(Space::Log, 3, None);
     let opened = store.open();
     assert_eq!(opened.lost_tail, lost(3, 4));
-    fails(opened.refuse_lost_tail(), "records 4 to 4 are gone");
+    fails(opened.refuse_lost_tail(), "records 4 to 4 are lost");
     fails(opened.refuse_lost_tail(), "restore from a backup");
 }
 

@@ -148,7 +148,11 @@ mod tests {
             (Outcome::Aborted(view(0).into()), "needs a new id", 0),
             (Outcome::InProgress(view(0).into()), "not decided", 2),
             (Outcome::NotFound(view(0).into()), "tx abort --created", 0),
-            (Outcome::Expired(view(9).into()), "00:00.009Z on", 0),
+            (
+                Outcome::Expired(view(9).into()),
+                "only since 1970-01-01T00:00:00.009Z",
+                0,
+            ),
             (unknown(Why::NotUnderstood, None), "same id", 2),
             (unknown(Why::Said, Some(view(5))), "same id", 1),
             (unknown(Why::Said, Some(view(9))), "covenant entries", 0),
