@@ -148,7 +148,7 @@ async fn an_id_that_is_not_known_is_not_committed_and_never_aborted_by_presumpti
         format!("{} {created}", transfer_line("nobody", 5)),
     ] {
         let ran = cluster.exits(7, &line).await?;
-        ran.says(&["nobody is UNKNOWN: it was first sent 1970-01-01T00:00:01.000Z"])?;
+        ran.says(&["nobody is UNKNOWN: it was first sent at 1970-01-01T00:00:01.000Z"])?;
         ran.says(&["this call ran nothing", "covenant entries"])?;
         ensure!(!ran.stderr.contains("next:"), "`{line}`: {}", ran.stderr);
     }

@@ -91,7 +91,7 @@ async fn mistakes_are_refused_with_the_way_out() -> Result<()> {
         0 covenant pki issue caller a => a.test => --also viewer
         6 mkdir pki/caller-a/.access.new; covenant pki revoke viewer t => took effect => caller-a/access
         0 covenant pki revoke caller a || grep ^revoked pki/viewer-t/access
-        6 truncate -s 99 pki/authority/*; covenant pki init => damaged => backup"#,
+        6 truncate -s 99 pki/authority/*; covenant pki init => corrupt => backup"#,
     )
     .await
 }

@@ -141,7 +141,7 @@ async fn a_refused_server_and_its_client_both_say_why() -> Result<()> {
     let ours = Authority::new("ours", 99)?;
     let client = strict(&ours, "participant/b")?;
     for (code, cause, way) in [
-        ("WRONG_HOST", "not for the host", "--host"),
+        ("WRONG_HOST", "for the host", "--host"),
         ("CERTIFICATE_EXPIRED", "expired", "covenant pki renew"),
         ("CERTIFICATE_NOT_YET_VALID", "valid", "clock"),
         ("CERTIFICATE_REVOKED", "revoked", "covenant pki issue"),

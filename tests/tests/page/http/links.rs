@@ -34,7 +34,9 @@ async fn crawl(user: &Person, mut open: Vec<String>) -> Result<BTreeMap<String, 
         };
         if !pages.contains_key(path) {
             let page = user.fetch(path, "").await?;
-            open.extend(links(path, &page));
+            if is_found(path, &page) {
+                open.extend(links(path, &page));
+            }
             pages.insert(path.to_owned(), page);
         }
         let page = &pages[path];
