@@ -30,6 +30,7 @@ const CRATES: &str = "
     backup: journal proto
     trace: net rules
     saga: proto rules
+    agent: rules
     codec: proto rules
     cluster: journal net proto
     coordinator: cluster net backup codec fault journal monitor proto rules saga trace
@@ -54,6 +55,7 @@ const CRATES: &str = "
     model: rules
     house:
     saga-sim: proto saga
+    agent-sim: agent rules
     covenant: operator page cluster net pki backup client codec coordinator fault journal kit ledger loadtest conformance reconcile \
         relay notify shop outbox monitor participant postgres postgres-ledger postgres-server proto rules saga trace";
 

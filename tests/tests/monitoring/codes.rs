@@ -45,7 +45,8 @@ fn literals(source: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn the_runbook_has_an_entry_for_each_code_and_for_no_other() -> Result<()> {
-    let find = "find proto runtime coordinator participant tools examples -path */src/* -not -path */tests* ( -name *.rs -o -name *.py )";
+    // No program runs proto/agent yet, so none prints its codes.
+    let find = "find proto runtime coordinator participant tools examples -path */src/* -not -path */tests* -not -path proto/agent/* ( -name *.rs -o -name *.py )";
     let mut printed = BTreeSet::new();
     for file in program(find).dir(repository()).output()?.stdout.lines() {
         let source = std::fs::read_to_string(repository().join(file))?;

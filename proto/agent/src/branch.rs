@@ -1,0 +1,28 @@
+//! What an agent finds in its database: the ids of branches, and its own marks.
+
+use covenant_rules::{Floor, Lineage, TransactionId, UnixMillis};
+
+/// The content of a branch's XA id. It has everything that an agent needs to ask about the branch.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct BranchId {
+    /// The lineage of the coordinator's log. Only that log can decide the branch.
+    pub log: Lineage,
+    /// The random id that the application gave to the transaction.
+    pub transaction_id: TransactionId,
+    /// When the application began the transaction.
+    pub created: UnixMillis,
+    /// After this time, a sweep may abort the transaction if it is still undecided.
+    pub deadline: UnixMillis,
+    /// Tells the branches of one transaction apart. A retried call to a service prepares a second branch in the same database.
+    pub number: u64,
+}
+
+/// What an agent stores in its database for one coordinator log. Both marks only rise.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Marks {
+    /// The low-water mark. The proofs of attempts below it may have been deleted.
+    pub low_water: Floor,
+    /// A mark above every attempt that was acknowledged. Hello reports it, so that a database that was restored from an
+    /// old copy is refused.
+    pub promised: Floor,
+}

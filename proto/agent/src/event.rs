@@ -1,0 +1,140 @@
+//! The agent's interface: the events that it takes, and the effects that it returns.
+
+use alloc::vec::Vec;
+
+use covenant_rules::{Decision, Floor, Lineage, ToCoordinator, TransactionId, UnixMillis, Xid};
+
+use crate::branch::{BranchId, Marks};
+use crate::verdict::{Undecided, Verdict};
+
+/// Everything that can happen to an agent.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Event {
+    /// A session with the coordinator began.
+    Welcome {
+        /// The lineage of the coordinator's log.
+        log: Lineage,
+        /// The lineages from whose backups that log was restored.
+        former: Vec<Lineage>,
+    },
+    /// The coordinator asks for a vote.
+    Prepare {
+        /// The attempt.
+        xid: Xid,
+        /// The id that the caller committed.
+        transaction_id: TransactionId,
+        /// The branches that the caller prepared in this database.
+        branches: Vec<BranchId>,
+    },
+    /// The coordinator sent COMMIT.
+    Commit {
+        /// The attempt.
+        xid: Xid,
+        /// The branches that the COMMIT record names, or `None` if the record is quarantined.
+        branches: Option<Vec<BranchId>>,
+    },
+    /// The coordinator sent ABORT for an attempt.
+    Abort(Xid),
+    /// The coordinator sent FORGET.
+    Forget(Xid),
+    /// A frame of the session brought this low-water mark.
+    LowWater(Floor),
+    /// The holder of the branch's receipt has dropped it, so no commit will ever name it.
+    Dropped(BranchId),
+    /// It is time to look for branches that are past their deadline, and to delete proofs. This is the wall clock.
+    Sweep(UnixMillis),
+    /// It is time to repeat what failed, or had to wait.
+    Retry,
+    /// A task's request has ended. The driver reports each request exactly once.
+    Answer(Task, Answer),
+}
+
+/// Names a piece of work. Each has at most one request under way.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Task {
+    /// Answer PREPARE.
+    Vote(Xid),
+    /// Carry out COMMIT.
+    Commit(Xid),
+    /// Find out what was decided for one branch, and carry it out.
+    Settle(BranchId),
+    /// List what is past its deadline.
+    Scan,
+    /// Delete proofs.
+    CleanUp,
+}
+
+/// A request to the database or to the coordinator. The driver may combine requests of different tasks into one statement.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Request {
+    /// Look these branches up in the database's list of prepared transactions, by their whole XA ids. Gives [`Answer::Prepared`].
+    ListPrepared(Vec<BranchId>),
+    /// Commit or roll back these branches. Gives [`Answer::Done`] even for an unknown branch, because only the proof counts.
+    Finish(Decision, Vec<BranchId>),
+    /// Read these branches' proofs and their log's marks, in one snapshot that begins after this request. Gives [`Answer::Proofs`].
+    ReadProofs(Lineage, Vec<BranchId>),
+    /// Raise a log's `promised` mark durably. It must fail if a later start of this agent has raised the stored incarnation.
+    Promise(Lineage, Floor),
+    /// Raise a log's low-water mark and delete these proofs, in one transaction.
+    DeleteProofs(Lineage, Floor, Vec<BranchId>),
+    /// List the branches with this agent's name whose deadline is before this time. Gives [`Answer::Scanned`].
+    Scan(UnixMillis),
+    /// Call GetTransaction with the branch's id and `created`. Gives [`Answer::Verdict`].
+    LookUp(BranchId),
+    /// Call AbortTransaction in the same way, which aborts or fences an undecided id. Gives [`Answer::Verdict`].
+    Fence(BranchId),
+}
+
+/// How a request ended.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Answer {
+    /// The statement returned.
+    Done,
+    /// The request failed or timed out. It may still take effect.
+    Failed,
+    /// The result of [`Request::ListPrepared`].
+    Prepared {
+        /// The requested branches that are prepared.
+        found: Vec<BranchId>,
+        /// Whether the agent's login has the right to finish all of them.
+        may_finish: bool,
+    },
+    /// The result of [`Request::ReadProofs`].
+    Proofs {
+        /// The requested branches that have a proof.
+        found: Vec<BranchId>,
+        /// The stored marks.
+        marks: Marks,
+    },
+    /// The result of [`Request::Scan`].
+    Scanned {
+        /// The branches that are prepared.
+        prepared: Vec<BranchId>,
+        /// The branches that have a proof.
+        committed: Vec<BranchId>,
+    },
+    /// The coordinator's answer, as [`Verdict::of`] reads it.
+    Verdict(Verdict),
+}
+
+/// An action that the driver must perform for the agent.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Effect {
+    /// Send this on the session. Without a session it is dropped, and the coordinator asks again later.
+    Send(ToCoordinator),
+    /// Start a request, and report its end as [`Event::Answer`].
+    Request(Task, Request),
+    /// Raise an alarm: this committed branch was prepared, and is now gone without a proof.
+    Lost(BranchId),
+}
+
+/// Why a branch needs an operator. Findings are computed from the database, so a restarted agent finds them again.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Finding {
+    /// The branch is prepared or has a proof, and the coordinator cannot say what was decided.
+    Undecided(Undecided),
+    /// Somebody committed the branch manually, although it had to be rolled back.
+    Mismatch,
+    /// The branch belongs to another coordinator's log, and is never touched.
+    Foreign,
+}

@@ -1,0 +1,131 @@
+//! The steps of voting for branches and of finishing them.
+
+use alloc::vec::Vec;
+
+use covenant_rules::{Decision, Floor, NoReason, Vote, Xid};
+
+use crate::branch::{BranchId, Marks};
+use crate::event::{Answer, Request};
+use crate::verdict::{Undecided, Verdict};
+
+/// How many attempts one stored promise covers. Only one acknowledgement in so many waits for a write of the agent's own.
+const ATTEMPTS_PER_PROMISE: u64 = 1_024;
+
+/// What is to become of the branches.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Goal {
+    Commit(Xid),
+    Rollback,
+}
+
+/// The request that a job makes next.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Step {
+    Verify,
+    LookUp,
+    Fence,
+    Finish(Goal),
+    CheckGone(Goal),
+    ReadProofs(Goal),
+    Promise(Xid),
+}
+
+/// What follows an answer.
+pub(crate) enum Next {
+    Now(Step),
+    AfterPause(Step),
+    Voted(Vote),
+    Undecided(Undecided),
+    Committed(Xid),
+    /// Somebody rolled back a branch of this attempt, or the database lost it.
+    Lost(Xid, Vec<BranchId>),
+    RolledBack,
+    /// Somebody committed a branch that had to be rolled back.
+    Mismatch,
+}
+
+/// Work on some branches of one transaction. There is at least one branch.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Job {
+    pub(crate) branches: Vec<BranchId>,
+    pub(crate) step: Step,
+    /// Whether it waits for the next retry, and so has no request under way.
+    pub(crate) is_paused: bool,
+}
+
+impl Job {
+    pub(crate) fn request(&self) -> Request {
+        let (first, all) = (&self.branches[0], self.branches.clone());
+        match self.step {
+            Step::Verify | Step::CheckGone(_) => Request::ListPrepared(all),
+            Step::LookUp => Request::LookUp(first.clone()),
+            Step::Fence => Request::Fence(first.clone()),
+            Step::Finish(Goal::Commit(_)) => Request::Finish(Decision::Commit, all),
+            Step::Finish(Goal::Rollback) => Request::Finish(Decision::Abort, all),
+            Step::ReadProofs(_) => Request::ReadProofs(first.log, all),
+            Step::Promise(xid) => {
+                let (counter, seq) = (xid.incarnation.counter, xid.seq + ATTEMPTS_PER_PROMISE);
+                Request::Promise(xid.lineage, Floor { counter, seq })
+            }
+        }
+    }
+
+    pub(crate) fn next(&self, answer: Answer) -> Next {
+        match (self.step, answer) {
+            (step, Answer::Failed) => Next::AfterPause(step),
+            (Step::Verify, Answer::Prepared { found, may_finish }) => {
+                Next::Voted(self.vote(&found, may_finish))
+            }
+            (step @ (Step::LookUp | Step::Fence), Answer::Verdict(verdict)) => match verdict {
+                Verdict::Commit(xid) => Next::Now(Step::Finish(Goal::Commit(xid))),
+                Verdict::Rollback => Next::Now(Step::Finish(Goal::Rollback)),
+                Verdict::InProgress => Next::AfterPause(step),
+                Verdict::Undecided(why) => Next::Undecided(why),
+            },
+            (Step::Finish(goal), Answer::Done) => Next::Now(Step::CheckGone(goal)),
+            // A missing proof means something only once the branch is gone: another session may be committing it now.
+            (Step::CheckGone(goal), Answer::Prepared { found, .. }) if found.is_empty() => {
+                Next::Now(Step::ReadProofs(goal))
+            }
+            (Step::CheckGone(goal), Answer::Prepared { .. }) => Next::AfterPause(Step::Finish(goal)),
+            (Step::ReadProofs(Goal::Commit(xid)), Answer::Proofs { found, marks }) => {
+                self.proven(xid, &found, marks)
+            }
+            (Step::ReadProofs(Goal::Rollback), Answer::Proofs { found, .. }) if found.is_empty() => {
+                Next::RolledBack
+            }
+            (Step::ReadProofs(Goal::Rollback), Answer::Proofs { .. }) => Next::Mismatch,
+            (Step::Promise(xid), Answer::Done) => Next::Committed(xid),
+            (step, answer) => unreachable!("the driver answered {step:?} with {answer:?}"),
+        }
+    }
+
+    fn missing(&self, found: &[BranchId]) -> Vec<BranchId> {
+        let missing = self.branches.iter().filter(|branch| !found.contains(branch));
+        missing.cloned().collect()
+    }
+
+    fn vote(&self, found: &[BranchId], may_finish: bool) -> Vote {
+        if !self.missing(found).is_empty() {
+            let detail = "a branch is not prepared in the agent's database";
+            Vote::No(NoReason::new("BRANCH_NOT_PREPARED", detail))
+        } else if !may_finish {
+            let detail = "the agent's login may not finish a branch that this role prepared";
+            Vote::No(NoReason::new("BRANCH_NOT_ALLOWED", detail))
+        } else {
+            Vote::Yes
+        }
+    }
+
+    fn proven(&self, xid: Xid, found: &[BranchId], marks: Marks) -> Next {
+        let missing = self.missing(found);
+        // The mark is the stored one, not this agent's: another agent may have deleted the proofs.
+        if !missing.is_empty() && !xid.is_below(marks.low_water) {
+            Next::Lost(xid, missing)
+        } else if xid.is_below(marks.promised) {
+            Next::Committed(xid)
+        } else {
+            Next::Now(Step::Promise(xid))
+        }
+    }
+}

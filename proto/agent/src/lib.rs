@@ -1,0 +1,27 @@
+//! The database agent as a pure state machine (protocol.md, section 15).
+//!
+//! An application runs SQL on its own connection, writes a *proof* row in the same transaction, and prepares it. The agent
+//! of that database votes for such branches, finishes them, and sweeps up those that nobody finished.
+//!
+//! The machine stores nothing. Everything that it needs after a restart is in the database or in the coordinator's log,
+//! and it acts only on facts that cannot change any more. So several agents and the application may work on one branch at
+//! the same time, and a request may reach the database long after its agent has died.
+//!
+//! The driver owns the clock, the SQL and the session. No server has such a driver yet.
+
+#![no_std]
+
+extern crate alloc;
+
+mod branch;
+mod event;
+mod job;
+mod machine;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+pub use branch::{BranchId, Marks};
+pub use event::{Answer, Effect, Event, Finding, Request, Task};
+pub use machine::{Agent, Limits};
+pub use verdict::{Undecided, Verdict};

@@ -1,0 +1,293 @@
+//! Starts the agent's jobs, and acts on their results.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use covenant_rules::{Floor, Lineage, NoReason, ToCoordinator, TransactionId, UnixMillis, Vote, Xid};
+
+use crate::branch::BranchId;
+use crate::event::{Answer, Effect, Event, Finding, Request, Task};
+use crate::job::{Goal, Job, Next, Step};
+use crate::verdict::Undecided;
+
+/// The limits of an agent. Work beyond them is refused, or left to a later sweep.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Limits {
+    /// The most jobs at a time. Sweeps may use half of them, so that a backlog does not stop new transactions.
+    pub max_jobs: usize,
+    /// The most entries in each of its lists: votes, proofs to delete, and findings.
+    pub max_remembered: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_jobs: 20_000,
+            max_remembered: 100_000,
+        }
+    }
+}
+
+/// The agent of one database. A new one is also a restarted one.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Agent {
+    limits: Limits,
+    /// The log of the last session. There is none before the first.
+    log: Option<Lineage>,
+    former: Vec<Lineage>,
+    /// The highest low-water mark that this log has sent.
+    low_water: Floor,
+    jobs: BTreeMap<Task, Job>,
+    /// The branches of undecided attempts. This only lets an abort be carried out before the sweep.
+    asked_to_vote: BTreeMap<Xid, Vec<BranchId>>,
+    /// Proofs that can be deleted once the low-water mark has passed their attempt.
+    proven: BTreeMap<BranchId, Xid>,
+    findings: BTreeMap<BranchId, Finding>,
+    is_scanning: bool,
+    /// The proofs that are being deleted.
+    deleting: Vec<BranchId>,
+    effects: Vec<Effect>,
+}
+
+impl Agent {
+    /// Creates an agent that has no session yet.
+    #[must_use]
+    pub fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            ..Self::default()
+        }
+    }
+
+    /// Takes one event, and returns what to do.
+    ///
+    /// # Panics
+    /// If the driver answers a request that was not made, or with the wrong kind of answer.
+    pub fn step(&mut self, event: Event) -> Vec<Effect> {
+        match event {
+            Event::Welcome { log, former } => self.welcome(log, former),
+            Event::Prepare {
+                xid,
+                transaction_id,
+                branches,
+            } => self.prepare(xid, &transaction_id, branches),
+            Event::Commit { xid, branches } => {
+                self.asked_to_vote.remove(&xid);
+                if let Some(branches) = branches.filter(|branches| !branches.is_empty()) {
+                    self.start(Task::Commit(xid), branches, Step::Finish(Goal::Commit(xid)));
+                }
+            }
+            // A5: the message is about one attempt, and its record may not be durable. It is only a reason to ask.
+            Event::Abort(xid) => self.look_up_branches_of(xid),
+            Event::Forget(xid) => self.send(ToCoordinator::ForgetAck(xid)),
+            Event::LowWater(mark) => self.low_water = self.low_water.max(mark),
+            Event::Dropped(branch) if self.log == Some(branch.log) => {
+                self.settle(branch, Step::Finish(Goal::Rollback))
+            }
+            Event::Dropped(_) => {}
+            Event::Sweep(now) => self.sweep(now),
+            Event::Retry => self.retry(),
+            Event::Answer(Task::Scan, answer) => self.scanned(answer),
+            Event::Answer(Task::CleanUp, answer) => {
+                for branch in core::mem::take(&mut self.deleting) {
+                    if answer == Answer::Done {
+                        self.proven.remove(&branch);
+                    }
+                }
+            }
+            Event::Answer(task, answer) => self.advance(task, answer),
+        }
+        core::mem::take(&mut self.effects)
+    }
+
+    /// The branches that need an operator.
+    #[must_use]
+    pub fn findings(&self) -> &BTreeMap<BranchId, Finding> {
+        &self.findings
+    }
+
+    /// Whether a job waits for [`Event::Retry`].
+    #[must_use]
+    pub fn wants_retry(&self) -> bool {
+        self.jobs.values().any(|job| job.is_paused)
+    }
+
+    fn welcome(&mut self, log: Lineage, former: Vec<Lineage>) {
+        if self.log.replace(log) != Some(log) {
+            self.low_water = Floor::default();
+        }
+        self.former = former;
+        // ABORT is not repeated on a new session.
+        self.asked_to_vote.clear();
+    }
+
+    fn prepare(&mut self, xid: Xid, id: &TransactionId, branches: Vec<BranchId>) {
+        let fits = |branch: &BranchId| branch.log == xid.lineage && branch.transaction_id == *id;
+        if branches.is_empty() || !branches.iter().all(fits) {
+            let detail = "the branches were not prepared for this transaction and this coordinator";
+            return self.vote(xid, Vote::No(NoReason::new("BRANCH_MISMATCH", detail)));
+        }
+        if self.jobs.len() >= self.limits.max_jobs && !self.jobs.contains_key(&Task::Vote(xid)) {
+            let detail = "the agent has reached max_jobs";
+            return self.vote(xid, Vote::No(NoReason::new("RESOURCE_EXHAUSTED", detail)));
+        }
+        if self.asked_to_vote.len() < self.limits.max_remembered {
+            self.asked_to_vote.insert(xid, branches.clone());
+        }
+        self.start(Task::Vote(xid), branches, Step::Verify);
+    }
+
+    fn vote(&mut self, xid: Xid, vote: Vote) {
+        let is_yes = vote == Vote::Yes;
+        self.send(ToCoordinator::Vote(xid, vote));
+        // A participant that votes NO is sent no ABORT, but some of its branches may be prepared.
+        if !is_yes {
+            self.look_up_branches_of(xid);
+        }
+    }
+
+    fn look_up_branches_of(&mut self, xid: Xid) {
+        for branch in self.asked_to_vote.remove(&xid).unwrap_or_default() {
+            self.settle(branch, Step::LookUp);
+        }
+    }
+
+    fn sweep(&mut self, now: UnixMillis) {
+        let Some(log) = self.log else { return };
+        if !core::mem::replace(&mut self.is_scanning, true) {
+            self.effects.push(Effect::Request(Task::Scan, Request::Scan(now)));
+        }
+        if self.deleting.is_empty() {
+            let passed = self
+                .proven
+                .iter()
+                .filter(|(_, xid)| xid.lineage == log && xid.is_below(self.low_water));
+            self.deleting = passed.map(|(branch, _)| branch.clone()).collect();
+            if !self.deleting.is_empty() {
+                let request = Request::DeleteProofs(log, self.low_water, self.deleting.clone());
+                self.effects.push(Effect::Request(Task::CleanUp, request));
+            }
+        }
+    }
+
+    fn scanned(&mut self, answer: Answer) {
+        self.is_scanning = false;
+        let Answer::Scanned { prepared, committed } = answer else {
+            return assert_eq!(
+                answer,
+                Answer::Failed,
+                "the driver gave the wrong answer to a scan"
+            );
+        };
+        // A proven branch may be prepared again after a failover, so only its proof is skipped.
+        let unexplained = committed
+            .into_iter()
+            .filter(|branch| !self.proven.contains_key(branch));
+        let mut found: Vec<BranchId> = prepared.into_iter().chain(unexplained).collect();
+        found.sort_unstable();
+        self.findings
+            .retain(|branch, _| found.binary_search(branch).is_ok());
+        // New branches come first, so that those which wait for an operator cannot use up all jobs.
+        found.sort_by_key(|branch| self.findings.contains_key(branch));
+        for branch in found {
+            if self.log == Some(branch.log) {
+                self.settle(branch, Step::Fence);
+            } else if self.former.contains(&branch.log) {
+                self.settle(branch, Step::LookUp);
+            } else {
+                self.find(branch, Finding::Foreign);
+            }
+        }
+    }
+
+    fn settle(&mut self, branch: BranchId, step: Step) {
+        if self.jobs.len() < self.limits.max_jobs.div_ceil(2) {
+            self.start(Task::Settle(branch.clone()), Vec::from([branch]), step);
+        }
+    }
+
+    /// A repeated task joins the job that is under way.
+    fn start(&mut self, task: Task, branches: Vec<BranchId>, step: Step) {
+        if self.jobs.len() < self.limits.max_jobs && !self.jobs.contains_key(&task) {
+            let is_paused = false;
+            self.run(
+                task,
+                Job {
+                    branches,
+                    step,
+                    is_paused,
+                },
+            );
+        }
+    }
+
+    fn run(&mut self, task: Task, job: Job) {
+        if !job.is_paused {
+            self.effects.push(Effect::Request(task.clone(), job.request()));
+        }
+        self.jobs.insert(task, job);
+    }
+
+    fn retry(&mut self) {
+        for (task, job) in &mut self.jobs {
+            if core::mem::take(&mut job.is_paused) {
+                self.effects.push(Effect::Request(task.clone(), job.request()));
+            }
+        }
+    }
+
+    fn advance(&mut self, task: Task, answer: Answer) {
+        let Some(job) = self.jobs.remove(&task).filter(|job| !job.is_paused) else {
+            unreachable!("the driver answered {task:?}, which has no request under way");
+        };
+        match (job.next(answer), task) {
+            (Next::Now(step), task) => self.run(task, Job { step, ..job }),
+            (Next::AfterPause(step), task) => {
+                let is_paused = true;
+                self.run(
+                    task,
+                    Job {
+                        step,
+                        is_paused,
+                        ..job
+                    },
+                );
+            }
+            (Next::Voted(vote), Task::Vote(xid)) => self.vote(xid, vote),
+            (Next::Committed(xid), task) => {
+                for branch in job.branches {
+                    self.findings.remove(&branch);
+                    if self.proven.len() < self.limits.max_remembered {
+                        self.proven.insert(branch, xid);
+                    }
+                }
+                if task == Task::Commit(xid) {
+                    self.send(ToCoordinator::Ack(xid));
+                }
+            }
+            (Next::Lost(xid, _), Task::Commit(_)) => self.send(ToCoordinator::LostState(xid)),
+            (Next::Lost(_, missing), _) => self.effects.extend(missing.into_iter().map(Effect::Lost)),
+            (Next::RolledBack, Task::Settle(branch)) => drop(self.findings.remove(&branch)),
+            (Next::Mismatch, Task::Settle(branch)) => self.find(branch, Finding::Mismatch),
+            // The application may still commit this id, and the sweep will fence it if it does not.
+            (Next::Undecided(Undecided::NotFound), Task::Settle(branch)) if self.log == Some(branch.log) => {}
+            (Next::Undecided(why), Task::Settle(branch)) => self.find(branch, Finding::Undecided(why)),
+            (Next::Voted(_) | Next::RolledBack | Next::Mismatch | Next::Undecided(_), task) => {
+                unreachable!("{task:?} cannot end at {:?}", job.step)
+            }
+        }
+    }
+
+    fn find(&mut self, branch: BranchId, finding: Finding) {
+        match self.findings.get(&branch) {
+            // A mismatch stays true when the outcome that showed it expires.
+            Some(Finding::Mismatch) => {}
+            None if self.findings.len() >= self.limits.max_remembered => {}
+            _ => drop(self.findings.insert(branch, finding)),
+        }
+    }
+
+    fn send(&mut self, message: ToCoordinator) {
+        self.effects.push(Effect::Send(message));
+    }
+}

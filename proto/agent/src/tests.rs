@@ -1,0 +1,226 @@
+//! Tests the rules and limits that `tests/agent-sim` does not reach.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use covenant_rules::coordinator::{BranchView, State, View};
+use covenant_rules::{
+    BranchState, Decision, Incarnation, Lineage, Name, Noted, OutcomeKind, ToCoordinator, TransactionId,
+    UnknownCause, Vote, Xid,
+};
+
+use crate::{Agent, Answer, BranchId, Effect, Event, Finding, Limits, Request, Task, Undecided, Verdict};
+
+const LOG: Lineage = Lineage(1);
+const FORMER: Lineage = Lineage(2);
+
+fn xid(seq: u64) -> Xid {
+    let incarnation = Incarnation { counter: 1, bits: 0 };
+    Xid {
+        lineage: LOG,
+        incarnation,
+        seq,
+    }
+}
+
+fn id(text: &str) -> TransactionId {
+    TransactionId::new(text).unwrap()
+}
+
+fn branch(number: u64) -> BranchId {
+    BranchId {
+        log: LOG,
+        transaction_id: id("T"),
+        created: 0,
+        deadline: 1,
+        number,
+    }
+}
+
+fn agent(max_jobs: usize) -> Agent {
+    let mut agent = Agent::new(Limits {
+        max_jobs,
+        ..Limits::default()
+    });
+    assert_eq!(
+        agent.step(Event::Welcome {
+            log: LOG,
+            former: vec![FORMER]
+        }),
+        []
+    );
+    agent
+}
+
+fn prepare(seq: u64, branches: Vec<BranchId>) -> Event {
+    Event::Prepare {
+        xid: xid(seq),
+        transaction_id: id("T"),
+        branches,
+    }
+}
+
+fn refusal(effects: &[Effect]) -> &str {
+    match &effects[0] {
+        Effect::Send(ToCoordinator::Vote(_, Vote::No(reason))) => &reason.code,
+        other => panic!("{other:?} is no refusal"),
+    }
+}
+
+/// Sweeps a database with these prepared branches, and returns the calls to the coordinator.
+fn sweep(agent: &mut Agent, prepared: Vec<BranchId>) -> Vec<Request> {
+    assert_eq!(
+        agent.step(Event::Sweep(9)),
+        [Effect::Request(Task::Scan, Request::Scan(9))]
+    );
+    let effects = agent.step(Event::Answer(
+        Task::Scan,
+        Answer::Scanned {
+            prepared,
+            committed: vec![],
+        },
+    ));
+    let request = |effect| match effect {
+        Effect::Request(_, request) => request,
+        other => panic!("{other:?} is no request"),
+    };
+    effects.into_iter().map(request).collect()
+}
+
+#[test]
+fn a1_branches_of_another_transaction_or_log_are_refused_and_not_touched() {
+    let other_id = BranchId {
+        transaction_id: id("U"),
+        ..branch(1)
+    };
+    let other_log = BranchId {
+        log: FORMER,
+        ..branch(1)
+    };
+    for branches in [vec![], vec![branch(0), other_id], vec![other_log]] {
+        let effects = agent(9).step(prepare(1, branches));
+        assert_eq!((refusal(&effects), effects.len()), ("BRANCH_MISMATCH", 1));
+    }
+}
+
+#[test]
+fn a1_a5_one_missing_branch_or_right_is_a_no_after_which_the_outcome_is_looked_up() {
+    let both = vec![branch(0), branch(1)];
+    for (found, may_finish, code) in [
+        (vec![branch(0)], true, "BRANCH_NOT_PREPARED"),
+        (both.clone(), false, "BRANCH_NOT_ALLOWED"),
+    ] {
+        let mut agent = agent(9);
+        agent.step(prepare(1, both.clone()));
+        let effects = agent.step(Event::Answer(
+            Task::Vote(xid(1)),
+            Answer::Prepared { found, may_finish },
+        ));
+        assert_eq!(refusal(&effects), code);
+        let look_up = |number| Effect::Request(Task::Settle(branch(number)), Request::LookUp(branch(number)));
+        assert_eq!(effects[1..], [look_up(0), look_up(1)]);
+    }
+}
+
+#[test]
+fn a2_a_commit_without_a_list_is_neither_carried_out_nor_acknowledged() {
+    for branches in [None, Some(vec![])] {
+        assert_eq!(
+            agent(9).step(Event::Commit {
+                xid: xid(1),
+                branches
+            }),
+            []
+        );
+    }
+}
+
+#[test]
+fn a6_a7_a8_a_commit_decides_a_branch_only_by_a_readable_list() {
+    let judge = |participant: Option<&str>, state, list: Option<Vec<BranchId>>| {
+        let of = |participant| BranchView {
+            participant: Name::new(participant).unwrap(),
+            state,
+            reason: None,
+            deliveries: 0,
+            lineage: None,
+            heuristic: None,
+            damage: None,
+            operation: Noted(Some([].into())),
+        };
+        let view = View {
+            xid: Some(xid(1)),
+            outcome: OutcomeKind::Committed,
+            unknown: None,
+            state: Some(State::Committed),
+            branches: participant.map(of).into_iter().collect(),
+            ..View::unknown(id("T"), UnknownCause::Suspect, 0)
+        };
+        Verdict::of(&branch(0), &view, &Name::new("orders").unwrap(), |_| list)
+    };
+    let (done, list) = (BranchState::Committed, |number| Some(vec![branch(number)]));
+    assert_eq!(judge(Some("orders"), done, list(0)), Verdict::Commit(xid(1)));
+    assert_eq!(judge(Some("orders"), done, list(1)), Verdict::Rollback);
+    assert_eq!(judge(Some("stock"), done, list(0)), Verdict::Rollback);
+    assert_eq!(
+        judge(Some("orders"), done, None),
+        Verdict::Undecided(Undecided::NoList)
+    );
+    assert_eq!(judge(None, done, None), Verdict::Undecided(Undecided::NoList));
+    assert_eq!(
+        judge(Some("orders"), BranchState::Forgotten, list(0)),
+        Verdict::Undecided(Undecided::Forgotten)
+    );
+}
+
+#[test]
+fn a9_only_this_logs_branches_are_fenced() {
+    let (former, foreign) = (
+        BranchId {
+            log: FORMER,
+            ..branch(1)
+        },
+        BranchId {
+            log: Lineage(3),
+            ..branch(2)
+        },
+    );
+    let mut agent = agent(9);
+    let calls = sweep(&mut agent, vec![branch(0), former.clone(), foreign.clone()]);
+    assert_eq!(calls, [Request::Fence(branch(0)), Request::LookUp(former)]);
+    assert_eq!(agent.findings(), &[(foreign, Finding::Foreign)].into());
+    assert_eq!(sweep(&mut agent, vec![]), []);
+    assert!(agent.findings().is_empty());
+}
+
+#[test]
+fn a11_only_a_branch_of_this_log_can_be_dropped() {
+    let rollback = Effect::Request(
+        Task::Settle(branch(0)),
+        Request::Finish(Decision::Abort, vec![branch(0)]),
+    );
+    assert_eq!(agent(9).step(Event::Dropped(branch(0))), [rollback]);
+    assert_eq!(
+        agent(9).step(Event::Dropped(BranchId {
+            log: FORMER,
+            ..branch(0)
+        })),
+        []
+    );
+}
+
+#[test]
+fn a_sweep_leaves_room_for_votes_and_undecided_branches_do_not_starve_new_ones() {
+    let mut agent = agent(2);
+    let both = vec![branch(0), branch(1)];
+    assert_eq!(sweep(&mut agent, both.clone()), [Request::Fence(branch(0))]);
+    let unknown = Answer::Verdict(Verdict::Undecided(Undecided::Unknown));
+    assert_eq!(agent.step(Event::Answer(Task::Settle(branch(0)), unknown)), []);
+    assert_eq!(sweep(&mut agent, both), [Request::Fence(branch(1))]);
+    let verify = Effect::Request(Task::Vote(xid(1)), Request::ListPrepared(vec![branch(5)]));
+    assert_eq!(agent.step(prepare(1, vec![branch(5)])), [verify]);
+    assert_eq!(
+        refusal(&agent.step(prepare(2, vec![branch(6)]))),
+        "RESOURCE_EXHAUSTED"
+    );
+}

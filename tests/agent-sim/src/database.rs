@@ -1,0 +1,94 @@
+//! Simulates a database with prepared transactions, including the ways in which real ones lose them.
+
+use std::collections::BTreeMap;
+
+use covenant_agent::{BranchId, Marks};
+use covenant_rules::{Decision, Lineage};
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum State {
+    Prepared,
+    /// MariaDB answered OK to a commit that did nothing. The branch is not listed until the server restarts.
+    Hidden,
+    Committed,
+    RolledBack,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Branch {
+    pub(crate) state: State,
+    pub(crate) has_proof: bool,
+    /// Whether it has ever been committed. A failover can make it prepared again.
+    pub(crate) was_committed: bool,
+    /// Whether an administrator finished it.
+    pub(crate) is_manual: bool,
+    /// Whether the database has ever hidden it, or taken back its commit.
+    pub(crate) was_disturbed: bool,
+}
+
+/// Only branches that were prepared are here.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Database {
+    pub(crate) branches: BTreeMap<BranchId, Branch>,
+    pub(crate) marks: BTreeMap<Lineage, Marks>,
+    /// The last start of the agent, for each installation.
+    pub(crate) incarnations: [u64; 2],
+}
+
+impl Database {
+    pub(crate) fn prepare(&mut self, id: BranchId) {
+        let branch = Branch {
+            state: State::Prepared,
+            has_proof: false,
+            was_committed: false,
+            is_manual: false,
+            was_disturbed: false,
+        };
+        self.branches.insert(id, branch);
+    }
+
+    /// Returns the branch if this call finished it.
+    pub(crate) fn finish(&mut self, id: &BranchId, decision: Decision) -> Option<&mut Branch> {
+        let branch = self
+            .branches
+            .get_mut(id)
+            .filter(|one| one.state == State::Prepared)?;
+        branch.has_proof = decision == Decision::Commit;
+        branch.was_committed |= branch.has_proof;
+        branch.state = if branch.has_proof {
+            State::Committed
+        } else {
+            State::RolledBack
+        };
+        Some(branch)
+    }
+
+    pub(crate) fn disturb(&mut self, id: &BranchId, state: State) {
+        if let Some(branch) = self.branches.get_mut(id) {
+            (branch.state, branch.has_proof, branch.was_disturbed) = (state, false, true);
+        }
+    }
+
+    pub(crate) fn restart(&mut self) {
+        for branch in self
+            .branches
+            .values_mut()
+            .filter(|one| one.state == State::Hidden)
+        {
+            branch.state = State::Prepared;
+        }
+    }
+
+    pub(crate) fn prepared(&self) -> Vec<BranchId> {
+        self.those(|branch| branch.state == State::Prepared)
+    }
+
+    pub(crate) fn proofs(&self) -> Vec<BranchId> {
+        self.those(|branch| branch.has_proof)
+    }
+
+    pub(crate) fn those(&self, is: impl Fn(&Branch) -> bool) -> Vec<BranchId> {
+        let found = self.branches.iter().filter(|(_, branch)| is(branch));
+        found.map(|(id, _)| id.clone()).collect()
+    }
+}

@@ -1,0 +1,407 @@
+//! Carries out the effects of the coordinators' and the agents' machines, as their drivers would. The planted bugs are here.
+
+use covenant_agent::{Answer, BranchId, Effect, Event, Request, Task, Undecided, Verdict};
+use covenant_rules::coordinator::{self, JoinRefusal, Reply, View};
+use covenant_rules::{
+    AbortReason, Decision, Hello, Incarnation, Lineage, Lsn, OutcomeKind, Record, Seen, ToCoordinator,
+    ToParticipant,
+};
+
+use crate::database::State;
+use crate::world::{Caller, Checked, Phase, Plant, World, name, read_list};
+
+/// Request ids below this belong to applications.
+const IDS_PER_CALLER: u64 = 1_000;
+
+impl World {
+    fn session(&self, agent: usize) -> u64 {
+        agent as u64 * IDS_PER_CALLER + self.agents[agent].connection
+    }
+
+    /// The agent that still has this session.
+    fn agent_of(&self, session: u64) -> Option<usize> {
+        let agent = (0..self.agents.len()).find(|agent| self.session(*agent) == session)?;
+        self.agents[agent].is_connected.then_some(agent)
+    }
+
+    pub(crate) fn connect(&mut self, agent: usize) -> Checked {
+        let process = &mut self.agents[agent];
+        process.connection += 1;
+        (process.is_connected, process.low_water) = (true, covenant_rules::Floor::default());
+        let marks = self.databases[process.database].marks.iter();
+        let positions = marks.map(|(lineage, marks)| Seen {
+            lineage: *lineage,
+            position: 0,
+            promised: marks.promised.max(marks.low_water),
+        });
+        let hello = Hello {
+            name: name(process.database),
+            lineage: Lineage(100 + process.database as u128),
+            incarnation: Incarnation {
+                counter: process.incarnation,
+                bits: 0,
+            },
+            connection: process.connection,
+            positions: positions.collect(),
+        };
+        let (server, session) = (process.server, self.session(agent));
+        self.coordinate(server, coordinator::Event::Joined { session, hello })
+    }
+
+    /// Ends the session. The agent still reads what has reached it.
+    pub(crate) fn disconnect(&mut self, agent: usize) -> Checked {
+        let process = &mut self.agents[agent];
+        process.is_connected = false;
+        process.outbox.clear();
+        self.coordinate(
+            self.agents[agent].server,
+            coordinator::Event::Left(self.session(agent)),
+        )
+    }
+
+    pub(crate) fn deliver_to_coordinator(&mut self, agent: usize) -> Checked {
+        let (server, session) = (self.agents[agent].server, self.session(agent));
+        let message = self.agents[agent]
+            .outbox
+            .pop_front()
+            .ok_or("no message to deliver")?;
+        let wanted = self.servers[server].machine.wants_archive(&message);
+        let known = wanted.and_then(|xid| self.servers[server].archive.get(&xid).cloned());
+        self.coordinate(
+            server,
+            coordinator::Event::Message {
+                session,
+                message,
+                known,
+            },
+        )
+    }
+
+    pub(crate) fn force(&mut self, server: usize) -> Checked {
+        self.write_to_disk(server)?;
+        let lsn = self.servers[server].durable as Lsn;
+        self.coordinate(server, coordinator::Event::Durable(lsn))
+    }
+
+    /// Makes the next record durable, without telling the machine.
+    pub(crate) fn write_to_disk(&mut self, server: usize) -> Checked {
+        let disk = &mut self.servers[server];
+        disk.durable += 1;
+        if let Record::Commit(outcome) = disk.log[disk.durable - 1].clone() {
+            for (database, branch) in outcome.branches.iter().enumerate() {
+                let list = branch.operation.0.as_deref().and_then(read_list);
+                for id in list.ok_or("a COMMIT has no list")? {
+                    let branch = self.databases[database].branches.get(&id);
+                    let branch = branch.ok_or("a COMMIT names a branch that was never prepared")?;
+                    if branch.state == State::RolledBack && !branch.is_manual {
+                        return Err("a COMMIT names a branch that was rolled back");
+                    }
+                    self.decided.insert(id);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn coordinate(&mut self, server: usize, event: coordinator::Event) -> Checked {
+        for effect in self.servers[server].step(self.now, event) {
+            match effect {
+                coordinator::Effect::Send { session, message } => {
+                    if let Some(agent) = self.agent_of(session) {
+                        let event = self.translate(agent, message);
+                        self.agents[agent].inbox.extend(event);
+                    }
+                }
+                coordinator::Effect::Welcome(session) => {
+                    let agent = self.agent_of(session).ok_or("an unknown session was welcomed")?;
+                    let (log, former) = (
+                        self.servers[server].machine.lineage(),
+                        self.servers[server].former(),
+                    );
+                    self.agents[agent].inbox.push_back(Event::Welcome { log, former });
+                }
+                coordinator::Effect::RefuseJoin(_, JoinRefusal::RolledBack) => {
+                    return Err("an intact database was refused as an old copy");
+                }
+                coordinator::Effect::RefuseJoin(session, _) | coordinator::Effect::Replaced(session) => {
+                    if let Some(agent) = self.agent_of(session) {
+                        self.agents[agent].is_connected = false;
+                        self.agents[agent].outbox.clear();
+                    }
+                }
+                coordinator::Effect::Reply { request, reply } => self.reply(request, reply)?,
+                _ => {}
+            }
+        }
+        for process in self
+            .agents
+            .iter_mut()
+            .filter(|one| one.server == server && one.is_connected)
+        {
+            let mark = self.servers[server].machine.floor(&name(process.database));
+            if std::mem::replace(&mut process.low_water, mark) != mark {
+                process.inbox.push_back(Event::LowWater(mark));
+            }
+        }
+        Ok(())
+    }
+
+    fn translate(&self, agent: usize, message: ToParticipant) -> Option<Event> {
+        let process = &self.agents[agent];
+        Some(match message {
+            ToParticipant::Prepare {
+                xid,
+                transaction_id,
+                operation,
+                ..
+            } => {
+                let branches = read_list(&operation)?;
+                Event::Prepare {
+                    xid,
+                    transaction_id,
+                    branches,
+                }
+            }
+            ToParticipant::Commit(xid) => {
+                let outcome = self.servers[process.server].commit_of(xid)?;
+                let branches = outcome.branches[process.database]
+                    .operation
+                    .0
+                    .as_deref()
+                    .and_then(read_list);
+                Event::Commit { xid, branches }
+            }
+            ToParticipant::Abort(xid) => Event::Abort(xid),
+            ToParticipant::Forget(xid) => Event::Forget(xid),
+            ToParticipant::Pending(_) | ToParticipant::Unknown(_) | ToParticipant::ReportRecorded(_) => {
+                return None;
+            }
+        })
+    }
+
+    fn reply(&mut self, request: u64, reply: Reply) -> Checked {
+        let view = match reply {
+            Reply::Transaction(view) => Some(*view),
+            _ => None,
+        };
+        match self.calls.remove(&request) {
+            Some(caller) => self.answer(caller, view),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends a call. Without a view it was refused, or its answer was lost.
+    pub(crate) fn answer(&mut self, caller: Caller, view: Option<View>) -> Checked {
+        match caller {
+            Caller::Application(at) => {
+                let log = self.applications[at].named[0].log;
+                // The answer of another log says nothing about what this log may have decided.
+                let view = view.filter(|view| view.xid.is_some_and(|xid| xid.lineage == log));
+                self.applications[at].phase = match view.map(|view| view.outcome) {
+                    Some(OutcomeKind::Committed) => Phase::Told(Decision::Commit),
+                    Some(OutcomeKind::Aborted) => Phase::Told(Decision::Abort),
+                    _ if self.has(Plant::RollbackUnanswered) => Phase::Told(Decision::Abort),
+                    _ => Phase::Unanswered,
+                };
+                Ok(())
+            }
+            Caller::Agent(agent, branch) => {
+                let verdict = view.map(|view| self.verdict(agent, &branch, view));
+                let answer = verdict.map_or(Answer::Failed, Answer::Verdict);
+                self.act(agent, Event::Answer(Task::Settle(branch), answer))
+            }
+        }
+    }
+
+    fn verdict(&self, agent: usize, branch: &BranchId, view: View) -> Verdict {
+        let verdict = Verdict::of(branch, &view, &name(self.agents[agent].database), read_list);
+        match (self.setup.plant, verdict, view.xid) {
+            (Some(Plant::CommitWholeId), _, Some(xid)) if view.outcome == OutcomeKind::Committed => {
+                Verdict::Commit(xid)
+            }
+            (Some(Plant::NoFence), Verdict::Undecided(Undecided::NotFound), _)
+            | (Some(Plant::UnknownAborts), Verdict::Undecided(Undecided::Unknown), _)
+            | (Some(Plant::ExpiredAborts), Verdict::Undecided(Undecided::Expired), _) => Verdict::Rollback,
+            (Some(Plant::IgnoreLineage), ..) if view.outcome == OutcomeKind::Aborted => Verdict::Rollback,
+            _ => verdict,
+        }
+    }
+
+    pub(crate) fn act(&mut self, agent: usize, mut event: Event) -> Checked {
+        if let (Event::Welcome { former, .. }, true) = (&mut event, self.has(Plant::IgnoreLineage)) {
+            former.push(Lineage(1));
+        }
+        let trusts_abort = self.has(Plant::TrustAbort) && matches!(event, Event::Abort(_));
+        for effect in self.agents[agent].machine.step(event) {
+            match effect {
+                Effect::Send(message) => {
+                    self.check_message(agent, &message)?;
+                    if self.agents[agent].is_connected {
+                        self.agents[agent].outbox.push_back(message);
+                    }
+                }
+                Effect::Request(task, _) if trusts_abort => {
+                    self.act(agent, Event::Answer(task, Answer::Verdict(Verdict::Rollback)))?;
+                }
+                Effect::Request(task, request) => {
+                    if self.agents[agent].requests.insert(task, request).is_some() {
+                        return Err("a task has two requests under way");
+                    }
+                }
+                Effect::Lost(branch) => self.check_loss(self.agents[agent].database, &[branch])?,
+            }
+        }
+        Ok(())
+    }
+
+    fn check_message(&mut self, agent: usize, message: &ToCoordinator) -> Checked {
+        let (ToCoordinator::Ack(xid) | ToCoordinator::LostState(xid)) = message else {
+            return Ok(());
+        };
+        let (server, database) = (self.agents[agent].server, self.agents[agent].database);
+        // The coordinator may have been replaced since it sent COMMIT.
+        let Some(outcome) = self.servers[server].commit_of(*xid) else {
+            return Ok(());
+        };
+        let branch = self.applications.iter().map(|one| &one.named[database]);
+        let named = Vec::from_iter(
+            branch
+                .filter(|id| id.transaction_id == outcome.transaction_id)
+                .cloned(),
+        );
+        if let ToCoordinator::LostState(_) = message {
+            self.check_loss(database, &named)
+        } else if named
+            .iter()
+            .all(|id| self.databases[database].branches[id].was_committed)
+        {
+            Ok(())
+        } else {
+            Err("a commit was acknowledged that did not happen")
+        }
+    }
+
+    fn check_loss(&mut self, database: usize, branches: &[BranchId]) -> Checked {
+        self.see("loss reported");
+        let mut branches = branches.iter().map(|id| &self.databases[database].branches[id]);
+        let is_lost = branches.any(|one| one.was_disturbed || one.state == State::RolledBack);
+        is_lost
+            .then_some(())
+            .ok_or("an intact branch was reported as lost")
+    }
+
+    /// Lets a request reach the database or the coordinator.
+    pub(crate) fn perform(&mut self, agent: usize, task: Task, is_answered: bool) -> Checked {
+        let request = self.agents[agent]
+            .requests
+            .remove(&task)
+            .ok_or("no such request")?;
+        let answer = match request {
+            Request::LookUp(branch) => return self.call(agent, branch, self.has(Plant::IgnoreLineage)),
+            Request::Fence(branch) => return self.call(agent, branch, !self.has(Plant::NoFence)),
+            request => self.query(agent, &task, request)?,
+        };
+        self.act(
+            agent,
+            Event::Answer(task, if is_answered { answer } else { Answer::Failed }),
+        )
+    }
+
+    fn call(&mut self, agent: usize, branch: BranchId, is_fence: bool) -> Checked {
+        let server = self.agents[agent].server;
+        let request = (agent as u64 + 1) * IDS_PER_CALLER + branch.number;
+        let (transaction_id, created) = (branch.transaction_id.clone(), Some(branch.created));
+        let known = self.servers[server].known(&transaction_id);
+        self.calls.insert(request, Caller::Agent(agent, branch));
+        let by = AbortReason::Caller;
+        let event = if is_fence {
+            coordinator::Event::Abort {
+                request,
+                transaction_id,
+                created,
+                by,
+                known,
+            }
+        } else {
+            coordinator::Event::Get {
+                request,
+                transaction_id,
+                created,
+                known,
+            }
+        };
+        self.coordinate(server, event)
+    }
+
+    fn query(&mut self, agent: usize, task: &Task, request: Request) -> Checked<Answer> {
+        let (at, plant, is_current) = (
+            self.agents[agent].database,
+            self.setup.plant,
+            self.is_current(agent),
+        );
+        let database = &mut self.databases[at];
+        let among = |mut asked: Vec<BranchId>, all: Vec<BranchId>| {
+            asked.retain(|id| all.contains(id));
+            asked
+        };
+        Ok(match request {
+            Request::ListPrepared(asked) => {
+                let found = match (plant, task) {
+                    (Some(Plant::BlindYes), Task::Vote(_)) => asked,
+                    (Some(Plant::ProofFirst), Task::Commit(_)) => Vec::new(),
+                    _ => among(asked, database.prepared()),
+                };
+                Answer::Prepared {
+                    found,
+                    may_finish: true,
+                }
+            }
+            Request::Finish(decision, branches) => {
+                branches.iter().try_for_each(|id| self.finish(at, id, decision))?;
+                Answer::Done
+            }
+            Request::ReadProofs(log, asked) => {
+                let is_trusted = plant == Some(Plant::TrustOk) && matches!(task, Task::Commit(_));
+                let found = if is_trusted {
+                    asked
+                } else {
+                    among(asked, database.proofs())
+                };
+                Answer::Proofs {
+                    found,
+                    marks: database.marks.get(&log).copied().unwrap_or_default(),
+                }
+            }
+            Request::Promise(..) if !is_current => Answer::Failed,
+            Request::Promise(..) if plant == Some(Plant::NoPromise) => Answer::Done,
+            Request::Promise(log, mark) => {
+                let marks = database.marks.entry(log).or_default();
+                marks.promised = marks.promised.max(mark);
+                Answer::Done
+            }
+            Request::DeleteProofs(log, mark, branches) => {
+                if plant != Some(Plant::NoLowWater) {
+                    let marks = database.marks.entry(log).or_default();
+                    marks.low_water = marks.low_water.max(mark);
+                }
+                for (_, branch) in database
+                    .branches
+                    .iter_mut()
+                    .filter(|(id, _)| branches.contains(id))
+                {
+                    branch.has_proof = false;
+                }
+                self.see("proof deleted");
+                Answer::Done
+            }
+            Request::Scan(now) => {
+                let due = |all: Vec<BranchId>| all.into_iter().filter(|id| id.deadline < now).collect();
+                Answer::Scanned {
+                    prepared: due(database.prepared()),
+                    committed: due(database.proofs()),
+                }
+            }
+            Request::LookUp(_) | Request::Fence(_) => return Err("a call was sent to the database"),
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! Lets a world come to rest without further faults, and checks how every branch has ended.
+
+use covenant_agent::{BranchId, Finding};
+use covenant_rules::{Heuristic, Record};
+
+use crate::database::{Branch, State};
+use crate::moves::Move;
+use crate::world::{Checked, World, name};
+
+/// A branch needs one round to pass its deadline, one to be finished, and two for its proof to be deleted.
+const ROUNDS: usize = 5;
+const MAX_MOVES_PER_ROUND: usize = 10_000;
+
+impl World {
+    /// The applications and the replaced agents die. The databases restart, and the current agents must do the rest.
+    pub(crate) fn end(mut self) -> Checked<Self> {
+        for agent in 0..self.agents.len() {
+            if !self.is_current(agent) && self.agents[agent].is_connected {
+                self.disconnect(agent)?;
+            }
+        }
+        self.databases
+            .iter_mut()
+            .for_each(crate::database::Database::restart);
+        for _ in 0..ROUNDS {
+            self.make(Move::Wait)?;
+            self.drain()?;
+            for agent in 0..self.agents.len() {
+                if self.is_current(agent) {
+                    self.make(Move::Retry(agent))?;
+                    self.make(Move::Sweep(agent))?;
+                }
+            }
+            self.drain()?;
+        }
+        for (at, database) in self.databases.clone().into_iter().enumerate() {
+            for (id, branch) in &database.branches {
+                self.check_ending(at, id, branch)?;
+            }
+        }
+        Ok(self)
+    }
+
+    fn drain(&mut self) -> Checked {
+        for _ in 0..MAX_MOVES_PER_ROUND {
+            match self.progress().into_iter().next() {
+                Some(one) => self.make(one)?,
+                None => return Ok(()),
+            }
+        }
+        Err("the world does not come to rest")
+    }
+
+    fn check_ending(&mut self, database: usize, id: &BranchId, branch: &Branch) -> Checked {
+        let agent = self
+            .agents
+            .iter()
+            .rfind(|one| one.database == database && one.server == 0);
+        let finding = agent.and_then(|agent| agent.machine.findings().get(id).copied());
+        match finding {
+            Some(Finding::Mismatch) if !branch.is_manual || self.decided.contains(id) => {
+                return Err("a mismatch was reported that is none");
+            }
+            Some(Finding::Mismatch) => self.see("mismatch found"),
+            Some(_) if !self.has_forgotten => {
+                return Err("a branch needs an operator, although no log forgot anything");
+            }
+            Some(Finding::Foreign) => self.see("foreign branch shown"),
+            Some(Finding::Undecided(_)) => self.see("undecided branch shown"),
+            None => {}
+        }
+        let has_hazard = self.servers[0].log.iter().any(|record| {
+            matches!(record, Record::Heuristic { participant, what: Heuristic::Hazard, .. } if *participant == name(database))
+        });
+        match (branch.state, self.decided.contains(id)) {
+            (State::Prepared | State::Hidden, _) if finding.is_none() => {
+                Err("a branch stays prepared, and is not shown")
+            }
+            (State::Committed, false) if finding.is_none() => Err("a manual commit is not reported"),
+            // A log that lost the COMMIT cannot miss its branch.
+            (State::RolledBack, true) if !has_hazard && !self.has_forgotten => {
+                Err("a manual rollback is not reported")
+            }
+            // A hazard holds back the low-water mark, and a former log sends none.
+            (State::Committed, true) if branch.has_proof && !has_hazard && !self.has_forgotten => {
+                Err("a proof is never deleted")
+            }
+            (State::Committed, true) if branch.was_disturbed => {
+                self.see("committed again");
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}

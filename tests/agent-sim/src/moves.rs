@@ -1,0 +1,369 @@
+//! Lists what can happen next in a world, and makes it happen.
+
+use covenant_agent::{Answer, BranchId, Event, Request, Task};
+use covenant_rules::coordinator::{self, Execute, Order};
+use covenant_rules::{Decision, Fingerprint, Lineage, Operator, Trace, Wait};
+
+use crate::database::State;
+use crate::server::Server;
+use crate::world::{
+    Application, Caller, Checked, DEADLINE_MS, Phase, World, name, transaction_id, write_list,
+};
+
+/// Longer than a deadline, and than the longest pause before COMMIT is repeated.
+const WAIT_MS: u64 = 12_000;
+/// Longer than outcomes are retained.
+const EXPIRY_MS: u64 = 8 * 24 * 3_600_000;
+/// The request id of calls whose replies nobody reads.
+const UNREAD: u64 = u64::MAX;
+
+/// One step of the world. The numbers are those of an application, an agent, a database or a server.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Move {
+    /// An application runs its SQL and prepares a branch in each database.
+    Prepare,
+    Call(usize),
+    /// An application that knows the decision finishes its branches itself.
+    FinishOwn(usize),
+    Connect(usize),
+    ToAgent(usize),
+    ToCoordinator(usize),
+    Perform(usize, Task),
+    Retry(usize),
+    Force(usize),
+    ClearSuspect,
+    Sweep(usize),
+    Wait,
+    Fault(Fault),
+}
+
+/// A step that counts against the budget of faults.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Fault {
+    /// PREPARE TRANSACTION rolled back after a failed statement, and the application did not notice.
+    PrepareNothing,
+    /// A service prepared a branch, its receipt was lost, and the retried call prepared another.
+    PrepareTwice,
+    /// The same, but the receipt came and was dropped.
+    PrepareAndDrop,
+    /// An application dies before its commit call.
+    ApplicationDies(usize),
+    /// An application's commit call times out, while the coordinator goes on with it.
+    CallTimesOut(usize),
+    /// A copy of an application's commit call arrives late.
+    CallRepeats(usize),
+    /// A coordinator restarts, or a standby takes over. So many of the records that were not yet durable survive.
+    Restart(usize),
+    /// A second agent starts, and the first one continues.
+    SecondAgent(usize),
+    Disconnect(usize),
+    /// A request takes effect, but its answer is lost.
+    LoseAnswer(usize, Task),
+    /// A statement to finish a branch does nothing, because another session has the branch locked.
+    Busy(usize, Task),
+    /// MariaDB answers OK to a commit, and hides the branch instead.
+    Hide(usize, Task),
+    /// A database fails over to a replica in which a committed branch is still prepared.
+    Failover(usize, BranchId),
+    Administrator(usize, BranchId, Decision),
+    Backup,
+    Restore,
+    LoseLog,
+    Expire,
+}
+
+impl World {
+    /// The moves that a healthy system makes by itself.
+    pub(crate) fn progress(&self) -> Vec<Move> {
+        let mut moves = Vec::new();
+        let mut add = |is_possible: bool, one| moves.extend(is_possible.then_some(one));
+        for (at, process) in self.agents.iter().enumerate() {
+            add(!process.inbox.is_empty(), Move::ToAgent(at));
+            add(!process.outbox.is_empty(), Move::ToCoordinator(at));
+            let may_connect = !process.is_connected && process.inbox.is_empty() && self.is_current(at);
+            add(may_connect, Move::Connect(at));
+            process
+                .requests
+                .keys()
+                .for_each(|task| add(true, Move::Perform(at, task.clone())));
+        }
+        for (at, server) in self.servers.iter().enumerate() {
+            add(server.durable < server.log.len(), Move::Force(at));
+        }
+        let server = &self.servers[0];
+        add(
+            server.machine.is_suspect() && server.durable == server.log.len(),
+            Move::ClearSuspect,
+        );
+        moves
+    }
+
+    /// Every move that is possible, except faults.
+    pub(crate) fn moves(&self) -> Vec<Move> {
+        let mut moves = self.progress();
+        let mut add = |is_possible: bool, one| moves.extend(is_possible.then_some(one));
+        add(self.applications.len() < self.setup.transactions, Move::Prepare);
+        add(self.budget.waits > 0 && !self.applications.is_empty(), Move::Wait);
+        for (at, application) in self.applications.iter().enumerate() {
+            add(
+                matches!(application.phase, Phase::Working | Phase::Unanswered),
+                Move::Call(at),
+            );
+            add(matches!(application.phase, Phase::Told(_)), Move::FinishOwn(at));
+        }
+        for (at, process) in self.agents.iter().enumerate() {
+            add(process.machine.wants_retry(), Move::Retry(at));
+            add(
+                self.budget.sweeps > 0 && !self.applications.is_empty(),
+                Move::Sweep(at),
+            );
+        }
+        moves
+    }
+
+    pub(crate) fn faults(&self) -> Vec<Move> {
+        let mut faults = Vec::new();
+        if self.budget.faults == 0 {
+            return Vec::new();
+        }
+        if self.applications.len() < self.setup.transactions {
+            faults.extend([Fault::PrepareNothing, Fault::PrepareTwice, Fault::PrepareAndDrop]);
+        }
+        faults.extend([Fault::LoseLog, Fault::Expire]);
+        faults.extend((0..=self.servers[0].log.len() - self.servers[0].durable).map(Fault::Restart));
+        faults.push(if self.backup.is_some() {
+            Fault::Restore
+        } else {
+            Fault::Backup
+        });
+        for (at, application) in self.applications.iter().enumerate() {
+            faults.push(match application.phase {
+                Phase::Working => Fault::ApplicationDies(at),
+                Phase::Waiting => Fault::CallTimesOut(at),
+                Phase::Unanswered | Phase::Told(_) | Phase::Gone => Fault::CallRepeats(at),
+            });
+        }
+        for (at, process) in self.agents.iter().enumerate() {
+            faults.extend(process.is_connected.then_some(Fault::Disconnect(at)));
+            for (task, request) in &process.requests {
+                match request {
+                    Request::Finish(decision, _) => {
+                        faults.extend([Fault::Busy(at, task.clone()), Fault::LoseAnswer(at, task.clone())]);
+                        faults.extend((*decision == Decision::Commit).then(|| Fault::Hide(at, task.clone())));
+                    }
+                    Request::LookUp(_) | Request::Fence(_) => {}
+                    _ => faults.push(Fault::LoseAnswer(at, task.clone())),
+                }
+            }
+        }
+        for (at, database) in self.databases.iter().enumerate() {
+            faults.push(Fault::SecondAgent(at));
+            let committed = database.those(|branch| branch.has_proof && !branch.is_manual);
+            faults.extend(committed.into_iter().map(|id| Fault::Failover(at, id)));
+            // Nobody can notice if an administrator undoes a commit that was already acknowledged.
+            for id in database.those(|branch| branch.state == State::Prepared && !branch.was_committed) {
+                let decisions = [Decision::Commit, Decision::Abort];
+                faults.extend(decisions.map(|decision| Fault::Administrator(at, id.clone(), decision)));
+            }
+        }
+        faults.into_iter().map(Move::Fault).collect()
+    }
+
+    pub(crate) fn make(&mut self, one: Move) -> Checked {
+        match one {
+            Move::Prepare => self.prepare(None),
+            Move::Call(at) => self.commit_call(at),
+            Move::FinishOwn(at) => self.finish_own(at),
+            Move::Connect(at) => self.connect(at),
+            Move::ToAgent(at) => {
+                let event = self.agents[at].inbox.pop_front().ok_or("no message to deliver")?;
+                self.act(at, event)
+            }
+            Move::ToCoordinator(at) => self.deliver_to_coordinator(at),
+            Move::Perform(at, task) => self.perform(at, task, true),
+            Move::Retry(at) => self.act(at, Event::Retry),
+            Move::Force(at) => self.force(at),
+            Move::ClearSuspect => {
+                let by = Operator {
+                    who: "operator".into(),
+                    why: "".into(),
+                };
+                let (request, order) = (UNREAD, Order::ClearSuspect);
+                self.coordinate(0, coordinator::Event::Operate { request, order, by })
+            }
+            Move::Sweep(at) => {
+                self.budget.sweeps = self.budget.sweeps.saturating_sub(1);
+                self.act(at, Event::Sweep(self.now))
+            }
+            Move::Wait => {
+                self.budget.waits = self.budget.waits.saturating_sub(1);
+                self.wait(WAIT_MS)
+            }
+            Move::Fault(fault) => {
+                self.budget.faults -= 1;
+                self.inject(fault)
+            }
+        }
+    }
+
+    fn wait(&mut self, ms: u64) -> Checked {
+        self.now += ms;
+        (0..self.servers.len()).try_for_each(|server| self.coordinate(server, coordinator::Event::Tick))
+    }
+
+    fn prepare(&mut self, fault: Option<&Fault>) -> Checked {
+        let (at, log, created) = (
+            self.applications.len(),
+            self.servers[0].machine.lineage(),
+            self.now,
+        );
+        let branch = |number: usize| BranchId {
+            log,
+            transaction_id: transaction_id(at),
+            created,
+            deadline: created + DEADLINE_MS,
+            number: (at * 3 + number) as u64,
+        };
+        let named = Vec::from_iter((0..self.databases.len()).map(branch));
+        let skipped = usize::from(fault == Some(&Fault::PrepareNothing));
+        for (database, id) in self.databases.iter_mut().zip(&named).skip(skipped) {
+            database.prepare(id.clone());
+        }
+        self.applications.push(Application {
+            phase: Phase::Working,
+            named,
+        });
+        if matches!(fault, Some(Fault::PrepareTwice | Fault::PrepareAndDrop)) {
+            self.databases[0].prepare(branch(2));
+        }
+        if fault == Some(&Fault::PrepareAndDrop) {
+            self.act(0, Event::Dropped(branch(2)))?;
+        }
+        Ok(())
+    }
+
+    fn commit_call(&mut self, at: usize) -> Checked {
+        self.applications[at].phase = Phase::Waiting;
+        self.calls.insert(at as u64, Caller::Application(at));
+        self.execute(at, at as u64)
+    }
+
+    fn execute(&mut self, at: usize, request: u64) -> Checked {
+        let application = &self.applications[at];
+        let branches = application.named.iter().enumerate();
+        let execute = Execute {
+            transaction_id: transaction_id(at),
+            created: application.named[0].created,
+            fingerprint: Fingerprint([0; 16]),
+            branches: branches
+                .map(|(database, id)| (name(database), write_list(id)))
+                .collect(),
+            timeout_ms: 5_000,
+            wait: Wait::Decided,
+            trace: Trace::default(),
+        };
+        let known = self.servers[0].known(&execute.transaction_id);
+        self.coordinate(
+            0,
+            coordinator::Event::Execute {
+                request,
+                execute,
+                known,
+            },
+        )
+    }
+
+    fn finish_own(&mut self, at: usize) -> Checked {
+        let Phase::Told(decision) = std::mem::replace(&mut self.applications[at].phase, Phase::Gone) else {
+            return Err("the application does not know the decision");
+        };
+        let named = self.applications[at].named.clone();
+        if named
+            .iter()
+            .any(|id| self.decided.contains(id) != (decision == Decision::Commit))
+        {
+            return Err("an application was told the wrong outcome");
+        }
+        self.see(if decision == Decision::Commit {
+            "committed"
+        } else {
+            "aborted"
+        });
+        named
+            .iter()
+            .enumerate()
+            .try_for_each(|(database, id)| self.finish(database, id, decision))
+    }
+
+    fn inject(&mut self, fault: Fault) -> Checked {
+        // Budgets only fall, so this lineage is new in the run.
+        let lineage = Lineage(10 + u128::from(self.budget.faults));
+        match fault {
+            Fault::PrepareNothing | Fault::PrepareTwice | Fault::PrepareAndDrop => {
+                self.prepare(Some(&fault))?
+            }
+            Fault::ApplicationDies(at) => self.applications[at].phase = Phase::Gone,
+            Fault::CallTimesOut(at) => {
+                self.calls.remove(&(at as u64));
+                self.answer(Caller::Application(at), None)?;
+            }
+            Fault::CallRepeats(at) => self.execute(at, UNREAD)?,
+            Fault::Restart(kept) => {
+                (0..kept).try_for_each(|_| self.write_to_disk(0))?;
+                self.replace_server(self.servers[0].restarted(self.now))?;
+            }
+            Fault::SecondAgent(database) => self.start_agent(0, database),
+            Fault::Disconnect(at) => self.disconnect(at)?,
+            Fault::LoseAnswer(at, task) => self.perform(at, task, false)?,
+            Fault::Busy(at, task) => {
+                self.agents[at].requests.remove(&task);
+                self.act(at, Event::Answer(task, Answer::Done))?;
+            }
+            Fault::Hide(at, task) => {
+                let database = &mut self.databases[self.agents[at].database];
+                if let Some(Request::Finish(_, branches)) = self.agents[at].requests.get(&task) {
+                    let hidden = database.prepared().into_iter().filter(|id| branches.contains(id));
+                    hidden.for_each(|id| database.disturb(&id, State::Hidden));
+                }
+                self.perform(at, task, true)?;
+            }
+            Fault::Failover(database, id) => self.databases[database].disturb(&id, State::Prepared),
+            Fault::Administrator(database, id, decision) => {
+                self.databases[database]
+                    .finish(&id, decision)
+                    .ok_or("the branch is not prepared")?
+                    .is_manual = true;
+            }
+            Fault::Backup => self.backup = Some(self.servers[0].clone()),
+            Fault::Restore | Fault::LoseLog => {
+                self.has_forgotten = true;
+                let backup = self.backup.take().filter(|_| fault == Fault::Restore);
+                let restored = backup.map(|backup| backup.restored(lineage, self.now));
+                self.replace_server(restored.unwrap_or_else(|| Server::new(lineage, self.now)))?;
+            }
+            Fault::Expire => {
+                self.has_forgotten = true;
+                self.wait(EXPIRY_MS)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the sessions and calls of the first coordinator. Agents still read what it had sent.
+    fn replace_server(&mut self, server: Server) -> Checked {
+        self.servers[0] = server;
+        for process in self.agents.iter_mut().filter(|process| process.server == 0) {
+            process.is_connected = false;
+            process.outbox.clear();
+        }
+        for (request, caller) in std::mem::take(&mut self.calls) {
+            match caller {
+                Caller::Agent(agent, _) if self.agents[agent].server != 0 => {
+                    drop(self.calls.insert(request, caller))
+                }
+                _ => self.answer(caller, None)?,
+            }
+        }
+        Ok(())
+    }
+}

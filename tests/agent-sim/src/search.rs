@@ -1,0 +1,84 @@
+//! Chooses the moves: at random from a seed, or all of them in every order.
+
+use std::collections::{BTreeSet, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use crate::moves::Move;
+use crate::world::{Budget, Checked, Plant, Setup, World};
+
+const MAX_MOVES: usize = 400;
+
+/// Runs one seed, and returns the situations that it met. `path` gets the moves.
+pub(crate) fn simulate(
+    seed: u64,
+    plant: Option<Plant>,
+    path: &mut Vec<Move>,
+) -> Checked<BTreeSet<&'static str>> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let setup = Setup {
+        transactions: random.usize(1..=3),
+        databases: random.usize(1..=2),
+        has_neighbour: random.u8(..4) == 0,
+        plant,
+    };
+    let budget = Budget {
+        faults: random.u8(..7),
+        waits: random.u8(..5),
+        sweeps: random.u8(..12),
+    };
+    let mut world = World::new(setup, budget);
+    // Each run has its own pace, and its own agent whose requests are slow.
+    let (calm, slow) = (random.usize(2..24), random.usize(..4));
+    for _ in 0..MAX_MOVES {
+        let mut moves = if random.usize(..calm) == 0 {
+            world.faults()
+        } else {
+            world.moves()
+        };
+        if random.usize(..calm) != 0 {
+            let is_rare = |one: &Move| {
+                matches!(one, Move::Wait | Move::Sweep(_))
+                    || matches!(one, Move::Perform(at, _) if *at == slow)
+            };
+            moves.retain(|one| !is_rare(one));
+        }
+        if let Some(one) = random.choice(moves) {
+            path.push(one.clone());
+            world.make(one)?;
+        }
+    }
+    Ok(world.end()?.seen.0)
+}
+
+/// Visits every state that can be reached within the budget, and returns their number. After an error, `path` leads to it.
+pub(crate) fn explore(setup: Setup, budget: Budget, path: &mut Vec<Move>) -> Checked<usize> {
+    let mut world = World::new(setup, budget);
+    while let Some(one) = world.progress().into_iter().next() {
+        world.make(one)?;
+    }
+    let mut visited = HashSet::new();
+    visit(&world, &mut visited, path)?;
+    Ok(visited.len())
+}
+
+fn visit(world: &World, visited: &mut HashSet<u64>, path: &mut Vec<Move>) -> Checked {
+    let mut hasher = DefaultHasher::new();
+    world.hash(&mut hasher);
+    if !visited.insert(hasher.finish()) {
+        return Ok(());
+    }
+    if visited.len().is_multiple_of(200_000) {
+        eprintln!("{} states", visited.len());
+    }
+    if world.progress().is_empty() {
+        world.clone().end()?;
+    }
+    for one in world.moves().into_iter().chain(world.faults()) {
+        let mut next = world.clone();
+        path.push(one.clone());
+        next.make(one)?;
+        visit(&next, visited, path)?;
+        path.pop();
+    }
+    Ok(())
+}

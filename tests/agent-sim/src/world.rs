@@ -1,0 +1,226 @@
+//! Holds the state of one simulated world: applications, two databases, agents and coordinators.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use covenant_agent::{Agent, BranchId, Event, Request, Task};
+use covenant_rules::coordinator::RequestId;
+use covenant_rules::{Decision, Floor, Lineage, Name, Noted, ToCoordinator, TransactionId, UnixMillis};
+
+use crate::database::Database;
+use crate::server::Server;
+
+/// A result whose error says which promise was broken.
+pub(crate) type Checked<T = ()> = Result<T, &'static str>;
+
+const START: UnixMillis = 1_000_000_000;
+/// How long a transaction may take before a sweep aborts it.
+pub(crate) const DEADLINE_MS: u64 = 8_000;
+
+/// A bug in the driver or the library, to show that the checks find it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, ValueEnum)]
+pub(crate) enum Plant {
+    /// The agent votes YES without looking.
+    BlindYes,
+    /// The agent takes the database's OK for a commit.
+    TrustOk,
+    /// The agent reads the proof without checking that the branch is gone.
+    ProofFirst,
+    /// The agent rolls back when it gets the message ABORT.
+    TrustAbort,
+    /// A COMMIT commits every branch with its transaction id.
+    CommitWholeId,
+    /// The sweep rolls back after NOT_FOUND, without a fence.
+    NoFence,
+    /// The sweep rolls back after UNKNOWN.
+    UnknownAborts,
+    /// The sweep rolls back after EXPIRED.
+    ExpiredAborts,
+    /// The agent treats the branches of other coordinators as its own.
+    IgnoreLineage,
+    /// Proofs are deleted without storing the low-water mark.
+    NoLowWater,
+    /// The agent acknowledges without storing its promise.
+    NoPromise,
+    /// The application rolls back when its commit call gets no answer.
+    RollbackUnanswered,
+}
+
+/// What stays the same during a run.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Setup {
+    pub(crate) transactions: usize,
+    /// How many of the two databases the transactions use.
+    pub(crate) databases: usize,
+    /// Whether a second installation has agents with the same names on the same databases.
+    pub(crate) has_neighbour: bool,
+    pub(crate) plant: Option<Plant>,
+}
+
+/// How often the moves that could repeat for ever may still happen.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Budget {
+    pub(crate) faults: u8,
+    pub(crate) waits: u8,
+    pub(crate) sweeps: u8,
+}
+
+/// An agent's process: the machine, and what its driver has under way.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Process {
+    pub(crate) machine: Agent,
+    pub(crate) server: usize,
+    pub(crate) database: usize,
+    pub(crate) incarnation: u64,
+    pub(crate) connection: u64,
+    pub(crate) is_connected: bool,
+    /// The last low-water mark that the session carried.
+    pub(crate) low_water: Floor,
+    pub(crate) inbox: VecDeque<Event>,
+    pub(crate) outbox: VecDeque<ToCoordinator>,
+    /// Requests that have not reached the database or the coordinator yet.
+    pub(crate) requests: BTreeMap<Task, Request>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Phase {
+    Working,
+    /// The coordinator has the commit call.
+    Waiting,
+    /// The commit call got no final answer. The application may send it again.
+    Unanswered,
+    Told(Decision),
+    Gone,
+}
+
+/// One transaction, and the application that runs it.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct Application {
+    pub(crate) phase: Phase,
+    /// The branches that it will name, one for each database.
+    pub(crate) named: Vec<BranchId>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Caller {
+    Application(usize),
+    Agent(usize, BranchId),
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct World {
+    pub(crate) setup: Setup,
+    pub(crate) budget: Budget,
+    pub(crate) now: UnixMillis,
+    pub(crate) applications: Vec<Application>,
+    pub(crate) databases: Vec<Database>,
+    /// Applications use the first one.
+    pub(crate) servers: Vec<Server>,
+    pub(crate) backup: Option<Server>,
+    /// A process that was replaced stays here and continues, as one does that was only paused.
+    pub(crate) agents: Vec<Process>,
+    /// The calls that wait for a coordinator's reply.
+    pub(crate) calls: BTreeMap<RequestId, Caller>,
+    /// The branches that a durable COMMIT of any log has ever named.
+    pub(crate) decided: BTreeSet<BranchId>,
+    /// Whether a coordinator has forgotten decisions, by a restore, a lost log or expiry.
+    pub(crate) has_forgotten: bool,
+    /// The situations that this run has met.
+    pub(crate) seen: Noted<BTreeSet<&'static str>>,
+}
+
+impl World {
+    pub(crate) fn new(setup: Setup, budget: Budget) -> Self {
+        let installations = 1 + usize::from(setup.has_neighbour);
+        let servers = (1..=installations).map(|number| Server::new(Lineage(number as u128), START));
+        let mut world = Self {
+            setup,
+            budget,
+            now: START,
+            applications: Vec::new(),
+            databases: vec![Database::default(); setup.databases],
+            servers: servers.collect(),
+            backup: None,
+            agents: Vec::new(),
+            calls: BTreeMap::new(),
+            decided: BTreeSet::new(),
+            has_forgotten: false,
+            seen: Noted::default(),
+        };
+        for server in 0..installations {
+            (0..setup.databases).for_each(|database| world.start_agent(server, database));
+        }
+        world
+    }
+
+    pub(crate) fn start_agent(&mut self, server: usize, database: usize) {
+        let incarnation = &mut self.databases[database].incarnations[server];
+        *incarnation += 1;
+        self.agents.push(Process {
+            server,
+            database,
+            incarnation: *incarnation,
+            ..Process::default()
+        });
+    }
+
+    /// Whether no later start has replaced this agent.
+    pub(crate) fn is_current(&self, agent: usize) -> bool {
+        let process = &self.agents[agent];
+        process.incarnation == self.databases[process.database].incarnations[process.server]
+    }
+
+    pub(crate) fn has(&self, plant: Plant) -> bool {
+        self.setup.plant == Some(plant)
+    }
+
+    pub(crate) fn see(&mut self, situation: &'static str) {
+        self.seen.0.insert(situation);
+    }
+
+    /// Finishes a branch for an agent or an application, which must never go against the decision.
+    pub(crate) fn finish(&mut self, database: usize, id: &BranchId, decision: Decision) -> Checked {
+        let is_finished = self.databases[database].finish(id, decision).is_some();
+        match (decision, self.decided.contains(id)) {
+            (Decision::Commit, false) if is_finished => Err("a branch was committed that no COMMIT names"),
+            (Decision::Abort, true) if is_finished => Err("a branch was rolled back that a COMMIT names"),
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn name(database: usize) -> Name {
+    Name::new(["orders", "stock"][database]).expect("these are valid names")
+}
+
+pub(crate) fn transaction_id(application: usize) -> TransactionId {
+    TransactionId::new(&application.to_string()).expect("a number is a valid id")
+}
+
+/// Encodes the list of one branch as an operation.
+pub(crate) fn write_list(branch: &BranchId) -> Arc<[u8]> {
+    let BranchId {
+        log,
+        transaction_id,
+        created,
+        number,
+        ..
+    } = branch;
+    format!("{} {created} {number} {transaction_id}", log.0)
+        .into_bytes()
+        .into()
+}
+
+pub(crate) fn read_list(operation: &[u8]) -> Option<Vec<BranchId>> {
+    let mut fields = str::from_utf8(operation).ok()?.split(' ');
+    let mut number = || fields.next()?.parse::<u64>().ok();
+    let (log, created, number) = (number()?, number()?, number()?);
+    Some(vec![BranchId {
+        log: Lineage(log.into()),
+        transaction_id: TransactionId::new(fields.next()?).ok()?,
+        created,
+        deadline: created + DEADLINE_MS,
+        number,
+    }])
+}
