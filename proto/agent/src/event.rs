@@ -30,7 +30,8 @@ pub enum Event {
     Commit {
         /// The attempt.
         xid: Xid,
-        /// The branches that the COMMIT record names, or `None` if the record is quarantined.
+        /// The branches that the COMMIT record names, or `None` if the record has no readable list.
+        /// The coordinator must therefore keep an agent's operation, whatever its size and the number of branches.
         branches: Option<Vec<BranchId>>,
     },
     /// The coordinator sent ABORT for an attempt.
@@ -67,17 +68,21 @@ pub enum Task {
 /// A request to the database or to the coordinator. The driver may combine requests of different tasks into one statement.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Request {
-    /// Look these branches up in the database's list of prepared transactions, by their whole XA ids. Gives [`Answer::Prepared`].
+    /// Look these branches up in the database's list of prepared transactions, by their whole XA ids.
+    /// PostgreSQL lists those of all its databases, and only the agent's own count. Gives [`Answer::Prepared`].
     ListPrepared(Vec<BranchId>),
     /// Commit or roll back these branches. Gives [`Answer::Done`] even for an unknown branch, because only the proof counts.
+    /// On MariaDB the driver must first wait until the preparing session is gone, or a commit may do nothing.
     Finish(Decision, Vec<BranchId>),
     /// Read these branches' proofs and their log's marks, in one snapshot that begins after this request. Gives [`Answer::Proofs`].
     ReadProofs(Lineage, Vec<BranchId>),
     /// Raise a log's `promised` mark durably. It must fail if a later start of this agent has raised the stored incarnation.
+    /// After it loses its database connection, the driver must send a new Hello with freshly read marks before it writes.
+    /// Otherwise this would erase the evidence that the database was restored.
     Promise(Lineage, Floor),
     /// Raise a log's low-water mark and delete these proofs, in one transaction.
     DeleteProofs(Lineage, Floor, Vec<BranchId>),
-    /// List the branches with this agent's name whose deadline is before this time. Gives [`Answer::Scanned`].
+    /// List the branches in this database and with this agent's name whose deadline is before this time. Gives [`Answer::Scanned`].
     Scan(UnixMillis),
     /// Call GetTransaction with the branch's id and `created`. Gives [`Answer::Verdict`].
     LookUp(BranchId),
@@ -133,6 +138,8 @@ pub enum Effect {
 pub enum Finding {
     /// The branch is prepared or has a proof, and the coordinator cannot say what was decided.
     Undecided(Undecided),
+    /// The agent could not ask about the branch, or could not finish it. It keeps trying.
+    Stuck,
     /// Somebody committed the branch manually, although it had to be rolled back.
     Mismatch,
     /// The branch belongs to another coordinator's log, and is never touched.

@@ -34,6 +34,8 @@ pub(crate) enum Step {
 pub(crate) enum Next {
     Now(Step),
     AfterPause(Step),
+    /// The job ends, and the next COMMIT or sweep starts it again. Continuing it later could overrule an operator.
+    Failed,
     Voted(Vote),
     Undecided(Undecided),
     Committed(Xid),
@@ -72,7 +74,8 @@ impl Job {
 
     pub(crate) fn next(&self, answer: Answer) -> Next {
         match (self.step, answer) {
-            (step, Answer::Failed) => Next::AfterPause(step),
+            (Step::Verify, Answer::Failed) => Next::AfterPause(Step::Verify),
+            (_, Answer::Failed) => Next::Failed,
             (Step::Verify, Answer::Prepared { found, may_finish }) => {
                 Next::Voted(self.vote(&found, may_finish))
             }

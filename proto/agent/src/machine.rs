@@ -43,7 +43,8 @@ pub struct Agent {
     /// Proofs that can be deleted once the low-water mark has passed their attempt.
     proven: BTreeMap<BranchId, Xid>,
     findings: BTreeMap<BranchId, Finding>,
-    is_scanning: bool,
+    /// The time of the scan that is under way.
+    scanning: Option<UnixMillis>,
     /// The proofs that are being deleted.
     deleting: Vec<BranchId>,
     effects: Vec<Effect>,
@@ -100,7 +101,7 @@ impl Agent {
         core::mem::take(&mut self.effects)
     }
 
-    /// The branches that need an operator.
+    /// The branches that need an operator. If the list has [`Limits::max_remembered`] entries, there may be more.
     #[must_use]
     pub fn findings(&self) -> &BTreeMap<BranchId, Finding> {
         &self.findings
@@ -154,7 +155,8 @@ impl Agent {
 
     fn sweep(&mut self, now: UnixMillis) {
         let Some(log) = self.log else { return };
-        if !core::mem::replace(&mut self.is_scanning, true) {
+        if self.scanning.is_none() {
+            self.scanning = Some(now);
             self.effects.push(Effect::Request(Task::Scan, Request::Scan(now)));
         }
         if self.deleting.is_empty() {
@@ -171,7 +173,7 @@ impl Agent {
     }
 
     fn scanned(&mut self, answer: Answer) {
-        self.is_scanning = false;
+        let scanned_at = self.scanning.take().unwrap_or_default();
         let Answer::Scanned { prepared, committed } = answer else {
             return assert_eq!(
                 answer,
@@ -183,14 +185,22 @@ impl Agent {
         let unexplained = committed
             .into_iter()
             .filter(|branch| !self.proven.contains_key(branch));
-        let mut found: Vec<BranchId> = prepared.into_iter().chain(unexplained).collect();
-        found.sort_unstable();
+        let mut found: BTreeMap<BranchId, bool> = unexplained.map(|branch| (branch, false)).collect();
+        found.extend(prepared.into_iter().map(|branch| (branch, true)));
         self.findings
-            .retain(|branch, _| found.binary_search(branch).is_ok());
-        // New branches come first, so that those which wait for an operator cannot use up all jobs.
-        found.sort_by_key(|branch| self.findings.contains_key(branch));
-        for branch in found {
-            if self.log == Some(branch.log) {
+            .retain(|branch, _| branch.deadline >= scanned_at || found.contains_key(branch));
+        // New branches come before those that wait for an operator, and prepared ones before proofs. So nothing that
+        // stays for long keeps a job from a new branch that holds locks.
+        let mut found = Vec::from_iter(found);
+        found.sort_by_key(|(branch, is_prepared)| (self.findings.contains_key(branch), !is_prepared));
+        for (branch, _) in found {
+            if self
+                .jobs
+                .get(&Task::Settle(branch.clone()))
+                .is_some_and(|job| job.is_paused)
+            {
+                self.find(branch, Finding::Stuck);
+            } else if self.log == Some(branch.log) {
                 self.settle(branch, Step::Fence);
             } else if self.former.contains(&branch.log) {
                 self.settle(branch, Step::LookUp);
@@ -242,7 +252,12 @@ impl Agent {
         };
         match (job.next(answer), task) {
             (Next::Now(step), task) => self.run(task, Job { step, ..job }),
+            (Next::Failed, Task::Settle(branch)) => self.find(branch, Finding::Stuck),
+            (Next::Failed, _) => {}
             (Next::AfterPause(step), task) => {
+                // An operator may forget a hazard during the pause, so a sweep asks again before it commits.
+                let is_stale = matches!((&task, step), (Task::Settle(_), Step::Finish(Goal::Commit(_))));
+                let step = if is_stale { Step::LookUp } else { step };
                 let is_paused = true;
                 self.run(
                     task,

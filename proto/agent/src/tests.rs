@@ -224,3 +224,63 @@ fn a_sweep_leaves_room_for_votes_and_undecided_branches_do_not_starve_new_ones()
         "RESOURCE_EXHAUSTED"
     );
 }
+
+#[test]
+fn a_branch_that_cannot_be_finished_is_shown_and_asked_about_again() {
+    let answer = |agent: &mut Agent, answer| agent.step(Event::Answer(Task::Settle(branch(0)), answer));
+    let mut agent = agent(9);
+    sweep(&mut agent, vec![branch(0)]);
+    answer(&mut agent, Answer::Verdict(Verdict::Commit(xid(1))));
+    assert_eq!(answer(&mut agent, Answer::Failed), []);
+    assert_eq!(agent.findings(), &[(branch(0), Finding::Stuck)].into());
+    assert_eq!(sweep(&mut agent, vec![]), []);
+
+    // The statement returns, but the branch stays prepared.
+    assert_eq!(sweep(&mut agent, vec![branch(0)]), [Request::Fence(branch(0))]);
+    answer(&mut agent, Answer::Verdict(Verdict::Commit(xid(1))));
+    answer(&mut agent, Answer::Done);
+    answer(
+        &mut agent,
+        Answer::Prepared {
+            found: vec![branch(0)],
+            may_finish: true,
+        },
+    );
+    assert!(agent.findings().is_empty() && agent.wants_retry());
+    assert_eq!(sweep(&mut agent, vec![branch(0)]), []);
+    assert_eq!(agent.findings(), &[(branch(0), Finding::Stuck)].into());
+    let look_up = Effect::Request(Task::Settle(branch(0)), Request::LookUp(branch(0)));
+    assert_eq!(agent.step(Event::Retry), [look_up]);
+}
+
+#[test]
+fn a6_a_swept_commit_without_a_proof_raises_an_alarm() {
+    let mut agent = agent(9);
+    sweep(&mut agent, vec![branch(0)]);
+    let answers = [
+        Answer::Verdict(Verdict::Commit(xid(1))),
+        Answer::Done,
+        Answer::Prepared {
+            found: vec![],
+            may_finish: true,
+        },
+        Answer::Proofs {
+            found: vec![],
+            marks: crate::Marks::default(),
+        },
+    ];
+    let effects = answers.map(|answer| agent.step(Event::Answer(Task::Settle(branch(0)), answer)));
+    assert_eq!(effects[3], [Effect::Lost(branch(0))]);
+}
+
+#[test]
+fn a9_a_prepared_branch_is_settled_before_a_proof() {
+    let mut agent = agent(2);
+    agent.step(Event::Sweep(9));
+    let scanned = Answer::Scanned {
+        prepared: vec![branch(1)],
+        committed: vec![branch(0)],
+    };
+    let fence = Effect::Request(Task::Settle(branch(1)), Request::Fence(branch(1)));
+    assert_eq!(agent.step(Event::Answer(Task::Scan, scanned)), [fence]);
+}

@@ -62,6 +62,7 @@ impl World {
                 return Err("a mismatch was reported that is none");
             }
             Some(Finding::Mismatch) => self.see("mismatch found"),
+            Some(Finding::Stuck) => return Err("a branch is stuck in a healthy database"),
             Some(_) if !self.has_forgotten => {
                 return Err("a branch needs an operator, although no log forgot anything");
             }
@@ -69,16 +70,25 @@ impl World {
             Some(Finding::Undecided(_)) => self.see("undecided branch shown"),
             None => {}
         }
-        let has_hazard = self.servers[0].log.iter().any(|record| {
-            matches!(record, Record::Heuristic { participant, what: Heuristic::Hazard, .. } if *participant == name(database))
-        });
+        let server = &self.servers[0];
+        let hazards = Vec::from_iter(server.log.iter().filter_map(|record| match record {
+            Record::Heuristic {
+                xid,
+                participant,
+                what: Heuristic::Hazard,
+                ..
+            } if *participant == name(database) => server.commit_of(*xid),
+            _ => None,
+        }));
+        let has_hazard = !hazards.is_empty();
+        let is_reported = hazards
+            .iter()
+            .any(|commit| commit.transaction_id == id.transaction_id);
         match (branch.state, self.decided.contains(id)) {
-            (State::Prepared | State::Hidden, _) if finding.is_none() => {
-                Err("a branch stays prepared, and is not shown")
-            }
+            (State::Prepared, _) if finding.is_none() => Err("a branch stays prepared, and is not shown"),
             (State::Committed, false) if finding.is_none() => Err("a manual commit is not reported"),
             // A log that lost the COMMIT cannot miss its branch.
-            (State::RolledBack, true) if !has_hazard && !self.has_forgotten => {
+            (State::RolledBack, true) if !is_reported && !self.has_forgotten => {
                 Err("a manual rollback is not reported")
             }
             // A hazard holds back the low-water mark, and a former log sends none.

@@ -1,7 +1,7 @@
 //! Runs the real machines of the agent and the coordinator in a simulated world with faults, and checks protocol.md, section 15.
 //!
 //! A database is only its list of prepared branches and its proofs here. SQL, locks, sessions of a database, operators'
-//! commands for branches and quarantined records are not simulated.
+//! commands, quarantined records, lasting failures, limits, restored databases and lists of several branches are not simulated.
 #![allow(clippy::print_stdout, reason = "the report is this program's output")]
 
 mod database;
