@@ -176,11 +176,11 @@ fn unknown(cause: UnknownCause) -> &'static str {
         }
         UnknownCause::Suspect => {
             "the end of this coordinator's log was lost (SUSPECT), and this outcome may have been in it; no new \
-             transaction is run until an operator has restored the log"
+             transaction is run until an operator clears SUSPECT (docs/operating/runbook.md, SUSPECT)"
         }
         UnknownCause::TailLost => {
-            "the end of this coordinator's log was lost after this id was first used, and this outcome may have \
-             been in it; ask the participants what they hold"
+            "the end of this coordinator's log was lost, and this outcome may have been in it; ask the participants \
+             what they hold. A new id also gets this answer, and is not run, for one minute after SUSPECT is cleared"
         }
         UnknownCause::Quarantined => {
             "a corrupt record belongs or may belong to this id; an operator must decide the outcome"

@@ -93,7 +93,7 @@ async fn a_refused_client_and_its_server_both_say_why() -> Result<()> {
     for (flags, exit, text) in [
         (format!("--tls-dir {}", marked.display()), 5, "CA:FALSE"),
         ("--tls-dir none".into(), 2, "TLS_FILES: none/ca.crt"),
-        ("--tls-dir none".into(), 5, "called in clear text"),
+        ("--tls-dir none".into(), 5, "uses clear text"),
     ] {
         let scheme = if text.contains("clear") { "http" } else { "https" };
         let status = covenant("status").env("COVENANT_ENDPOINT", server.url().replace("https", scheme));

@@ -40,7 +40,7 @@ pub(crate) struct ConfirmArgs {
 /// The confirmation options, plus the reason for the admin command.
 #[derive(clap::Args, Clone)]
 pub(crate) struct AdminArgs {
-    /// The reason, for the audit trail.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
     #[command(flatten)]

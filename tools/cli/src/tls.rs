@@ -80,7 +80,7 @@ pub(crate) fn to_options() -> String {
 pub(crate) fn unused_for(url: &str) -> Option<String> {
     let (url, flags) = (covenant_kit::secrets::mask(url), to_options());
     (url.to_ascii_lowercase().starts_with("http://") && !flags.is_empty())
-        .then(|| format!("{url} is called in clear text, without{flags}; for TLS write https://"))
+        .then(|| format!("{url} uses clear text, so these flags are ignored:{flags}; for TLS write https://"))
 }
 
 // `--insecure` for every server except the coordinator, where it is a configuration key.

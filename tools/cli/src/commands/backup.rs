@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Write the data of a coordinator or a ledger to one file, while it runs.
 #[derive(clap::Args)]
 #[command(after_help = "\
-The file contains everything that was durable at one moment, including the audit trail. It gets its final name
+The file contains everything that was durable at one moment, including the audit log. It gets its final name
 only after it has been written to disk and verified. Only its owner can read it, and an existing file is never
 overwritten. If a backup is killed, the next backup or move into the same directory removes its temporary
 files.

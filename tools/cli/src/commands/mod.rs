@@ -124,7 +124,7 @@ pub(crate) enum Command {
     Restore(restore::RestoreArgs),
     Move(restore::MoveArgs),
     Retire(restore::RetireArgs),
-    /// List or verify the audit trail of admin commands.
+    /// List or verify the audit log of admin commands.
     #[command(subcommand, arg_required_else_help = true)]
     Audit(audit::Verb),
     /// Drain a coordinator, or let it resume after the end of its log was lost.

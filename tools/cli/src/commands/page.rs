@@ -16,7 +16,7 @@ use crate::stop::StopArgs;
 #[derive(clap::Args)]
 #[command(after_help = "\
 It prints one line on stdout: {\"ready\":true,\"page\":\"http://127.0.0.1:7480\"}, and keeps working while the
-coordinator is down. With TLS, people sign in with their own tokens; for --tls-dir use
+coordinator is down. With TLS, people sign in with their own tokens. Create the page's own --tls-dir with
 `covenant pki issue monitor page --host HOST`.
 
 Examples:

@@ -84,7 +84,7 @@ enum Verb {
 struct Who {
     /// coordinator, participant, consumer, caller, viewer, operator or monitor.
     role: Role,
-    /// The name that appears in the audit trail. A participant or consumer can act only under this name.
+    /// The name that appears in the audit log. A participant or consumer can act only under this name.
     name: String,
 }
 

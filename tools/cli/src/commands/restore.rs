@@ -127,7 +127,7 @@ pub(crate) struct RetireArgs {
 
 #[derive(clap::Args, Clone)]
 pub(super) struct AuditArgs {
-    /// The reason, which is recorded in the new directory's audit trail.
+    /// The reason, which is recorded in the new directory's audit log.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// The operator's name, which is recorded. Default: USER@HOST.

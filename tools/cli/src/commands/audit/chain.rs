@@ -146,7 +146,7 @@ impl Chain {
                 ))
             }
             Some(kept) if kept.number == number && kept.hash != entry.hash => Err(format!(
-                "entry {number} does not match the saved HEAD: the audit trail was rewritten"
+                "entry {number} does not match the saved HEAD: the audit log was rewritten"
             )),
             Some(_) | None => Ok(()),
         }
@@ -167,8 +167,8 @@ impl Chain {
             && last.is_none_or(|last| last < kept.number)
         {
             let end = last.map_or_else(
-                || "the audit trail is empty".to_owned(),
-                |last| format!("the audit trail ends with entry {last}"),
+                || "the audit log is empty".to_owned(),
+                |last| format!("the audit log ends with entry {last}"),
             );
             self.fault = Some(format!(
                 "entry {}, which the saved HEAD names, is missing: {end}",

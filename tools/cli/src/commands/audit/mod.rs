@@ -33,7 +33,7 @@ pub(crate) enum Verb {
 /// Selects the server whose audit is read.
 #[derive(clap::Args, Clone)]
 struct Source {
-    /// Read this participant's audit trail instead of the coordinator's. Give its own address, as http://HOST:PORT.
+    /// Read this participant's audit log instead of the coordinator's. Give its own address, as http://HOST:PORT.
     #[arg(long, value_name = "URL")]
     participant_endpoint: Option<String>,
     #[command(flatten)]
@@ -65,13 +65,13 @@ pub(crate) struct ListArgs {
 #[derive(clap::Args)]
 #[command(after_help = "\
 Each entry contains a hash of itself and of all earlier entries, so a change to any entry is detected. The
-hashes cannot show that the last entries were removed, or that the whole audit trail was rewritten. To detect
+hashes cannot show that the last entries were removed, or that the whole audit log was rewritten. To detect
 those, save the HEAD that this command prints in another place, and pass it to --head next time.
 
 FIRST is the first entry of an export. Earlier entries are not checked. An empty export fails the check.
 
 Exit codes:
-  0   the audit trail is intact
+  0   the audit log is intact
   1   the check failed, and the output names the entry
   4   the server was not reached
 
@@ -83,7 +83,7 @@ pub(crate) struct VerifyArgs {
     /// Check this export (-o jsonl) instead of a server; - is stdin.
     #[arg(long, value_name = "FILE", conflicts_with = "participant_endpoint")]
     file: Option<PathBuf>,
-    /// A HEAD that this command printed earlier. The audit trail must still contain that entry.
+    /// A HEAD that this command printed earlier. The audit log must still contain that entry.
     #[arg(long, value_name = "NUMBER:HASH", value_parser = chain::head)]
     head: Option<Head>,
     #[command(flatten)]

@@ -64,7 +64,7 @@ coordinator learns of it, and stays listed until you run `covenant heuristic for
 
 When you select several branches, name every other ledger with --peer. The command then never aborts a branch
 that a peer committed, and never commits one that the peers aborted or do not know. Each branch gets its own
-result, and each decision gets an entry in the participant's audit trail. It is safe to run the same command
+result, and each decision gets an entry in the participant's audit log. It is safe to run the same command
 again.
 
 Exit codes:

@@ -22,7 +22,7 @@ use crate::stop::{Stop, unless_stopped};
 #[derive(clap::Args)]
 #[command(after_help = "\
 Stop all coordinators before a move. A move verifies the log, keeps its lineage and unfinished work, and is
-recorded in the audit trail. If it is interrupted, run it again. Coordinators can never start on both the old
+recorded in the audit log. If it is interrupted, run it again. Coordinators can never start on both the old
 and the new log.
 
 When you move a log to etcd, the directory becomes the first replica.

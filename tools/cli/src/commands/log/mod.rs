@@ -61,7 +61,7 @@ pub(crate) struct DumpArgs {
 #[command(after_help = format!("\
 {ABOUT_COPY}
 
-It checks all records, the archive and the audit trail. If the log does not open, WHY is the error that its
+It checks all records, the archive and the audit log. If the log does not open, WHY is the error that its
 server would report, and RECORDS is the number of records that `log dump` can still find. Among the replicas
 of a log on etcd, the one with the highest REPLICA-OFFSET is the most complete.
 

@@ -89,7 +89,7 @@ pub(crate) struct Args {
     /// Book the proposed corrections, and compare again.
     #[arg(long, requires_all = ["reason", "ledgers"])]
     apply: bool,
-    /// With --apply: the reason. A ledger with its own log stores it with each correction, and the audit trail with
+    /// With --apply: the reason. A ledger with its own log stores it with each correction, and the audit log with
     /// each closed heuristic.
     #[arg(long, value_name = "TEXT", requires = "apply")]
     reason: Option<String>,

@@ -23,8 +23,8 @@ const PAYLOADS: &[Column] = &[
 #[derive(clap::Args)]
 #[command(after_help = "\
 Exit codes:
-  0   valid
-  2   not valid. With -o json, `definition_base64` is the SagaDefinition for StartSaga
+  0   valid. With -o json, `definition_base64` is the SagaDefinition for StartSaga
+  2   not valid
 
 An example; docs/guides/sagas.md lists all keys:
   steps:

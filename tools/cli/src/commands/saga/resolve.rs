@@ -15,9 +15,10 @@ use crate::output::say;
 enum Order {
     /// Try the step again, with a new attempt count and a new deadline.
     Retry = SagaOrder::Retry as isize,
-    /// Record that the step was done by other means. Needs --evidence.
+    /// Record that the step was done by other means. Needs --evidence. If the saga's history is lost, mark the whole saga COMPLETED.
     Done = SagaOrder::Done as isize,
-    /// Continue without the step. If the step is the pivot, the saga is compensated instead.
+    /// Continue without the step. If the step is the pivot, the saga is compensated instead. If the saga's history is lost, mark
+    /// the whole saga COMPENSATED without compensating anything.
     Skip = SagaOrder::Skip as isize,
     /// Compensate the steps that are done.
     TurnBack = SagaOrder::TurnBack as isize,

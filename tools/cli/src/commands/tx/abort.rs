@@ -16,7 +16,7 @@ use crate::stop::Stop;
 #[derive(clap::Args)]
 #[command(after_help = "\
 Without --reason, you abort the transaction as its caller. There is no confirmation and no audit entry. With
---reason, this is an admin command. It is recorded in the audit trail, and it is refused (exit code 6) unless
+--reason, this is an admin command. It is recorded in the audit log, and it is refused (exit code 6) unless
 the transaction exists and is undecided.
 
 Exit codes:

@@ -36,7 +36,7 @@ Exit codes:
 Examples:
   covenant tx retry T100 --reason 'ledger-b is back'
   covenant tx retry --participant ledger-b --reason 'ledger-b is back' --yes
-  covenant tx pause T100 --reason 'its COMMIT ends ledger-b' --dry-run")]
+  covenant tx pause T100 --reason 'this COMMIT crashes ledger-b' --dry-run")]
 pub(crate) struct Args {
     /// The transaction's id. Without it, all COMMITTING transactions that match the filters.
     #[arg(value_name = "ID", value_parser = parse::transaction_id)]
