@@ -21,10 +21,11 @@ from scripted import Reply, Scripted, answer, eventually, fail
 from test_sql import VECTOR, WHOLE, says
 
 from covenant_client.waiting import ASYNCIO
-from covenant_sql import Aborted, Call, Conflict, Covenant, Deadlock, Misuse, Transaction, _formats, runner
-from covenant_sql._scope import Scope
-from covenant_sql._state import State
-from covenant_sql._work import Work
+from covenant_sql import Aborted, Call, Conflict, Covenant, Deadlock, Misuse, Transaction, runner
+from covenant_sql._core import formats as _formats
+from covenant_sql._core.scope import Scope
+from covenant_sql._core.state import State
+from covenant_sql._core.work import Work
 
 server, covenant = test_sql.server, test_sql.covenant
 

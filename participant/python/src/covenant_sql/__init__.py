@@ -8,10 +8,10 @@
 The modules `asgi`, `wsgi` and `httpx` carry a transaction across services, and `testing` runs an application's tests.
 """
 
-from . import _frameworks  # noqa: F401
-from ._current import outside
-from ._formats import CONTEXT_HEADER, RECEIPT_HEADER
-from ._guard import Connection
+from . import _integrations  # noqa: F401
+from ._core.current import outside
+from ._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
+from ._core.guard import Connection
 from .errors import (
     Aborted,
     AlreadyDone,

@@ -6,7 +6,7 @@ import warnings
 from contextvars import Token
 from typing import Any
 
-from ._current import _ENTRY, Entry, enclosing
+from ._core.current import _ENTRY, Entry, enclosing
 
 
 class DeprecatedCurrent:

@@ -19,8 +19,8 @@ from types import CodeType, FrameType
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
-from ._current import Entry, enclosing
-from ._state import State, worker
+from ._core.current import Entry, enclosing
+from ._core.state import State, worker
 
 _MAX_TAKEN_FROM = 8
 _UNCLEAR = (
@@ -135,7 +135,7 @@ def _is_workers_loop(frame: FrameType | None) -> bool:
     caller = frame.f_back
     while caller and (_module_of(caller) == "threading" or caller.f_code.co_name == "<lambda>"):
         caller = caller.f_back
-    if caller and _module_of(caller) == f"{__package__}._following":
+    if caller and _module_of(caller) == f"{__package__}._follow_threads":
         return True
     try:
         task = asyncio.current_task()

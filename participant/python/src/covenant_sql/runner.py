@@ -14,13 +14,13 @@ from covenant_client.link import backoff_s
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter
 from covenant_client.waiting import block as _block
 
-from ._core import Core
-from ._current import enclosing
-from ._formats import new_id
-from ._opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
-from ._opening import TIMEOUT_S as TIMEOUT_S
-from ._setup import Setup
-from ._state import COMMITTED
+from ._core.current import enclosing
+from ._core.formats import new_id
+from ._core.lifecycle import Core
+from ._core.opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
+from ._core.opening import TIMEOUT_S as TIMEOUT_S
+from ._core.setup import Setup
+from ._core.state import COMMITTED
 from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, Unknown
 from .transaction import AsyncTransaction, BaseTransaction, Transaction, _of_block
 

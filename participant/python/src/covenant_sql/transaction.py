@@ -14,13 +14,12 @@ from covenant.v1.types_pb2 import Event
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block
 
 from ._context_variable import DeprecatedCurrent
-from ._core import Core
-from ._current import Entry, binding, enclosing
-from ._fastapi import note_entered
-from ._following import install
-from ._guard import Connection, connection_of
-from ._nesting import Nesting
-from ._scope import ENTERED, Scope
+from ._core.current import AFTER_ENTER, Entry, binding, enclosing
+from ._core.guard import Connection, connection_of
+from ._core.lifecycle import Core
+from ._core.nesting import Nesting
+from ._core.scope import ENTERED, Scope
+from ._follow_threads import install
 from .errors import Misuse
 
 if TYPE_CHECKING:
@@ -139,6 +138,19 @@ class BaseTransaction:
     async def _call(self, io: Waiter, target: str) -> Call:
         return Call(self._core, *await self._core.open_call(io, self._scope, target))
 
+    async def _session(self, io: Waiter, name: str, options: dict[str, Any]) -> Any:
+        core = self._core
+        with core.failing():
+            source = core.setup.source(name)
+            if not hasattr(source, "open_session") or source.is_async != io.is_async:
+                kind = "AsyncEngine" if io.is_async else "Engine"
+                raise Misuse("NO_ENGINE", f"a session needs an engine; give the database {name} as a SQLAlchemy {kind}")
+            branch = await core.branch(io, self._scope, name)
+            with core.state.lock:
+                core.state.check_sql(name, self._scope)
+                branch.session = branch.session or source.open_session(core, branch, options)
+            return branch.session
+
     def _here(self) -> BaseTransaction:
         """A handle with which any thread works where this thread or task does now."""
         handle = BaseTransaction(self._core)
@@ -166,7 +178,8 @@ class BaseTransaction:
         else:
             await self._core.begin(io)
         self._entry = self._make_current(frame)
-        note_entered(self._entry)
+        for note in AFTER_ENTER:
+            note(self._entry)
 
     async def _exit(self, io: Waiter, error: BaseException | None) -> None:
         try:
@@ -200,9 +213,7 @@ class Transaction(BaseTransaction):
 
         `options` go to `Session` at the first call.
         """
-        from ._orm import session_of
-
-        session: Session = block(session_of(self._core, BLOCKING, self._scope, database, options))
+        session: Session = block(self._session(BLOCKING, database, options))
         return session
 
     def call(self, target: str = "") -> Call:
@@ -227,9 +238,7 @@ class AsyncTransaction(BaseTransaction):
 
     async def session(self, database: str, **options: Any) -> AsyncSession:
         """As `Transaction.session`. The database must be an AsyncEngine."""
-        from ._orm import session_of
-
-        session: AsyncSession = await session_of(self._core, ASYNCIO, self._scope, database, options)
+        session: AsyncSession = await self._session(ASYNCIO, database, options)
         return session
 
     async def call(self, target: str = "") -> Call:

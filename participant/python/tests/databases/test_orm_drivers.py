@@ -185,5 +185,5 @@ def test_asyncpg_reports_a_warning_about_the_standby(monkeypatch: pytest.MonkeyP
         await engines["orders"].dispose()
 
     # Only an administrator can make the server wait for a standby, so a trigger warns during the commit instead.
-    monkeypatch.setattr("covenant_sql._asyncpg.STANDBY_WAIT", "exec_stmt_raise")
+    monkeypatch.setattr("covenant_sql._drivers.asyncpg.STANDBY_WAIT", "exec_stmt_raise")
     asyncio.run(main())

@@ -18,7 +18,7 @@ from django.db.transaction import TransactionManagementError
 
 from covenant_client.waiting import block
 
-from .._branch import Branch
+from .._core.branch import Branch
 from .._drivers import MysqlDriver
 from ..errors import Aborted, marked
 from . import _cursors, _raw

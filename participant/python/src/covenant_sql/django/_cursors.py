@@ -21,9 +21,9 @@ from django.db.backends.utils import CursorWrapper
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._current import AROUND_OUTSIDE, Entry, enclosing
-from .._setup import Setup
-from .._state import log
+from .._core.current import AROUND_OUTSIDE, Entry, enclosing
+from .._core.setup import Setup
+from .._core.state import log
 from ..errors import Aborted, Misuse, SetupError
 from ._settings import follow_test_runner, transaction_for_block
 from ._span import AliasSource, Span, django_errors, other_connections, refuse_if_bound

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._formats import CONTEXT_HEADER, RECEIPT_HEADER
-from .._serving import Refusal, Served
+from .._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
+from .._http.serving import Refusal, Served
 from ._settings import covenant
 
 if TYPE_CHECKING:

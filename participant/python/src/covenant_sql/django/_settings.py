@@ -12,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import connections
 
-from .._recording import ACTIVE, Recorded
+from .._core.recording import ACTIVE, Recorded
 from ..errors import SetupError
 from ..runner import Covenant
 from ..transaction import Transaction

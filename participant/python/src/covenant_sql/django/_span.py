@@ -20,13 +20,13 @@ from django.db.backends.utils import debug_transaction
 
 from covenant_client.waiting import BLOCKING, Waiter, block
 
-from .._branch import Branch
-from .._core import Core
-from .._current import Entry, enclosing
+from .._core.branch import Branch
+from .._core.current import Entry, enclosing
+from .._core.lifecycle import Core
+from .._core.scope import Scope
+from .._core.sources import Lease, Source
+from .._core.state import COMMITTED, Member, log
 from .._drivers import PostgresDriver, Status
-from .._scope import Scope
-from .._sources import Lease, Source
-from .._state import COMMITTED, Member, log
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ..transaction import Transaction
 

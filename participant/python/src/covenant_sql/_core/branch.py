@@ -1,0 +1,460 @@
+"""Holds what the branches of all databases share: who may use the connection, and how it is given back.
+
+The library's own statements run as *steps* in a worker thread or a task of their own. So the branches of a transaction
+prepare at the same time, and a KeyboardInterrupt or a cancellation only ever interrupts the wait for a step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import socket
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block, in_thread
+
+from .._drivers import Driver
+from ..errors import Aborted, Error, Misuse, SetupError, Unknown, marked
+from .failures import Failures, code_of
+from .formats import XaId, new_number
+from .scope import Scope
+from .sources import Lease
+from .state import State, log, worker
+
+GRACE_S = 2.0
+"""How long a statement may go on after an interrupt or after its time, before its connection is cut."""
+CLEAN_UP_S = 5.0
+"""How long a rollback may take. The agent's sweep rolls back what is left."""
+MAX_WAIT_S = 3600.0
+"""A wait without a deadline is made of waits of this length."""
+POLL_S = 0.005
+"""The pause between two looks at a connection that another thread or task uses."""
+
+Step = Callable[["Branch"], Coroutine[Any, Any, Any]]
+_tasks: set[asyncio.Task[Any]] = set()
+
+
+def key_in_use() -> Unknown:
+    """The error for a wait for a key that has ended without an answer."""
+    return Unknown("KEY_IN_USE", "another run holds the key, and may have committed; run again later")
+
+
+class Branch(ABC):
+    """One database transaction on one borrowed connection."""
+
+    is_blank = False
+    """It holds no lock yet, and its announcement waits until `expect` has seen what its first statement is."""
+
+    def __init__(self, state: State, name: str, lease: Lease, failures: Failures) -> None:
+        self.state, self.name, self.number = state, name, new_number(is_root=not state.is_called)
+        self.driver: Driver = lease.driver
+        self.raw, self.is_async, self.source = lease.raw, lease.driver.is_async, lease.source
+        self.lease: Lease | None = lease
+        self.identity = ""
+        """The agent's, if the coordinator has been asked."""
+        self.is_open = self.may_be_prepared = self.is_cut = self.has_written = False
+        self.is_touched = False
+        """The branch has work or savepoints that a new start would lose."""
+        self.is_reader = False
+        """It has changed no row, so it is not prepared, and ends when the outcome is known."""
+        self.session: Any = None
+        self.mutex = threading.Lock()
+        """Lets one thread at a time use a blocking connection for asyncio."""
+        self.open_blocks: set[object] = set()
+        """The driver's savepoints, pipelines and copies that were entered, and whose exit has not run."""
+        self._failures = failures
+        self._users: dict[object, object] = {}
+        """The thread or task of each call that is running."""
+        self._unfinished: set[object] = set()
+        self._half_batches: dict[Scope, Error] = {}
+        self._announced = False, False
+        self._is_announcing = self.is_reserved = False
+
+    @property
+    def xa_id(self) -> XaId:
+        """Its id. A branch in PostgreSQL has one only when the transaction is global."""
+        assert self.state.whole
+        return self.state.whole.xa_id(self.name, self.number)
+
+    @abstractmethod
+    async def open(self) -> None:
+        """Starts the database transaction."""
+
+    async def announce(self) -> None:  # noqa: B027
+        """Lowers the session's timeouts, and lets the agent recognise the session of a global transaction."""
+
+    @abstractmethod
+    async def claim(self, key: str, lock_timeout: float) -> str | None:
+        """Inserts the key, or returns the id of the transaction that used it."""
+
+    @abstractmethod
+    async def begin_children(self, depths: Sequence[int]) -> None:
+        """Sets the savepoints of nested transactions."""
+
+    @abstractmethod
+    async def end_child(self, depth: int, keep: bool) -> None:
+        """Releases a child's savepoint. Unless `keep`, it first rolls back to it."""
+
+    @abstractmethod
+    async def prepare(self, always: bool) -> None:
+        """Prepares the branch. Unless `always`, a branch that only read becomes a reader instead."""
+
+    @abstractmethod
+    async def check_commit(self) -> None:
+        """Raises what a commit would raise, as far as that can be known before."""
+
+    @abstractmethod
+    async def commit_alone(self) -> None:
+        """Commits in one phase."""
+
+    @abstractmethod
+    async def roll_back_open(self) -> None:
+        """Rolls back a branch that is not prepared."""
+
+    async def roll_back_prepared(self) -> None:  # noqa: B027
+        """Rolls back the prepared branch, if it exists. Any connection to the database can."""
+
+    async def restore(self) -> None:  # noqa: B027
+        """Restores the session's settings. It raises if the connection cannot be used again."""
+
+    @abstractmethod
+    def is_server_error(self, error: BaseException) -> bool:
+        """Whether the server sent it."""
+
+    @abstractmethod
+    def explain(self, error: BaseException) -> Error | None:
+        """What a driver's error from the application's own statement means for the transaction, if anything."""
+
+    def is_driver_error(self, error: BaseException) -> bool:
+        """Whether this branch's driver raised it."""
+        return isinstance(error, self.driver.errors)
+
+    def failed_statement(self) -> Error | None:
+        """The error for a failed statement that counts, and that no rollback to a savepoint has undone."""
+        return self.failed_batch()
+
+    def failed_batch(self) -> Error | None:
+        """The error for a batch that the server has got only in part, and does not know to have failed."""
+        failed = (error for scope, error in self._half_batches.items() if not scope.is_dropped())
+        return next(failed, None) if self.state.is_global else None
+
+    def check_connection(self) -> None:
+        """Raises if the connection is no longer in this branch's transaction."""
+        if self.is_cut or self.driver.is_closed():
+            lost = Aborted("CONNECTION_LOST", f"the connection to {self.name} is closed")
+            raise self.state.fail(marked(lost, "DATABASE_UNREACHABLE"))
+
+    def check_statement(self, query: object) -> None:  # noqa: B027
+        """Raises if a statement would end the database transaction, and the server would not refuse it."""
+
+    def expect(self, query: object) -> None:  # noqa: B027
+        """Learns the application's next statement. None stands for statements that the library cannot read."""
+
+    def saw_rollback(self) -> None:  # noqa: B027
+        """Learns of a rollback to a savepoint, which may undo the announcement."""
+
+    def _wanted(self) -> tuple[bool, bool]:
+        return self.state.is_coordinated, min(self.state.until, self.state.lock_timeout) < math.inf
+
+    def needs_announcement(self) -> bool:
+        """Whether `announce` is due, and can run now."""
+        return self._announced != self._wanted()
+
+    async def catch_up(self) -> None:
+        """Announces the branch if that is due. Nothing else may be using the connection."""
+        if self._is_announcing or not self.needs_announcement():
+            return
+        self._is_announcing, wanted = True, self._wanted()
+        try:
+            await self.announce()
+            self._announced = wanted
+        except Error as error:
+            # The application would take it for the failure of its own statement, and might go on.
+            self.state.fail(error)
+            raise
+        finally:
+            self._is_announcing = False
+
+    def is_hidden_at_work(self) -> bool:
+        """Whether another thread or task runs a statement that the agent cannot see, and that no timeout ends."""
+        with self.state.lock:
+            return not self._announced[0] and any(user not in (None, worker()) for user in self._users.values())
+
+    def reserve(self) -> bool:
+        """Makes the application's statements wait for `catch_up_reserved`, unless one is running or nothing is due."""
+        with self.state.lock:
+            is_free = self.is_open and not (self.is_used() or self.is_cut)
+            self.is_reserved |= (is_taken := is_free and self.needs_announcement())
+            return is_taken
+
+    async def catch_up_reserved(self) -> None:
+        """The step after `reserve`."""
+        try:
+            await self.catch_up()
+        finally:
+            self.is_reserved = False
+
+    async def before(self, query: object) -> None:
+        """Comes before each statement of the application, and raises to refuse it."""
+        self.check_statement(query)
+        self.expect(query)
+        await self.make_ready()
+
+    async def make_ready(self) -> None:
+        """Announces the branch before a statement, or waits for the thread or task that does."""
+        await self._wait_while(lambda: self.is_reserved)
+        await self.catch_up()
+        await self._wait_while(lambda: self._is_announcing)
+
+    async def _wait_while(self, is_so: Callable[[], bool]) -> None:
+        while is_so():
+            await (ASYNCIO if self.is_async else BLOCKING).sleep(POLL_S)
+            self.state.check()
+
+    def after(self, cursor: object = None) -> None:
+        """Comes after each statement of the application that has succeeded."""
+        self.check_connection()
+
+    def saw_error(self, error: BaseException) -> None:
+        """Learns from the application's call. A deadlock's victim fails before it can go on from a savepoint."""
+        self._report(error)
+        if not self.is_async and self.is_driver_error(error):
+            block(self.state.find_deadlock(BLOCKING))
+
+    def _report(self, error: BaseException) -> None:
+        # The server ends a session at the deadline.
+        if self.lease and (code := code_of(error, self.driver, self.is_cut or self.state.left_s() <= 0)):
+            self._failures.report(self.name, code)
+
+    def batch_failed(self, error: BaseException) -> None:
+        """Notes that `executemany` has failed. After an error in the client, the server keeps the rows that it got."""
+        if not self.is_server_error(error) and not isinstance(error, Error):
+            why = f"executemany failed in {self.name} ({error!r}), perhaps after some of its rows; let that end the block"
+            self._half_batches.setdefault(self.state.innermost, Aborted("STATEMENT_FAILED", why))
+
+    @contextmanager
+    def statement(self, query: object, many: bool = False, handle: Scope | None = None) -> Iterator[None]:
+        """Surrounds a statement that a framework runs on the blocking connection with a cursor of its own."""
+        with self.used(handle or self.state.root):
+            block(self.before(query))
+            try:
+                yield
+            except BaseException as error:
+                if many:
+                    self.batch_failed(error)
+                raise
+            self.after()
+
+    def check(self, handle: Scope | None = None) -> None:
+        """Raises unless the application may run a statement."""
+        self.state.check_sql(self.name, handle)
+        self.check_connection()
+
+    @contextmanager
+    def used(self, handle: Scope) -> Iterator[None]:
+        """Surrounds a call of the application. The connection is not given back while one runs."""
+        user = object()
+        try:
+            with self.state.lock:
+                self._users[user] = worker()
+                self.check(handle)
+            yield
+        except Exception as error:
+            self.saw_error(error)
+            raise
+        finally:
+            self._users.pop(user, None)
+
+    def awaited(self, pending: Awaitable[Any]) -> Coroutine[Any, Any, Any]:
+        """Counts a call as running from now on, so that the transaction cannot commit without it if nobody awaits it."""
+        call = object()
+        self._unfinished.add(call)
+
+        async def statement() -> Any:
+            try:
+                return await pending
+            except Exception:
+                await self.state.find_deadlock(ASYNCIO)
+                raise
+            finally:
+                self._unfinished.discard(call)
+
+        return statement()
+
+    def is_used(self) -> bool:
+        """Whether a statement is running, or has yet to be awaited."""
+        return bool(self._users or self._unfinished or self.is_reserved)
+
+    def refuse(self, what: str) -> Misuse:
+        """The error for a call that would end the database transaction."""
+        why = f"the application called {what} on {self.name}; remove that call, because the end of the block commits"
+        return self.state.fail(Misuse("ENDED_BY_APPLICATION", why))
+
+    def would_end(self, keyword: str) -> Misuse:
+        """The error for a statement that would end the database transaction."""
+        why = f"{keyword} would end the transaction in {self.name} alone, and was not sent"
+        return self.state.fail(Misuse("ENDED_BY_APPLICATION", f"{why}; remove it, because the end of the block commits"))
+
+    def ended_by_application(self, other_cause: str = "") -> Misuse:
+        """The error for such a statement that has reached the server."""
+        why = f"the application ran COMMIT or ROLLBACK in {self.name}{other_cause}"
+        so = "so a part of its work may have taken effect there; remove that statement"
+        return self.state.took_effect("ENDED_BY_APPLICATION", f"{why}, {so}")
+
+    def database_error(self, said: str) -> Aborted:
+        """The error for one of the library's statements that has failed for no known reason."""
+        error = Aborted("DATABASE_ERROR", f"{self.name}: {said}")
+        return marked(error, "DATABASE_UNREACHABLE") if self.driver.is_closed() else error
+
+    def rolled_back(self) -> None:
+        """Stands in for `rollback()`. It does not raise, because the error that matters is mostly on its way up."""
+        why = f"the application or its session called rollback() on {self.name}; to undo a part, use tx.nested()"
+        self.state.fail(Aborted("ROLLED_BACK", why))
+
+    def hook_commit_and_rollback(self) -> None:
+        """Keeps `commit()` and `rollback()` from the server."""
+
+        def commit() -> None:
+            raise self.refuse("commit()")
+
+        async def rollback_async() -> None:
+            self.rolled_back()
+
+        self.driver.hook("commit", commit)
+        self.driver.hook("rollback", rollback_async if self.is_async else self.rolled_back)
+
+    def in_transaction_already(self) -> SetupError:
+        """The error for a connection that cannot start a branch."""
+        self.is_cut = True
+        why = f"the connection to {self.name} came with an open transaction; commit after setting it up, and do not share it"
+        return SetupError("IN_TRANSACTION", why)
+
+    def wrong_database(self) -> SetupError:
+        """The error for a database that lacks the agent's identity."""
+        why = f"the connections for {self.name} lead to another database than its agent's; give both the same database"
+        return SetupError("WRONG_DATABASE", why)
+
+    def swallowed(self, cause: BaseException | None) -> Error:
+        """The error for a failed statement that did not end the block."""
+        what = f"a statement in {self.name} failed{f' ({cause})' if cause else ''}, and the application went on"
+        error = self.explain(cause) if cause else None
+        error = error or Aborted("STATEMENT_FAILED", f"{what}; let the error end the block of a transaction or a child")
+        error.__cause__ = cause
+        return error
+
+    def cut(self) -> None:
+        """Ends the connection, from any thread. Whoever waits on it gets an error, and the server rolls back."""
+        with self.state.lock:
+            if self.lease:
+                self.is_cut = True
+                with suppress(Exception), socket.socket(fileno=socket.dup(self.driver.socket_number())) as copy:
+                    copy.shutdown(socket.SHUT_RDWR)
+
+    async def give_back(self, undo: bool = False) -> None:
+        """Rolls back what is open, and with `undo` also what is prepared. Then it returns or closes the connection."""
+        if not (lease := self.lease):
+            return
+        is_clean = False
+        if self.open_blocks:
+            # The driver still counts itself inside them, and would spoil the next user's transaction.
+            self.cut()
+        try:
+            if self.is_open and not self.is_cut:
+                await self.roll_back_open()
+            if undo and self.may_be_prepared and not self.is_cut:
+                await self.roll_back_prepared()
+                self.may_be_prepared = False
+            if not self.is_cut:
+                await self.restore()
+                is_clean = True
+        except Exception as error:
+            log.debug("closing a connection to %s: %s", self.name, error)
+        finally:
+            with self.state.lock:
+                self.lease, self.is_open = None, False
+            self.driver.unhook()
+            if not (is_clean := is_clean and not self.is_cut):
+                self.driver.discard()
+            await lease.give_back(is_clean)
+            self.open_blocks.clear()
+
+    async def abort(self) -> None:
+        """Rolls the branch back in whatever state it is, on a new connection if its own is gone."""
+        await self.give_back(undo=True)
+        if self.may_be_prepared and self.source:
+            lease = await self.source.borrow(ASYNCIO if self.is_async else BLOCKING, GRACE_S)
+            self.raw, self.driver, self.is_cut, self.lease = lease.raw, lease.driver, False, lease
+            await self.give_back(undo=True)
+
+    def start(self, step: Step) -> Future[Any] | asyncio.Task[Any]:
+        """Starts a step, which waits until nothing else uses the connection."""
+        if self.driver.stays_in_thread:
+            done: Future[Any] = Future()
+            try:
+                done.set_result(block(self._alone(BLOCKING, step)))
+            except Exception as error:
+                done.set_exception(error)
+            return done
+        if not self.is_async:
+            return in_thread(lambda: block(self._alone(BLOCKING, step)))
+        task = asyncio.create_task(self._alone(ASYNCIO, step))
+        _tasks.add(task)
+        task.add_done_callback(_forget)
+        return task
+
+    async def _alone(self, io: Waiter, step: Step) -> Any:
+        began, user = time.monotonic(), object()
+        # A user that outlasts the cut by that long no longer runs: an interrupt has kept it from leaving.
+        while not (step is Branch.catch_up_reserved or self._take(user)) and time.monotonic() - began < 2 * GRACE_S:
+            if time.monotonic() - began > GRACE_S:
+                self.cut()
+            await io.sleep(POLL_S)
+        try:
+            return await step(self)
+        except Exception as error:
+            self._report(error)
+            raise
+        finally:
+            self._users.pop(user, None)
+
+    def _take(self, user: object) -> bool:
+        with self.state.lock:
+            if not (self._users or self.is_reserved):
+                self._users[user] = None
+            return user in self._users
+
+
+def _forget(task: asyncio.Task[Any]) -> None:
+    _tasks.discard(task)
+    if not task.cancelled():
+        task.exception()
+
+
+async def run_steps(io: Waiter, branches: Sequence[Branch], step: Step, seconds: float) -> list[Any]:
+    """Runs a step on all branches at once, and returns each one's result or error.
+
+    If the time is up, or the wait is interrupted, the steps get `GRACE_S` more. Then their connections are cut.
+    """
+    jobs = [branch.start(step) for branch in branches]
+    interrupt: BaseException | None = None
+    for is_grace, limit in ((False, seconds), (True, GRACE_S), (True, GRACE_S)):
+        until = time.monotonic() + limit
+        while not all(job.done() for job in jobs) and time.monotonic() < until and (is_grace or not interrupt):
+            try:
+                await io.wait(jobs, min(MAX_WAIT_S, until - time.monotonic()))
+            except (KeyboardInterrupt, SystemExit, asyncio.CancelledError) as error:
+                # Some frameworks cancel again at every await.
+                interrupt = error
+        for branch, job in zip(branches, jobs, strict=True):
+            if is_grace and not job.done():
+                branch.cut()
+    if interrupt:
+        raise interrupt
+    late = TimeoutError("the database did not answer in time")
+    return [(job.exception() or job.result()) if job.done() else late for job in jobs]

@@ -1,0 +1,67 @@
+"""Tells the coordinator of the failures of a database that its agent may not see."""
+
+from __future__ import annotations
+
+import math
+import re
+import threading
+import time
+from contextlib import suppress
+
+from covenant.v1.database_pb2 import ReportFailureRequest, ReportFailureResponse
+
+from covenant_client.link import Link
+from covenant_client.waiting import BLOCKING, block
+
+from .._drivers import Driver, MysqlDriver, PostgresDriver
+from ..errors import Error, causes_of
+from .recording import ACTIVE
+
+UNREACHABLE = "DATABASE_UNREACHABLE"
+REPORT_PAUSE_S = 1.0
+"""The least time between two reports about one database."""
+REPORT_TIMEOUT_S = 1.0
+
+_CODES = {
+    "WRONG_DATABASE": "WRONG_DATABASE",
+    **dict.fromkeys(("NOT_ALLOWED", "PREPARE_DISABLED", "TOO_MANY_PREPARED"), "SETUP"),
+}
+_TROUBLES = re.compile("25006|5[38]...|1021|1026|1030|1114|1290|1792|1836")
+"""The errors of a server that is read-only, or lacks a resource."""
+
+
+def code_of(error: BaseException, driver: Driver, was_cut: bool) -> str:
+    """What to report about the error of a statement or a commit. It is empty if the cause is the transaction's own."""
+    if not isinstance(driver, PostgresDriver | MysqlDriver):
+        return ""
+    for cause in causes_of(error):
+        if isinstance(cause, Error) and cause.code in _CODES:
+            return _CODES[cause.code]
+        code = driver.report(cause).state if isinstance(driver, PostgresDriver) else str(driver.number(cause))
+        if _TROUBLES.fullmatch(code):
+            return code
+    return UNREACHABLE if not was_cut and driver.is_closed() else ""
+
+
+class Failures:
+    """The reports to one coordinator."""
+
+    def __init__(self, link: Link) -> None:
+        self._link, self._lock = link, threading.Lock()
+        self._reported: dict[str, float] = {}
+
+    def report(self, database: str, code: str = UNREACHABLE) -> None:
+        """Sends a report in the background, unless it is too early for another or test mode is on."""
+        with self._lock:
+            if ACTIVE or time.monotonic() - self._reported.get(database, -math.inf) < REPORT_PAUSE_S:
+                return
+            self._reported[database] = time.monotonic()
+        request = ReportFailureRequest(database=database, code=code)
+
+        def send() -> None:
+            method = "FailureService/ReportFailure"
+            block(self._link.tell(BLOCKING, method, request, ReportFailureResponse, REPORT_TIMEOUT_S))
+
+        # The interpreter would wait for a worker of `in_thread` when it exits. No thread can start by then.
+        with suppress(RuntimeError):
+            threading.Thread(target=send, name="covenant-report", daemon=True).start()

@@ -1,0 +1,473 @@
+"""Holds the rules of one transaction, from its begin to its commit or its receipt, for both blocking code and asyncio."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+
+from covenant.v1 import types_pb2 as types
+from covenant.v1.database_pb2 import Receipt
+from covenant.v1.transaction_pb2 import Branch as Operation
+
+import covenant_client as client
+from covenant_client.waiting import BLOCKING, Waiter, block
+
+from ..errors import Aborted, AlreadyDone, Deadlock, Error, Heuristic, Misuse, SetupError, Unknown, causes_of, marked
+from .branch import CLEAN_UP_S, Branch, run_steps
+from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, write_receipt
+from .opening import Opening
+from .outcome import judge
+from .recording import ACTIVE
+from .scope import Scope
+from .setup import Setup
+from .state import COMMITTED, PREPARED, ROLLED_BACK, UNKNOWN, log
+from .work import Work
+
+MAX_FLUSHES = 100
+"""How often sessions are flushed while their listeners add more. SQLAlchemy's own commit has the same bound."""
+MAX_KEY_BYTES = 255
+_WRAPPING = ("sqlalchemy.", "django.db.")
+"""The packages that wrap a driver's error in one of their own."""
+CONFIRM_TIMEOUT_S = 1.0
+"""How long the coordinator is asked about a transaction whose key shows that it has committed."""
+BEFORE_TRANSACTION: list[Callable[[], None]] = []
+"""What frameworks do at the begin of every transaction."""
+
+
+class Core(Opening):
+    """A transaction that began here, or a called service's part of one."""
+
+    def __init__(
+        self,
+        setup: Setup,
+        id: str,
+        key: str | None,
+        timeout: float | None,
+        lock_timeout: float | None,
+        trace: types.TraceContext | None,
+    ) -> None:
+        super().__init__(setup, id, timeout, lock_timeout)
+        self.key, self._trace, self._work = key, trace, Work()
+        self.has_key = False
+        self.pending: tuple[str, ...] = ()
+        self.receipt = self._child = ""
+        self.open_calls: dict[str, tuple[Scope, str]] = {}
+        """Who began each call, and its target."""
+        self._has_called = self._has_failed_call = False
+        self._sent: tuple[str, ...] = ()
+        """The databases and participants that Execute named. It is empty if no send can have run."""
+        self._named_log: str | None = None
+        """The log that its branches name. No other one can decide them."""
+        self._is_handed_over = False
+        """The commit may have been sent, or the receipt may have left. From then on, no prepared branch is touched."""
+
+    def _take_mode(self) -> None:
+        for prepare in BEFORE_TRANSACTION:
+            prepare()
+        self.recorded, self.state.began_at = next(reversed(ACTIVE), None), time.monotonic()
+        self.state.is_test, self.state.thread = bool(self.recorded), threading.get_ident()
+
+    async def begin(self, io: Waiter) -> None:
+        """Claims the key, if there is one. If it raises, the transaction has ended."""
+        self._take_mode()
+        self.state.has_ended = False
+        if (key := self.key) is None:
+            return
+        try:
+            if not isinstance(key, str) or "\0" in key or not 1 <= len(_utf8(key)) <= MAX_KEY_BYTES:
+                wanted = f"1 to {MAX_KEY_BYTES} bytes of UTF-8, without NUL"
+                raise Misuse("BAD_ARGUMENT", f"the key is {key!r:.300}; give {wanted}")
+            if self.setup.keys_in is None:
+                raise SetupError("NO_KEY_DATABASE", "a key needs a database to be stored in; name one with keys_in")
+            earlier = await self._claim(io, key, self.setup.keys_in)
+            if earlier is not None:
+                done = AlreadyDone("ALREADY_DONE", f"the key {key!r} has taken effect in the transaction {earlier}")
+                done.transaction_id = earlier
+                raise done
+            self.has_key = True
+        except BaseException as error:
+            await self.end(io, error)
+            raise
+
+    async def join(self, io: Waiter, context: str) -> None:
+        """Makes this a called service's part of the caller's transaction."""
+        if not (read := read_context(context)):
+            raise Misuse("BAD_CONTEXT", "the header covenant-context is malformed")
+        whole, self._child = read
+        if not 0 < whole.deadline - whole.created <= MAX_DURATION_MS:
+            raise Misuse("BAD_CONTEXT", f"the context must last more than 0 and at most {MAX_DURATION_MS} ms")
+        self._take_mode()
+        self.state.id, self.state.whole, self.state.is_global = whole.id, whole, True
+        if self.state.is_test:
+            self.state.has_ended = False
+            return
+        self.state.is_called, self.state.lock_timeout = True, self._lock_timeout
+        left_ms = whole.deadline - (await self._entry(io, self.setup.any_database())).now_ms()
+        # The two clocks are estimates of the same one, so they differ by far less than this margin.
+        if left_ms > 2 * MAX_DURATION_MS:
+            raise Misuse("BAD_CONTEXT", "the context begins in the future")
+        self.state.until = time.monotonic() + left_ms / 1000
+        if left_ms <= 0:
+            raise self.state.too_late()
+        self.state.has_ended = False
+
+    def _add(self, handle: Scope, add: Callable[[Work], None]) -> Scope:
+        with self.failing():
+            self.state.scope_of(handle)
+            # An event loop must not wait here, and nothing takes effect before the next await of the library.
+            if not self.setup.for_asyncio:
+                block(self.become_global(BLOCKING))
+            with self.state.lock:
+                scope, self._must_become_global = self.state.scope_of(handle), True
+                self._work.add_for(scope, add)
+                return scope
+
+    def emit(self, handle: Scope, event: types.Event) -> None:
+        """Adds an event."""
+        self._add(handle, lambda work: work.add_events([event])).events += 1
+
+    def operation(self, handle: Scope, participant: str, operation: bytes) -> None:
+        """Adds the operation for a participant that is not a database."""
+        with self.failing():
+            if participant in self.setup.sources:
+                raise ValueError(f"{participant} is a database, which takes no operation; use its connection")
+        self._add(handle, lambda work: work.add_operation(participant, operation)).participants.add(participant)
+
+    async def open_call(self, io: Waiter, handle: Scope, target: str) -> tuple[str, str]:
+        """Begins a call to another service, and returns the child's name and the context."""
+        with self.failing():
+            whole, child = await self.become_global(io), secrets.token_hex(8)
+        with self.state.lock:
+            self.open_calls[child] = self.state.scope_of(handle), str(target)
+            self._has_called = not self.state.is_test
+        return child, whole.write_context(child)
+
+    def end_call(self, child: str, header: str | None, is_success: bool) -> None:
+        """Adds the receipt of a successful call, or releases that of a failed one. Only the first end of a call counts."""
+        whole, read = self.state.whole, read_receipt(header or "")
+        assert whole
+        receipt = read if read and read.child == child else None
+        if self.state.is_test:
+            # A test's stand-in for a service gives no receipt.
+            receipt = Receipt()
+        with self.state.lock:
+            if child not in self.open_calls:
+                return
+            scope, target = self.open_calls.pop(child)
+            self._has_failed_call |= not is_success
+            if is_success and not self.state.has_ended and not scope.is_dropped():
+                if not receipt:
+                    what = "a receipt that is malformed or another call's" if header else "no receipt"
+                    way_out = "give it Covenant's middleware, and let proxies pass the header covenant-receipt"
+                    raise self.state.fail(Aborted("RECEIPT_MISSING", f"a service answered with {what}; {way_out}"))
+                try:
+                    self._work.add_for(scope, lambda work: work.add_receipt(receipt, whole))
+                except ValueError as error:
+                    raise self.state.fail(Aborted("RECEIPT_REFUSED", str(error))) from error
+                scope.add_call(target, receipt.tree)
+                return
+        if receipt and not self.state.is_test:
+            self.setup.release_receipt(whole, receipt)
+        if is_success:
+            self.state.scope_of(scope)
+
+    def has_dropped(self, child: str) -> bool:
+        """Whether a call has ended, or belongs to an aborted child."""
+        with self.state.lock:
+            return child not in self.open_calls or self.open_calls[child][0].is_dropped()
+
+    def release_dropped(self, since: int = sys.maxsize) -> list[Future[None]]:
+        """Forgets the work of aborted children and what was added `since` a mark, and releases their receipts."""
+        self._work, dropped = self._work.split(since)
+        return self.setup.release(self.state.whole, dropped) if self.state.whole else []
+
+    def mark(self) -> int:
+        """How many events, operations and receipts there are. A framework notes it at a savepoint of its own."""
+        return len(self._work.additions)
+
+    async def end(self, io: Waiter, error: BaseException | None, leave: Callable[[], object] | None = None) -> None:
+        """Commits or writes the receipt, or rolls back after the block's `error`. It raises if it has a better error.
+
+        `leave` runs before the members learn the outcome.
+        """
+        state, was_interrupted = self.state, isinstance(error, KeyboardInterrupt | SystemExit)
+        if state.outcome or state.process != os.getpid():
+            if error is None:
+                state.check()
+            return
+        try:
+            await self._decide(io, error)
+        except BaseException as failed:
+            error = state.own(failed) if isinstance(failed, Error) else failed
+            raise
+        finally:
+            with state.lock:
+                state.has_ended, state.ended_at = True, time.monotonic()
+                state.outcome = state.outcome or (UNKNOWN if self._is_handed_over else ROLLED_BACK)
+            try:
+                await self._clean_up(io, was_interrupted)
+            finally:
+                if error:
+                    self._mark(error)
+                if leave:
+                    leave()
+                await self._tell_members(io)
+
+    async def roll_back(self, io: Waiter) -> None:
+        """Ends the transaction because a framework says so. It raises only if a part has taken effect."""
+        with suppress(Aborted):
+            await self.end(io, Aborted("ROLLED_BACK", "the application rolled back"))
+
+    async def _decide(self, io: Waiter, error: BaseException | None) -> None:
+        if error is None:
+            try:
+                await self._flush_and_finish(io)
+            except Exception as failed:
+                await self.raise_if_explained(io, failed)
+                raise
+        else:
+            if self._has_failed_call and not self._child:
+                # The cancelled statement may have been the other service's.
+                self.state.suspect_deadlock(was_cancelled=False)
+            await self.raise_if_explained(io, error)
+
+    def _mark(self, error: BaseException) -> None:
+        """Makes an error that passes through say what has taken effect."""
+        if partial := self.state.partial_effect:
+            marked(error, partial.code, partial.effect)
+        elif self.state.outcome != ROLLED_BACK and not isinstance(error, Error):
+            marked(error, "UNKNOWN", "unknown")
+
+    async def _tell_members(self, io: Waiter) -> None:
+        first: Exception | None = None
+        members = sorted(self.members, key=lambda member: not member.ends_first)
+        for tell in [*(member.ended for member in members), *(member.afterwards for member in members)]:
+            try:
+                await tell(io, self.state.outcome)
+            except Exception as error:
+                if first or self.state.outcome != COMMITTED:
+                    log.exception("a callback failed after the transaction %s had ended", self.state.id)
+                else:
+                    first = marked(error, "CALLBACK_FAILED", "partial")
+        if first:
+            raise first
+
+    async def raise_if_explained(self, io: Waiter, error: BaseException) -> None:
+        """Raises what an error means for the transaction, if that is more than the error says."""
+        if (partial := self.state.partial_effect) and partial is not error and isinstance(error, Exception):
+            raise partial from error
+        # Those say what may have taken effect, or what to correct.
+        if isinstance(error, Exception) and not isinstance(error, Unknown | Heuristic | Misuse | SetupError):
+            deadlock = await self.state.find_deadlock(io)
+            if deadlock and deadlock is self.state.failure and deadlock is not error:
+                raise deadlock from error
+        # The application's own error stays, even if it has a driver's as its cause.
+        cause = next((one for one in causes_of(error) if not type(one).__module__.startswith(_WRAPPING)), error)
+        for branch in list(self.branches.values()):
+            if branch.is_driver_error(cause):
+                if isinstance(self.state.failure, Misuse):
+                    raise self.state.failure from error
+                if self.state.left_s() <= 0:
+                    raise self.state.too_late() from error
+                if explained := branch.explain(cause):
+                    raise self.state.own(explained) from error
+                if branch.lease and branch.driver.is_closed():
+                    marked(error, "DATABASE_UNREACHABLE")
+
+    async def flush(self, io: Waiter, savepoints: bool = True) -> None:
+        """Flushes all members. With `savepoints` it also commits those of the application that are still open."""
+        if not self.members:
+            return
+        self.check_nothing_runs()
+        # A listener of one session may add to another one, or open it.
+        for _ in range(MAX_FLUSHES):
+            if not any([await member.flush(io, savepoints) for member in self.members]):
+                return
+        raise endless_flush()
+
+    def _check_can_commit(self) -> None:
+        self.state.check()
+        if self.state.innermost.parent:
+            raise Aborted("CHILD_OPEN", "a nested transaction is still open; wait for its end inside the block")
+
+    async def _flush_and_finish(self, io: Waiter) -> None:
+        self._check_can_commit()
+        for member in self.members:
+            await member.before_commit(io)
+        await self.flush(io)
+        if self._must_become_global and not self.state.is_global:
+            self.check_nothing_runs()
+            await self.become_global(io)
+        with self.state.lock:
+            self._check_can_commit()
+            self.state.has_ended = True
+            branches, work = list(self.branches.values()), self._work
+            if not all(map(self.has_dropped, self.open_calls)):
+                raise Aborted("CALL_OPEN", "a call to another service is still open; read its response inside the block")
+            self.check_nothing_runs()
+        for branch in branches:
+            if half_batch := branch.failed_batch():
+                raise half_batch
+        if work.events and not (work.operations or work.numbers or branches or self._child or self.has_key):
+            raise Misuse("NO_BRANCH", "the transaction has events and nothing else; use a database or a participant in it")
+        if self.state.is_test:
+            await self._commit_in_test(io, branches)
+        elif len(branches) > 1 or work.operations or work.events or self._has_called or self._child:
+            await self._commit_together(io, branches)
+        elif branches:
+            await self._commit_alone(io, branches[0])
+        self.state.outcome = PREPARED if self.state.is_called else COMMITTED
+        # Their locks had to last until now. The outcome does not depend on them.
+        readers = [branch for branch in branches if branch.is_reader and branch.lease]
+        await run_steps(io, readers, lambda branch: branch.commit_alone(), CLEAN_UP_S)
+
+    async def _commit_together(self, io: Waiter, branches: list[Branch]) -> None:
+        work, whole = self._work, self._name_whole(None)
+        needs_branch = bool(work.events) and not (work.operations or work.numbers)
+        forced = branches[:1] if needs_branch and not any(branch.has_written for branch in branches) else []
+        await self.steps(io, branches, lambda branch: branch.prepare(branch in forced))
+        own = Work()
+        own.numbers, own.operations = dict(work.numbers), work.operations
+        for branch in branches:
+            if branch.may_be_prepared:
+                own.add_branches(branch.name, [branch.number])
+        # A connection that a framework has lent cannot be borrowed again, and a rollback may still need it.
+        done = [one for one in branches if self._child or (one.source and not one.is_reader)]
+        await run_steps(io, done, Branch.give_back, CLEAN_UP_S)
+        if not (own.numbers or own.operations or self._child):
+            return
+        try:
+            keys = {name: self.key for name in own.numbers if self.key and name == self.setup.keys_in}
+            operations = own.branches(whole, None if self._child else self.state.root.tree(), keys)
+            if self._child:
+                self._write_receipt(operations)
+                return
+            transaction = client.Transaction(
+                whole.id, operations, work.events, created=whole.created, wait_until_completed=True, trace=self._trace
+            )
+            transaction.to_request()
+        except ValueError as error:
+            raise Misuse("TOO_LARGE", str(error)) from error
+        self._sent, self._named_log = tuple(sorted(operations)), whole.log if own.numbers else None
+        await self._execute(io, transaction)
+
+    async def _commit_alone(self, io: Waiter, branch: Branch) -> None:
+        self._is_handed_over = True
+        (error,) = await run_steps(io, [branch], lambda one: one.commit_alone(), self.state.left_s())
+        if isinstance(error, Error):
+            self._is_handed_over = isinstance(error, Unknown)
+            raise error
+        if error:
+            raise Unknown("CONNECTION_LOST", f"{branch.name} did not confirm the commit ({error})") from error
+
+    async def _commit_in_test(self, io: Waiter, branches: list[Branch]) -> None:
+        assert self.recorded
+        if self.state.is_global:
+            await self.steps(io, branches, lambda branch: branch.check_commit())
+        for count, branch in enumerate(branches):
+            try:
+                await self._commit_alone(io, branch)
+            except Error as error:
+                if not count:
+                    raise
+                why = f"test mode commits the databases in turn, and {branch.name} failed after another had committed"
+                raise self.state.took_effect("HEURISTIC", why) from error
+        self.recorded.events += self._work.events
+        self.recorded.operations += self._work.operations.items()
+        if self.key is not None:
+            self.recorded.keys[self.key] = self.state.id
+        if self._child:
+            self.receipt = write_receipt(Receipt(child=self._child))
+
+    def _write_receipt(self, operations: dict[str, bytes]) -> None:
+        branches = [Operation(participant=name, operation=operation) for name, operation in operations.items()]
+        receipt = Receipt(child=self._child, branches=branches, events=self._work.events, tree=self.state.root.tree())
+        if len(text := write_receipt(receipt)) > MAX_RECEIPT_CHARACTERS:
+            receipt.ClearField("tree")
+            text = write_receipt(receipt)
+        if len(text) > MAX_RECEIPT_CHARACTERS:
+            bound = f"at most {MAX_RECEIPT_CHARACTERS} fit into a header, so use smaller events and operations"
+            raise ValueError(f"the receipt has {len(text)} characters; {bound}")
+        self._is_handed_over, self.receipt = True, text
+
+    async def _execute(self, io: Waiter, transaction: client.Transaction) -> None:
+        self._is_handed_over = True
+        try:
+            outcome = await self.setup.calls.execute(io, transaction, self.setup.call_timeout)
+        except client.CallError as error:
+            self._is_handed_over, self._sent = False, ()
+            if not isinstance(error, client.Refused):
+                raise Aborted("COORDINATOR_UNREACHABLE", str(error)) from error
+            if error.reason in ("OTHER_LOG", "NOT_RUN"):
+                self.setup.directory.forget()
+            raise Aborted(error.reason, f"the coordinator ran nothing: {error.message}") from error
+        try:
+            self.pending = judge(outcome, self.state, self._named_log)
+        except Aborted as error:
+            self._is_handed_over = False
+            if error.code == "BRANCH_NOT_PREPARED":
+                why = "a branch was finished manually or lost before the vote, and may have committed"
+                raise marked(Heuristic(error.code, f"{why}; {error.message}"), "HEURISTIC", "partial") from error
+            if error.code == "DEADLOCK":
+                with suppress(client.CallError):
+                    self.state.deadlock = await self.setup.deadlock_of(io, self.state.id)
+                self.state.deadlock = self.state.deadlock or Deadlock("DEADLOCK", outcome.view.reason.detail)
+                raise self.state.deadlock from error
+            raise
+
+    async def confirm(self, io: Waiter) -> tuple[str, ...]:
+        """The outcome was unknown, and then the key was found used by this transaction. The coordinator may know more.
+
+        It returns the databases and participants where the effects may not be visible yet, or raises `Heuristic`.
+        """
+        if self._sent:
+            try:
+                with suppress(client.CallError, Unknown):
+                    outcome = await self.setup.calls.get(io, self.state.id, None, CONFIRM_TIMEOUT_S)
+                    return judge(outcome, self.state, self._named_log)
+            except Aborted as error:
+                why = "the transaction was aborted, but the branch with its key has committed"
+                raise self.state.own(
+                    Heuristic("HEURISTIC", f"{why}; `covenant tx show {self.state.id}` shows it")
+                ) from error
+        return tuple(name for name in self._sent if name != self.setup.keys_in)
+
+    async def _clean_up(self, io: Waiter, was_interrupted: bool) -> None:
+        if self.recorded and isinstance(self.key, str):
+            self.recorded._free(self.key, self.state.id)
+        undo, whole = not self._is_handed_over, self.state.whole
+        releases = self.setup.release(whole, self._work) if undo and whole else []
+        if is_abandoned := self._has_called and not (self._child or self._sent):
+            releases += self.setup.abandon(self.state.id)
+        branches = [branch for branch in self.branches.values() if branch.lease or (undo and branch.may_be_prepared)]
+        for branch in branches:
+            # The interrupt may have hit the driver anywhere, so the connection's state is not known.
+            if was_interrupted:
+                branch.cut()
+        results = await run_steps(io, branches, Branch.abort if undo else Branch.give_back, CLEAN_UP_S)
+        for branch, error in zip(branches, results, strict=True):
+            if error or (undo and branch.may_be_prepared):
+                why = error or "the connection failed"
+                log.warning("the branch of %s in %s is left to its agent: %s", self.state.id, branch.name, why)
+        if is_abandoned or self.state.deadlock:
+            # Another transaction may wait for those branches, and so would the next run.
+            await self.setup.wait_for(io, releases)
+
+
+def endless_flush() -> Misuse:
+    """The error for listeners that never stop."""
+    why = f"the sessions still have changes after {MAX_FLUSHES} flushes; look for a listener that adds some at every flush"
+    return Misuse("ENDLESS_FLUSH", why)
+
+
+def _utf8(text: str) -> bytes:
+    try:
+        return text.encode()
+    except UnicodeError:
+        return b""

@@ -1,0 +1,453 @@
+"""Runs a branch in MySQL or MariaDB.
+
+On these servers a failed statement undoes only itself, and the branch could be prepared with half its work. So the driver
+shows this module every statement and every error of the connection.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple
+
+from .._drivers import Answer, MysqlDriver, settled
+from ..errors import Conflict, Error, Misuse, SetupError, Unknown
+from .branch import Branch, key_in_use
+from .formats import NO_LOG
+from .statements import only_mysql_statement, without_mysql_literals
+
+_DUPLICATE, _NO_TABLE, _NO_SCHEMA, _NOT_ROLLED_BACK = 1062, 1146, 1046, 1196
+_NO_SUCH_XID, _WRONG_XA_STATE, _OUTSIDE_XA, _DEADLOCK = 1397, 1399, 1400, 1213
+_CANCELLED, _READ_ONLY = 1317, 1792
+_CONFLICTS, _DENIED = (1020, 1205, _DEADLOCK, 1613, 1614, 3101, 3572), (1044, 1142, 1143)
+_DUPLICATES = (1022, _DUPLICATE, 1586)
+_MAX_SETTING_S = 365 * 86_400
+_NAME = r"(?:`([^`]+)`|\"([^\"]+)\"|(\w+))\s*;?\s*"
+_SAVEPOINT = re.compile(rf"\s*SAVEPOINT\s+{_NAME}", re.IGNORECASE)
+_RELEASE = re.compile(rf"\s*RELEASE\s+SAVEPOINT\s+{_NAME}", re.IGNORECASE)
+_ROLLBACK_TO = re.compile(rf"\s*ROLLBACK\s+(?:WORK\s+)?TO\s+(?:SAVEPOINT\s+)?{_NAME}", re.IGNORECASE)
+_SET_TRANSACTION = re.compile(r"\s*SET\s+(?:SESSION\s+)?TRANSACTION\s[\w\s,]+;?\s*", re.IGNORECASE)
+_SHARED_LOCK = re.compile(r"\bLOCK\s+IN\s+SHARE\s+MODE\b", re.IGNORECASE)
+_WRITES = re.compile(r"(?:INSERT|UPDATE|REPLACE)\b")
+_READS = re.compile(r"[(\s]*(?:SELECT|SHOW|DESC|DESCRIBE|EXPLAIN|RELEASE)\b")
+
+
+def _text(value: Any) -> str:
+    return value.decode() if isinstance(value, bytes) else str(value)
+
+
+def _name_in(found: re.Match[str]) -> str:
+    return (found[1] or found[2] or found[3]).lower()
+
+
+class _Savepoint(NamedTuple):
+    """What a rollback to a savepoint brings back."""
+
+    error: BaseException | None
+    has_session_row: bool
+
+
+class MysqlBranch(Branch):
+    """An XA transaction."""
+
+    driver: MysqlDriver
+    _is_started = _is_own = _has_session_row = _is_read_only = False
+    _has_fences: bool | None = None
+    """It is None until they were tried."""
+    _is_serializable: bool | None = None
+    _sql = ""
+    """The application's last statement."""
+    _has_earlier_answer = False
+    """An error may still be that of the statement before it."""
+    _characteristics: tuple[str, ...] = ()
+    _error: BaseException | None = None
+    """The first failed statement that counts, and that no rollback to a savepoint has undone."""
+    _savepoints: dict[str, _Savepoint]
+    _settings: dict[str, tuple[int, int]]
+    """The session's own value and ours, for each timeout that was lowered."""
+
+    async def _run(self, sql: str) -> Answer:
+        self._is_own = True
+        try:
+            return await self.driver.run(sql)
+        finally:
+            self._is_own = False
+
+    @contextmanager
+    def _own(self) -> Iterator[None]:
+        """Surrounds the library's statements, and says what their failure means."""
+        try:
+            yield
+        except self.driver.errors as error:
+            raise self._explain_own(error) from error
+
+    def _matching(self) -> str:
+        matches = f" WHERE LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) = '{self.identity}'" if self.identity else ""
+        return f"FROM covenant_identity{matches}"
+
+    async def open(self) -> None:
+        self._savepoints, self._settings = {}, {}
+        try:
+            await self._start()
+        except self.driver.errors as error:
+            if self.driver.number(error) in (_OUTSIDE_XA, _WRONG_XA_STATE):
+                raise self.in_transaction_already() from error
+            raise
+        self.driver.watch(self)
+        self.hook_commit_and_rollback()
+
+    async def _start(self) -> None:
+        await self._run(f"XA START {self.xa_id.for_mysql()}")
+        self.is_open = self._is_started = True
+
+    async def _lower(self, limits_s: Mapping[str, float]) -> dict[str, tuple[int, int]]:
+        """Sets each timeout unless the session's own is shorter, and returns both values of those that it set."""
+        wanted = {name: max(1, math.ceil(seconds)) for name, seconds in limits_s.items() if seconds <= _MAX_SETTING_S}
+        own = (await self._run(f"SELECT {', '.join(f'@@session.{name}' for name in wanted)}")).rows[0] if wanted else ()
+        changed = {name: (int(old), wanted[name]) for name, old in zip(wanted, own, strict=True) if int(old) > wanted[name]}
+        if changed:
+            await self._run(f"SET SESSION {', '.join(f'{name} = {wanted[name]}' for name in changed)}")
+        return changed
+
+    async def _raise_again(self, changed: Mapping[str, tuple[int, int]]) -> None:
+        """Undoes `_lower`, except where the application has set a value of its own since."""
+        values = [
+            f"{name} = CAST(IF(@@session.{name} = {ours}, {own}, @@session.{name}) AS UNSIGNED)"
+            for name, (own, ours) in changed.items()
+        ]
+        if values:
+            await self._run(f"SET SESSION {', '.join(values)}")
+
+    def _lacks_session_row(self) -> bool:
+        return self.state.is_coordinated and not (self._has_session_row or self._is_read_only)
+
+    def needs_announcement(self) -> bool:
+        return (self._lacks_session_row() or super().needs_announcement()) and not self.driver.is_busy()
+
+    async def announce(self) -> None:
+        left_s = self.state.left_s()
+        locks = dict.fromkeys(("innodb_lock_wait_timeout", "lock_wait_timeout"), min(self.state.lock_timeout, left_s))
+        with self._own():
+            for name, (own, ours) in (await self._lower({**locks, "wait_timeout": left_s})).items():
+                first, earlier = self._settings.get(name, (own, own))
+                self._settings[name] = first if earlier == own else own, ours
+            if self._lacks_session_row():
+                await self._insert_session_row()
+
+    async def _insert_session_row(self) -> None:
+        """By this row, the agent finds the transaction of a session that waits for a lock or holds one."""
+        try:
+            await self._run(f"INSERT INTO covenant_session VALUES (CONNECTION_ID(), '{self.xa_id}')")
+        except self.driver.errors as error:
+            if self.driver.number(error) not in (_READ_ONLY, _DUPLICATE):
+                raise
+            self._is_read_only = self.driver.number(error) == _READ_ONLY
+        self._has_session_row = not self._is_read_only
+
+    async def _fence(self) -> None:
+        """Comes before a savepoint that may later undo the session's row.
+
+        MySQL then locks the gap where that row was, which would stop other sessions. Two rows around it keep the gap small.
+        """
+        may_become_global = self.state.whole and self.state.whole.log != NO_LOG
+        if may_become_global and self._has_fences is None and not (self._has_session_row or self.driver.is_mariadb()):
+            self._has_fences = False
+            # A transaction in one database needs neither the table nor the right to write.
+            with suppress(*self.driver.errors):
+                rows = ", ".join(f"(CONNECTION_ID(), '{id}')" for id in self._fence_ids())
+                await self._run(f"INSERT INTO covenant_session VALUES {rows}")
+                self._has_fences = True
+
+    def _fence_ids(self) -> list[str]:
+        """They differ for each branch, because a prepared one keeps its rows locked while its connection serves others."""
+        return [f"{str(self.xa_id)[:-1]}!", f"{self.xa_id}~"]
+
+    async def _delete_session_rows(self) -> None:
+        # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
+        for id in self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row:
+            own_row = f"connection_id = CONNECTION_ID() AND xa_id = '{id}'"
+            await self._run(f"DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE {own_row}")
+        self._has_session_row = self._has_fences = False
+
+    async def before_query(self, sql: str) -> str | None:
+        """As `Watcher.before_query`."""
+        if self._is_own:
+            return None
+        if not self.is_touched and _SET_TRANSACTION.fullmatch(sql):
+            await self._start_again_after(sql)
+            self._sql = "DO 0"
+            return self._sql
+        await self.catch_up()
+        if _SAVEPOINT.fullmatch(sql):
+            await self._fence()
+        if self.state.is_called and self.driver.is_mariadb() and _SHARED_LOCK.search(sql):
+            await self._check_shared_lock(sql)
+        self._sql, self._has_earlier_answer, self.is_touched = sql, self.driver.is_busy(), True
+        return None
+
+    async def _start_again_after(self, set_transaction: str) -> None:
+        """The server takes SET TRANSACTION only before XA START, and the application has done nothing in this branch yet."""
+        try:
+            await self.roll_back_open()
+            self.is_open = self._is_started = self._has_session_row = self._is_read_only = False
+            self._has_fences = None
+            # Without SESSION, each holds only for the next transaction.
+            self._characteristics += (set_transaction,)
+            for statement in self._characteristics:
+                await self._run(statement)
+            await self._start()
+            await self.catch_up()
+            await self.begin_children(range(1, self.state.innermost.depth + 1))
+        except BaseException as error:
+            # The next statement might run outside the branch.
+            self.is_cut = True
+            self.state.fail(self.swallowed(error))
+            raise
+        if "ISOLATION" in set_transaction.upper():
+            self._is_serializable = "SERIALIZABLE" in set_transaction.upper()
+
+    async def _check_shared_lock(self, sql: str) -> None:
+        if not _SHARED_LOCK.search(without_mysql_literals(sql)):
+            return
+        if self._is_serializable is None:
+            shown = await self._run(
+                "SHOW SESSION VARIABLES WHERE Variable_name IN ('tx_isolation', 'transaction_isolation')"
+            )
+            self._is_serializable = _text(shown.rows[0][1]) == "SERIALIZABLE"
+        if not self._is_serializable:
+            why = f"MariaDB would free a shared lock in {self.name} when this service answers, before its caller commits"
+            raise self.state.own(Misuse("SHARED_LOCK", f"{why}, so the statement was not sent; use FOR UPDATE"))
+
+    def after_query(self) -> None:
+        """As `Watcher.after_query`."""
+        if not self._is_own:
+            self._track_savepoints(self._sql)
+
+    def _track_savepoints(self, sql: str) -> None:
+        if found := _SAVEPOINT.fullmatch(sql):
+            self._savepoints[_name_in(found)] = _Savepoint(self._error, self._has_session_row)
+        elif found := _ROLLBACK_TO.fullmatch(sql):
+            self._error, self._has_session_row = self._savepoints.get(_name_in(found), (self._error, False))
+        elif found := _RELEASE.fullmatch(sql):
+            self._savepoints.pop(_name_in(found), None)
+        elif self._error and "savepoint" in sql.lower():
+            # It may have moved a savepoint to after the error.
+            self._savepoints.clear()
+
+    def query_failed(self, error: BaseException) -> None:
+        """As `Watcher.query_failed`."""
+        number = self.driver.number(error)
+        if not self._is_own and not self._is_caught_on_purpose(number):
+            self._error = self._error or error
+        if not isinstance(error, Exception):
+            # The interrupt may have left half an answer unread.
+            self.is_cut = True
+        elif number == _CANCELLED:
+            self.state.suspect_deadlock()
+        elif number in (_DEADLOCK, _WRONG_XA_STATE) and not (self.state.has_ended or self._is_own):
+            # A deadlock has undone the whole transaction with its savepoints, and no savepoint undoes a misuse.
+            self.state.fail(self.swallowed(error))
+
+    def _is_caught_on_purpose(self, number: int) -> bool:
+        statement = "" if self._has_earlier_answer else only_mysql_statement(self._sql)
+        if number in _DUPLICATES and _WRITES.match(statement):
+            return True
+        return number not in (0, _CANCELLED, *_CONFLICTS) and bool(_READS.match(statement))
+
+    def batch_failed(self, error: BaseException) -> None:
+        if self.is_server_error(error):
+            # The rows before a duplicate may have been sent in a statement of their own.
+            self._error = self._error or error
+        super().batch_failed(error)
+
+    async def claim(self, key: str, lock_timeout: float) -> str | None:
+        self.is_touched = True
+        with self._own():
+            changed = await self._lower(dict.fromkeys(("innodb_lock_wait_timeout", "lock_wait_timeout"), lock_timeout))
+            try:
+                return await self._claim(f"X'{key.encode().hex()}'")
+            except self.driver.errors as error:
+                if self.driver.number(error) in (*_CONFLICTS, _CANCELLED):
+                    raise key_in_use() from error
+                raise
+            finally:
+                try:
+                    await self._raise_again(changed)
+                except self.driver.errors:
+                    self.is_cut = True
+
+    async def _claim(self, key: str) -> str | None:
+        try:
+            insert = f"INSERT INTO covenant_key (`key`, transaction_id) SELECT {key}, '{self.state.id}' {self._matching()}"
+            if (await self._run(insert)).changed != 1:
+                raise self.wrong_database()
+            return None
+        except self.driver.errors as error:
+            if self.driver.number(error) != _DUPLICATE:
+                raise
+        # The failed INSERT holds a shared lock on the row, so it is still there.
+        return _text(
+            (await self._run(f"SELECT transaction_id FROM covenant_key WHERE `key` = {key} LOCK IN SHARE MODE")).rows[0][0]
+        )
+
+    async def begin_children(self, depths: Sequence[int]) -> None:
+        self.check_connection()
+        with self._own():
+            for depth in depths:
+                await self._fence()
+                await self._run(sql := f"SAVEPOINT covenant_{depth}")
+                self._track_savepoints(sql)
+
+    async def end_child(self, depth: int, keep: bool) -> None:
+        self.check_connection()
+        before = self._error
+        try:
+            if not keep:
+                await self._roll_back_to(sql := f"ROLLBACK TO SAVEPOINT covenant_{depth}")
+                self._track_savepoints(sql)
+            await self._run(f"RELEASE SAVEPOINT covenant_{depth}")
+        except self.driver.errors as error:
+            # A conflict may have rolled back the whole branch, and its savepoints with it.
+            raise ((before and self.explain(before)) or self._explain_own(error)) from error
+
+    def failed_statement(self) -> Error | None:
+        return self.failed_batch() or (self.swallowed(self._error) if self._error and self.state.is_global else None)
+
+    async def _is_undone_in_part(self, rollback: str) -> bool:
+        """Runs a rollback, and says whether a global transaction has changed a table that it could not undo."""
+        if not ((await self._run(rollback)).warnings and self.state.is_global):
+            return False
+        return any(int(warning[1]) == _NOT_ROLLED_BACK for warning in (await self._run("SHOW WARNINGS")).rows)
+
+    def _not_transactional(self) -> Misuse:
+        why = f"the transaction changed a table in {self.name} that has no transactions, such as one of MyISAM"
+        return self.state.took_effect(
+            "NOT_TRANSACTIONAL", f"{why}. That change has taken effect, and nothing else has; use InnoDB"
+        )
+
+    async def _roll_back_to(self, sql: str) -> None:
+        if await self._is_undone_in_part(sql):
+            raise self._not_transactional()
+
+    @contextmanager
+    def _ending(self) -> Iterator[None]:
+        """As `_own`. An error of the application's statement may have rolled back the branch, and then says more."""
+        self.check_connection()
+        try:
+            yield
+        except self.driver.errors as error:
+            is_rolled_back = self._error and not self.driver.is_closed()
+            raise (self.swallowed(self._error) if is_rolled_back else self._explain_own(error)) from error
+
+    async def check_commit(self) -> None:
+        with self._ending():
+            if self._lacks_session_row():
+                # After a rollback to an unknown savepoint the row may be there, and deleting an absent one locks a gap.
+                await self._insert_session_row()
+            await self._delete_session_rows()
+            await self._run("SAVEPOINT covenant")
+            await self._roll_back_to("ROLLBACK TO covenant")
+        if failed := self.failed_statement():
+            raise failed
+
+    async def _end(self) -> None:
+        await self._run(f"XA END {self.xa_id.for_mysql()}")
+        self._is_started = False
+
+    async def prepare(self, always: bool) -> None:
+        await self.check_commit()
+        if self._is_read_only and not always:
+            self.is_reader = True
+            return
+        with self._ending():
+            proof = f"INSERT INTO covenant_proof SELECT {self.xa_id.deadline}, '{self.xa_id}' {self._matching()}"
+            if (await self._run(proof)).changed != 1:
+                raise self.wrong_database()
+            await self._end()
+        detaching = "SET STATEMENT pseudo_slave_mode = 1 FOR " if self.driver.is_mariadb() else ""
+        self.may_be_prepared = True
+        with self._own():
+            await self._run(f"{detaching}XA PREPARE {self.xa_id.for_mysql()}")
+            if await self._is_attached():
+                why = f"{self.name} keeps a prepared transaction attached to its session, so a commit could be lost"
+                way_out = "use MariaDB 10.11 or later, or MySQL 8.0.29 or later with xa_detach_on_prepare = ON"
+                raise SetupError("NOT_DETACHED", f"{why}; {way_out}")
+        self.is_open = False
+
+    async def _is_attached(self) -> bool:
+        if (is_in_transaction := self.driver.is_in_transaction()) is not None:
+            return is_in_transaction
+        try:
+            # The server refuses this while the session has an XA transaction.
+            await self._run("ROLLBACK AND NO CHAIN NO RELEASE")
+        except self.driver.errors as error:
+            if self.driver.number(error) == _WRONG_XA_STATE:
+                return True
+            raise
+        return False
+
+    async def commit_alone(self) -> None:
+        if self.state.is_coordinated and not self.is_reader:
+            await self.check_commit()
+        with self._ending():
+            await self._delete_session_rows()
+            await self._end()
+        try:
+            await self._run(f"XA COMMIT {self.xa_id.for_mysql()} ONE PHASE")
+        except self.driver.errors as error:
+            if self.driver.number(error) in _CONFLICTS:
+                raise self._explain_own(error) from error
+            raise Unknown("CONNECTION_LOST", f"{self.name} did not confirm the commit ({error})") from error
+        self.is_open = False
+
+    async def roll_back_open(self) -> None:
+        if self._is_started:
+            # It fails after a deadlock, and XA ROLLBACK then still works.
+            with suppress(*self.driver.errors):
+                await self._end()
+        if await self._is_undone_in_part(f"XA ROLLBACK {self.xa_id.for_mysql()}"):
+            self._not_transactional()
+        self.may_be_prepared = False
+
+    async def roll_back_prepared(self) -> None:
+        if await self._is_attached():
+            raise self.in_transaction_already()
+        # Without autocommit, the session counts as inside a transaction of its own and may not finish another.
+        before = self.raw.get_autocommit()
+        await settled(self.raw.autocommit(True))
+        try:
+            await self._run(f"XA ROLLBACK {self.xa_id.for_mysql()}")
+        except self.driver.errors as error:
+            if self.driver.number(error) != _NO_SUCH_XID:
+                raise
+        await settled(self.raw.autocommit(before))
+
+    async def restore(self) -> None:
+        changed, self._settings = self._settings, {}
+        await self._raise_again(changed)
+        if self.driver.is_in_transaction() or self.driver.is_closed():
+            raise self.in_transaction_already()
+
+    def is_server_error(self, error: BaseException) -> bool:
+        return bool(self.driver.number(error))
+
+    def explain(self, error: BaseException) -> Error | None:
+        if (number := self.driver.number(error)) in _CONFLICTS:
+            return Conflict("CONFLICT", str(error.args[-1]))
+        if number == _WRONG_XA_STATE:
+            why = f"{self.name} refused a statement that commits by itself, such as DDL or COMMIT, and nothing took effect"
+            return Misuse("ENDED_BY_APPLICATION", f"{why}; run it outside the transaction")
+        return None
+
+    def _explain_own(self, error: Exception) -> Error:
+        if (number := self.driver.number(error)) in (_NO_TABLE, _NO_SCHEMA):
+            return self.wrong_database()
+        if number in _DENIED:
+            way_out = "`covenant database check` prints the GRANT statements"
+            return SetupError("NOT_ALLOWED", f"the application's user lacks a right in {self.name} ({error}); {way_out}")
+        if number == _WRONG_XA_STATE:
+            # The library sends nothing that commits by itself, so the server has rolled the branch back.
+            return self.swallowed(self._error) if self._error else self.database_error(str(error))
+        return self.explain(error) or self.database_error(str(error))

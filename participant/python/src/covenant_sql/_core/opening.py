@@ -1,0 +1,301 @@
+"""Opens the branches of a transaction, claims its key, and makes it global when it needs the coordinator."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from numbers import Real
+from typing import Any
+
+from covenant_client.waiting import Waiter
+
+from .._drivers import MysqlDriver, PostgresDriver
+from ..errors import Aborted, Error, Misuse, SetupError, Unknown
+from .branch import CLEAN_UP_S, POLL_S, Branch, Step, key_in_use, run_steps
+from .directory import Entry
+from .formats import MAX_DURATION_MS, NO_LOG, Global
+from .mysql import MysqlBranch
+from .plain import PlainBranch
+from .postgres import PostgresBranch
+from .recording import Recorded
+from .scope import Scope
+from .setup import Setup
+from .sources import Lease
+from .state import Member, State, worker
+from .urls import may_show_password
+
+TIMEOUT_S = 30.0
+"""The default time from a global transaction's first use of a database or a service to its deadline."""
+LOCK_TIMEOUT_S = 5.0
+"""How long a global transaction waits for a lock by default. It also ends a deadlock that the coordinator cannot see."""
+MIN_TIMEOUT_S = 0.001
+
+
+def _reserve(io: Waiter, branch: Branch) -> bool:
+    """Blocking code cannot wait for an asyncio branch, which is announced before its next statement instead."""
+    return (io.is_async or not branch.is_async) and branch.reserve()
+
+
+class Opening:
+    """The part of a transaction that deals with its databases while its block runs."""
+
+    def __init__(self, setup: Setup, id: str, timeout: float | None, lock_timeout: float | None) -> None:
+        for what, seconds in (("timeout", timeout), ("lock timeout", lock_timeout)):
+            if seconds is not None and not (isinstance(seconds, Real) and seconds >= MIN_TIMEOUT_S):
+                raise Misuse("BAD_ARGUMENT", f"the {what} is {seconds!r}; give at least {MIN_TIMEOUT_S}, in seconds")
+        self.setup, self.state = setup, State(id, lock_timeout or math.inf, setup.deadlock_of)
+        self.branches: dict[str, Branch] = {}
+        self.members: list[Member] = []
+        self.recorded: Recorded | None = None
+        """It stands in for the coordinator in test mode."""
+        self.was_too_early = False
+        """It failed only because the coordinator had not answered when a branch began. It has since."""
+        self._timeout, self._lock_timeout = timeout, lock_timeout or LOCK_TIMEOUT_S
+        self._first_use: float | None = None
+        self._opening: dict[str, str] = {}
+        self._identities: dict[str, str] = {}
+        self._must_become_global = False
+        self._nesting: list[object] = []
+        """The threads and tasks that are beginning or ending a child."""
+        self._is_put_off = False
+
+    @contextmanager
+    def failing(self) -> Iterator[None]:
+        """Surrounds a call of the application. If it raises, the transaction cannot commit without that part."""
+        self.state.check()
+        try:
+            yield
+        except Error as error:
+            # The late work of an aborted child would have been undone anyway.
+            if error.code != "ENDED":
+                self.state.fail(error)
+            raise
+        except (ValueError, TypeError) as error:
+            raise self.state.fail(Misuse("BAD_ARGUMENT", str(error))) from error
+
+    def _start_clock(self) -> float:
+        with self.state.lock:
+            if self._first_use is None:
+                self._first_use = time.monotonic()
+                self.state.until = min(self.state.until, self._first_use + (self._timeout or math.inf))
+            return self._first_use
+
+    def _global_timeout(self) -> float:
+        return min(self._timeout or TIMEOUT_S, MAX_DURATION_MS / 1000)
+
+    def _name_whole(self, entry: Entry | None) -> Global:
+        """Fixes the log and the times in the transaction's ids, unless that has been done."""
+        with self.state.lock:
+            if not self.state.whole:
+                now = entry.now_ms() if entry else time.time_ns() // 1_000_000
+                created = now - round((time.monotonic() - self._start_clock()) * 1000)
+                deadline = created + round(self._global_timeout() * 1000)
+                self.state.whole = Global(self.state.id, created, deadline, entry.log if entry else NO_LOG)
+            return self.state.whole
+
+    async def _entry(self, io: Waiter, database: str) -> Entry:
+        """What the coordinator says about a database. It raises unless that has the transaction's log."""
+        directory = self.setup.directory
+        for _ in range(2):
+            entry = await directory.look_up(io, database, max(POLL_S, min(self.setup.call_timeout, self.state.left_s())))
+            if (log := self._name_whole(entry).log) == entry.log:
+                self._identities[database] = entry.identity
+                return entry
+            if log == NO_LOG and not self.state.is_called:
+                self.was_too_early = True
+                why = "the coordinator had not answered when the transaction began in MySQL, so it cannot become global"
+                raise Aborted("COORDINATOR_UNREACHABLE", f"{why}; run it again")
+            directory.forget()
+        why = "the transaction names another log than the coordinator's; give all of its services the same coordinator"
+        raise Aborted("OTHER_LOG", why)
+
+    async def become_global(self, io: Waiter) -> Global:
+        """Comes before the use of a second database or a service, and before an operation or an event counts."""
+        state = self.state
+        if state.is_test:
+            state.is_global = True
+            return self._name_whole(None)
+        if not state.is_global:
+            await self._ask_about_branches(io)
+        # Such a statement may wait for a lock. Going on could close a cycle that nobody would see.
+        while any(branch.is_hidden_at_work() for branch in list(self.branches.values())):
+            await io.sleep(POLL_S)
+            state.check()
+        await self._announce_idle(io)
+        state.check()
+        return self._name_whole(None)
+
+    async def _announce_idle(self, io: Waiter) -> None:
+        with self.state.lock:
+            self.state.check()
+            self._is_put_off = any(one != worker() for one in self._nesting)
+            if self._is_put_off:
+                return
+            idle = [branch for key, branch in self.branches.items() if key not in self._opening and _reserve(io, branch)]
+        await run_steps(io, idle, Branch.catch_up_reserved, self.state.left_s())
+
+    async def nesting(self, io: Waiter, step: Callable[[], Awaitable[None]]) -> None:
+        """Begins or ends a child, in turn with the announcements that a call of another thread or task causes."""
+        with self.state.lock:
+            self._nesting.append(own := worker())
+        try:
+            while any(branch.is_reserved for branch in list(self.branches.values())) and self.state.left_s() > 0:
+                await io.sleep(POLL_S)
+            await step()
+        finally:
+            with self.state.lock:
+                self._nesting.remove(own)
+        if self._is_put_off:
+            # The step itself has succeeded, and a failed transaction raises at its next use.
+            with suppress(Error):
+                await self._announce_idle(io)
+
+    async def _ask_about_branches(self, io: Waiter) -> None:
+        """Checks that the coordinator knows the databases that are in use, and then applies the global limits."""
+        state = self.state
+        if time.monotonic() >= (until := self._start_clock() + self._global_timeout()):
+            why = f"a transaction can become global only in the first {self._global_timeout():g} s"
+            raise Aborted("DEADLINE_EXCEEDED", f"{why}; do less before, or raise its timeout to at most 60 s")
+        with state.lock:
+            branches, names = list(self.branches.values()), list(self._opening.values())
+        for branch in branches:
+            if isinstance(branch, PlainBranch):
+                raise branch.cannot_prepare()
+        for name in dict.fromkeys([*(branch.name for branch in branches), *names] or [self.setup.any_database()]):
+            await self._entry(io, name)
+        with state.lock:
+            state.is_global, state.until, state.lock_timeout = True, until, self._lock_timeout
+
+    async def branch(self, io: Waiter, handle: Scope, name: str, lease: Lease | None = None, key: str = "") -> Branch:
+        """The branch in a database, which is opened at its first use, on `lease` if there is one.
+
+        With a `key` of its own, a connection becomes a further branch in the same database.
+        """
+        key = key or name
+        with self.failing():
+            if not (lease or key in self.branches):
+                self.setup.source(name)
+            while True:
+                with self.state.lock:
+                    depth = self.state.check_sql(name, handle).depth
+                    if key in self.branches and key not in self._opening:
+                        return self.branches[key]
+                    if key not in self._opening:
+                        self._must_become_global |= bool(self.branches or self._opening)
+                        self._opening[key] = name
+                        break
+                await io.sleep(POLL_S)
+            try:
+                await self._before_opening(io, name)
+                return await self._open(io, key, name, lease or await self._borrow(io, name), depth)
+            except BaseException as error:
+                if not isinstance(error, Error):
+                    self.state.fail(Aborted("INTERRUPTED", f"opening the branch in {name} was interrupted"))
+                raise
+            finally:
+                del self._opening[key]
+
+    async def _before_opening(self, io: Waiter, name: str) -> None:
+        self._start_clock()
+        if self._must_become_global:
+            await self.become_global(io)
+        if self.state.is_coordinated and name not in self._identities:
+            await self._entry(io, name)
+        self.state.check()
+
+    async def _borrow(self, io: Waiter, name: str) -> Lease:
+        try:
+            return await self.setup.source(name).borrow(io, max(POLL_S, self.state.left_s()))
+        except Error:
+            raise
+        except Exception as error:
+            self.setup.failures.report(name)
+            if not may_show_password(error):
+                raise Aborted("DATABASE_UNREACHABLE", f"there is no connection to {name}: {error!s}") from error
+        # It is raised here, so that it does not have the driver's error as its context.
+        why = "the driver's message is left out, because it may have a part of the password"
+        raise Aborted("DATABASE_UNREACHABLE", f"there is no connection to {name}, and {why}; percent-encode that in a URL")
+
+    async def _open(self, io: Waiter, key: str, name: str, lease: Lease, depth: int) -> Branch:
+        state = self.state
+        kind: type[Branch] = PlainBranch
+        if not (state.is_test and lease.is_enclosed):
+            kind = PostgresBranch if isinstance(lease.driver, PostgresDriver) else kind
+            kind = MysqlBranch if isinstance(lease.driver, MysqlDriver) else kind
+        branch = kind(state, name, lease, self.setup.failures)
+        with state.lock:
+            if not (is_late := state.has_ended):
+                self.branches[key] = branch
+        if is_late:
+            # Another thread or task has ended the transaction meanwhile.
+            await run_steps(io, [branch], Branch.give_back, CLEAN_UP_S)
+            state.check()
+        if isinstance(branch, PlainBranch) and state.is_coordinated:
+            raise branch.cannot_prepare()
+        if kind is MysqlBranch and not state.whole:
+            # Half of a short timeout is left for the work.
+            self._name_whole(None if state.is_test else await self.setup.directory.any_entry(io, name, state.left_s() / 2))
+
+        async def open_it(one: Branch) -> None:
+            await one.open()
+            await one.catch_up()
+            if depth:
+                await one.begin_children(range(1, depth + 1))
+
+        await self.steps(io, [branch], open_it)
+        lease.opened(branch)
+        for member in self.members:
+            await member.opened(io, branch)
+        return branch
+
+    async def _claim(self, io: Waiter, key: str, database: str) -> str | None:
+        """Returns the id of the transaction that has used the key, if there is one."""
+        if self.recorded:
+            until = time.monotonic() + self._lock_timeout
+            while not self.recorded._hold(key, self.state.id):
+                if time.monotonic() > until:
+                    raise self.state.own(key_in_use())
+                await io.sleep(POLL_S)
+            return self.recorded.keys.get(key)
+        branch = await self.branch(io, self.state.root, database)
+        branch.identity = entry.identity if (entry := self.setup.directory.cached(database)) else ""
+        try:
+            earlier: str | None = (await self.steps(io, [branch], lambda one: one.claim(key, self._lock_timeout)))[0]
+        except Aborted as error:
+            if error.code != "DEADLINE_EXCEEDED":
+                raise
+            raise self.state.own(key_in_use()) from error
+        return earlier
+
+    async def steps(self, io: Waiter, branches: list[Branch], step: Step) -> list[Any]:
+        """Runs a step on the branches, and raises the error that matters most."""
+
+        async def if_still_borrowed(branch: Branch) -> Any:
+            if not branch.lease:
+                raise Aborted("INTERRUPTED", "the transaction was ended meanwhile")
+            branch.identity = self._identities.get(branch.name, branch.identity)
+            return await step(branch)
+
+        results = await run_steps(io, branches, if_still_borrowed, self.state.left_s())
+        errors = [(branch, one) for branch, one in zip(branches, results, strict=True) if isinstance(one, BaseException)]
+        for branch, error in sorted(errors, key=lambda pair: not isinstance(pair[1], Misuse | SetupError)):
+            if isinstance(error, SetupError) and error.code == "WRONG_DATABASE":
+                self.setup.directory.forget()
+            if self.state.left_s() <= 0 and not isinstance(error, Misuse | SetupError | Unknown):
+                raise self.state.too_late() from error
+            if isinstance(error, Error):
+                raise self.state.own(error)
+            raise self.state.own(Aborted("DATABASE_UNREACHABLE", f"{branch.name}: {error}")) from error
+        return results
+
+    def is_busy(self) -> bool:
+        """Whether a statement of the application or of the library is running."""
+        return bool(self._opening or self.state.is_at_savepoint or any(one.is_used() for one in self.branches.values()))
+
+    def check_nothing_runs(self) -> None:
+        """Raises if a statement is running."""
+        with self.state.lock:
+            if self.is_busy():
+                raise Misuse("STILL_RUNNING", "a statement is still running, or was not awaited; wait for it in the block")

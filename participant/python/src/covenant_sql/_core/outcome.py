@@ -1,0 +1,29 @@
+"""Says what the coordinator's answer means for the application."""
+
+from __future__ import annotations
+
+from covenant.v1 import types_pb2 as types
+
+import covenant_client as client
+
+from ..errors import Aborted, Heuristic, Unknown
+from .formats import hex_of
+from .state import State
+
+
+def judge(outcome: client.Outcome, state: State, named_log: str | None) -> tuple[str, ...]:
+    """Returns what is pending after a commit, and raises for any other outcome."""
+    view, look = outcome.view, f"`covenant tx show {state.id}` shows it"
+    if outcome.is_heuristic:
+        why = "a branch was decided manually or lost, so only a part may have taken effect"
+        raise state.own(Heuristic("HEURISTIC", f"{why}; {look}"))
+    if named_log in (None, hex_of(view.xid.lineage_high, view.xid.lineage_low)):
+        if isinstance(outcome, client.Committed):
+            return outcome.pending
+        if isinstance(outcome, client.Aborted):
+            parts = filter(None, ["the transaction was aborted", view.reason.participant, view.reason.detail])
+            raise Aborted(view.reason.code, ": ".join(parts))
+    why = outcome.why if isinstance(outcome, client.Unknown) else f"the answer was {types.Outcome.Name(view.outcome)}"
+    if isinstance(outcome, client.Committed | client.Aborted):
+        why = "the answer came from another log than the one that the branches name"
+    raise Unknown("UNKNOWN", f"the transaction may have committed, or may still commit: {why}; {look}")

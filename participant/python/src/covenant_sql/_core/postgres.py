@@ -1,0 +1,334 @@
+"""Runs a branch in PostgreSQL."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from .._drivers import PostgresDriver, Status
+from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
+from .branch import Branch, key_in_use
+from .formats import label_of
+from .statements import ending_in, first_word
+
+_CONFLICTS = ("40001", "40P01", "55P03")
+_CANCELLED, _IN_FAILED_TRANSACTION, _NO_SUCH_OBJECT = "57014", "25P02", "42704"
+_MAX_SETTING_MS = 2**31 - 1
+_UNITS_MS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+_ENDED = "covenant_transaction_has_ended"
+"""A setting that does not exist. Reading it fails, and so keeps the COMMIT behind it from running."""
+_MARK = "SET LOCAL covenant.branch = 'open'"
+_IS_OURS = "current_setting('covenant.branch', true) IS NOT DISTINCT FROM 'open'"
+_QUERIES = ("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH")
+"""These take the snapshot, so that a SELECT of the library before them changes nothing."""
+_AT_SAVEPOINTS = ("SAVEPOINT", "RELEASE", "ROLLBACK")
+_ROLLBACK = re.compile(r"\bROLLBACK\b", re.IGNORECASE)
+_RESET_ALL = re.compile(r"\bRESET\s+ALL\b", re.IGNORECASE)
+_HOLDS = (
+    "SELECT coalesce(bool_or(l.mode = 'RowExclusiveLock' AND f.ftrelid IS NOT NULL), false), "
+    "coalesce(bool_or(l.locktype = 'advisory' OR (l.locktype = 'relation' AND l.mode <> 'AccessShareLock')), false), "
+    "pg_is_in_recovery() "
+    "FROM pg_locks l LEFT JOIN pg_foreign_table f ON f.ftrelid = l.relation WHERE l.pid = pg_backend_pid()"
+)
+
+
+def _text(value: Any) -> str:
+    # A database with the encoding SQL_ASCII gives bytes.
+    return value.decode() if isinstance(value, bytes) else str(value)
+
+
+def _milliseconds(shown: Any) -> int:
+    digits = _text(shown).rstrip("msinhd")
+    return int(digits) * _UNITS_MS[_text(shown)[len(digits) :]]
+
+
+def _setting(seconds: float) -> int | None:
+    """A timeout in milliseconds, unless it is longer than the server accepts."""
+    return max(1, math.ceil(seconds * 1000)) if seconds * 1000 <= _MAX_SETTING_MS else None
+
+
+def _is_looser(own: str, ms: int) -> str:
+    return f"{own}::interval NOT BETWEEN '1ms' AND '{ms}ms'"
+
+
+def _selecting(timeouts: Mapping[str, int], label: str | None) -> list[str]:
+    """The statements that set the label, and each timeout unless the session's own is shorter."""
+    values = [f"set_config('application_name', '{label}', true)"] if label else []
+    for name, ms in timeouts.items():
+        own = f"current_setting('{name}')"
+        values.append(f"CASE WHEN {_is_looser(own, ms)} THEN set_config('{name}', '{ms}', true) END")
+    return [f"SELECT {', '.join(values)}"] if values else []
+
+
+class PostgresBranch(Branch):
+    """A transaction with a mark in the setting covenant.branch, which shows that nobody else has ended it."""
+
+    driver: PostgresDriver
+    _last_error: BaseException | None = None
+    _name_before: str | None = None
+    """The application_name that shows that a rollback to an older savepoint has undone the announcement."""
+    _has_late_timeouts = False
+    """Such a rollback may undo its timeouts, and it has no label that would show that."""
+    _has_lost_mark = False
+    _may_select = False
+    """It has taken its snapshot, or is about to. Until then the application may choose its isolation level."""
+    is_blank = True
+
+    @contextmanager
+    def _own(self) -> Iterator[None]:
+        """Surrounds the library's statements, and says what their failure means."""
+        try:
+            yield
+        except self.driver.errors as error:
+            if self.driver.report(error).state == _CANCELLED:
+                self.state.suspect_deadlock()
+            raise self._explain_own(error) from error
+
+    def _state_of(self, error: Error) -> str:
+        return self.driver.report(error.__cause__).state if error.__cause__ else ""
+
+    def _check_outside(self) -> None:
+        if self.driver.is_closed():
+            raise ConnectionError("the connection is closed")
+        if self.driver.is_in_transaction():
+            raise self.in_transaction_already()
+
+    async def open(self) -> None:
+        self._check_outside()
+        self.is_open = True
+        await self.driver.begin(_MARK)
+        self.hook_commit_and_rollback()
+
+    def expect(self, query: object) -> None:
+        if not self._may_select:
+            text = "" if query is None else self.driver.text_of(query)
+            word = first_word(text)
+            self._may_select = word in _QUERIES
+            self.is_blank &= word in _AT_SAVEPOINTS and ";" not in text
+
+    def saw_rollback(self) -> None:
+        if self._has_late_timeouts:
+            self._announced = False, False
+
+    def needs_announcement(self) -> bool:
+        is_undone = self._name_before is not None and self.driver.parameter("application_name") == self._name_before
+        is_due = is_undone or self._has_lost_mark or super().needs_announcement()
+        return is_due and not self.is_blank and self.driver.status() is Status.IN_TRANSACTION
+
+    async def announce(self) -> None:
+        state, before = self.state, self.driver.parameter("application_name")
+        label = label_of(state.whole) if state.whole and state.is_coordinated else None
+        limits_s = dict.fromkeys(("statement_timeout", "idle_in_transaction_session_timeout"), state.left_s())
+        limits_s["lock_timeout"] = state.lock_timeout
+        timeouts = {name: ms for name, seconds in limits_s.items() if (ms := _setting(seconds))}
+        with self._own():
+            statements = _selecting(timeouts, label) if self._may_select else await self._setting_locally(timeouts, label)
+            if statements := [_MARK] * self._has_lost_mark + statements:
+                # With a semicolon, no driver fetches the rows.
+                await self.driver.run("; ".join(statements) + ";")
+        if self.is_touched and self.driver.parameter("application_name") != before:
+            self._name_before = before
+        self._has_lost_mark, self._has_late_timeouts = False, self.is_touched and not label
+
+    async def _setting_locally(self, timeouts: Mapping[str, int], label: str | None) -> list[str]:
+        """As `_selecting`, but it takes no snapshot. Before PostgreSQL 16, pg_stat_statements keeps each such text."""
+        shown = map(_milliseconds, await self.driver.show(list(timeouts)) if timeouts else ())
+        pairs = zip(timeouts.items(), shown, strict=True)
+        statements = [f"SET LOCAL {name} = {ms}" for (name, ms), own in pairs if not 0 < own <= ms]
+        return statements + ([f"SET LOCAL application_name = '{label}'"] if label else [])
+
+    async def _before_own_query(self) -> None:
+        self.expect("SELECT")
+        await self.catch_up()
+
+    async def claim(self, key: str, lock_timeout: float) -> str | None:
+        self.has_written = True
+        text = f"convert_from(decode('{key.encode().hex()}', 'hex'), 'UTF8')"
+        identity = f"'{self.identity}'" if self.identity else "(SELECT identity FROM covenant_agent.identity)"
+        ms = _setting(lock_timeout) or _MAX_SETTING_MS
+        lower = f"SELECT own, set_config('lock_timeout', '{ms}', true) FROM current_setting('lock_timeout') own"
+        await self._before_own_query()
+        try:
+            with self._own():
+                former = (await self.driver.run(f"{lower} WHERE {_is_looser('own', ms)}")).rows
+                rows = (await self.driver.run(f"SELECT covenant_agent.claim({text}, '{self.state.id}', {identity})")).rows
+                if former:
+                    await self.driver.run(f"SELECT set_config('lock_timeout', '{_text(former[0][0])}', true);")
+        except Error as error:
+            if self._state_of(error) in (*_CONFLICTS, _CANCELLED):
+                raise key_in_use() from error.__cause__
+            raise
+        return None if rows[0][0] is None else _text(rows[0][0])
+
+    async def begin_children(self, depths: Sequence[int]) -> None:
+        self.is_touched = True
+        await self._run_at_savepoint("; ".join(f"SAVEPOINT covenant_{depth}" for depth in depths))
+
+    async def end_child(self, depth: int, keep: bool) -> None:
+        undo = "" if keep else f"ROLLBACK TO SAVEPOINT covenant_{depth}; "
+        await self._run_at_savepoint(f"{undo}RELEASE SAVEPOINT covenant_{depth}")
+        if undo:
+            self.saw_rollback()
+
+    async def _run_at_savepoint(self, sql: str) -> None:
+        self._check_idle()
+        self.check_connection()
+        with self._own():
+            await self.driver.run(sql)
+
+    def failed_statement(self) -> Error | None:
+        return self.swallowed(self._last_error) if self.driver.status() is Status.FAILED else super().failed_statement()
+
+    def _check_idle(self) -> None:
+        # An unfinished stream or COPY holds the driver's lock, so another statement would wait for ever.
+        if self.driver.is_busy():
+            self.is_cut = True
+            raise Misuse("STILL_RUNNING", f"a statement in {self.name} is still running; finish it inside the block")
+
+    async def _before_end(self) -> None:
+        self._check_idle()
+        self.check_connection()
+        if self._has_lost_mark or self.is_blank:
+            await self._before_own_query()
+
+    async def prepare(self, always: bool) -> None:
+        await self._before_end()
+        xa_id, gid = self.xa_id, f"'{self.xa_id.for_postgres()}'"
+        name = f"SELECT set_config('covenant.branch', '{xa_id}', true) WHERE {_IS_OURS}"
+        prove = f"covenant_agent.prove('{xa_id}', '{self.identity}', '%s')"
+        statements = [name, f"SELECT {prove % 'always'}", f"PREPARE TRANSACTION {gid}"]
+        with self._own():
+            if not (always or self.has_written):
+                # Counting the rows runs the subquery to its end, so the branch is named before it is proved.
+                question = (
+                    f"SELECT {prove % 'if written'} FROM (SELECT count(set_config) FROM ({name}) n) c WHERE count >= 0"
+                )
+                if (await self.driver.run(question)).rows[0][0]:
+                    del statements[:2]
+                elif await self._end_reader(gid):
+                    return
+            self.may_be_prepared = True
+            await self.driver.end("; ".join(statements))
+            self.is_open = False
+            # psycopg2 would otherwise idle in an empty transaction until the outcome is known.
+            await self.driver.restore()
+
+    async def _end_reader(self, gid: str) -> bool:
+        """Deals with a branch that changed no row. It returns False if that must be prepared like any other."""
+        wrote_elsewhere, holds_locks, is_standby = (await self.driver.run(_HOLDS)).rows[0]
+        if wrote_elsewhere or (self.state.is_called and holds_locks):
+            return False
+        if self.state.is_called and not is_standby:
+            # Only this finds a notification that is waiting, which a rollback would drop silently.
+            self.may_be_prepared = True
+            await self.driver.end(f"PREPARE TRANSACTION {gid}")
+            self.is_open = False
+            await self.driver.run_outside(f"ROLLBACK PREPARED {gid}")
+            self.may_be_prepared = False
+        self.is_reader = True
+        return True
+
+    async def check_commit(self) -> None:
+        await self._run_at_savepoint("SET CONSTRAINTS ALL IMMEDIATE")
+
+    async def commit_alone(self) -> None:
+        await self._before_end()
+        check = "" if self.is_reader else f"SELECT current_setting('{_ENDED}') WHERE NOT {_IS_OURS}; "
+        try:
+            with self._own():
+                is_replicated = await self.driver.commit(f"{check}COMMIT")
+        except Error as error:
+            said = self.driver.report(error.__cause__ or error)
+            # A fatal error may come after a commit, and an error of the class 08 may be a pooler's.
+            if self.driver.is_closed() or said.severity != "ERROR" or (said.state or "08").startswith("08"):
+                why = f"the connection to {self.name} broke during the commit"
+                raise Unknown("CONNECTION_LOST", why) from error.__cause__
+            raise
+        self.is_open = False
+        if not is_replicated:
+            why = f"{self.name} has committed, but its wait for a synchronous standby was cancelled"
+            raise Unknown("NOT_REPLICATED", why)
+
+    async def roll_back_open(self) -> None:
+        self._check_idle()
+        if self.driver.is_in_transaction():
+            await self.driver.end("ROLLBACK")
+
+    async def roll_back_prepared(self) -> None:
+        try:
+            await self.driver.run_outside(f"ROLLBACK PREPARED '{self.xa_id.for_postgres()}'")
+        except self.driver.errors as error:
+            if self.driver.report(error).state != _NO_SUCH_OBJECT:
+                raise
+
+    async def restore(self) -> None:
+        await self.driver.restore()
+        self._check_outside()
+
+    def check_connection(self) -> None:
+        if self.driver.status() is Status.IDLE:
+            raise self.state.fail(self.ended_by_application())
+        super().check_connection()
+
+    def check_statement(self, query: object) -> None:
+        text = self.driver.text_of(query)
+        if keyword := ending_in(text, self.driver.parameter("standard_conforming_strings") == "off"):
+            raise self.would_end(keyword)
+
+    async def before(self, query: object) -> None:
+        await super().before(query)
+        self.is_touched = True
+        self._has_lost_mark |= bool(_RESET_ALL.search(text := self.driver.text_of(query)))
+        if self._has_late_timeouts and _ROLLBACK.search(text):
+            self.saw_rollback()
+
+    def after(self, cursor: object = None) -> None:
+        self.has_written |= (getattr(cursor, "statusmessage", None) or "").startswith(("INSERT", "UPDATE", "DELETE"))
+        self.driver.saw(None)
+        super().after(cursor)
+
+    def saw_error(self, error: BaseException) -> None:
+        if self.is_driver_error(error):
+            self.driver.saw(error)
+            state = self.driver.report(error).state
+            if state != _IN_FAILED_TRANSACTION:
+                self._last_error = error
+            if state == _CANCELLED:
+                self.state.suspect_deadlock()
+            if self.driver.status() is Status.IDLE:
+                # Something before the failed statement has ended the transaction, so this is no plain abort or conflict.
+                self.state.fail(self.ended_by_application())
+        super().saw_error(error)
+
+    def is_server_error(self, error: BaseException) -> bool:
+        return bool(self.driver.report(error).severity)
+
+    def explain(self, error: BaseException) -> Error | None:
+        said = self.driver.report(error)
+        return Conflict("CONFLICT", said.message) if said.state in _CONFLICTS else None
+
+    def _explain_own(self, error: Exception) -> Error:
+        state, said, _, routine = self.driver.report(error)
+        if state == _IN_FAILED_TRANSACTION:
+            return self.swallowed(self._last_error)
+        if state == "CV002" or (state == _NO_SUCH_OBJECT and _ENDED in said):
+            return self.ended_by_application()
+        if state in ("25P01", "3B001"):
+            # COMMIT AND CHAIN leaves the connection in a new transaction, which lacks a child's savepoint.
+            return self.ended_by_application(", or ended an older savepoint inside a child")
+        if state == "CV001" or (state in ("3F000", "42P01") and "covenant_agent" in said):
+            return self.wrong_database()
+        if state == "42501":
+            way_out = "`covenant database check` prints the GRANT statements"
+            return SetupError("NOT_ALLOWED", f"the application's role lacks a right in {self.name} ({said}); {way_out}")
+        if state == "55000" and routine == "MarkAsPreparing":
+            return SetupError("PREPARE_DISABLED", f"max_prepared_transactions is 0 in {self.name}; raise it, and restart")
+        if state == "53200" and routine == "MarkAsPreparing":
+            way_out = "raise it to at least max_connections, or look for old ones with `covenant in-doubt`"
+            return Aborted("TOO_MANY_PREPARED", f"max_prepared_transactions is used up in {self.name}; {way_out}")
+        if state == "0A000" and "NOTIFY" in said:
+            said += "; use tx.emit(), or notify after the commit"
+        return self.explain(error) or self.database_error(said or str(error))

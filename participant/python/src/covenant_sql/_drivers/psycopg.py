@@ -1,0 +1,97 @@
+"""Adapts the blocking and the asyncio connections of psycopg 3."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import psycopg
+from psycopg.rows import tuple_row
+from psycopg.sql import Composable
+
+from . import STANDBY_WAIT, Answer, PostgresDriver, Report, Status, settled
+
+
+class Psycopg(PostgresDriver):
+    """The connection is in autocommit mode meanwhile, so that psycopg sends no BEGIN of its own."""
+
+    errors = (psycopg.Error,)
+
+    def __init__(self, raw: Any) -> None:
+        super().__init__(raw)
+        self.is_async, self._autocommit = isinstance(raw, psycopg.AsyncConnection), raw.autocommit
+
+    async def run(self, sql: str) -> Answer:
+        cursor: Any = (psycopg.AsyncCursor if self.is_async else psycopg.Cursor)(self.raw, row_factory=tuple_row)
+        # No statement is named for a pooler to lose.
+        await settled(cursor.execute(sql, prepare=False))
+        rows = []
+        while True:
+            if cursor.pgresult.ntuples:
+                rows += await settled(cursor.fetchall())
+            if not cursor.nextset():
+                return Answer(rows)
+
+    async def show(self, names: Sequence[str]) -> list[Any]:
+        return [row[0] for row in (await self.run("; ".join(f"SHOW {name}" for name in names))).rows]
+
+    async def _set_autocommit(self, value: bool) -> None:
+        if self.is_async:
+            await self.raw.set_autocommit(value)
+        else:
+            self.raw.autocommit = value
+
+    async def begin(self, then: str) -> None:
+        level = self.raw.isolation_level
+        modes = [f"ISOLATION LEVEL {level.name.replace('_', ' ')}"] if level else []
+        if self.raw.read_only is not None:
+            modes.append("READ ONLY" if self.raw.read_only else "READ WRITE")
+        if self.raw.deferrable is not None:
+            modes.append("DEFERRABLE" if self.raw.deferrable else "NOT DEFERRABLE")
+        await self.run_outside(f"BEGIN {' '.join(modes)}; {then}")
+
+    async def commit(self, sql: str) -> bool:
+        functions: list[str | None] = []
+
+        def note(notice: psycopg.errors.Diagnostic) -> None:
+            functions.append(notice.source_function)
+
+        self.raw.add_notice_handler(note)
+        try:
+            await self.end(sql)
+        finally:
+            self.raw.remove_notice_handler(note)
+        return STANDBY_WAIT not in functions
+
+    async def run_outside(self, sql: str) -> None:
+        await self._set_autocommit(True)
+        await self.run(sql)
+
+    async def restore(self) -> None:
+        await self._set_autocommit(self._autocommit)
+
+    def status(self) -> Status:
+        status = Status(self.raw.pgconn.transaction_status)
+        return Status.BUSY if status is not Status.CLOSED and self.raw.pgconn.pipeline_status else status
+
+    def parameter(self, name: str) -> str:
+        return "" if self.is_closed() else (self.raw.pgconn.parameter_status(name.encode()) or b"").decode(errors="replace")
+
+    def report(self, error: BaseException) -> Report:
+        if not isinstance(error, psycopg.Error):
+            return Report()
+        said = error.diag
+        message = said.message_primary or str(error)
+        return Report(error.sqlstate or "", message, said.severity_nonlocalized or "", said.source_function or "")
+
+    def text_of(self, query: Any) -> str:
+        if isinstance(query, Composable):
+            return query.as_string(self.raw)
+        if isinstance(query, bytes):
+            return query.decode(self.raw.info.encoding, errors="replace")
+        # A template string has its text in parts.
+        return query if isinstance(query, str) else " ? ".join(getattr(query, "strings", ()))
+
+    def discard(self) -> None:
+        # A pool can make close() return the connection instead.
+        self.raw.pgconn.finish()

@@ -1,0 +1,85 @@
+"""Adapts the connections of psycopg2."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import psycopg2
+from psycopg2.extensions import cursor as Cursor
+from psycopg2.extensions import encodings
+from psycopg2.sql import Composable
+
+from . import Answer, PostgresDriver, Report, Status
+
+
+class Psycopg2(PostgresDriver):
+    """Its methods cannot be replaced, but after `tpc_begin` psycopg2 itself refuses `commit()` and `rollback()`.
+
+    Autocommit mode would instead make them do nothing, and would rule out named cursors.
+    """
+
+    errors = (psycopg2.Error,)
+
+    def __init__(self, raw: Any) -> None:
+        super().__init__(raw)
+        self._autocommit, self._has_begun = raw.autocommit, False
+
+    async def run(self, sql: str) -> Answer:
+        with self.raw.cursor(cursor_factory=Cursor) as cursor:
+            cursor.execute(sql)
+            return Answer(cursor.fetchall() if cursor.description else ())
+
+    async def begin(self, then: str) -> None:
+        self.raw.autocommit = False
+        # It sends only BEGIN, and this id is never used.
+        self.raw.tpc_begin("covenant")
+        self._has_begun = True
+        await self.run(then)
+
+    async def end(self, sql: str) -> None:
+        if sql == "ROLLBACK":
+            self._leave()
+        else:
+            # psycopg2 does not notice the end, and the server would log a warning about its own ROLLBACK.
+            await self.run(f"{sql}; BEGIN")
+
+    async def commit(self, sql: str) -> bool:
+        earlier, self.raw.notices = self.raw.notices, []
+        try:
+            await self.end(sql)
+            return not any("wait for synchronous replication" in notice for notice in self.raw.notices)
+        finally:
+            earlier += self.raw.notices
+            self.raw.notices = earlier
+
+    def _leave(self) -> None:
+        if self._has_begun:
+            self._has_begun = False
+            self.raw.tpc_rollback()
+
+    async def run_outside(self, sql: str) -> None:
+        self._leave()
+        self.raw.autocommit = True
+        await self.run(sql)
+
+    async def restore(self) -> None:
+        self._leave()
+        self.raw.autocommit = self._autocommit
+
+    def status(self) -> Status:
+        return Status.CLOSED if self.raw.closed else Status(self.raw.get_transaction_status())
+
+    def parameter(self, name: str) -> str:
+        return "" if self.raw.closed else self.raw.get_parameter_status(name) or ""
+
+    def report(self, error: BaseException) -> Report:
+        if not isinstance(error, psycopg2.Error):
+            return Report()
+        said = error.diag
+        message = said.message_primary or str(error)
+        return Report(error.pgcode or "", message, said.severity_nonlocalized or "", said.source_function or "")
+
+    def text_of(self, query: Any) -> str:
+        if isinstance(query, Composable):
+            return query.as_string(self.raw)
+        return query.decode(encodings[self.raw.encoding], errors="replace") if isinstance(query, bytes) else str(query)

@@ -1,0 +1,1 @@
+"""Carries a transaction from one service to another."""

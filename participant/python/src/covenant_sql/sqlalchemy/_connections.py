@@ -1,0 +1,451 @@
+"""Decides, for each statement on a connection of an engine, whether it runs in a transaction's branch or by itself.
+
+SQLAlchemy and the application hold a `Router` in the place of the pool's connection. So everything above it, such as
+execution options and events, works as usual, although all connections of a transaction share one branch per database.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import threading
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from sqlalchemy.engine import Dialect, Engine
+from sqlalchemy.util import greenlet_spawn
+
+from .._core.branch import Branch
+from .._core.current import enclosing
+from .._core.lifecycle import Core
+from .._core.scope import Scope
+from .._core.sources import Lease
+from .._core.state import log
+from .._fastapi.requests import note_unfinished
+from ..errors import Aborted, Error, Misuse, causes_of, marked
+from ._cursors import Cursor
+from ._engines import GIVEN, current_core, name_in, scope_in, wait
+from ._statements import Trace, trace_of
+
+_ONLY_LOOKED_AT = frozenset(
+    ("closed", "broken", "info", "record_info", "is_detached", "open", "autocommit", "get_autocommit")
+)
+"""The public attributes of a connection through which no statement can be sent."""
+
+
+class User(Protocol):
+    """The session that has made a connection."""
+
+    def core_for(self, router: Router, statement: object) -> Core | None:
+        """The transaction in which its statement runs."""
+
+    def can_wait(self, dialect: Dialect) -> bool:
+        """Whether its transaction has a connection of that engine, or will get one by itself."""
+
+    def check_commit(self) -> None:
+        """Raises if its connection may not be committed."""
+
+    def ends(self, core: Core, keep: bool) -> bool:
+        """Handles `commit()` or `rollback()` of its connection, or else returns False."""
+
+    def owns(self, core: Core) -> bool:
+        """Whether its own commit ends that transaction."""
+
+
+class Lent(Lease):
+    """A router's connection, for the time of one branch."""
+
+    def __init__(self, router: Router, pooled: Any) -> None:
+        super().__init__(pooled.driver_connection)
+        self.router, self.pooled = router, pooled
+        self.turn = asyncio.Lock() if self.driver.is_async else threading.RLock()
+        """Sessions of several threads or tasks may share the branch, so their statements take turns."""
+        vars(self.driver)["adapter"] = pooled.dbapi_connection
+        self._savepoints = 0
+
+    def name_savepoint(self) -> str:
+        """A name that no other session of the branch has. Later branches repeat it, which spares pg_stat_statements."""
+        self._savepoints += 1
+        return f"covenant_session_{self._savepoints}"
+
+    async def give_back(self, is_clean: bool) -> None:
+        if self.driver.is_async:
+            await greenlet_spawn(self.router.take_back, is_clean)
+        else:
+            self.router.take_back(is_clean)
+
+
+def began_earlier(what: str) -> Misuse:
+    """The error for work that a transaction can neither take over nor leave behind."""
+    way_out = "commit or roll it back before the block, or begin the block earlier"
+    return Misuse("BEGAN_EARLIER", f"{what} has changes, locks or a snapshot from before this block; {way_out}")
+
+
+def in_other_block(what: str) -> Misuse:
+    """The error for a use that could be meant for either of two transactions."""
+    return Misuse("OTHER_TRANSACTION", f"{what} has joined a transaction that is not the current one; use a new one here")
+
+
+def is_elsewhere(core: Core) -> bool:
+    """Whether the calling code has said that it works outside a transaction, or in another one."""
+    return bool((entry := enclosing()) and entry.state is not core.state and (entry.is_open() or not entry.state))
+
+
+def as_driver_error(error: BaseException, lease: Lease | None, dbapi: Any) -> Exception | None:
+    """What the driver would have raised without Covenant, if the database has refused a begin or a commit."""
+    if not (isinstance(error, Aborted) and error.code in ("DATABASE_ERROR", "DATABASE_UNREACHABLE", "CONFLICT")):
+        return None
+    for cause in causes_of(error):
+        if isinstance(lease, Lent) and hasattr(lease.pooled.dbapi_connection, "_handle_exception"):
+            try:
+                # The adapter for asyncpg has exception classes of its own.
+                lease.pooled.dbapi_connection._handle_exception(cause)
+            except Exception as translated:
+                cause = translated
+        if isinstance(cause, dbapi.Error):
+            found: Exception = marked(cause, error.reason)
+            return found
+    return None
+
+
+class Router:
+    """Stands in for a connection of the pool. It lends that to the branch, unless the database has a branch already."""
+
+    def __init__(self, engine: Engine, user: User | None) -> None:
+        self._engine, self._user, self._given = engine, user, GIVEN[engine.dialect]
+        self.dialect = engine.dialect
+        self._own: Any = None
+        self._branch: Branch | None = None
+        self._core: Core | None = None
+        self._is_lent = self._is_closed = self._is_configuring = False
+        self._trace = Trace.NOTHING
+        """What its statements outside any branch have left in its own connection."""
+        self._written: set[Scope] = set()
+        """Where it has changed a branch since its last `commit()`."""
+        self._writes = 0
+        self._savepoints: dict[str, tuple[str, Core, Scope, int, set[Scope]]] = {}
+        self._options: dict[str, Any] = {}
+        self._settings: list[Callable[[], None]] = []
+        self._joins = bool(user or self._given.manager)
+        self._is_enclosing = False
+        # In a block the branch's connection serves all, but SQLAlchemy learns about the server from its first one.
+        can_wait = user.can_wait(self.dialect) if user else self._joins and current_core(self.dialect)
+        if not (can_wait and hasattr(self.dialect, "default_isolation_level")):
+            self._checked_out()
+
+    def _checked_out(self) -> Any:
+        if self._own is None:
+            try:
+                self._own = self._engine.pool.connect()
+            except Exception:
+                self._report_unreachable()
+                raise
+            for setting in self._settings:
+                self._set(setting)
+        return self._own
+
+    def _report_unreachable(self) -> None:
+        """A session connects before it has a branch, and perhaps before it has begun its own transaction."""
+        if self._joins and (core := current_core(self.dialect)):
+            core.setup.failures.report(name_in(core, self.dialect))
+        elif self._user and self._given.manager:
+            self._given.manager._setup.failures.report(self._given.name)
+
+    def configure(self, options: Any, setting: Callable[[], None]) -> None:
+        """Applies options such as the isolation level to its own connection, and never to an open branch."""
+        if self._is_lent and options.keys() - {"logging_token"}:
+            raise self._options_too_late()
+        self._options.update(options)
+        self._settings.append(setting)
+        if self._own is not None:
+            self._set(setting)
+
+    def _set(self, setting: Callable[[], None]) -> None:
+        self._is_configuring = True
+        try:
+            setting()
+        finally:
+            self._is_configuring = False
+
+    def _options_too_late(self) -> Misuse:
+        why = f"the transaction has begun in {self._given.name} with other options, such as its isolation level"
+        return Misuse("OTHER_OPTIONS", f"{why}; set them on the engine, or before the transaction's first statement there")
+
+    def _level(self) -> str:
+        level = self._options.get("isolation_level") or self.dialect.default_isolation_level
+        return str(level).replace("_", " ").upper()
+
+    def is_autocommit(self) -> bool:
+        """Whether the application has asked that each statement commit by itself."""
+        if "isolation_level" in self._options or self._own is None or self._is_lent:
+            return self._level() == "AUTOCOMMIT"
+        if self.dialect.name == "sqlite":
+            return self._own.dbapi_connection.isolation_level is None
+        asked = getattr(self._own.driver_connection, "get_autocommit", None)
+        return bool(asked() if asked else self._own.dbapi_connection.autocommit)
+
+    def is_begun_manually(self, statement: object) -> bool:
+        """Whether the application sends BEGIN itself, as SQLAlchemy's manual advises for SQLite."""
+        is_begin = isinstance(statement, str) and statement.lstrip().upper().startswith("BEGIN")
+        return self.dialect.name == "sqlite" and (is_begin or bool(self._checked_out().driver_connection.in_transaction))
+
+    def use_for_session(self, is_enclosing: bool) -> None:
+        """A session in a block is bound to it. In test mode, the test's own transaction may enclose the branch."""
+        self._joins, self._is_enclosing = True, is_enclosing
+
+    def has_earlier_work(self) -> bool:
+        """Whether something would be lost or weakened if its transaction outside the branch ended now."""
+        has_snapshot = self.dialect.name == "postgresql" or self._level() == "SERIALIZABLE"
+        is_strict = has_snapshot and self._level() in ("REPEATABLE READ", "SERIALIZABLE")
+        return self._trace > (Trace.NOTHING if is_strict else Trace.READS) and not self._is_enclosing
+
+    def has_written(self) -> bool:
+        """Whether it has changes that neither `commit()` nor `rollback()` has ended."""
+        return any(not scope.is_dropped() for scope in self._written) if self._joined() else self._trace is Trace.WRITES
+
+    def _joined(self) -> Core | None:
+        return self._core if self._core and not self._core.state.has_ended else None
+
+    def _is_in_block(self) -> bool:
+        return bool((core := self._joined()) and not (self._user and self._user.owns(core)))
+
+    def is_in_sessions_own(self) -> bool:
+        """Whether it is in a transaction that its session's `commit()` ends."""
+        return bool(self._joined()) and not self._is_in_block()
+
+    def route(self, statement: object) -> tuple[Any, Branch | None]:
+        """The pool's connection on which a statement runs, and its branch if it is in one."""
+        if self._is_closed:
+            raise self.dialect.loaded_dbapi.InterfaceError("the connection is closed")
+        core = self._user.core_for(self, statement) if self._user else self._core_without_session()
+        if not core or (self._user and self._user.owns(core)):
+            self._check_other_covenant(statement)
+        if core:
+            core.state.check()
+            if core is not self._core:
+                self._join(core)
+            assert self._branch and isinstance(self._branch.lease, Lent)
+            return self._branch.lease.pooled, self._branch
+        return self._checked_out(), None
+
+    def _check_other_covenant(self, statement: object) -> None:
+        """Refuses or reports a write inside the block of a `Covenant` that lacks this engine."""
+        if not ((entry := enclosing()) and entry.state and entry.is_open()) or name_in(entry.handle._core, self.dialect):
+            return
+        if trace_of(statement) is Trace.WRITES:
+            why = f"the engine of {self._given.name} was given to another Covenant than that of the open transaction"
+            way_out = "give all engines to one, or use covenant_sql.outside() to commit separately"
+            if self._given.manager:
+                raise entry.state.fail(Misuse("OTHER_COVENANT", f"{why}, so the statement was not sent; {way_out}"))
+            self._warn_once(f"{why}, so it works outside that; {way_out}")
+
+    def _warn_once(self, message: str) -> None:
+        if not self._given.has_warned:
+            self._given.has_warned = True
+            log.warning(message)
+
+    def _core_without_session(self) -> Core | None:
+        if (core := self._joined()) and is_elsewhere(core):
+            raise in_other_block("this connection")
+        if self._joins:
+            return core or current_core(self.dialect)
+        if (entry := enclosing()) and entry.is_open() and name_in(entry.handle._core, self.dialect):
+            why = f"a connection of the engine of {self._given.name} works outside the open transaction"
+            self._warn_once(f"{why}; call covenant_sql.sqlalchemy.manage() to let it join, or use covenant_sql.outside()")
+        return None
+
+    def _join(self, core: Core) -> None:
+        name, is_owned = name_in(core, self.dialect), bool(self._user and self._user.owns(core))
+        assert name
+        if not is_owned and self.has_earlier_work():
+            raise core.state.fail(began_earlier(f"a connection to {name}"))
+        if self._is_lent:
+            raise in_other_block("this connection")
+        # Django may have lent the database's branch its own connection, which SQLAlchemy cannot use.
+        is_taken = name in core.branches and not isinstance(core.branches[name].lease, Lent)
+        key = f"{name} in SQLAlchemy" if is_taken else name
+        lease = self.lend() if key not in core.branches and (self._own is not None or self._options) else None
+        try:
+            branch = wait(self.dialect.is_async, lambda io: core.branch(io, scope_in(core.state), name, lease, key))
+        except Error as error:
+            if is_owned and (plain := as_driver_error(error, lease, self.dialect.loaded_dbapi)):
+                raise plain from None
+            raise
+        finally:
+            self._is_lent = bool(lease) and any(one.lease is lease for one in list(core.branches.values()))
+        assert isinstance(branch.lease, Lent)
+        if "isolation_level" in self._options and self._level() not in ("AUTOCOMMIT", branch.lease.router._level()):
+            raise core.state.fail(self._options_too_late())
+        if self._is_enclosing and not self._is_lent:
+            raise core.state.fail(began_earlier(f"the test's connection to {name}"))
+        if not self._is_enclosing:
+            self._end_own(keep=True)
+        self._core, self._branch, self._written, self._writes = core, branch, set(), 0
+
+    def lend(self) -> Lent:
+        """Lends its own connection to a branch that is about to begin."""
+        lease = Lent(self, self._checked_out())
+        lease.is_enclosed = self._is_enclosing
+        if self._is_enclosing:
+            # Some adapters send BEGIN only before a statement of their own.
+            self._own.cursor().execute("SELECT 1")
+            self._trace = Trace.WRITES
+        elif self._trace or lease.driver.is_in_transaction():
+            self._own.commit()
+            self._trace = Trace.NOTHING
+        self._is_lent = True
+        return lease
+
+    def take_back(self, is_clean: bool) -> None:
+        """The branch has ended."""
+        self._is_lent = False
+        if not is_clean:
+            own, self._own = self._own, None
+            own.invalidate()
+        elif self._is_closed:
+            self._release()
+
+    def note(self, trace: Trace, branch: Branch | None) -> None:
+        """Records a statement that is about to be sent."""
+        if branch and trace is Trace.WRITES and isinstance(branch.lease, Lent):
+            self._written.add(branch.state.innermost)
+            self._writes, branch.lease.writes = self._writes + 1, branch.lease.writes + 1
+        if not self._is_in_block():
+            self._trace = max(self._trace, trace)
+            if trace is Trace.WRITES and self._joins:
+                note_unfinished(self, self.has_written)
+
+    def savepoint(self, found: re.Match[str]) -> str | None:
+        """The statement to send for one of SQLAlchemy's savepoints, or None if its transaction has ended or failed."""
+        verb, name = found.groups()
+        if verb != "SAVEPOINT" and name in self._savepoints:
+            ours, core, scope, others, written = self._savepoints.pop(name)
+            state = core.state
+            is_undoing = verb.startswith("ROLLBACK") and core is self._joined() and not state.innermost.is_dropped()
+            if is_undoing and (scope.is_dropped() or self._writes_of_others() != others):
+                why = "a savepoint cannot undo exactly its own work, because another session or a child came between"
+                state.fail(Aborted("ROLLED_BACK", f"{why}; use tx.nested() for that"))
+            if state.has_ended or state.failure or scope.is_dropped():
+                return None
+            self._written = written if is_undoing else self._written
+        elif verb == "SAVEPOINT" and self.route(found[0])[1] and self._core and self._is_in_block():
+            core, ours = self._core, self._lent().name_savepoint()
+            self._savepoints[name] = ours, core, core.state.innermost, self._writes_of_others(), set(self._written)
+        else:
+            return found[0]
+        return f"{verb} {ours}"
+
+    def _lent(self) -> Lent:
+        assert self._branch and isinstance(self._branch.lease, Lent)
+        return self._branch.lease
+
+    def _writes_of_others(self) -> int:
+        return self._lent().writes - self._writes
+
+    def cursor(self, *arguments: Any, **named: Any) -> Any:
+        """As the driver's."""
+        if self._joins:
+            return Cursor(self, arguments, named)
+        return self._exposed().cursor(*arguments, **named)
+
+    def is_shared(self) -> bool:
+        """Whether a statement of another connection would end an unbuffered result of this one."""
+        return self._is_in_block() and self.dialect.name in ("mysql", "mariadb")
+
+    def _exposed(self) -> Any:
+        """The connection for code whose statements cannot be seen."""
+        if self._is_configuring:
+            return self._own
+        pooled, branch = self.route(None)
+        if branch:
+            branch.check(scope_in(branch.state))
+            branch.expect(None)
+            wait(branch.is_async and branch.needs_announcement(), lambda _: branch.catch_up())
+            branch.is_touched = True
+        self.note(Trace.WRITES, branch)
+        return pooled
+
+    def __getattr__(self, name: str) -> Any:
+        if self._is_closed or not (name.startswith("_") or name in _ONLY_LOOKED_AT):
+            return getattr(self._own if self._is_closed else self._exposed(), name)
+        lease = self._branch.lease if self._branch and not self._is_configuring else None
+        return getattr(lease.pooled if isinstance(lease, Lent) else self._checked_out(), name)
+
+    @property
+    def is_valid(self) -> bool:
+        """As the pool's connection."""
+        return not self._is_closed and (self._own is None or bool(self._own.is_valid))
+
+    def commit(self) -> None:
+        """In a block, it only says that the work is meant to stay."""
+        if self._user:
+            self._user.check_commit()
+        if not (core := self._joined()):
+            self._end_own(keep=True)
+        elif not (self._user and self._user.ends(core, True)):
+            core.state.check()
+            self._written.clear()
+
+    def rollback(self) -> None:
+        """In a block, it fails the transaction or the child that has its changes."""
+        if not (core := self._joined()):
+            self._end_own(keep=False)
+        elif not (self._user and self._user.ends(core, False)):
+            self.discard()
+
+    def discard(self) -> None:
+        """Keeps its changes in a block from committing. They cannot be undone alone."""
+        while self._written and (core := self._joined()):
+            fail_discarded(core, self._written.pop())
+
+    def keep(self) -> None:
+        """Its session has committed in a block."""
+        self._written.clear()
+
+    def forget_trace(self) -> None:
+        """Its session's own transaction has ended."""
+        self._trace = Trace.NOTHING if self._core and self._core.state.has_ended else self._trace
+
+    def _end_own(self, keep: bool) -> None:
+        if self._own is not None and not self._is_lent and (self._trace or not self._core):
+            self._trace = Trace.NOTHING
+            self._own.commit() if keep else self._own.rollback()
+
+    def close(self) -> None:
+        """Returns its connection to the pool, now or at the end of the branch."""
+        self._close_special()
+
+    def _close_special(self, transaction_reset: bool = False) -> None:
+        if self._is_in_block():
+            self.discard()
+        self._is_closed, self._trace = True, Trace.NOTHING
+        if not self._is_lent:
+            self._release(transaction_reset)
+
+    def let_go(self, user: User) -> None:
+        """Returns its idle connection, for which the claim of a key might otherwise wait in a full pool."""
+        if self._user is user and not self._is_lent:
+            self._release()
+
+    def _release(self, was_reset: bool = False) -> None:
+        own, self._own = self._own, None
+        if own is not None:
+            own._close_special(transaction_reset=was_reset)
+
+    def invalidate(self, e: BaseException | None = None, soft: bool = False) -> None:
+        """The connection has broken, or a statement on it was interrupted."""
+        if not soft and (core := self._joined()) and self._branch:
+            lost = Aborted("CONNECTION_LOST", f"the connection to {self._branch.name} broke or was interrupted")
+            core.state.fail(marked(lost, "DATABASE_UNREACHABLE"))
+            self._branch.cut()
+        self._is_closed |= not soft
+        if self._own is not None and (soft or not self._is_lent):
+            self._own.invalidate(e, soft)
+
+
+def fail_discarded(core: Core, scope: Scope) -> None:
+    """Fails the transaction or the child in which a session or a connection has dropped changes."""
+    if not scope.is_dropped():
+        why = "a session or a connection was rolled back or closed with changes, which cannot be undone alone"
+        way_out = "call its commit() to keep them, or make them in begin_nested() or tx.nested() to undo them"
+        core.state.fail_child(Aborted("ROLLED_BACK", f"{why}; {way_out}"), scope._heir())

@@ -1,0 +1,123 @@
+"""Runs each statement of a cursor where its router says, which may be elsewhere than when the cursor was made."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from typing import Any, Protocol
+
+from .._core.branch import Branch
+from .._drivers import settled
+from ..errors import causes_of
+from ._engines import scope_in, wait
+from ._statements import SAVEPOINT, Trace, trace_of
+
+_BEFORE_A_STATEMENT = {"description": None, "rowcount": -1}
+_OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "copy_expert", "copy_from", "copy_to"))
+
+
+class Routing(Protocol):
+    """What a cursor asks its connection. `Router` explains the methods."""
+
+    def route(self, statement: object) -> tuple[Any, Branch | None]: ...
+
+    def note(self, trace: Trace, branch: Branch | None) -> None: ...
+
+    def savepoint(self, found: re.Match[str]) -> str | None: ...
+
+    def is_shared(self) -> bool: ...
+
+
+class Cursor:
+    """Stands in for the driver's cursor, which it makes at the first use."""
+
+    _router: Routing
+    _making: tuple[tuple[Any, ...], dict[str, Any]]
+    _real: Any = None
+    _pooled: Any = None
+
+    def __init__(self, router: Routing, arguments: tuple[Any, ...], named: dict[str, Any]) -> None:
+        vars(self).update(_router=router, _making=(arguments, named))
+
+    def _on(self, pooled: Any) -> Any:
+        if pooled is not self._pooled:
+            arguments, named = self._making
+            if self._router.is_shared():
+                arguments = tuple(one for one in arguments if getattr(one, "__name__", "") != "SSCursor")
+                named = {name: value for name, value in named.items() if name != "server_side"}
+            vars(self).update(_real=pooled.cursor(*arguments, **named), _pooled=pooled)
+        return self._real
+
+    def execute(self, statement: Any, *arguments: Any, **named: Any) -> Any:
+        """As the driver's."""
+        if isinstance(statement, str) and (found := SAVEPOINT.fullmatch(statement)):
+            statement = self._router.savepoint(found)
+        return self if statement is None else self._send("execute", statement, *arguments, **named)
+
+    def _send(self, method: str, *arguments: Any, **named: Any) -> Any:
+        is_text = arguments and method not in ("callproc", "copy_from", "copy_to")
+        statement = arguments[0] if is_text else named.get("query", named.get("statement", named.get("sql", "")))
+        pooled, branch = self._router.route(statement)
+        real = self._on(pooled)
+        with _in_branch(branch, statement, method == "executemany") if branch else nullcontext():
+            self._router.note(trace_of(statement), branch)
+            result = getattr(real, method)(*arguments, **named)
+            if branch:
+                branch.after(getattr(real, "_cursor", real))
+        return self if result is real else result
+
+    def close(self) -> None:
+        """As the driver's."""
+        if self._real is not None:
+            self._real.close()
+
+    def _made(self) -> Any:
+        return self._on(self._router.route("SELECT")[0]) if self._real is None else self._real
+
+    def __getattr__(self, name: str) -> Any:
+        if self._real is None and name in _BEFORE_A_STATEMENT:
+            return _BEFORE_A_STATEMENT[name]
+        return partial(self._send, name) if name in _OTHER_STATEMENTS else getattr(self._made(), name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._made(), name, value)
+
+    def __iter__(self) -> Iterator[Any]:
+        yield from self._made()
+
+    def __next__(self) -> Any:
+        return next(self._made())
+
+    def __enter__(self) -> Cursor:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+@contextmanager
+def _in_branch(branch: Branch, statement: object, is_batch: bool) -> Iterator[None]:
+    branch.state.check()
+    turn = vars(branch.lease)["turn"]
+    wait(branch.is_async, lambda _: settled(turn.acquire()))
+    try:
+        with branch.used(scope_in(branch.state)):
+            wait(branch.is_async, lambda _: branch.before(statement))
+            try:
+                yield
+            except BaseException as error:
+                # SQLAlchemy's adapter for asyncpg wraps the driver's errors.
+                cause = next(filter(branch.is_driver_error, causes_of(error)), error)
+                if cause is not error:
+                    branch.saw_error(cause)
+                if is_batch:
+                    branch.batch_failed(cause)
+                raise
+    except Exception:
+        if branch.is_async:
+            wait(True, branch.state.find_deadlock)
+        raise
+    finally:
+        turn.release()

@@ -1,0 +1,278 @@
+"""Wraps the methods of SQLAlchemy at which a session or a connection must join a transaction, or must not end one.
+
+SQLAlchemy's events can neither hold back a commit nor replace a connection. Importing this module wraps the methods for all
+engines, but they behave differently only for those that Covenant was given.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any
+from weakref import WeakSet
+
+from sqlalchemy import event, inspect
+from sqlalchemy.engine import Connection, Dialect, Engine
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction
+from sqlalchemy.orm.session import SessionTransactionState
+from sqlalchemy.util import greenlet_spawn
+
+from covenant_client.waiting import ASYNCIO
+
+from .._core.current import enclosing
+from .._core.state import ROLLED_BACK, UNKNOWN, log
+from .._fastapi.requests import is_in_request, postpone
+from ..errors import causes_of
+from ._connections import Router
+from ._engines import GIVEN, EngineSource, Given, name_in
+from ._explicit import open_session
+from ._members import MARK, WROTE_ELSEWHERE, call, dialects_of, has_one_bind
+from ._sessions import Part, bind_in_block, known_part, part_of, refused_commit
+from ._statements import Trace, trace_of
+
+_CONNECTING: ContextVar[list[Part] | None] = ContextVar("covenant_connecting", default=None)
+"""The session that is asking an engine for a connection, until that has been made."""
+_warned: WeakSet[Dialect] = WeakSet()
+
+
+def _around(kind: type, name: str) -> Callable[[Callable[..., Any]], None]:
+    def install(around: Callable[..., Any]) -> None:
+        method = getattr(kind, name)
+        setattr(kind, name, functools.wraps(method)(lambda *arguments, **named: around(method, *arguments, **named)))
+
+    return install
+
+
+def watched_source(name: str, engine: Any) -> EngineSource:
+    """Prepares an engine that Covenant is given."""
+    source = EngineSource(name, engine, functools.partial(open_session, engine))
+    if engine.dialect not in GIVEN:
+        GIVEN[engine.dialect] = Given(name)
+        _watch(engine.dialect)
+    return source
+
+
+def _watch(dialect: Any) -> None:
+    set_options = dialect._set_connection_characteristics
+
+    def set_for_router(connection: Connection, options: Any) -> None:
+        router: object = connection.connection
+        if isinstance(router, Router) and not connection.in_transaction():
+            router.configure(options, lambda: _set_now(set_options, connection, options))
+        elif isinstance(router, Router) and options.keys() == {"logging_token"}:
+            connection._message_formatter = lambda text: f"[{options['logging_token']}] {text}"
+        else:
+            set_options(connection, options)
+
+    dialect._set_connection_characteristics = set_for_router
+    if dialect.is_async:
+        _watch_asyncio()
+
+
+def _set_now(set_options: Callable[..., None], connection: Connection, options: Any) -> None:
+    # The router may get its own connection only after SQLAlchemy has noted a begin.
+    transaction, connection._transaction = connection._transaction, None
+    try:
+        set_options(connection, options)
+    finally:
+        connection._transaction = transaction
+
+
+@functools.cache
+def _watch_asyncio() -> None:
+    from sqlalchemy.ext.asyncio import AsyncConnection
+
+    @_around(AsyncConnection, "get_raw_connection")
+    async def _get_raw_connection(method: Any, connection: AsyncConnection) -> Any:
+        # The application reads its `driver_connection` where nothing can be awaited.
+        if isinstance(router := await method(connection), Router):
+            await greenlet_spawn(getattr, router, "driver_connection")
+        return router
+
+
+@_around(Engine, "raw_connection")
+def _raw_connection(method: Any, engine: Engine) -> Any:
+    if engine.dialect not in GIVEN:
+        if (entry := enclosing()) and entry.is_open() and engine.dialect not in _warned:
+            _warned.add(engine.dialect)
+            why = (
+                f"an engine for {engine.url.database} works outside the open transaction, because Covenant was not given it"
+            )
+            log.warning("%s; add it, or use covenant_sql.outside() to say that this is meant", why)
+        return method(engine)
+    asking = _CONNECTING.get()
+    return Router(engine, asking.pop() if asking else None)
+
+
+@_around(Connection, "_handle_dbapi_exception")
+def _handle_error(method: Any, connection: Connection, error: BaseException, *arguments: Any, **named: Any) -> None:
+    router: object = connection._dbapi_connection
+    try:
+        method(connection, error, *arguments, **named)
+    except DBAPIError as wrapped:
+        if wrapped is not error and isinstance(router, Router) and router.is_in_sessions_own():
+            # The branch keeps the driver's error, whose frames would keep a forgotten session and its locks for ever.
+            # SQLAlchemy's error has the same frames.
+            for cause in causes_of(error):
+                cause.__traceback__ = None
+        raise
+
+
+def _note_write(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+    if trace_of(statement) is Trace.WRITES and not connection._is_autocommit_isolation():
+        vars(connection)[WROTE_ELSEWHERE] = True
+
+
+@_around(SessionTransaction, "_connection_for_bind")
+def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any, options: Any) -> Any:
+    session, dialect = transaction.session, bind.dialect
+    part = part_of(session) if dialect in GIVEN else known_part(session)
+    if part and dialect in GIVEN:
+        part.touch(dialect)
+    member = part and part.member
+    if member and transaction in member.children and transaction.is_active:
+        assert transaction._parent
+        return transaction._parent._connection_for_bind(bind, options)
+    if transaction._parent or bind in transaction._connections:
+        return method(transaction, bind, options)
+    if isinstance(bind, Connection) and part and part.joined:
+        bind_in_block(bind, part.joined.core)
+    token = _CONNECTING.set([part] if part and dialect in GIVEN and not isinstance(bind, Connection) else None)
+    try:
+        connection = method(transaction, bind, options)
+    finally:
+        _CONNECTING.reset(token)
+    is_known = name_in(member.core, dialect) if member else dialect in GIVEN
+    if not (is_known or (session.bind is bind and has_one_bind(session))):
+        vars(connection)[WROTE_ELSEWHERE] = False
+        if not event.contains(connection, "before_cursor_execute", _note_write):
+            event.listen(connection, "before_cursor_execute", _note_write)
+    return connection
+
+
+def _before_change(session: Session, mapper: Any) -> None:
+    part = known_part(session)
+    if part and part.joined:
+        part.touch_joined()
+    elif not session._flushing and (is_in_request() or ((entry := enclosing()) and entry.is_binding())):
+        for dialect in dialects_of(session, mapper):
+            if dialect in GIVEN:
+                part_of(session).touch(dialect)
+
+
+@_around(Session, "_before_attach")
+def _before_attach(method: Any, session: Session, changed: InstanceState[Any], *arguments: Any) -> Any:
+    _before_change(session, changed.mapper)
+    return method(session, changed, *arguments)
+
+
+@_around(InstanceState, "_modified_event")
+def _modified_event(method: Any, changed: InstanceState[Any], *arguments: Any, **named: Any) -> Any:
+    if changed.session_id and (session := changed.session):
+        _before_change(session, changed.mapper)
+    return method(changed, *arguments, **named)
+
+
+def _join_for_pending(session: Session) -> None:
+    """What was added before the block joins it when the session is flushed or committed there."""
+    if not ((part := known_part(session)) and part.joined) and (entry := enclosing()) and entry.is_binding():
+        for changed in [*session._new, *session._deleted, *session._dirty_states]:
+            _before_change(session, changed.mapper)
+
+
+@_around(Session, "flush")
+def _flush(method: Any, session: Session, *arguments: Any, **named: Any) -> Any:
+    _join_for_pending(session)
+    return method(session, *arguments, **named)
+
+
+@_around(Session, "_bulk_save_mappings")
+def _bulk_save(method: Any, session: Session, mapper: Any, *arguments: Any, **named: Any) -> Any:
+    _before_change(session, inspect(mapper))
+    return method(session, mapper, *arguments, **named)
+
+
+@_around(Session, "begin")
+def _begin(method: Any, session: Session, nested: bool = False) -> Any:
+    if nested:
+        # The records of the open children must be outside the savepoint.
+        _before_change(session, None)
+    part, root = known_part(session), session.get_transaction()
+    begun = root if root and part and part.joined and not nested else method(session, nested)
+    if nested and (part := known_part(session)) and part.member:
+        vars(begun)[MARK] = part.member.core, part.member.core.mark()
+    return begun
+
+
+@_around(SessionTransaction, "commit")
+def _commit(method: Any, transaction: SessionTransaction, _to_root: bool = False) -> None:
+    session, is_root = transaction.session, not transaction._parent
+    if is_root:
+        _join_for_pending(session)
+    part = known_part(session)
+    state = entry.state if part and (entry := enclosing()) else None
+    if state and state.outcome in (ROLLED_BACK, UNKNOWN) and not state.is_called:
+        # This thread or task has outlived a block that took the session's work with it. A service has said so already.
+        state.check()
+    if part and part.member and transaction in part.member.children and not (_to_root and part.joined):
+        raise part.member.core.state.fail(refused_commit("commit() around an open nested transaction"))
+    if part and part.joined and (transaction is session.get_transaction() or transaction in part.joined.children):
+        part.touch_joined()
+        part.joined.commit()
+        return
+    if is_root and transaction._state is SessionTransactionState.ACTIVE:
+        transaction._prepare_impl()
+        if (part := known_part(session)) and part.joined:
+            # A listener has done the session's first work in the block.
+            transaction._state = SessionTransactionState.ACTIVE
+            part.joined.note_commit()
+            return
+        if part:
+            part.commit_own(transaction)
+    method(transaction, _to_root)
+
+
+@_around(SessionTransaction, "rollback")
+def _rollback(
+    method: Any, transaction: SessionTransaction, _capture_exception: bool = False, _to_root: bool = False
+) -> None:
+    part = known_part(transaction.session)
+    if part and (member := part.member):
+        is_held = transaction in member.children or (
+            transaction is transaction.session.get_transaction() and transaction.is_active
+        )
+        if part.joined and is_held:
+            part.joined.rollback()
+            return
+        boundary = next(one for one in transaction._iterate_self_and_parents() if one._is_transaction_boundary)
+        if boundary is not transaction:
+            member.flush_failed(boundary)
+        if boundary.nested and boundary.is_active and boundary not in member.children and not part.is_explicit:
+            member.savepoint_undone(boundary)
+    method(transaction, _capture_exception, _to_root)
+
+
+@_around(SessionTransaction, "close")
+def _close(method: Any, transaction: SessionTransaction, invalidate: bool = False) -> None:
+    part, is_root = known_part(transaction.session), transaction is transaction.session.get_transaction()
+    joined = part.joined if part and not invalidate else None
+    if joined and not joined.core.state.failure and (is_root or transaction in joined.children):
+        return
+    try:
+        if part and is_root:
+            part.transaction_closed()
+    finally:
+        method(transaction, invalidate)
+
+
+@_around(Session, "_close_impl")
+def _close_session(method: Any, session: Session, *arguments: Any, **named: Any) -> None:
+    close = functools.partial(method, session, *arguments, **named)
+    if part := known_part(session):
+        if not part.joined and postpone(lambda: call(part.is_async, ASYNCIO, close)):
+            return
+        if part.joined:
+            part.joined.close()
+    close()

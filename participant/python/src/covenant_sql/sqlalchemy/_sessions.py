@@ -1,0 +1,307 @@
+"""Decides in which transaction a session works: in the enclosing block, in one of its own, or in none."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from contextlib import suppress
+from typing import Any
+
+from sqlalchemy.engine import Connection, Dialect
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.orm.session import SessionTransactionState
+
+from covenant_client.waiting import ASYNCIO, BLOCKING, block
+
+from .._core.current import is_outside_on_purpose
+from .._core.lifecycle import Core
+from .._core.scope import Scope
+from .._core.state import ROLLED_BACK
+from .._fastapi.requests import note_unfinished
+from ..errors import Aborted, Error, Misuse, marked
+from ._connections import Router, as_driver_error, began_earlier, in_other_block, is_elsewhere
+from ._engines import GIVEN, current_core, name_in, scope_in, wait
+from ._members import Joined, SessionMember, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
+from ._statements import Trace, is_definition, trace_of
+
+_PART = "_covenant_part"
+_forgotten: set[asyncio.Task[None]] = set()
+
+
+def known_part(session: Session) -> Part | None:
+    """The session's part, if it has ever used an engine that Covenant was given."""
+    return vars(session).get(_PART)
+
+
+def part_of(session: Session) -> Part:
+    """The session's part."""
+    part: Part = known_part(session) or vars(session).setdefault(_PART, Part(session))
+    return part
+
+
+class Part:
+    """What the library knows about one session. The session holds it, and so do its connections."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = weakref.ref(session)
+        self.joined: Joined | None = None
+        self.own: SessionMember | None = None
+        """Its own transaction. After the session has joined a block, that has only read, and is about to end."""
+        self.handle: Any = None
+        """The application's handle for its own transaction."""
+        self.is_explicit = False
+        """It was made by `tx.session()`, so it belongs to that transaction wherever it is used."""
+        self.is_async = False
+        self._broken: Error | None = None
+        self._finalizer: weakref.finalize[Any, Any] | None = None
+
+    @property
+    def member(self) -> SessionMember | None:
+        """Its place in whichever transaction it works in."""
+        return self.joined or self.own
+
+    def _get_session(self) -> Session:
+        if (session := self._session()) is None:
+            raise Misuse("ENDED", "the session of this connection no longer exists; keep it while you use the connection")
+        return session
+
+    def touch(self, dialect: Dialect) -> None:
+        """Comes before the session changes an object or uses a connection of an engine. It sends nothing."""
+        self.is_async = dialect.is_async
+        if self.joined:
+            self.touch_joined()
+        elif (core := current_core(dialect)) and not (self.own and self.own.core is core):
+            self._join(core, dialect.is_async)
+        else:
+            note_unfinished(self, self._is_unfinished)
+
+    def touch_joined(self) -> None:
+        """As `touch`, for a session that has joined a block."""
+        assert self.joined
+        if not (self.is_explicit or self.joined.is_driving):
+            if is_elsewhere(self.joined.core):
+                raise in_other_block("this session")
+            _check_turn(self.joined.core)
+
+    def _is_unfinished(self) -> bool:
+        session = self._session()
+        return bool(session and not self.joined and (self._has_extras() or is_unfinished(session)))
+
+    def _has_extras(self) -> bool:
+        """Whether its own transaction has more than SQL."""
+        if not self.own:
+            return False
+        core = self.own.core
+        return bool(core.has_key or core._work.events or core._work.operations or core._work.numbers or core.open_calls)
+
+    def _join(self, core: Core, is_async: bool) -> None:
+        session, state = self._get_session(), core.state
+        with state.lock:
+            scope = _check_turn(core)
+            if session.twophase:
+                raise state.fail(Misuse("TWO_PHASE", "the block commits this session in two phases; remove twophase=True"))
+            root = session.get_transaction()
+            for connection, _, _, is_sessions_own in root._connections.values() if root else ():
+                if not is_sessions_own:
+                    bind_in_block(connection, core)
+            # What is pending would be sent in the child, and would be lost with it.
+            is_lost = scope.parent and has_changes(session)
+            if is_lost or self._has_extras() or any(router.has_earlier_work() for router in routers_of(session)):
+                raise state.fail(began_earlier("the session"))
+            self.attach(Joined(session, core, is_async, self.detach))
+
+    def attach(self, joined: Joined) -> None:
+        """Makes the session a member of a block."""
+        joined.session._autobegin_t(begin=True)
+        self.joined = joined
+        joined.core.members.append(joined)
+        for scope in joined.core.state.innermost.path()[1:]:
+            joined.open_child(scope)
+
+    def detach(self) -> None:
+        """The block has ended."""
+        self.joined = None
+        self.end_reads()
+
+    def can_wait(self, dialect: Dialect) -> bool:
+        """As `User.can_wait`."""
+        return bool(self.joined or (self.own and name_in(self.own.core, dialect) in self.own.core.branches))
+
+    def owns(self, core: Core) -> bool:
+        """As `User.owns`."""
+        return bool(self.own and self.own.core is core)
+
+    def core_for(self, router: Router, statement: object) -> Core | None:
+        """As `User.core_for`."""
+        dialect = router.dialect
+        self.touch(dialect)
+        if self.joined:
+            self.end_reads()
+            return self.joined.core if name_in(self.joined.core, dialect) else None
+        if self._broken:
+            raise self._broken
+        manager = GIVEN[dialect].manager
+        if not manager or self._get_session().twophase:
+            return None
+        if router.is_autocommit():
+            self._check_autocommit(router, statement)
+            return None
+        if dialect.name == "sqlite" and not self.own and trace_of(statement) is Trace.READS:
+            # Its driver begins no transaction for a read, which would keep other connections from writing.
+            return None
+        if dialect.name in ("mysql", "mariadb") and is_definition(statement) and not self._has_written():
+            # It commits by itself, and nothing of this transaction with it.
+            self.end_reads()
+            return None
+        if not self.own:
+            self.begin_own(manager, dialect.is_async)
+        assert self.own
+        return self.own.core if name_in(self.own.core, dialect) else None
+
+    def _check_autocommit(self, router: Router, statement: object) -> None:
+        """Refuses a write that the session's rollback would not undo."""
+        if trace_of(statement) is Trace.WRITES and not (is_outside_on_purpose() or router.is_begun_manually(statement)):
+            why = f"the session's connection to {GIVEN[router.dialect].name} is in AUTOCOMMIT mode, so a write was not sent"
+            way_out = "turn that mode off, or write in `with covenant_sql.outside()` to commit each statement separately"
+            error = Misuse("OTHER_OPTIONS", f"{why}; {way_out}")
+            raise self.own.core.state.fail(error) if self.own else error
+
+    def _has_written(self) -> bool:
+        return self._has_extras() or any(router.has_written() for router in routers_of(self._get_session()))
+
+    def begin_own(self, covenant: Any, is_async: bool, **options: Any) -> None:
+        """Begins the transaction that the session's `commit()` ends. Without a key it sends nothing."""
+        session, handle = self._get_session(), covenant.transaction(**options)
+        session._autobegin_t()
+        wait(is_async and options.get("key") is not None, handle._core.begin)
+        self.handle, self.own = handle, SessionMember(session, handle._core, is_async)
+        handle._core.members.append(self.own)
+        loop = asyncio.get_running_loop() if is_async else None
+        self._finalizer = weakref.finalize(session, _roll_back_forgotten, handle._core, loop)
+        self._finalizer.atexit = False
+        note_unfinished(self, self._is_unfinished)
+
+    def make_way(self) -> None:
+        """Ends the session's reads, so that a transaction with a key or other options can begin."""
+        routers = routers_of(self._get_session())
+        if self._has_extras() or any(router.has_earlier_work() for router in routers):
+            raise Misuse("BEGAN_EARLIER", "the session has sent changes or holds locks; give the key and the options first")
+        self.end_reads()
+        for router in routers:
+            router.let_go(self)
+
+    def end_reads(self) -> None:
+        """Ends the session's own transaction, which has changed nothing. What is pending belongs to the next one."""
+        if self.own:
+            self.own.core.members.remove(self.own)
+            self.end_own(keep=True)
+
+    def end_own(self, keep: bool) -> None:
+        """Commits or rolls back the session's own transaction, if it has one."""
+        if not (own := self.own):
+            return
+        core, routers = own.core, routers_of(session) if (session := self._session()) else []
+        try:
+            wait(own.is_async, lambda io: core.end(io, None) if keep else core.roll_back(io))
+        finally:
+            self.own = self.handle = None
+            for router in routers:
+                router.forget_trace()
+            if self._finalizer:
+                self._finalizer.detach()
+
+    def check_commit(self) -> None:
+        """As `User.check_commit`."""
+        if self.is_explicit and self.joined:
+            raise self.joined.core.state.fail(refused_commit("commit() of the session's connection"))
+
+    def ends(self, core: Core, keep: bool) -> bool:
+        """As `User.ends`. One connection cannot end a transaction that has or may get other parts."""
+        if not self.owns(core):
+            return False
+        may_grow = len(core.setup.sources) > 1 and not has_one_bind(self._get_session()) and self._has_written()
+        if keep and (core.state.is_global or may_grow):
+            why = "the transaction may have more parts than this connection; call the session's commit() instead"
+            raise core.state.fail(Misuse("ENDED_BY_APPLICATION", why))
+        if core.state.is_global or (not keep and self._has_written()):
+            self._broken = Aborted(
+                "ROLLED_BACK", "a connection of the session was rolled back; call the session's rollback()"
+            )
+        self.end_own(keep)
+        return True
+
+    def transaction_closed(self) -> None:
+        """The session's outermost transaction is about to be closed."""
+        self._broken = None
+        self.end_own(keep=False)
+
+    def commit_own(self, root: SessionTransaction) -> None:
+        """Commits the databases, after the session's last flush. If that fails, the session needs a `rollback()`."""
+        own, session = self.own, root.session
+        if not (own or self._broken):
+            return
+        leases = [branch.lease for branch in own.core.branches.values()] if own else []
+        dialects = [router.dialect for router in routers_of(session)]
+        try:
+            if self._broken:
+                raise self._broken
+            self.end_own(keep=True)
+        except BaseException as error:
+            if own and own.core.state.outcome != ROLLED_BACK:
+                # It may have committed, so the listeners of after_rollback must not run.
+                root._state, root._rollback_exception = SessionTransactionState.DEACTIVE, error
+                session.expire_all()
+                raise
+            root._state = SessionTransactionState.ACTIVE
+            root._begin().rollback(_capture_exception=True)
+            raise _as_sqlalchemy_error(error, leases, dialects)  # noqa: B904
+        mark_prepared(root)
+
+
+def bind_in_block(connection: Connection, core: Core) -> None:
+    """Lets a connection join, because a session that is bound to it does."""
+    router: object = connection._dbapi_connection
+    if isinstance(router, Router):
+        router.use_for_session(is_enclosing=core.state.is_test and connection.in_transaction())
+
+
+def _check_turn(core: Core) -> Scope:
+    """Raises if another thread or task has a child open, whose abort would drop what the session is about to change."""
+    if (scope := core.state.scope_of(scope_in(core.state))) is not core.state.innermost:
+        why = "a session was used while another thread or task has a nested transaction open, which could undo that"
+        raise core.state.fail(Misuse("CHILD_OPEN", f"{why}; wait for its end"))
+    return scope
+
+
+def refused_commit(what: str) -> Misuse:
+    """The error for a commit through what `tx.session()` gave."""
+    return Misuse(
+        "ENDED_BY_APPLICATION", f"the application called {what}; remove that, because the end of the block commits"
+    )
+
+
+def _as_sqlalchemy_error(error: BaseException, leases: list[Any], dialects: list[Dialect]) -> BaseException:
+    """What SQLAlchemy raises when a database refuses a commit, such as `IntegrityError` for a deferred constraint."""
+    for dialect in dialects:
+        for lease in leases:
+            if isinstance(error, Error) and (cause := as_driver_error(error, lease, dialect.loaded_dbapi)):
+                wrapped = DBAPIError.instance(None, None, cause, dialect.loaded_dbapi.Error, dialect=dialect)
+                wrapped.__cause__ = cause
+                return marked(wrapped, error.reason)
+    return error
+
+
+def _roll_back_forgotten(core: Core, loop: asyncio.AbstractEventLoop | None) -> None:
+    """The garbage collector calls this at any place, so it only starts the work."""
+
+    def start() -> None:
+        _forgotten.add(task := asyncio.create_task(core.roll_back(ASYNCIO)))
+        task.add_done_callback(_forgotten.discard)
+
+    with suppress(RuntimeError):
+        if loop:
+            loop.call_soon_threadsafe(start)
+        else:
+            threading.Thread(target=lambda: block(core.roll_back(BLOCKING)), daemon=True).start()
