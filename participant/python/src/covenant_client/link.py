@@ -7,20 +7,21 @@ handed to grpcio does, because there was no established connection. The dialer t
 
 from __future__ import annotations
 
+import _thread
 import itertools
-import os
 import random
+import sys
 import threading
 import time
 import weakref
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from typing import Any, NamedTuple, TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
-from covenant_participant import Credentials, Dialer, SecurityError
+from covenant_participant import Credentials, Dialer, SecurityError, process
 from covenant_participant.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS
 
 from .errors import NeverSent, Refused, Unanswered, WrongServer, refusal_in
@@ -34,12 +35,14 @@ ANSWER_MARGIN_S = 0.3
 """No further try starts this close to the end, because it would turn a clear refusal into an unknown outcome."""
 MAX_TIMEOUT_S = 7 * 86_400
 """The longest timeout of a call."""
-CLOSE_DELAY_S = 0.3
-"""grpcio's watcher of a channel needs 0.2 s to end, and prints an error if the channel is closed before."""
+GEVENT_WAIT_S = 0.1
+"""How long a fork under gevent waits for grpcio's thread, after its channel was closed."""
 
-_connected_in: set[int] = set()
-"""The id of the process that made the first call, if there was one."""
+_inherited: list[object] = []
+"""The connections of the parent process. A child must not close them, also not by dropping them."""
 
+_State = grpc.ChannelConnectivity
+_STATES = {state.value[0]: state for state in _State}
 _Code = grpc.StatusCode
 M = TypeVar("M", bound=Message)
 Metadata = tuple[tuple[str, str], ...]
@@ -59,47 +62,49 @@ class _Connection:
     """A channel for as long as its first connection lasts. It closes when it is retired and its last call has ended."""
 
     def __init__(self, dialer: Dialer, keep_alive_ms: int) -> None:
-        self._stack, self._lock, self._settled = ExitStack(), threading.Lock(), threading.Event()
-        self._calls, self._is_ready, self._is_retired = 0, False, False
+        self._stack, self._lock, self._calls, self._must_close = ExitStack(), threading.Lock(), 0, False
         self.channel = self._stack.enter_context(dialer.connect(keep_alive_ms))
-        self.channel.subscribe(self._changed, try_to_connect=True)
-        self._settled.wait(CONNECT_TIMEOUT_S)
-        if not self._is_ready:
+        process.wait_while(lambda: self._state(connect=True) in (_State.IDLE, _State.CONNECTING), CONNECT_TIMEOUT_S)
+        if self._is_retired:
             self.retire()
             raise ConnectionError("it accepts no gRPC connection")
 
-    def _changed(self, state: grpc.ChannelConnectivity) -> None:
-        if state is grpc.ChannelConnectivity.READY:
-            self._is_ready = True
-            self._settled.set()
-        elif self._is_ready or state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-            self.retire()
-            self._settled.set()
+    def _state(self, connect: bool = False) -> grpc.ChannelConnectivity:
+        # The public `subscribe` keeps a thread inside grpcio, which rules out a fork. Tracing may have wrapped the channel.
+        inner: Any = self.channel
+        while not hasattr(inner, "check_connectivity_state"):
+            inner = inner._channel
+        try:
+            return _STATES[inner.check_connectivity_state(connect)]
+        except ValueError:
+            return _State.SHUTDOWN
+
+    @property
+    def _is_retired(self) -> bool:
+        return self._must_close or self._state() is not _State.READY
 
     def enter(self) -> bool:
+        if self._is_retired:
+            self.retire()
+        return self._count()
+
+    def _count(self) -> bool:
         with self._lock:
-            self._calls += not self._is_retired
-            return not self._is_retired
+            self._calls += not self._must_close
+            return not self._must_close
 
     def leave(self) -> None:
         with self._lock:
             self._calls -= 1
-            is_last = self._is_retired and not self._calls
+            is_last = self._must_close and not self._calls
         if is_last:
-            self._close()
+            with closing(process.Call()):
+                self._stack.close()
 
     def retire(self) -> None:
-        if self.enter():
-            self._is_retired = True
+        if self._count():
+            self._must_close = True
             self.leave()
-
-    def _close(self) -> None:
-        self.channel.unsubscribe(self._changed)
-        timer = threading.Timer(CLOSE_DELAY_S, self._stack.close)
-        timer.daemon = True
-        # No thread can start while the interpreter exits.
-        with suppress(RuntimeError):
-            timer.start()
 
 
 class Link:
@@ -109,7 +114,19 @@ class Link:
         self._dialer, self._keep_alive_ms = Dialer(coordinator, credentials), KEEP_ALIVE_MS
         self._lock = threading.Lock()
         self._current: list[Future[_Connection]] = []
-        weakref.finalize(self, _retire, self._current).atexit = False
+        weakref.finalize(self, _retire_later, self._current).atexit = False
+        process.at_fork(self, Link._in_child, before=Link._before_fork)
+
+    def _before_fork(self) -> None:
+        # With gevent, grpcio has a waiting thread while any channel is open. A child would wait for it at its exit.
+        if self._current and process.has_gevent():
+            self.close()
+            process.wait_while(sys.modules["gevent"].get_hub().threadpool.__len__, GEVENT_WAIT_S)
+
+    def _in_child(self) -> None:
+        _inherited.extend(self._current)
+        self._current.clear()
+        self._lock = threading.Lock()
 
     def __str__(self) -> str:
         return str(self._dialer)
@@ -117,7 +134,8 @@ class Link:
     def close(self) -> None:
         """Closes the connection once its calls have ended. A later call makes a new one."""
         with self._lock:
-            _retire(self._current)
+            current, self._current[:] = self._current[:], []
+        _retire(current)
 
     async def connects(self, io: Waiter, timeout: float) -> bool:
         """Whether there is a connection, or one attempt makes it."""
@@ -213,26 +231,34 @@ class Link:
 
     async def _connect(self, io: Waiter, until: float) -> _Connection:
         """An established connection, which the caller must leave. Concurrent calls share one attempt to connect."""
-        if _is_forked():
-            why = "this process was forked after its parent had called a coordinator, and grpcio would crash"
+        if not process.is_usable():
+            why = "grpcio is not usable after the fork of this process, which came during a call or without its support"
             raise NeverSent(f"{why}; make the first call after the fork, or start processes with spawn")
-        _connected_in.add(os.getpid())
-        with self._lock:
-            if self._current and self._current[0].done():
-                if not self._current[0].exception() and (connection := self._current[0].result()).enter():
-                    return connection
-                self._current.clear()
-            if not self._current:
-                attempt: Future[_Connection] = Future()
-                threading.Thread(target=self._dial, args=(attempt,), daemon=True).start()
-                self._current.append(attempt)
-            attempt = self._current[0]
+        with closing(await _begin_call(io)):
+            ended = [one for one in self._current[:] if one.done()]
+            if ended and not ended[0].exception() and ended[0].result().enter():
+                return ended[0].result()
+            # Nothing waits under the lock. One that is older than gevent's patches would stop all greenlets.
+            with self._lock:
+                if is_new := self._current in ([], ended):
+                    self._current[:] = [Future()]
+                attempt = self._current[0]
+            if is_new:
+                self._start_dialing(attempt)
         await io.wait([attempt], until - time.monotonic())
         if not attempt.done() or time.monotonic() >= until:
             raise ConnectionError("no connection was made in time")
-        if not attempt.result().enter():
-            raise ConnectionError("the server closed the connection")
+        with closing(await _begin_call(io)):
+            if not attempt.result().enter():
+                raise ConnectionError("the server closed the connection")
         return attempt.result()
+
+    def _start_dialing(self, attempt: Future[_Connection]) -> None:
+        attempt.add_done_callback(process.Call().close)
+        try:
+            threading.Thread(target=self._dial, args=(attempt,), daemon=True).start()
+        except RuntimeError as error:
+            attempt.set_exception(ConnectionError(str(error)))
 
     def _dial(self, attempt: Future[_Connection]) -> None:
         try:
@@ -241,15 +267,24 @@ class Link:
             attempt.set_exception(error if isinstance(error, SecurityError) else ConnectionError(str(error)))
 
 
+async def _begin_call(io: Waiter) -> process.Call:
+    while not (call := process.begin_call()):
+        await io.sleep(process.POLL_S)
+    return call
+
+
 async def _send(
     io: Waiter, channel: grpc.Channel, method: str, request: Message, answer: type[M], until: float, metadata: Metadata
 ) -> M:
     call: grpc.UnaryUnaryMultiCallable[Any, M] = channel.unary_unary(
         f"/covenant.v1.{method}", type(request).SerializeToString, answer.FromString
     )
-    if not io.is_async:
-        return call(request, timeout=until - time.monotonic(), metadata=metadata or None)
-    future = call.future(request, timeout=until - time.monotonic(), metadata=metadata or None)
+    with closing(await _begin_call(io)):
+        if not io.is_async:
+            return call(request, timeout=until - time.monotonic(), metadata=metadata or None)
+        future = call.future(request, timeout=until - time.monotonic(), metadata=metadata or None)
+        # The event loop does not run while it forks.
+        future.add_done_callback(process.Call().close)
     try:
         # The call ends by its own deadline.
         await io.wait([future], MAX_TIMEOUT_S + CONNECT_TIMEOUT_S)
@@ -258,13 +293,17 @@ async def _send(
         future.cancel()
 
 
-def _is_forked() -> bool:
-    return bool(_connected_in) and os.getpid() not in _connected_in
-
-
 def _retire(current: list[Future[_Connection]]) -> None:
-    while current and not _is_forked():
+    while current and process.is_usable():
         current.pop().add_done_callback(lambda done: None if done.exception() else done.result().retire())
+
+
+def _retire_later(current: list[Future[_Connection]]) -> None:
+    """The garbage collector calls this at any place, perhaps under a lock that closing needs."""
+    if current:
+        # No thread can start while the interpreter exits.
+        with suppress(RuntimeError):
+            _thread.start_new_thread(_retire, (current,))
 
 
 def backoff_s(attempt: int) -> float:

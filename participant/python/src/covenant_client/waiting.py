@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import functools
 import os
 import threading
 import time
@@ -15,6 +16,8 @@ from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
+
+from covenant_participant.process import has_gevent
 
 MAX_THREADS = 1024
 """The most worker threads of a process. They start on demand, and further jobs wait for one."""
@@ -104,7 +107,7 @@ def in_thread(work: Callable[[], T]) -> Future[T]:
                 raise
 
     try:
-        _workers.submit(run)
+        _workers(os.getpid(), has_gevent()).submit(run)
     except RuntimeError:
         # The workers stop when the main thread ends, although other threads of the application may go on. And if no thread
         # could be started, the job is in the queue already, where a worker may find it too.
@@ -112,11 +115,7 @@ def in_thread(work: Callable[[], T]) -> Future[T]:
     return done
 
 
-def _start_workers() -> None:
-    global _workers
-    _workers = ThreadPoolExecutor(MAX_THREADS, "covenant")
-
-
-_workers: ThreadPoolExecutor
-_start_workers()
-os.register_at_fork(after_in_child=_start_workers)
+@functools.lru_cache(1)
+def _workers(_process: int, _has_gevent: bool) -> ThreadPoolExecutor:
+    """A fork leaves the threads behind, and a pool from before gevent's patches would stop all greenlets."""
+    return ThreadPoolExecutor(MAX_THREADS, "covenant")

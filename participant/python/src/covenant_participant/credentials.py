@@ -24,6 +24,8 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from .process import at_fork
+
 POLL_S = 0.15
 """How often the files are read."""
 MAX_FILE_BYTES = 4 << 20
@@ -194,7 +196,11 @@ class Credentials:
         if problems:
             raise problems[0]
         if self._paths:
-            threading.Thread(target=_follow, args=(weakref.ref(self), texts), daemon=True).start()
+            self._start_following()
+            at_fork(self, Credentials._start_following)
+
+    def _start_following(self) -> None:
+        threading.Thread(target=_follow, args=(weakref.ref(self), self.current._texts), daemon=True).start()
 
     def _read(self) -> dict[str, bytes | str]:
         """For each setting, the file as UTF-8 with normalized lines, or a string that says why it cannot be read."""

@@ -6,6 +6,7 @@ import random
 import re
 import socket
 import ssl
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from . import search
+from . import process, search
 from .credentials import POLL_S, Credentials, SecurityError, Snapshot, is_issued_by, log
 from .wire import MAX_FRAME_BYTES
 
@@ -85,6 +86,8 @@ class Dialer:
 
         Let a failed call's error leave the `with` block: after NOT_OWNER, the next channel goes to the owner.
         """
+        if process.has_gevent():
+            process.yield_to_gevent()
         if not self._is_cluster:
             # One address of each family is one machine, such as localhost.
             families = [":" in ip for ip in search.resolve(self._targets[0])]
@@ -118,7 +121,7 @@ class Dialer:
             # grpcio would send even loopback to `http_proxy`, which is another machine.
             if search.is_this_machine(address):
                 options.append(("grpc.enable_http_proxy", 0))
-            with grpc.insecure_channel(address, options) as channel:
+            with _closing(grpc.insecure_channel(address, options)) as channel:
                 yield channel
             return
         files = self._credentials.current
@@ -132,7 +135,7 @@ class Dialer:
             tls = grpc.composite_channel_credentials(tls, grpc.access_token_call_credentials(files.token))
         ended = threading.Event()
         # No proxy: the channel must take the same way as the handshake above.
-        with grpc.secure_channel(address, tls, [*options, ("grpc.enable_http_proxy", 0)]) as channel:
+        with _closing(grpc.secure_channel(address, tls, [*options, ("grpc.enable_http_proxy", 0)])) as channel:
             threading.Thread(target=self._watch, args=(channel, server, files, ended), daemon=True).start()
             try:
                 yield channel
@@ -159,6 +162,16 @@ class Dialer:
         except SecurityError as error:
             log.warning("closing the connection to %s: %s", self, error)
             ended.set()
+            channel.close()
+
+
+@contextmanager
+def _closing(channel: grpc.Channel) -> Iterator[grpc.Channel]:
+    try:
+        yield channel
+    finally:
+        # Under gevent, grpcio would wait for a thread that the exiting interpreter has stopped.
+        if not sys.is_finalizing():
             channel.close()
 
 

@@ -7,9 +7,11 @@ import re
 import socket
 import threading
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 
 import grpc
+
+from .process import Call
 
 POLL_S = 0.05
 """The pause between two polls of a member."""
@@ -79,7 +81,7 @@ class Search:
     def _poll(self, member: Member) -> None:
         while not self._ended.is_set():
             try:
-                with self._connect(member) as channel:
+                with closing(Call()), self._connect(member) as channel:
                     while not self._is_owner(member, channel):
                         if self._ended.wait(POLL_S):
                             return

@@ -12,6 +12,7 @@ from covenant.v1.database_pb2 import GetDatabaseRequest, GetDatabaseResponse
 from covenant_client import CallError, Refused, WrongServer
 from covenant_client.link import Link
 from covenant_client.waiting import BLOCKING, Waiter, block, in_thread
+from covenant_participant.process import at_fork
 
 from ..errors import Aborted, Error, SetupError
 from .formats import hex_of
@@ -48,6 +49,7 @@ class Directory:
         self._renewals: dict[str, float] = {}
         self._asking: dict[str, Future[None]] = {}
         self._no_wait_until = self._next_guess = 0.0
+        at_fork(self, lambda directory: directory._asking.clear())
 
     def known(self) -> str | None:
         """The name of the database with the newest answer, if there is one."""

@@ -1,0 +1,130 @@
+"""Keeps grpcio usable after a fork and under gevent. It is shared by Covenant's packages, and is not for applications.
+
+grpcio renews its state in a forked child, but only if no thread is inside it at that moment. So a fork waits for our calls.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
+
+FORK_WAIT_S = 3.0
+"""How long a fork waits for the calls that are under way."""
+POLL_S = 0.001
+
+T = TypeVar("T")
+
+_calls: set[Call] = set()
+_forking: set[int] = set()
+_before: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
+_in_child: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
+_process = os.getpid()
+_usable_in: int | None = None
+"""The process in which grpcio's state is sound, once a call has been made."""
+
+
+class Call:
+    """A time in which some thread may be inside grpcio. It begins when it is made."""
+
+    def __init__(self) -> None:
+        _calls.add(self)
+
+    def close(self, *_: object) -> None:
+        """Ends it, from any thread."""
+        _calls.discard(self)
+
+
+def begin_call() -> Call | None:
+    """A new call, unless a fork is waiting."""
+    call = Call()
+    if not _forking:
+        return call
+    call.close()
+    return None
+
+
+def is_usable() -> bool:
+    """Whether grpcio may be used here. Ask directly before its use."""
+    global _usable_in
+    _usable_in = _usable_in or os.getpid()
+    return _usable_in == os.getpid()
+
+
+def at_fork(owner: T, in_child: Callable[[T], None], before: Callable[[T], None] | None = None) -> None:
+    """As `os.register_at_fork`, for as long as `owner` exists."""
+    _in_child[owner] = in_child
+    if before:
+        _before[owner] = before
+
+
+def has_gevent() -> bool:
+    """Whether gevent has turned threads into greenlets."""
+    return bool((monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"))
+
+
+@cache
+def yield_to_gevent() -> None:
+    """Makes grpcio wait in gevent's threads. Otherwise each wait would stop all greenlets."""
+    import_module("grpc.experimental.gevent").init_gevent()
+
+
+def wait_while(is_so: Callable[[], object], seconds: float) -> None:
+    """Waits without a lock, which a fork might copy while it is held."""
+    until = time.monotonic() + seconds
+    while is_so() and time.monotonic() < until:
+        time.sleep(POLL_S)
+
+
+def _run(callbacks: WeakKeyDictionary[Any, Callable[[Any], None]]) -> None:
+    for reference in callbacks.keyrefs():
+        if (owner := reference()) is not None:
+            callbacks[owner](owner)
+
+
+def _before_fork() -> None:
+    _forking.add(threading.get_ident())
+    wait_while(lambda: _calls, FORK_WAIT_S)
+    _run(_before)
+
+
+def _after_fork() -> None:
+    global _process, _usable_in
+    if _process == os.getpid():
+        # uWSGI also calls its hook if it loads the application after the fork, or has told Python.
+        return
+    if _usable_in is not None:
+        is_renewed = not _calls and os.getenv("GRPC_ENABLE_FORK_SUPPORT", "1").lower() not in ("0", "f", "false", "n", "no")
+        _usable_in = os.getpid() if is_renewed and _usable_in == _process else -1
+    _process = os.getpid()
+    _calls.clear()
+    _forking.clear()
+    _run(_in_child)
+
+
+def _follow_uwsgi(uwsgi: Any) -> None:
+    """By default uWSGI forks without telling Python. Its decorators would replace the hook if they were imported later."""
+    # They cannot be imported without a master process, and Debian has them in a package of their own.
+    with suppress(Exception):
+        import_module("uwsgidecorators")
+    earlier = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+    def hook() -> None:
+        _after_fork()
+        earlier()
+
+    uwsgi.post_fork_hook = hook
+
+
+os.register_at_fork(
+    before=_before_fork, after_in_parent=lambda: _forking.discard(threading.get_ident()), after_in_child=_after_fork
+)
+if "uwsgi" in sys.modules:
+    _follow_uwsgi(sys.modules["uwsgi"])
