@@ -11,6 +11,7 @@ covenant = Covenant(
         "stock": getenv("STOCK_URL", "mysql://shop:shop@127.0.0.1/stock"),
     },
     keys_in="orders",
+    follow_threads=False,
 )
 
 with covenant.transaction(key="order-17") as tx:  # a second run raises AlreadyDone

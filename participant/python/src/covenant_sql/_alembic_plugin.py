@@ -6,22 +6,17 @@ migration makes its own. Alembic imports it as a plugin.
 
 from __future__ import annotations
 
-from functools import wraps
 from typing import Any
 
 from sqlalchemy.dialects.mysql.base import MySQLDialect
 
-AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
-
-_all_tables = MySQLDialect.get_table_names
-
-
-@wraps(_all_tables)
-def _own_tables(*arguments: Any, **named: Any) -> list[str]:
-    return [name for name in _all_tables(*arguments, **named) if name not in AGENT_TABLES]
+from ._core.mysql import AGENT_TABLES
+from ._patches import around
 
 
-MySQLDialect.get_table_names = _own_tables  # type: ignore[method-assign]
+@around(MySQLDialect, "get_table_names", why="no event can leave out a table")
+def _own_tables(method: Any, *arguments: Any, **named: Any) -> list[str]:
+    return [name for name in method(*arguments, **named) if name not in AGENT_TABLES]
 
 
 def setup(_plugin: object) -> None:

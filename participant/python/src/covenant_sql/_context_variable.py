@@ -6,7 +6,7 @@ import warnings
 from contextvars import Token
 from typing import Any
 
-from ._core.current import _ENTRY, Entry, enclosing
+from ._core.current import ENTRY, Entry, enclosing
 
 
 class DeprecatedCurrent:
@@ -22,13 +22,13 @@ class DeprecatedCurrent:
         """Makes this transaction current in the calling context. With None, no transaction is current."""
         _warn("contextvars.copy_context() or covenant_sql.outside()")
         if transaction is None:
-            return _ENTRY.set(None)
+            return ENTRY.set(None)
         # The end of a block removes only its own entry from the context.
-        return _ENTRY.set(transaction._entry or Entry(transaction, transaction._core.state))
+        return ENTRY.set(transaction._entry or transaction._core.setup.entry_kind(transaction))
 
     def reset(self, token: Token[Entry | None], /) -> None:
         """Undoes the `set` that returned this token."""
-        _ENTRY.reset(token)
+        ENTRY.reset(token)
 
 
 def _warn(instead: str) -> None:

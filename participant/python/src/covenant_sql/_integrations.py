@@ -9,7 +9,8 @@ from ._core.lifecycle import BEFORE_TRANSACTION
 from ._core.setup import AFTER_SETUP, FRAMEWORK_SOURCES
 from ._core.sources import Source
 from ._drivers import is_a
-from ._fastapi.requests import install, note_entered
+from ._fastapi.requests import note_entered
+from ._fastapi.solver import install
 
 
 def _watch_django() -> None:

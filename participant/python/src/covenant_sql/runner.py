@@ -21,7 +21,7 @@ from ._core.opening import LOCK_TIMEOUT_S as LOCK_TIMEOUT_S
 from ._core.opening import TIMEOUT_S as TIMEOUT_S
 from ._core.setup import Setup
 from ._core.state import COMMITTED
-from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, Unknown
+from .errors import Aborted, AlreadyDone, Conflict, Error, Misuse, SetupError, Unknown
 from .transaction import AsyncTransaction, BaseTransaction, Transaction, _of_block
 
 CALL_TIMEOUT_S = 10.0
@@ -63,8 +63,15 @@ class _Base(Generic[Tx]):
         keys_in: str | None = None,
         credentials: Credentials | None = None,
         call_timeout: float = CALL_TIMEOUT_S,
+        follow_threads: bool = True,
     ) -> None:
+        if not isinstance(follow_threads, bool):
+            raise SetupError("BAD_ARGUMENT", f"follow_threads is {follow_threads!r}; give False or True")
         self._setup = Setup(coordinator, databases, keys_in, credentials, call_timeout, self._io.is_async)
+        if follow_threads:
+            from ._follow_threads import Followed
+
+            self._setup.entry_kind = Followed
 
     def transaction(
         self,
@@ -180,6 +187,9 @@ class Covenant(_Base[Transaction]):
     its agent's name, and is a pool of psycopg, a SQLAlchemy engine, a function that returns a new
     connection, or a URL. A function's or a URL's connection is closed after each transaction. `keys_in` names the database
     that stores the keys. Nothing is sent before the first transaction.
+
+    Give `follow_threads=False`. A transaction then reaches as far as a context variable does. The default is deprecated: it
+    patches the standard library, so that the threads that a block starts inherit its transaction.
     """
 
     _kind, _io = Transaction, BLOCKING

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Mapping
-from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from covenant.v1.types_pb2 import Event
@@ -19,7 +17,7 @@ from ._core.guard import Connection, connection_of
 from ._core.lifecycle import Core
 from ._core.nesting import Nesting
 from ._core.scope import ENTERED, Scope
-from ._follow_threads import install
+from ._core.state import log
 from .errors import Misuse
 
 if TYPE_CHECKING:
@@ -44,7 +42,9 @@ def current() -> BaseTransaction | None:
 def _of_block() -> BaseTransaction | None:
     """As `current`, for the library's own functions. They refuse the work of any task that outlives its block."""
     entry = enclosing()
-    found: BaseTransaction | None = entry.handle if entry and (entry.is_binding() or not entry.is_inherited) else None
+    found: BaseTransaction | None = (
+        entry.use(is_asked_for=True) if entry and (entry.is_binding() or not entry.is_inherited) else None
+    )
     return found
 
 
@@ -157,12 +157,11 @@ class BaseTransaction:
         handle._scope = self._scope.here()
         return handle
 
-    def _make_current(self, frame: FrameType | None = None) -> Entry:
-        """Makes it current until `leave` of the result. `frame` is that of the application's `with` statement."""
-        install()
-        return Entry(self, self._core.state).enter(frame)
+    def _make_current(self, is_with: bool = False) -> Entry:
+        """Makes it current until `leave` of the result."""
+        return self._core.setup.entry_kind(self).enter(is_with)
 
-    async def _enter(self, io: Waiter, frame: FrameType | None = None) -> None:
+    async def _enter(self, io: Waiter, is_with: bool = False) -> None:
         if self._was_entered:
             raise Misuse("ENDED", "a transaction runs one block; begin a new one")
         self._was_entered = True
@@ -177,11 +176,14 @@ class BaseTransaction:
             raise Misuse("NESTED", f"a transaction is already open here; {way_out}")
         else:
             await self._core.begin(io)
-        self._entry = self._make_current(frame)
+        self._entry = self._make_current(is_with)
         for note in AFTER_ENTER:
             note(self._entry)
 
     async def _exit(self, io: Waiter, error: BaseException | None) -> None:
+        if not (error or enclosing() or self._core.setup.has_lost_context):
+            self._core.setup.has_lost_context = True
+            log.warning("a block ends in another context than it began in, so only work with its tx is sure to have joined")
         try:
             await (self._nesting.end(io, error) if self._nesting else self._core.end(io, error, self._leave))
         finally:
@@ -221,7 +223,7 @@ class Transaction(BaseTransaction):
         return block(self._call(BLOCKING, target))
 
     def __enter__(self) -> Transaction:
-        block(self._enter(BLOCKING, sys._getframe(1)))
+        block(self._enter(BLOCKING, is_with=True))
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
@@ -246,7 +248,7 @@ class AsyncTransaction(BaseTransaction):
         return await self._call(ASYNCIO, target)
 
     async def __aenter__(self) -> AsyncTransaction:
-        await self._enter(ASYNCIO, sys._getframe(1))
+        await self._enter(ASYNCIO, is_with=True)
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:

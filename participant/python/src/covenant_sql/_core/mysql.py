@@ -18,6 +18,8 @@ from .branch import Branch, key_in_use
 from .formats import NO_LOG
 from .statements import only_mysql_statement, without_mysql_literals
 
+AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
+
 _DUPLICATE, _NO_TABLE, _NO_SCHEMA, _NOT_ROLLED_BACK = 1062, 1146, 1046, 1196
 _NO_SUCH_XID, _WRONG_XA_STATE, _OUTSIDE_XA, _DEADLOCK = 1397, 1399, 1400, 1213
 _CANCELLED, _READ_ONLY = 1317, 1792

@@ -206,6 +206,7 @@ class Opening:
         self.state.check()
 
     async def _borrow(self, io: Waiter, name: str) -> Lease:
+        self.setup.source(name).check_use(self.state)
         try:
             return await self.setup.source(name).borrow(io, max(POLL_S, self.state.left_s()))
         except Error:

@@ -16,8 +16,10 @@ from covenant_client.calls import Calls
 from covenant_client.link import check_timeout
 from covenant_client.values import check_id
 from covenant_client.waiting import BLOCKING, Waiter, block, in_thread
+from covenant_participant.process import at_fork
 
 from ..errors import Deadlock, Misuse, SetupError
+from .current import Entry
 from .directory import Directory
 from .failures import Failures
 from .formats import Global
@@ -56,6 +58,8 @@ def _check_type(what: str, given: object, kind: type, wanted: str) -> None:
 class Setup:
     """The arguments of `Covenant`, checked."""
 
+    entry_kind, has_lost_context = Entry, False
+
     def __init__(
         self,
         coordinator: str,
@@ -85,6 +89,7 @@ class Setup:
         self.keys_in, self.call_timeout, self.for_asyncio = keys_in, call_timeout, for_asyncio
         self.directory, self.failures = Directory(self.calls.link), Failures(self.calls.link)
         self._releases: set[Future[None]] = set()
+        at_fork(self, lambda setup: setup._releases.clear())
         for prepare in AFTER_SETUP:
             prepare()
 

@@ -11,9 +11,10 @@ from typing import Any
 from covenant_client.waiting import Waiter, block, in_thread
 
 from .._drivers import driver_of, is_a, settled
+from .._versions import check
 from ..errors import SetupError
 from .current import enclosing
-from .state import log
+from .state import State, log
 from .urls import connector
 
 _WAIT_S = 3600.0
@@ -53,6 +54,9 @@ class Source:
 
     def __init__(self, name: str) -> None:
         self.name = name
+
+    def check_use(self, state: State) -> None:
+        """Raises if the calling code may not borrow a connection for that transaction."""
 
     async def lend(self, timeout: float) -> Lease | Awaitable[Any]:
         """Gets a connection, or a coroutine that makes one. `timeout` may be infinite."""
@@ -137,7 +141,9 @@ def source_of(name: str, given: Any, for_asyncio: bool) -> Source | None:
     pools = ("psycopg_pool.ConnectionPool", "psycopg_pool.AsyncConnectionPool", "psycopg2.pool.AbstractConnectionPool")
     if isinstance(given, Source):
         return given
-    if any(is_a(given, kind) for kind in pools):
+    if kind := next((kind for kind in pools if is_a(given, kind)), None):
+        check(kind)
+        check(kind.replace("_pool", ""))
         return _Pool(name, given)
     if isinstance(given, str):
         return _Function(name, connector(name, given, for_asyncio))

@@ -75,6 +75,9 @@ class Member:
 class State:
     """Whether a transaction may still be used. Its branches and its calls share it."""
 
+    advice = ""
+    """What `follow_threads` adds to a refusal that it may have caused."""
+
     def __init__(self, id: str, lock_timeout: float, ask: Callable[[Waiter, str], Awaitable[Deadlock | None]]) -> None:
         self.id, self.lock, self._ask = id, threading.RLock(), ask
         self.lock_timeout = lock_timeout
@@ -168,10 +171,10 @@ class State:
         if self.has_ended:
             why = "the transaction is not open; use it, and its connections, cursors and sessions, only inside its block"
             way_out = "A thread or task that is meant to outlive the block is started in `with covenant_sql.outside()`"
-            raise self.own(Misuse("ENDED", f"{why}. {way_out}"))
+            raise self.own(Misuse("ENDED", f"{why}. {way_out}{self.advice}"))
         if self.process != os.getpid():
             why = "this process was forked inside the transaction, whose connections belong to its parent"
-            raise self.own(Misuse("OUT_OF_REACH", f"{why}; use a thread, or work in `with covenant_sql.outside()`"))
+            raise self.own(Misuse("OUT_OF_REACH", f"{why}; work in `with covenant_sql.outside()`{self.advice}"))
         if self.failure:
             raise self.failure
         if self.left_s() <= 0:

@@ -11,6 +11,8 @@ from enum import Enum
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol
 
+from .._versions import check, needed
+
 ADAPTERS = {
     "psycopg.Connection": "psycopg.Psycopg",
     "psycopg.AsyncConnection": "psycopg.Psycopg",
@@ -43,6 +45,7 @@ def driver_of(raw: object) -> Driver | None:
     """A new adapter for a connection, or None if its driver is not known."""
     for kind, adapter in ADAPTERS.items():
         if is_a(raw, kind):
+            check(kind)
             module, _, name = adapter.partition(".")
             driver: Driver = getattr(import_module(f".{module}", __package__), name)(raw)
             return driver
@@ -65,8 +68,12 @@ class Driver(ABC):
     """Only the thread that made the connection may use it."""
     errors: tuple[type[Exception], ...]
     """What the driver raises."""
+    needs: tuple[str, ...] = ()
+    """The undocumented attributes of the connection that the adapter uses."""
 
     def __init__(self, raw: Any) -> None:
+        for name in self.needs:
+            needed(raw, name)
         self.raw = raw
         self._hooks: list[str] = []
 

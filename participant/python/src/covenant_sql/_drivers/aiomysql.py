@@ -17,6 +17,7 @@ class Aiomysql(MysqlDriver):
 
     is_async = True
     _ERRORS, _READ, _CONNECT = "pymysql.err", "_read_packet", "_connect"
+    needs = ("query", "next_result", "_result", "_writer", _READ, _CONNECT)
 
     def __init__(self, raw: Any) -> None:
         super().__init__(raw)
@@ -71,6 +72,7 @@ class Asyncmy(Aiomysql):
     """It leaves its fast path for statements when `query` is replaced."""
 
     _ERRORS, _READ, _CONNECT = "asyncmy.errors", "read_packet", "connect"
+    needs = ("query", "next_result", "_result", "_transport", _READ, _CONNECT)
 
     def watch(self, watcher: Watcher) -> None:
         if getattr(self.raw, "_stmt_cache_size", 0):

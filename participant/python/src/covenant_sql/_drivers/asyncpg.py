@@ -18,6 +18,7 @@ class Asyncpg(PostgresDriver):
 
     is_async = True
     errors = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
+    needs = ("_top_xact", "_stmt_exclusive_section", "_transport")
     adapter: Any = None
     """SQLAlchemy's, which holds the isolation level, and would send a BEGIN of its own."""
     _level: str | None = None

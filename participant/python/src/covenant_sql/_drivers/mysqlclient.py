@@ -19,6 +19,7 @@ class MysqlClient(MysqlDriver):
     """Every statement passes `query`. Its answer may still fail in one of the methods that read it."""
 
     errors = (MySQLdb.MySQLError,)
+    needs = ("more_results",)
     _is_broken = _has_unread_rows = _has_unread_results = False
 
     async def run(self, sql: str) -> Answer:

@@ -18,6 +18,7 @@ class PyMysql(MysqlDriver):
     """Every statement passes `query`, and every answer `_read_packet`."""
 
     errors = (pymysql.MySQLError,)
+    needs = ("query", "_read_packet", "_result", "_sock")
 
     async def run(self, sql: str) -> Answer:
         cursor = Cursor(self.raw)

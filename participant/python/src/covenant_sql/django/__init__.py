@@ -1,7 +1,7 @@
 """Lets one `atomic` block of Django span several databases.
 
 Give each alias the ENGINE `covenant_sql.django.postgresql` or `covenant_sql.django.mysql`, and add the setting
-`COVENANT = {"COORDINATOR": "http://127.0.0.1:7400"}`.
+`COVENANT = {"COORDINATOR": "http://127.0.0.1:7400", "FOLLOW_THREADS": False}`.
 """
 
 from ._backend import CovenantMixin

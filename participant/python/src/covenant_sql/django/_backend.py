@@ -19,7 +19,9 @@ from django.db.transaction import TransactionManagementError
 from covenant_client.waiting import block
 
 from .._core.branch import Branch
+from .._core.mysql import AGENT_TABLES
 from .._drivers import MysqlDriver
+from .._versions import check
 from ..errors import Aborted, marked
 from . import _cursors, _raw
 from ._settings import NAME, forget_test, report_unreachable, transaction_for_block
@@ -31,7 +33,6 @@ else:
     _Base = object
 
 _SHARED = ("in_atomic_block", "atomic_blocks", "savepoint_ids", "commit_on_exit", "needs_rollback", "rollback_exc")
-_AGENTS_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
 _NO_SAVEPOINT = "covenant"
 """Stands in for the savepoint of a block that has none, so that Django reports how the block ends."""
 
@@ -60,6 +61,7 @@ class CovenantMixin(_Base):
     _is_registered = False
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **named: Any) -> None:
+        check("django")
         super().__init__(settings_dict, *arguments, **named)
         # A test runner changes NAME later, in this same dictionary.
         self.covenant_name: str = settings_dict.setdefault(NAME, settings_dict["NAME"] or self.alias)
@@ -73,7 +75,7 @@ class CovenantMixin(_Base):
         list_tables, flush = self.introspection.get_table_list, self.ops.execute_sql_flush
 
         def get_table_list(cursor: Any) -> list[Any]:
-            return [table for table in list_tables(cursor) if self.vendor != "mysql" or table.name not in _AGENTS_TABLES]
+            return [table for table in list_tables(cursor) if self.vendor != "mysql" or table.name not in AGENT_TABLES]
 
         def execute_sql_flush(statements: Any) -> None:
             flush(statements)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import re
 import sys
-import threading
 import traceback
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -24,6 +23,7 @@ from covenant_client.waiting import BLOCKING, block
 from .._core.current import AROUND_OUTSIDE, Entry, enclosing
 from .._core.setup import Setup
 from .._core.state import log
+from .._patches import around
 from ..errors import Aborted, Misuse, SetupError
 from ._settings import follow_test_runner, transaction_for_block
 from ._span import AliasSource, Span, django_errors, other_connections, refuse_if_bound
@@ -45,11 +45,10 @@ _IDENTITY = {
     "mysql": "SELECT LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) FROM covenant_identity",
 }
 
-_lock = threading.Lock()
-_wrapped: set[tuple[type, str]] = set()
 _warned: set[str] = set()
 _names: WeakKeyDictionary[Setup, dict[str, str | None]] = WeakKeyDictionary()
 """The database of each `Covenant` that an alias leads to."""
+AROUND_OUTSIDE.append(other_connections)
 
 
 def before_transaction() -> None:
@@ -59,28 +58,9 @@ def before_transaction() -> None:
 
 
 def install() -> None:
-    """Wraps the methods that send statements, unless that has been done."""
-    with _lock:
-        if not _wrapped:
-            AROUND_OUTSIDE.append(other_connections)
-        for name in ("_execute", "_executemany", "callproc"):
-            _wrap(CursorWrapper, name, _statement)
-        _wrap(CursorWrapper, "__getattr__", _attribute)
-        logged = getattr(sys.modules.get("django.db.backends.postgresql.base"), "CursorDebugWrapper", object)
-        for name in vars(logged).keys() & _DRIVERS_OWN:
-            _wrap(logged, name, _copy)
-
-
-def _wrap(kind: type, name: str, around: Callable[..., Any]) -> None:
-    if (kind, name) not in _wrapped:
-        _wrapped.add((kind, name))
-        method = getattr(kind, name)
-
-        @functools.wraps(method)
-        def wrapped(cursor: CursorWrapper, /, *arguments: Any, **named: Any) -> Any:
-            return around(method, cursor, *arguments, **named)
-
-        setattr(kind, name, wrapped)
+    """Wraps the cursor that logs queries, which has methods of its own once PostgreSQL's backend is loaded."""
+    logged = getattr(sys.modules.get("django.db.backends.postgresql.base"), "CursorDebugWrapper", object)
+    around(logged, *(vars(logged).keys() & _DRIVERS_OWN), why="execute_wrappers miss COPY")(_copy)
 
 
 def _is_write(sql: object) -> bool:
@@ -103,6 +83,7 @@ def _span_for(wrapper: Any, sql: object) -> Span | None:
     return span
 
 
+@around(CursorWrapper, "_execute", "_executemany", "callproc", why="execute_wrappers miss other threads and procedures")
 def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **named: Any) -> Any:
     sql = arguments[0] if send.__name__ != "callproc" else None
     if not (span := _span_for(wrapper := cursor.db, sql)):
@@ -136,6 +117,7 @@ def _copy(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **named: An
     return send(cursor, *arguments, **named)
 
 
+@around(CursorWrapper, "__getattr__", why="execute_wrappers miss COPY and streams")
 def _attribute(get: Callable[..., Any], cursor: Any, name: str) -> Any:
     found = get(cursor, name)
     if name not in _DRIVERS_OWN:

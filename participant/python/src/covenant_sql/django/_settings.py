@@ -20,7 +20,8 @@ from ._span import AliasSource, slot_here
 
 NAME = "COVENANT_NAME"
 _LIMITS = ("TIMEOUT", "LOCK_TIMEOUT")
-_OPTIONS = ("COORDINATOR", "KEYS_IN", "CREDENTIALS", "CALL_TIMEOUT", *_LIMITS)
+_ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "FOLLOW_THREADS")
+_OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS)
 _recorded = Recorded()
 
 
@@ -41,7 +42,7 @@ def _configured() -> Covenant:
     if (keys_in := given.get("KEYS_IN", "default" if "default" in names else next(iter(names)))) not in names:
         raise ImproperlyConfigured(f"KEYS_IN is {keys_in!r}; give one of the aliases {', '.join(names)}.")
     sources = {name: AliasSource(name, alias) for alias, name in names.items()}
-    options = {key.lower(): given[key] for key in ("CREDENTIALS", "CALL_TIMEOUT") if key in given}
+    options = {key.lower(): given[key] for key in _ARGUMENTS if key in given}
     return Covenant(given["COORDINATOR"], sources, keys_in=names[keys_in], **options)
 
 

@@ -25,7 +25,7 @@ from .._core.current import Entry, enclosing
 from .._core.lifecycle import Core
 from .._core.scope import Scope
 from .._core.sources import Lease, Source
-from .._core.state import COMMITTED, Member, log
+from .._core.state import COMMITTED, Member, State, log
 from .._drivers import PostgresDriver, Status
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ..transaction import Transaction
@@ -91,17 +91,18 @@ def _is_elsewhere(entry: Entry) -> bool:
 
 def refuse_if_bound(entry: Entry | None, alias: str) -> None:
     """Raises if the calling code belongs to a transaction that this thread's connections are not part of."""
-    if not (entry and entry.is_binding()):
-        return
-    if entry.refusal or not entry.state:
-        raise Misuse("OUT_OF_REACH", entry.refusal)
-    entry.state.check()
+    if entry and entry.is_binding():
+        _refuse_thread(entry.use()._core.state, alias)
+
+
+def _refuse_thread(state: State, alias: str) -> None:
+    state.check()
     why = f"the alias {alias!r} was not changed, because Django's connections join only in the thread of a blocking block"
     ways_out = (
         "do it in that thread, or in on_commit(), or in `with covenant_sql.outside()` to commit separately. "
         "Asynchronous code calls a function that has the whole atomic block with sync_to_async"
     )
-    raise entry.state.fail(Misuse("OTHER_THREAD", f"{why}; {ways_out}"))
+    raise state.fail(Misuse("OTHER_THREAD", f"{why}; {ways_out}{state.advice}"))
 
 
 def _taken(alias: str) -> Misuse:
@@ -136,6 +137,11 @@ class AliasSource(Source):
     def __init__(self, name: str, alias: str) -> None:
         super().__init__(name)
         self._alias = alias
+
+    def check_use(self, state: State) -> None:
+        """As `Source.check_use`. Another thread's own work would end up in the transaction with its connection."""
+        if state.thread != threading.get_ident() and not state.advice:
+            _refuse_thread(state, self._alias)
 
     async def borrow(self, io: Waiter, timeout: float) -> Lease:
         """As `Source.borrow`."""

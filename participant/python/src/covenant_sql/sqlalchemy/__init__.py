@@ -1,6 +1,6 @@
 """Makes the `commit()` of ordinary SQLAlchemy sessions atomic across their databases.
 
-    covenant = manage(Covenant("http://127.0.0.1:7400", {"orders": orders_engine, "stock": stock_engine}))
+    covenant = manage(Covenant(address, {"orders": orders_engine, "stock": stock_engine}, follow_threads=False))
     with Session(binds={Order: orders_engine, Stock: stock_engine}) as session:
         ...
         session.commit()
@@ -12,6 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+from .._versions import check
+
+# An old version would fail in one of the imports, with an error that names no cure.
+# ruff: noqa: E402
+check("sqlalchemy")
 
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn

@@ -17,6 +17,7 @@ from .._core.scope import Scope
 from .._core.sources import Lease, Source
 from .._core.state import State
 from .._drivers import is_a
+from .._versions import check
 from ..errors import SetupError
 
 DRIVERS = ("psycopg", "psycopg2", "asyncpg", "pymysql", "mysqldb", "aiomysql", "asyncmy", "pysqlite")
@@ -48,6 +49,7 @@ class EngineSource(Source):
         if engine.dialect.driver not in DRIVERS:
             why = f"the engine of {name} uses the driver {engine.dialect.driver}"
             raise SetupError("BAD_SOURCE", f"{why}; use one of {', '.join(DRIVERS)}")
+        check(getattr(engine.dialect.loaded_dbapi, "__name__", engine.dialect.driver))
 
     async def lend(self, timeout: float) -> Lease:
         return await greenlet_spawn(self._lend) if self.is_async else self._lend()

@@ -1,19 +1,19 @@
 """Wraps the methods of SQLAlchemy at which a session or a connection must join a transaction, or must not end one.
 
-SQLAlchemy's events can neither hold back a commit nor replace a connection. Importing this module wraps the methods for all
-engines, but they behave differently only for those that Covenant was given.
+Importing this module wraps them for all engines, but they behave differently only for those that Covenant was given.
 """
 
 from __future__ import annotations
 
 import functools
+import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
-from weakref import WeakSet
 
 from sqlalchemy import event, inspect
-from sqlalchemy.engine import Connection, Dialect, Engine
+from sqlalchemy.engine import Connection, Dialect, Engine, ExceptionContext
+from sqlalchemy.engine.default import DefaultDialect
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 from sqlalchemy.orm.session import SessionTransactionState
@@ -24,6 +24,7 @@ from covenant_client.waiting import ASYNCIO
 from .._core.current import enclosing
 from .._core.state import ROLLED_BACK, UNKNOWN, log
 from .._fastapi.requests import is_in_request, postpone
+from .._patches import around
 from ..errors import causes_of
 from ._connections import Router
 from ._engines import GIVEN, EngineSource, Given, name_in
@@ -34,41 +35,33 @@ from ._statements import Trace, trace_of
 
 _CONNECTING: ContextVar[list[Part] | None] = ContextVar("covenant_connecting", default=None)
 """The session that is asking an engine for a connection, until that has been made."""
-_warned: WeakSet[Dialect] = WeakSet()
-
-
-def _around(kind: type, name: str) -> Callable[[Callable[..., Any]], None]:
-    def install(around: Callable[..., Any]) -> None:
-        method = getattr(kind, name)
-        setattr(kind, name, functools.wraps(method)(lambda *arguments, **named: around(method, *arguments, **named)))
-
-    return install
+_warned: weakref.WeakSet[Dialect] = weakref.WeakSet()
 
 
 def watched_source(name: str, engine: Any) -> EngineSource:
     """Prepares an engine that Covenant is given."""
     source = EngineSource(name, engine, functools.partial(open_session, engine))
     if engine.dialect not in GIVEN:
-        GIVEN[engine.dialect] = Given(name)
-        _watch(engine.dialect)
+        # Its manager refers to the engine, so a strong reference from the table would keep both for ever.
+        engine.dialect._covenant_given = given = Given(name)
+        GIVEN[engine.dialect] = weakref.proxy(given)
+        event.listen(engine.dialect, "handle_error", _forget_frames)
+    if source.is_async:
+        from sqlalchemy.ext.asyncio import AsyncConnection
+
+        around(AsyncConnection, "get_raw_connection", why="its result is used where nothing can be awaited")(_join_early)
     return source
 
 
-def _watch(dialect: Any) -> None:
-    set_options = dialect._set_connection_characteristics
-
-    def set_for_router(connection: Connection, options: Any) -> None:
-        router: object = connection.connection
-        if isinstance(router, Router) and not connection.in_transaction():
-            router.configure(options, lambda: _set_now(set_options, connection, options))
-        elif isinstance(router, Router) and options.keys() == {"logging_token"}:
-            connection._message_formatter = lambda text: f"[{options['logging_token']}] {text}"
-        else:
-            set_options(connection, options)
-
-    dialect._set_connection_characteristics = set_for_router
-    if dialect.is_async:
-        _watch_asyncio()
+@around(DefaultDialect, "_set_connection_characteristics", why="an isolation level must not reach an open branch")
+def _set_options(method: Any, dialect: Dialect, connection: Connection, options: Any) -> None:
+    router: object = connection.connection if dialect in GIVEN else None
+    if isinstance(router, Router) and not connection.in_transaction():
+        router.configure(options, lambda: _set_now(functools.partial(method, dialect), connection, options))
+    elif isinstance(router, Router) and options.keys() == {"logging_token"}:
+        connection._message_formatter = lambda text: f"[{options['logging_token']}] {text}"
+    else:
+        method(dialect, connection, options)
 
 
 def _set_now(set_options: Callable[..., None], connection: Connection, options: Any) -> None:
@@ -80,19 +73,13 @@ def _set_now(set_options: Callable[..., None], connection: Connection, options: 
         connection._transaction = transaction
 
 
-@functools.cache
-def _watch_asyncio() -> None:
-    from sqlalchemy.ext.asyncio import AsyncConnection
-
-    @_around(AsyncConnection, "get_raw_connection")
-    async def _get_raw_connection(method: Any, connection: AsyncConnection) -> Any:
-        # The application reads its `driver_connection` where nothing can be awaited.
-        if isinstance(router := await method(connection), Router):
-            await greenlet_spawn(getattr, router, "driver_connection")
-        return router
+async def _join_early(method: Any, connection: Any) -> Any:
+    if isinstance(router := await method(connection), Router):
+        await greenlet_spawn(getattr, router, "driver_connection")
+    return router
 
 
-@_around(Engine, "raw_connection")
+@around(Engine, "raw_connection", why="no event can replace a connection, or put off its checkout")
 def _raw_connection(method: Any, engine: Engine) -> Any:
     if engine.dialect not in GIVEN:
         if (entry := enclosing()) and entry.is_open() and engine.dialect not in _warned:
@@ -106,18 +93,13 @@ def _raw_connection(method: Any, engine: Engine) -> Any:
     return Router(engine, asking.pop() if asking else None)
 
 
-@_around(Connection, "_handle_dbapi_exception")
-def _handle_error(method: Any, connection: Connection, error: BaseException, *arguments: Any, **named: Any) -> None:
-    router: object = connection._dbapi_connection
-    try:
-        method(connection, error, *arguments, **named)
-    except DBAPIError as wrapped:
-        if wrapped is not error and isinstance(router, Router) and router.is_in_sessions_own():
-            # The branch keeps the driver's error, whose frames would keep a forgotten session and its locks for ever.
-            # SQLAlchemy's error has the same frames.
-            for cause in causes_of(error):
-                cause.__traceback__ = None
-        raise
+def _forget_frames(context: ExceptionContext) -> None:
+    """The branch keeps the driver's error, whose frames would keep a forgotten session and its locks for ever."""
+    router: object = context.connection and context.connection._dbapi_connection
+    # SQLAlchemy's error gets the same frames.
+    if isinstance(context.sqlalchemy_exception, DBAPIError) and isinstance(router, Router) and router.is_in_sessions_own():
+        for cause in causes_of(context.original_exception):
+            cause.__traceback__ = None
 
 
 def _note_write(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
@@ -125,7 +107,7 @@ def _note_write(connection: Connection, _cursor: object, statement: str, *_: obj
         vars(connection)[WROTE_ELSEWHERE] = True
 
 
-@_around(SessionTransaction, "_connection_for_bind")
+@around(SessionTransaction, "_connection_for_bind", why="after_begin comes when the pool has been asked already")
 def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any, options: Any) -> Any:
     session, dialect = transaction.session, bind.dialect
     part = part_of(session) if dialect in GIVEN else known_part(session)
@@ -152,49 +134,44 @@ def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any
     return connection
 
 
-def _before_change(session: Session, mapper: Any) -> None:
+def _before_change(session: Session, mapper: Any, is_pending: bool = False) -> None:
     part = known_part(session)
     if part and part.joined:
         part.touch_joined()
-    elif not session._flushing and (is_in_request() or ((entry := enclosing()) and entry.is_binding())):
+    elif is_pending or (not session._flushing and (is_in_request() or ((entry := enclosing()) and entry.is_binding()))):
         for dialect in dialects_of(session, mapper):
             if dialect in GIVEN:
                 part_of(session).touch(dialect)
 
 
-@_around(Session, "_before_attach")
+@around(Session, "_before_attach", why="the event of that name misses delete()")
 def _before_attach(method: Any, session: Session, changed: InstanceState[Any], *arguments: Any) -> Any:
     _before_change(session, changed.mapper)
     return method(session, changed, *arguments)
 
 
-@_around(InstanceState, "_modified_event")
+@around(InstanceState, "_modified_event", why="an attribute's events would need a listener on each one of every model")
 def _modified_event(method: Any, changed: InstanceState[Any], *arguments: Any, **named: Any) -> Any:
     if changed.session_id and (session := changed.session):
         _before_change(session, changed.mapper)
     return method(changed, *arguments, **named)
 
 
-def _join_for_pending(session: Session) -> None:
+@event.listens_for(Session, "before_flush", insert=True)
+def _join_for_pending(session: Session, *_: object) -> None:
     """What was added before the block joins it when the session is flushed or committed there."""
     if not ((part := known_part(session)) and part.joined) and (entry := enclosing()) and entry.is_binding():
         for changed in [*session._new, *session._deleted, *session._dirty_states]:
-            _before_change(session, changed.mapper)
+            _before_change(session, changed.mapper, is_pending=True)
 
 
-@_around(Session, "flush")
-def _flush(method: Any, session: Session, *arguments: Any, **named: Any) -> Any:
-    _join_for_pending(session)
-    return method(session, *arguments, **named)
-
-
-@_around(Session, "_bulk_save_mappings")
+@around(Session, "_bulk_save_mappings", why="the bulk methods have no event")
 def _bulk_save(method: Any, session: Session, mapper: Any, *arguments: Any, **named: Any) -> Any:
     _before_change(session, inspect(mapper))
     return method(session, mapper, *arguments, **named)
 
 
-@_around(Session, "begin")
+@around(Session, "begin", why="it would raise in a block, where the session's transaction stays open")
 def _begin(method: Any, session: Session, nested: bool = False) -> Any:
     if nested:
         # The records of the open children must be outside the savepoint.
@@ -206,7 +183,7 @@ def _begin(method: Any, session: Session, nested: bool = False) -> Any:
     return begun
 
 
-@_around(SessionTransaction, "commit")
+@around(SessionTransaction, "commit", why="no event can hold back a commit")
 def _commit(method: Any, transaction: SessionTransaction, _to_root: bool = False) -> None:
     session, is_root = transaction.session, not transaction._parent
     if is_root:
@@ -234,7 +211,7 @@ def _commit(method: Any, transaction: SessionTransaction, _to_root: bool = False
     method(transaction, _to_root)
 
 
-@_around(SessionTransaction, "rollback")
+@around(SessionTransaction, "rollback", why="no event can hold back a rollback")
 def _rollback(
     method: Any, transaction: SessionTransaction, _capture_exception: bool = False, _to_root: bool = False
 ) -> None:
@@ -254,7 +231,7 @@ def _rollback(
     method(transaction, _capture_exception, _to_root)
 
 
-@_around(SessionTransaction, "close")
+@around(SessionTransaction, "close", why="no event can keep the session's transaction open until its block ends")
 def _close(method: Any, transaction: SessionTransaction, invalidate: bool = False) -> None:
     part, is_root = known_part(transaction.session), transaction is transaction.session.get_transaction()
     joined = part.joined if part and not invalidate else None
@@ -267,7 +244,7 @@ def _close(method: Any, transaction: SessionTransaction, invalidate: bool = Fals
         method(transaction, invalidate)
 
 
-@_around(Session, "_close_impl")
+@around(Session, "_close_impl", why="no event comes before a session drops its changes")
 def _close_session(method: Any, session: Session, *arguments: Any, **named: Any) -> None:
     close = functools.partial(method, session, *arguments, **named)
     if part := known_part(session):

@@ -1,0 +1,105 @@
+"""Wraps the function of FastAPI that calls a request's dependencies.
+
+FastAPI ends a dependency with `yield` after the response, which would report a success before the commit. It also runs a
+blocking dependency in a copy of the context, where the handler would not find its transaction. Requests that have
+nothing to commit keep FastAPI's own order.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import sys
+from importlib.machinery import ModuleSpec
+from typing import Any
+
+from .._core.current import without_leftover
+from .._patches import around
+from .._versions import check, needed
+from .requests import REQUEST, Request
+
+_STACKS = {"fastapi_function_astack", "fastapi_inner_astack"}
+
+
+async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
+    scope = getattr(named.get("request"), "scope", {})
+    if not scope.keys() >= _STACKS:
+        around(sys.modules["fastapi.routing"], "run_endpoint_function", why="a refusal must precede the response")(_run)
+        if not ((request := REQUEST.get()) and request.scope is scope):
+            REQUEST.set(Request(scope))
+        return await solve(*arguments, **named)
+    if (request := REQUEST.get()) and request.scope is scope and request.is_solving:
+        # It calls itself before each dependency.
+        request.follow()
+        solved = await solve(*arguments, **named)
+        request.follow()
+        return solved
+    request, stack = Request(scope), scope["fastapi_inner_astack"]
+    request.afterwards.callback(REQUEST.set, REQUEST.get())
+    request.afterwards.enter_context(without_leftover())
+    REQUEST.set(request)
+    # A stack ends in reverse order, so this runs after the dependencies with scope="function".
+    scope["fastapi_function_astack"].push_async_exit(request.before_response)
+    try:
+        return await _solve(solve, *arguments, **named)
+    finally:
+        request.is_solving, request.dependencies = False, stack.pop_all()
+        stack.push_async_exit(request.afterwards)
+        stack.push_async_exit(request.dependencies)
+
+
+async def _run(run: Any, *arguments: Any, **named: Any) -> Any:
+    """In a version without those stacks, it refuses the requests that would need them. The others work as usual."""
+
+    def refuse() -> None:
+        if (request := REQUEST.get()) and not request.scope.keys() >= _STACKS and request.is_unfinished():
+            check("fastapi")
+            needed(sys.modules["fastapi"], " and ".join(sorted(_STACKS)))
+
+    refuse()
+    result = await run(*arguments, **named)
+    refuse()
+    return result
+
+
+def _wrap_solver() -> None:
+    for module in ("fastapi.dependencies.utils", "fastapi.routing"):
+        around(importlib.import_module(module), "solve_dependencies", why="no callback runs around the dependencies")(_solve)
+
+
+class _AfterImport:
+    """Waits for the import of FastAPI, so that a program that does not use it never loads it."""
+
+    def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
+        if name != "fastapi" or self not in sys.meta_path:
+            return None
+        sys.meta_path.remove(self)
+        try:
+            spec = importlib.util.find_spec(name)
+        finally:
+            sys.meta_path.insert(0, self)
+        if spec and spec.loader:
+            spec.loader = _Loader(spec.loader)  # type: ignore[assignment]
+        return spec
+
+
+class _Loader:
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: Any) -> None:
+        module.__loader__ = module.__spec__.loader = self._loader
+        self._loader.exec_module(module)
+        _wrap_solver()
+
+
+@functools.cache
+def install() -> None:
+    """Wraps that function, now or when FastAPI is imported."""
+    if "fastapi" in sys.modules:
+        _wrap_solver()
+    else:
+        sys.meta_path.insert(0, _AfterImport())

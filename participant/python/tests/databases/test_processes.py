@@ -1,0 +1,77 @@
+"""The library works in processes as people run them, with no extra line."""
+
+import threading
+from pathlib import Path
+
+import grpc
+import pytest
+from scripted import TIMEOUT_S, Scripted
+
+from .shop import COORDINATOR, items
+from .test_django_processes import python
+
+ALL = [list(range(8))] * 2
+
+
+def live(words: str, **variables: str) -> str:
+    return python("-m", "databases.lives", *words.split(), **variables)
+
+
+@pytest.mark.parametrize("options", ["", "following", "gevent", "gevent-in-child"])
+def test_workers_that_are_forked_after_a_read_commit_and_exit(options: str) -> None:
+    live(f"forks_after_a_read {options}")
+    assert items() == ALL
+
+
+@pytest.mark.parametrize("addresses", [1, 2])
+def test_a_fork_waits_for_the_calls_of_other_threads(addresses: int) -> None:
+    live("forks_during_calls", COVENANT_ENDPOINT=",".join([COORDINATOR] * addresses))
+    assert items() == ALL
+
+
+def test_a_child_is_refused_if_grpcio_was_told_not_to_support_forks() -> None:
+    assert "make the first call after the fork" in live("forks_without_support", GRPC_ENABLE_FORK_SUPPORT="0")
+
+
+@pytest.mark.parametrize("options", ["", "following"])
+def test_other_greenlets_run_during_a_commit(options: str, proxy: Scripted) -> None:
+    together = threading.Barrier(8)
+
+    def execute(request: bytes, context: grpc.ServicerContext) -> bytes:
+        together.wait(TIMEOUT_S)
+        return proxy.forward("Execute")(request, context)
+
+    proxy.play("Execute", execute)
+    live(f"commits_in_greenlets gevent {options}", COVENANT_ENDPOINT=proxy.url)
+    assert items() == ALL
+
+
+def test_a_timeout_of_gevent_interrupts_a_call(proxy: Scripted) -> None:
+    def never(_: bytes, context: grpc.ServicerContext) -> bytes:
+        context.add_callback((ended := threading.Event()).set)
+        ended.wait(TIMEOUT_S)
+        return b""
+
+    proxy.play("GetTransaction", never)
+    live("interrupts_a_call gevent", COVENANT_ENDPOINT=proxy.url)
+    assert items() == ALL
+
+
+@pytest.mark.parametrize("options", ["", "following", "gevent"])
+def test_an_application_that_is_dropped_leaves_nothing(options: str) -> None:
+    live(f"is_made_many_times {options}")
+    assert items() == ALL
+
+
+def test_a_forked_worker_loads_a_renewed_token(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("old")
+    program = f"""
+import os, pathlib, covenant_client, scripted
+credentials = covenant_client.Credentials(token_file={str(tmp_path / "token")!r})
+if os.fork():
+    assert os.wait()[1] == 0
+else:
+    pathlib.Path({str(tmp_path / "token")!r}).write_text("new")
+    scripted.eventually(lambda: credentials.current.token == "new")
+"""
+    python("-c", program)

@@ -1,0 +1,55 @@
+"""The core knows no framework, and the manual agrees with the code."""
+
+import ast
+import re
+from importlib.util import resolve_name
+from pathlib import Path
+
+import pytest
+
+import covenant_sql
+from covenant_sql._versions import OLDEST
+
+PACKAGE, REPOSITORY = Path(covenant_sql.__file__).parent, Path(__file__).parents[3]
+FRAMEWORKS = {"sqlalchemy", "django", "fastapi", "starlette", "asgiref", "httpx"}
+
+
+def imports(file: Path) -> set[str]:
+    """All that it imports at run time, also inside functions."""
+    package, found = ".".join(file.parent.relative_to(PACKAGE.parent).parts), set[str]()
+    for node in ast.walk(ast.parse(re.sub(r"if TYPE_CHECKING:\n( .*\n)+", "", file.read_text()))):
+        if isinstance(node, ast.Import):
+            found |= {one.name for one in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            found |= {f"{resolve_name('.' * node.level + (node.module or ''), package)}.{one.name}" for one in node.names}
+    return found
+
+
+@pytest.mark.parametrize(
+    ("files", "allowed"),
+    [
+        ("_versions.py", "errors"),
+        ("_drivers/*.py", "errors _versions _drivers"),
+        ("_core/*.py", "errors _versions _drivers _core"),
+        ("transaction.py", "errors _core _context_variable"),
+        ("runner.py", "errors _core transaction _follow_threads"),
+    ],
+)
+def test_the_core_imports_no_integration(files: str, allowed: str) -> None:
+    found = [name.split(".") for file in PACKAGE.glob(files) for name in imports(file)]
+    assert {name[1] for name in found if name[0] == "covenant_sql"} == set(allowed.split())
+    assert not {name[0] for name in found} & FRAMEWORKS
+
+
+def test_the_manual_lists_the_supported_versions() -> None:
+    guide = (REPOSITORY / "docs/guides/databases-python.md").read_text()
+    section = guide.partition("## Supported versions")[2].partition("\n## ")[0]
+    assert set(re.findall(r"[|,] ([\w-]+) (\d[\d.]*)(?=,| \|)", section)) == set(OLDEST.values())
+
+
+def test_every_guide_and_example_chooses_the_plain_rule() -> None:
+    files = [REPOSITORY / "README.md", *REPOSITORY.glob("docs/**/*.md"), *REPOSITORY.glob("examples/python/*.py")]
+    made = [
+        one for file in files for one in re.findall(r"Covenant\(\n(?: .*\n)+|Covenant\(.+|COVENANT = .+", file.read_text())
+    ]
+    assert made and not [one for one in made if not re.search('follow_threads=False|"FOLLOW_THREADS": False', one)]
