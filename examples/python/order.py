@@ -4,15 +4,12 @@ from os import getenv
 
 from covenant_sql import Covenant
 
-covenant = Covenant(
-    getenv("COVENANT_ENDPOINT", "http://127.0.0.1:7400"),
-    databases={
-        "orders": getenv("ORDERS_URL", "postgres://shop:shop@127.0.0.1/orders"),  # or your own pool
-        "stock": getenv("STOCK_URL", "mysql://shop:shop@127.0.0.1/stock"),
-    },
-    keys_in="orders",
-    follow_threads=False,
-)
+endpoint = getenv("COVENANT_ENDPOINT", "http://127.0.0.1:7400")
+databases = {
+    "orders": getenv("ORDERS_URL", "postgres://shop:shop@127.0.0.1/orders"),  # or your own pool
+    "stock": getenv("STOCK_URL", "mysql://shop:shop@127.0.0.1/stock"),
+}
+covenant = Covenant(endpoint, databases, keys_in="orders", follow_threads=False)
 
 with covenant.transaction(key="order-17") as tx:  # a second run raises AlreadyDone
     order = tx.connection("orders").execute("INSERT INTO orders (item) VALUES ('pen') RETURNING id").fetchone()[0]

@@ -15,7 +15,7 @@ OLDEST = {
     "psycopg2": ("psycopg2", "2.9"),
     "asyncpg": ("asyncpg", "0.27"),
     "pymysql": ("PyMySQL", "1.1"),
-    "MySQLdb": ("mysqlclient", "2.2"),
+    "MySQLdb": ("mysqlclient", "2.2.8"),
     "aiomysql": ("aiomysql", "0.1.1"),
     "asyncmy": ("asyncmy", "0.3"),
     "sqlalchemy": ("SQLAlchemy", "2.0.22"),
