@@ -110,13 +110,15 @@ def test_a_generator_shares_its_transaction_with_its_consumer_until_the_block_en
     asyncio.run(main())
 
 
-def test_a_block_that_has_lost_its_context_is_reported(process: None, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("error", [None, KeyError()])
+def test_a_block_that_has_lost_its_context_is_reported(error: Exception | None, caplog: pytest.LogCaptureFixture) -> None:
     own = Covenant("http://127.0.0.1:1", {"orders": object}, follow_threads=False)
     own.run(None, fate)
     assert not caplog.records
     for _ in range(2):
         copy_context().run((tx := own.transaction()).__enter__)
-        tx.__exit__(None, None, None)
+        with outside():
+            tx.__exit__(None, error, None)
     assert ["another context" in record.message for record in caplog.records] == [True]
 
 

@@ -25,7 +25,7 @@ from covenant_participant import Credentials, Dialer, SecurityError, process
 from covenant_participant.dialer import KEEP_ALIVE_MS, SLOW_KEEP_ALIVE_MS
 
 from .errors import NeverSent, Refused, Unanswered, WrongServer, refusal_in
-from .waiting import Waiter
+from .waiting import BLOCKING, Waiter, block
 
 CONNECT_TIMEOUT_S = 1.0
 """How long a server may take to accept a connection."""
@@ -238,13 +238,11 @@ class Link:
             ended = [one for one in self._current[:] if one.done()]
             if ended and not ended[0].exception() and ended[0].result().enter():
                 return ended[0].result()
-            # Nothing waits under the lock. One that is older than gevent's patches would stop all greenlets.
+            # `Thread.start` would wait under the lock, which stops all greenlets if it is older than gevent's patches.
             with self._lock:
-                if is_new := self._current in ([], ended):
-                    self._current[:] = [Future()]
+                if self._current in ([], ended):
+                    self._current[:] = [self._start_dialing()]
                 attempt = self._current[0]
-            if is_new:
-                self._start_dialing(attempt)
         await io.wait([attempt], until - time.monotonic())
         if not attempt.done() or time.monotonic() >= until:
             raise ConnectionError("no connection was made in time")
@@ -253,16 +251,15 @@ class Link:
                 raise ConnectionError("the server closed the connection")
         return attempt.result()
 
-    def _start_dialing(self, attempt: Future[_Connection]) -> None:
-        attempt.add_done_callback(process.Call().close)
-        try:
-            threading.Thread(target=self._dial, args=(attempt,), daemon=True).start()
-        except RuntimeError as error:
-            attempt.set_exception(ConnectionError(str(error)))
+    def _start_dialing(self) -> Future[_Connection]:
+        attempt: Future[_Connection] = Future()
+        _thread.start_new_thread(self._dial, (attempt,))
+        return attempt
 
     def _dial(self, attempt: Future[_Connection]) -> None:
         try:
-            attempt.set_result(_Connection(self._dialer, self._keep_alive_ms))
+            with closing(block(_begin_call(BLOCKING))):
+                attempt.set_result(_Connection(self._dialer, self._keep_alive_ms))
         except Exception as error:
             attempt.set_exception(error if isinstance(error, SecurityError) else ConnectionError(str(error)))
 

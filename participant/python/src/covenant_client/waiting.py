@@ -7,20 +7,22 @@ without an event loop. This module is shared with `covenant_sql`, and is not for
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextvars
-import functools
-import os
+import queue
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
-from covenant_participant.process import has_gevent
+from covenant_participant import process
 
 MAX_THREADS = 1024
 """The most worker threads of a process. They start on demand, and further jobs wait for one."""
+EXIT_WAIT_S = 10.0
+"""How long the exit of the process waits for their jobs, such as rollbacks."""
 
 T = TypeVar("T")
 
@@ -107,15 +109,50 @@ def in_thread(work: Callable[[], T]) -> Future[T]:
                 raise
 
     try:
-        _workers(os.getpid(), has_gevent()).submit(run)
+        _workers.submit(run)
     except RuntimeError:
-        # The workers stop when the main thread ends, although other threads of the application may go on. And if no thread
-        # could be started, the job is in the queue already, where a worker may find it too.
+        # No thread can start, for example while the interpreter exits. A worker may find the job in the queue too.
         run()
     return done
 
 
-@functools.lru_cache(1)
-def _workers(_process: int, _has_gevent: bool) -> ThreadPoolExecutor:
-    """A fork leaves the threads behind, and a pool from before gevent's patches would stop all greenlets."""
-    return ThreadPoolExecutor(MAX_THREADS, "covenant")
+class _Workers:
+    """Daemon threads. A worker of uWSGI would wait at its exit for those of its parent's `ThreadPoolExecutor`."""
+
+    def __init__(self) -> None:
+        self._forget_threads()
+        process.at_fork(self, _Workers._forget_threads)
+        atexit.register(process.wait_while, lambda: self._unfinished, EXIT_WAIT_S)
+
+    def _forget_threads(self) -> None:
+        self._jobs: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._unfinished: set[object] = set()
+        self._threads: list[threading.Thread] = []
+        self._has_gevent = process.has_gevent()
+
+    def submit(self, job: Callable[[], None]) -> None:
+        if self._has_gevent != process.has_gevent():
+            # A wait for a queue from before gevent's patches would stop all greenlets.
+            self._forget_threads()
+        self._unfinished.add(job)
+        self._jobs.put(job)
+        if len(self._threads) < min(len(self._unfinished), MAX_THREADS):
+            thread = threading.Thread(target=self._work, args=(self._jobs,), name="covenant", daemon=True)
+            try:
+                contextvars.Context().run(thread.start)
+            except RuntimeError:
+                self._unfinished.discard(job)
+                raise
+            self._threads.append(thread)
+
+    def _work(self, jobs: queue.SimpleQueue[Callable[[], None]]) -> None:
+        while True:
+            job = jobs.get()
+            # The job's future has its error.
+            with suppress(BaseException):
+                job()
+            self._unfinished.discard(job)
+            del job
+
+
+_workers = _Workers()

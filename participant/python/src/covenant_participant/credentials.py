@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import copy
 import hashlib
 import hmac
@@ -9,7 +10,6 @@ import logging
 import os
 import re
 import resource
-import threading
 import time
 import weakref
 from collections.abc import Callable
@@ -200,7 +200,7 @@ class Credentials:
             at_fork(self, Credentials._start_following)
 
     def _start_following(self) -> None:
-        threading.Thread(target=_follow, args=(weakref.ref(self), self.current._texts), daemon=True).start()
+        _thread.start_new_thread(_follow, (weakref.ref(self), self.current._texts))
 
     def _read(self) -> dict[str, bytes | str]:
         """For each setting, the file as UTF-8 with normalized lines, or a string that says why it cannot be read."""

@@ -18,11 +18,14 @@ from weakref import WeakKeyDictionary
 
 FORK_WAIT_S = 3.0
 """How long a fork waits for the calls that are under way."""
+SLOW_S = 0.1
+"""A waiting fork holds back new calls, except while a call is older than this."""
 POLL_S = 0.001
 
 T = TypeVar("T")
 
-_calls: set[Call] = set()
+_calls: dict[Call, float] = {}
+"""When each call began."""
 _forking: set[int] = set()
 _before: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
 _in_child: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
@@ -35,17 +38,21 @@ class Call:
     """A time in which some thread may be inside grpcio. It begins when it is made."""
 
     def __init__(self) -> None:
-        _calls.add(self)
+        _calls[self] = time.monotonic()
 
     def close(self, *_: object) -> None:
         """Ends it, from any thread."""
-        _calls.discard(self)
+        _calls.pop(self, None)
+
+
+def _longest_s() -> float:
+    return time.monotonic() - min(_calls.copy().values(), default=time.monotonic())
 
 
 def begin_call() -> Call | None:
     """A new call, unless a fork is waiting."""
     call = Call()
-    if not _forking:
+    if not _forking or _longest_s() > SLOW_S:
         return call
     call.close()
     return None
@@ -59,7 +66,10 @@ def is_usable() -> bool:
 
 
 def at_fork(owner: T, in_child: Callable[[T], None], before: Callable[[T], None] | None = None) -> None:
-    """As `os.register_at_fork`, for as long as `owner` exists."""
+    """As `os.register_at_fork`, for as long as `owner` exists.
+
+    `in_child` must not wait, not even in `Thread.start`. Under gevent, the parent's greenlets would then run a second time.
+    """
     _in_child[owner] = in_child
     if before:
         _before[owner] = before
@@ -91,7 +101,7 @@ def _run(callbacks: WeakKeyDictionary[Any, Callable[[Any], None]]) -> None:
 
 def _before_fork() -> None:
     _forking.add(threading.get_ident())
-    wait_while(lambda: _calls, FORK_WAIT_S)
+    wait_while(lambda: _calls and _longest_s() < FORK_WAIT_S, FORK_WAIT_S)
     _run(_before)
 
 

@@ -181,8 +181,8 @@ class BaseTransaction:
             note(self._entry)
 
     async def _exit(self, io: Waiter, error: BaseException | None) -> None:
-        if not (error or enclosing() or self._core.setup.has_lost_context):
-            self._core.setup.has_lost_context = True
+        if self._entry and self._entry.is_lost() and not (isinstance(error, GeneratorExit) or self._core.setup.has_warned):
+            self._core.setup.has_warned = True
             log.warning("a block ends in another context than it began in, so only work with its tx is sure to have joined")
         try:
             await (self._nesting.end(io, error) if self._nesting else self._core.end(io, error, self._leave))

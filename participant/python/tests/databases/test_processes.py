@@ -1,9 +1,16 @@
 """The library works in processes as people run them, with no extra line."""
 
+import os
+import signal
+import socket
+import subprocess
+import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
+import httpx
 import pytest
 from scripted import TIMEOUT_S, Scripted
 
@@ -75,3 +82,65 @@ else:
     scripted.eventually(lambda: credentials.current.token == "new")
 """
     python("-c", program)
+
+
+def test_a_subprocess_of_gevent_runs_no_greenlet_of_its_parent(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("old")
+    program = f"""
+from gevent import monkey; monkey.patch_all()
+import gevent, os, subprocess, covenant_client
+credentials = covenant_client.Credentials(token_file={str(tmp_path / "token")!r})
+job = gevent.spawn(os.write, 1, b"ran")
+subprocess.run(["true"], check=True)
+job.join()
+"""
+    assert python("-c", program) == "ran"
+
+
+def test_a_fork_that_waits_for_a_slow_call_lets_other_calls_pass() -> None:
+    program = f"""
+import os, threading, covenant_client, scripted
+from covenant_participant import process
+process.FORK_WAIT_S, slow = 3600, process.Call()
+def ask():
+    scripted.eventually(lambda: process._forking)
+    print(type(covenant_client.Client({COORDINATOR!r}).get("absent")).__name__, flush=True)
+    slow.close()
+threading.Thread(target=ask).start()
+os.fork() or os._exit(0)
+print("forked")
+"""
+    assert python("-c", program).split() == ["NotFound", "forked"]
+
+
+def test_the_workers_of_uwsgi_commit_and_exit() -> None:
+    program = """
+from databases.lives import order
+order(0)
+def application(request, respond):
+    order(int(request["PATH_INFO"][1:]))
+    respond("204 No Content", [])
+    return []
+"""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = [str(Path(sys.executable).with_name("pyuwsgi")), "--master", "--die-on-term", "--eval", program]
+        command += ["--pythonpath", str(Path(__file__).parents[1]), "--http-socket", f"fd://{listener.fileno()}"]
+        with subprocess.Popen(command, pass_fds=[listener.fileno()], start_new_session=True) as server:
+            try:
+                for item in range(1, 8):
+                    httpx.post(f"http://127.0.0.1:{listener.getsockname()[1]}/{item}", timeout=TIMEOUT_S, trust_env=False)
+                server.terminate()
+                assert (server.wait(TIMEOUT_S), items()) == (0, ALL)
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(server.pid, signal.SIGKILL)
+
+
+def test_the_exit_waits_for_work_in_the_background() -> None:
+    program = """
+import atexit, threading
+from covenant_client.waiting import in_thread
+atexit.register((exits := threading.Event()).set)
+in_thread(lambda: exits.wait() and print("done"))
+"""
+    assert python("-c", program) == "done\n"

@@ -51,6 +51,13 @@ class Entry:
                 entry.before = entry._token = None
         return entry
 
+    def is_lost(self) -> bool:
+        """Whether the calling context lacks its transaction, so that work in the block may not have found that."""
+        entry = ENTRY.get()
+        while entry and entry.state is not self.state:
+            entry = entry.before
+        return bool(self._token and not entry)
+
     def is_open(self) -> bool:
         """Whether it has a transaction that has not ended."""
         return bool(self.state and not self.state.has_ended)

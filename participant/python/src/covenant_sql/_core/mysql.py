@@ -10,9 +10,9 @@ import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from .._drivers import Answer, MysqlDriver, settled
+from .._drivers import Answer, MysqlDriver, as_text, settled
 from ..errors import Conflict, Error, Misuse, SetupError, Unknown
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
@@ -36,10 +36,6 @@ _WRITES = re.compile(r"(?:INSERT|UPDATE|REPLACE)\b")
 _READS = re.compile(r"[(\s]*(?:SELECT|SHOW|DESC|DESCRIBE|EXPLAIN|RELEASE)\b")
 
 
-def _text(value: Any) -> str:
-    return value.decode() if isinstance(value, bytes) else str(value)
-
-
 def _name_in(found: re.Match[str]) -> str:
     return (found[1] or found[2] or found[3]).lower()
 
@@ -52,7 +48,7 @@ class _Savepoint(NamedTuple):
 
 
 class MysqlBranch(Branch):
-    """An XA transaction."""
+    """An XA transaction, and the `Watcher` of its driver."""
 
     driver: MysqlDriver
     _is_started = _is_own = _has_session_row = _is_read_only = False
@@ -174,7 +170,6 @@ class MysqlBranch(Branch):
         self._has_session_row = self._has_fences = False
 
     async def before_query(self, sql: str) -> str | None:
-        """As `Watcher.before_query`."""
         if self._is_own:
             return None
         if not self.is_touched and _SET_TRANSACTION.fullmatch(sql):
@@ -217,13 +212,12 @@ class MysqlBranch(Branch):
             shown = await self._run(
                 "SHOW SESSION VARIABLES WHERE Variable_name IN ('tx_isolation', 'transaction_isolation')"
             )
-            self._is_serializable = _text(shown.rows[0][1]) == "SERIALIZABLE"
+            self._is_serializable = as_text(shown.rows[0][1]) == "SERIALIZABLE"
         if not self._is_serializable:
             why = f"MariaDB would free a shared lock in {self.name} when this service answers, before its caller commits"
             raise self.state.own(Misuse("SHARED_LOCK", f"{why}, so the statement was not sent; use FOR UPDATE"))
 
     def after_query(self) -> None:
-        """As `Watcher.after_query`."""
         if not self._is_own:
             self._track_savepoints(self._sql)
 
@@ -239,7 +233,6 @@ class MysqlBranch(Branch):
             self._savepoints.clear()
 
     def query_failed(self, error: BaseException) -> None:
-        """As `Watcher.query_failed`."""
         number = self.driver.number(error)
         if not self._is_own and not self._is_caught_on_purpose(number):
             self._error = self._error or error
@@ -290,7 +283,7 @@ class MysqlBranch(Branch):
             if self.driver.number(error) != _DUPLICATE:
                 raise
         # The failed INSERT holds a shared lock on the row, so it is still there.
-        return _text(
+        return as_text(
             (await self._run(f"SELECT transaction_id FROM covenant_key WHERE `key` = {key} LOCK IN SHARE MODE")).rows[0][0]
         )
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from .._drivers import PostgresDriver, Status
+from .._drivers import PostgresDriver, Status, as_text
 from ..errors import Aborted, Conflict, Error, Misuse, SetupError, Unknown
 from .branch import Branch, key_in_use
 from .formats import label_of
@@ -35,14 +35,9 @@ _HOLDS = (
 )
 
 
-def _text(value: Any) -> str:
-    # A database with the encoding SQL_ASCII gives bytes.
-    return value.decode() if isinstance(value, bytes) else str(value)
-
-
 def _milliseconds(shown: Any) -> int:
-    digits = _text(shown).rstrip("msinhd")
-    return int(digits) * _UNITS_MS[_text(shown)[len(digits) :]]
+    digits = as_text(shown).rstrip("msinhd")
+    return int(digits) * _UNITS_MS[as_text(shown)[len(digits) :]]
 
 
 def _setting(seconds: float) -> int | None:
@@ -156,12 +151,12 @@ class PostgresBranch(Branch):
                 former = (await self.driver.run(f"{lower} WHERE {_is_looser('own', ms)}")).rows
                 rows = (await self.driver.run(f"SELECT covenant_agent.claim({text}, '{self.state.id}', {identity})")).rows
                 if former:
-                    await self.driver.run(f"SELECT set_config('lock_timeout', '{_text(former[0][0])}', true);")
+                    await self.driver.run(f"SELECT set_config('lock_timeout', '{as_text(former[0][0])}', true);")
         except Error as error:
             if self._state_of(error) in (*_CONFLICTS, _CANCELLED):
                 raise key_in_use() from error.__cause__
             raise
-        return None if rows[0][0] is None else _text(rows[0][0])
+        return None if rows[0][0] is None else as_text(rows[0][0])
 
     async def begin_children(self, depths: Sequence[int]) -> None:
         self.is_touched = True

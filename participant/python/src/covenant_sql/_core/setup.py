@@ -58,7 +58,7 @@ def _check_type(what: str, given: object, kind: type, wanted: str) -> None:
 class Setup:
     """The arguments of `Covenant`, checked."""
 
-    entry_kind, has_lost_context = Entry, False
+    entry_kind, has_warned = Entry, False
 
     def __init__(
         self,

@@ -25,6 +25,7 @@ ADAPTERS = {
     "sqlite3.Connection": "sqlite.Sqlite",
 }
 """The adapter for each class of connection. Neither is imported before such a connection is used."""
+_IN_TRANSACTION = 1
 STANDBY_WAIT = "SyncRepWaitForLSN"
 """The function of PostgreSQL that warns when its wait for a synchronous standby is cancelled."""
 
@@ -39,6 +40,11 @@ def is_a(value: object, name: str) -> bool:
 async def settled(value: Any) -> Any:
     """The result of a driver's call, whether that driver is blocking or not."""
     return await value if inspect.isawaitable(value) else value
+
+
+def as_text(value: Any) -> str:
+    """A value of a row. Some encodings, such as SQL_ASCII, give bytes."""
+    return value.decode() if isinstance(value, bytes) else str(value)
 
 
 def driver_of(raw: object) -> Driver | None:
@@ -202,11 +208,18 @@ class Watcher(Protocol):
 
 
 class MysqlDriver(Driver):
-    """A driver for MySQL and MariaDB."""
+    """A driver for MySQL and MariaDB. The defaults suit PyMySQL and its descendants."""
 
     @abstractmethod
     def watch(self, watcher: Watcher) -> None:
         """Hooks the methods that every statement and every answer passes."""
+
+    def is_in_transaction(self) -> bool | None:
+        return bool(self.raw.server_status & _IN_TRANSACTION)
+
+    def is_busy(self) -> bool:
+        result = self.raw._result
+        return bool(result and (result.unbuffered_active or result.has_next))
 
     def is_mariadb(self) -> bool:
         """Whether the server is MariaDB."""

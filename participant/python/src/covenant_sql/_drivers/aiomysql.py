@@ -9,7 +9,7 @@ from typing import Any
 from ..errors import SetupError
 from . import Answer, MysqlDriver, Watcher, reported_to
 
-_IN_TRANSACTION, _SERVER_GONE = 1, 2006
+_SERVER_GONE = 2006
 
 
 class Aiomysql(MysqlDriver):
@@ -56,13 +56,6 @@ class Aiomysql(MysqlDriver):
 
     def is_closed(self) -> bool:
         return bool(self.raw.closed)
-
-    def is_in_transaction(self) -> bool:
-        return bool(self.raw.server_status & _IN_TRANSACTION)
-
-    def is_busy(self) -> bool:
-        result = self.raw._result
-        return bool(result and (result.unbuffered_active or result.has_next))
 
     def socket_number(self) -> int:
         return int(self.raw._writer.get_extra_info("socket").fileno())

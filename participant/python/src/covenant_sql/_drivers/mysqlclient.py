@@ -20,7 +20,7 @@ class MysqlClient(MysqlDriver):
 
     errors = (MySQLdb.MySQLError,)
     needs = ("more_results",)
-    _is_broken = _has_unread_rows = _has_unread_results = False
+    _is_broken = _has_unread_rows = False
 
     async def run(self, sql: str) -> Answer:
         cursor: Any = Cursor(self.raw)

@@ -6,7 +6,6 @@ from typing import Any
 
 import pymysql
 from pymysql.constants.CR import CR_SERVER_GONE_ERROR
-from pymysql.constants.SERVER_STATUS import SERVER_STATUS_IN_TRANS
 from pymysql.cursors import Cursor
 
 from covenant_client.waiting import block
@@ -53,13 +52,6 @@ class PyMysql(MysqlDriver):
 
     def is_closed(self) -> bool:
         return not self.raw.open
-
-    def is_in_transaction(self) -> bool:
-        return bool(self.raw.server_status & SERVER_STATUS_IN_TRANS)
-
-    def is_busy(self) -> bool:
-        result = self.raw._result
-        return bool(result and (result.unbuffered_active or result.has_next))
 
     def socket_number(self) -> int:
         return int(self.raw._sock.fileno())

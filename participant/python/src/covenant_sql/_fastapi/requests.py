@@ -51,11 +51,6 @@ def note_entered(entry: Entry) -> None:
         request.entries.append(entry)
 
 
-def is_in_request() -> bool:
-    """Whether `note_unfinished` has any use."""
-    return REQUEST.get() is not None
-
-
 def note_unfinished(holder: object, is_unfinished: Callable[[], bool]) -> None:
     """Records a session or a connection with changes, which a dependency may commit at its end."""
     if (request := REQUEST.get()) and len(request.watched) < MAX_WATCHED:

@@ -144,7 +144,6 @@ class AliasSource(Source):
             _refuse_thread(state, self._alias)
 
     async def borrow(self, io: Waiter, timeout: float) -> Lease:
-        """As `Source.borrow`."""
         if (entry := enclosing()) and _is_elsewhere(entry):
             refuse_if_bound(entry, self._alias)
         return _AliasLease(connections[self._alias])
@@ -235,7 +234,6 @@ class Span(Member):
             self._slot.span = None
 
     async def before_commit(self, io: Waiter) -> None:
-        """As `Member.before_commit`."""
         if not self.leader and self.flags["needs_rollback"]:
             why = (
                 "Django has marked the transaction for a rollback; to go on after an error, catch it outside an inner atomic"
@@ -243,13 +241,11 @@ class Span(Member):
             raise Aborted("ROLLED_BACK", why) from self.flags["rollback_exc"]
 
     async def begin_child(self, io: Waiter, scope: Scope) -> None:
-        """As `Member.begin_child`."""
         if self.flags["needs_rollback"]:
             raise Aborted("ROLLED_BACK", "Django has marked the enclosing block for a rollback, so no child can begin")
         self._children.append(len(self._callbacks))
 
     async def end_child(self, io: Waiter, scope: Scope, keep: bool) -> None:
-        """As `Member.end_child`."""
         self._savepoints = [savepoint for savepoint in self._savepoints if savepoint.depth < scope.depth]
         if not keep:
             self._drop_callbacks(self._children[scope.depth - 1])
@@ -266,7 +262,6 @@ class Span(Member):
             self._slot.span = None
 
     async def afterwards(self, io: Waiter, outcome: str) -> None:
-        """As `Member.afterwards`."""
         if not self.leader:
             for _, function, is_robust in self.due:
                 try:

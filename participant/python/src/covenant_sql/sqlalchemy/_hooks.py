@@ -23,7 +23,7 @@ from covenant_client.waiting import ASYNCIO
 
 from .._core.current import enclosing
 from .._core.state import ROLLED_BACK, UNKNOWN, log
-from .._fastapi.requests import is_in_request, postpone
+from .._fastapi.requests import REQUEST, postpone
 from .._patches import around
 from ..errors import causes_of
 from ._connections import Router
@@ -138,7 +138,7 @@ def _before_change(session: Session, mapper: Any, is_pending: bool = False) -> N
     part = known_part(session)
     if part and part.joined:
         part.touch_joined()
-    elif is_pending or (not session._flushing and (is_in_request() or ((entry := enclosing()) and entry.is_binding()))):
+    elif is_pending or (not session._flushing and (REQUEST.get() or ((entry := enclosing()) and entry.is_binding()))):
         for dialect in dialects_of(session, mapper):
             if dialect in GIVEN:
                 part_of(session).touch(dialect)

@@ -42,7 +42,7 @@ def part_of(session: Session) -> Part:
 
 
 class Part:
-    """What the library knows about one session. The session holds it, and so do its connections."""
+    """What the library knows about one session. The session holds it, and so do its connections, as their `User`."""
 
     def __init__(self, session: Session) -> None:
         self._session = weakref.ref(session)
@@ -126,15 +126,12 @@ class Part:
         self.end_reads()
 
     def can_wait(self, dialect: Dialect) -> bool:
-        """As `User.can_wait`."""
         return bool(self.joined or (self.own and name_in(self.own.core, dialect) in self.own.core.branches))
 
     def owns(self, core: Core) -> bool:
-        """As `User.owns`."""
         return bool(self.own and self.own.core is core)
 
     def core_for(self, router: Router, statement: object) -> Core | None:
-        """As `User.core_for`."""
         dialect = router.dialect
         self.touch(dialect)
         if self.joined:
@@ -213,7 +210,6 @@ class Part:
                 self._finalizer.detach()
 
     def check_commit(self) -> None:
-        """As `User.check_commit`."""
         if self.is_explicit and self.joined:
             raise self.joined.core.state.fail(refused_commit("commit() of the session's connection"))
 
