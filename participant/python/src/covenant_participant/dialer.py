@@ -86,8 +86,7 @@ class Dialer:
 
         Let a failed call's error leave the `with` block: after NOT_OWNER, the next channel goes to the owner.
         """
-        if process.has_gevent():
-            process.yield_to_gevent()
+        process.start_grpcio(process.has_gevent())
         if not self._is_cluster:
             # One address of each family is one machine, such as localhost.
             families = [":" in ip for ip in search.resolve(self._targets[0])]

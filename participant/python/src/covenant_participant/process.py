@@ -16,6 +16,8 @@ from importlib import import_module
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+import grpc
+
 FORK_WAIT_S = 3.0
 """How long a fork waits for the calls that are under way."""
 SLOW_S = 0.1
@@ -81,9 +83,15 @@ def has_gevent() -> bool:
 
 
 @cache
-def yield_to_gevent() -> None:
-    """Makes grpcio wait in gevent's threads. Otherwise each wait would stop all greenlets."""
-    import_module("grpc.experimental.gevent").init_gevent()
+def start_grpcio(under_gevent: bool) -> object:
+    """Comes before each new channel. The cache keeps the result, which keeps grpcio running.
+
+    Otherwise grpcio stops its threads when its last channel closes, and a fork at that moment hangs.
+    """
+    if under_gevent:
+        # Without this, each wait in grpcio stops all greenlets.
+        import_module("grpc.experimental.gevent").init_gevent()
+    return grpc.local_server_credentials()
 
 
 def wait_while(is_so: Callable[[], object], seconds: float) -> None:

@@ -85,6 +85,15 @@ def forks_during_calls() -> None:
     assert [job.result() for job in jobs] == [None, None]
 
 
+def forks_after_closing() -> None:
+    for _ in range(150):
+        (client := Client(COORDINATOR)).get("absent")
+        client.close()
+        in_child(os._exit, 0)
+    for item in range(8):
+        order(item)
+
+
 def forks_without_support() -> None:
     def work() -> None:
         try:

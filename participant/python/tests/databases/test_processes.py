@@ -36,6 +36,11 @@ def test_a_fork_waits_for_the_calls_of_other_threads(addresses: int) -> None:
     assert items() == ALL
 
 
+def test_a_fork_directly_after_the_last_connection_has_closed() -> None:
+    live("forks_after_closing")
+    assert items() == ALL
+
+
 def test_a_child_is_refused_if_grpcio_was_told_not_to_support_forks() -> None:
     assert "make the first call after the fork" in live("forks_without_support", GRPC_ENABLE_FORK_SUPPORT="0")
 
