@@ -14,7 +14,7 @@ from asgiref.sync import async_to_sync, sync_to_async
 from fastapi import Depends, FastAPI
 from scripted import TIMEOUT_S
 
-from covenant_sql import Covenant
+from covenant_sql import Covenant, Misuse
 from covenant_sql.sqlalchemy import manage
 
 from .orm import App, Cancelled, application, place
@@ -107,3 +107,13 @@ with concurrent.futures.ThreadPoolExecutor(1) as threads:
 assert "covenant_sql._follow_threads" not in sys.modules
 """
     assert (python("-c", program).split(), items()) == (["OTHER_THREAD"] * 2, [[2, 3]] * 2)
+
+
+def test_what_was_added_before_a_child_is_refused_there_and_stays_pending(app: App) -> None:
+    with app.sessions() as session:
+        place(session)
+        with pytest.raises(Misuse, match="BEGAN_EARLIER"), app.covenant.transaction() as tx, tx.nested():
+            session.flush()
+        with app.covenant.transaction():
+            session.flush()
+    assert items() == [[1], [1]]
