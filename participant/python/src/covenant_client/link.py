@@ -35,6 +35,8 @@ ANSWER_MARGIN_S = 0.3
 """No further try starts this close to the end, because it would turn a clear refusal into an unknown outcome."""
 MAX_TIMEOUT_S = 7 * 86_400
 """The longest timeout of a call."""
+CLOSE_DELAY_S = 0.3
+"""Deprecated and without effect. It stays for programs that import it."""
 GEVENT_WAIT_S = 0.1
 """How long a fork under gevent waits for grpcio's thread, after its channel was closed."""
 
