@@ -1,7 +1,7 @@
 //! Generates the load: each caller sends one transaction or saga at a time, and retries its id until it has a final answer.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use covenant_client::{Client, Presumption};
@@ -38,13 +38,16 @@ pub struct Counts {
     pub open: AtomicU64,
     /// Ids that their callers have finished with.
     over: AtomicU64,
+    /// When the callers stop. It is set after the warm-up.
+    pub until: OnceLock<Instant>,
     /// While this is set, the callers continue past their end time.
     pub is_extended: AtomicBool,
 }
 
 impl Counts {
-    fn has_ended(&self, until: Instant) -> bool {
-        Instant::now() >= until && !self.is_extended.load(Ordering::Relaxed)
+    fn has_ended(&self) -> bool {
+        let is_late = self.until.get().is_some_and(|until| Instant::now() >= *until);
+        is_late && !self.is_extended.load(Ordering::Relaxed)
     }
 
     /// The number of ids that have committed or completed.
@@ -64,13 +67,7 @@ impl Counts {
 }
 
 /// Runs one caller until the load ends, and returns its history.
-pub async fn call(
-    load: Options,
-    until: Instant,
-    caller: usize,
-    client: Client,
-    counts: Arc<Counts>,
-) -> History {
+pub async fn call(load: Options, caller: usize, client: Client, counts: Arc<Counts>) -> History {
     // Every third caller asks for presumed commit, so that one log has both presumptions.
     let client = if caller % 3 == 2 {
         client.presuming(Presumption::Commit)
@@ -84,7 +81,7 @@ pub async fn call(
     let mut history = History::default();
     for number in 0_u64.. {
         pace.tick().await;
-        if counts.has_ended(until) {
+        if counts.has_ended() {
             break;
         }
         counts.asked.fetch_add(1, Ordering::Relaxed);
@@ -96,7 +93,7 @@ pub async fn call(
             stage.has_ended().then_some(stage == Stage::Completed)
         } else {
             let mut asked = next(&mut dice, &load, format!("c{caller}-{number}"));
-            ask(&client, &mut asked, &mut dice, until, &counts).await;
+            ask(&client, &mut asked, &mut dice, &counts).await;
             let has_paid = asked.told().map(|said| matches!(said, Said::Committed(_)));
             history.asked.push(asked);
             has_paid
@@ -169,17 +166,17 @@ fn next(dice: &mut Dice, load: &Options, id: String) -> Asked {
     }
 }
 
-async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant, counts: &Counts) {
+async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, counts: &Counts) {
     match asked.manner {
-        Manner::Plain | Manner::Overdraft => settle(client, asked, until, counts).await,
+        Manner::Plain | Manner::Overdraft => settle(client, asked, counts).await,
         Manner::HangUp => {
             let timeout = Duration::from_millis(dice.within(0, 20));
             // The caller hangs up, so any answer is discarded.
             let _ = tokio::time::timeout(timeout, asked.send(client, WAIT_LIMIT)).await;
-            settle(client, asked, until, counts).await;
+            settle(client, asked, counts).await;
         }
         Manner::Again => {
-            settle(client, asked, until, counts).await;
+            settle(client, asked, counts).await;
             let said = asked.send(client, WAIT_LIMIT).await;
             asked.answered(When::Load, said);
         }
@@ -190,11 +187,11 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant
                 tokio::time::sleep(pause).await;
                 Said::of(&client.abort(&id, Some(created), WAIT_LIMIT).await)
             };
-            let ((), said) = tokio::join!(settle(client, asked, until, counts), abort);
+            let ((), said) = tokio::join!(settle(client, asked, counts), abort);
             asked.answered(When::Load, said);
         }
         Manner::OtherContent => {
-            settle(client, asked, until, counts).await;
+            settle(client, asked, counts).await;
             if asked.told().is_some() {
                 let said = asked.send_other_content(client, WAIT_LIMIT).await;
                 asked.to_other_content.push(super::history::Answer {
@@ -207,7 +204,7 @@ async fn ask(client: &Client, asked: &mut Asked, dice: &mut Dice, until: Instant
 }
 
 /// Retries until there is a final answer, `MAX_CALLS` is reached or the load ends.
-async fn settle(client: &Client, asked: &mut Asked, until: Instant, counts: &Counts) {
+async fn settle(client: &Client, asked: &mut Asked, counts: &Counts) {
     for _ in 0..MAX_CALLS {
         let said = asked.send(client, WAIT_LIMIT).await;
         let is_final = said.is_final();
@@ -216,7 +213,7 @@ async fn settle(client: &Client, asked: &mut Asked, until: Instant, counts: &Cou
             return;
         }
         counts.open.fetch_add(1, Ordering::Relaxed);
-        if counts.has_ended(until) {
+        if counts.has_ended() {
             return;
         }
     }

@@ -48,7 +48,7 @@ pub struct Options {
     /// The seed for the fault plan and the callers' transactions.
     #[arg(long, default_value_t = 7)]
     pub seed: u64,
-    /// How long the load lasts, e.g. 60s or 30m; at least 1s.
+    /// How long the load lasts after any warm-up, e.g. 60s or 30m; at least 1s.
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub duration: Duration,
     /// The number of ledgers.

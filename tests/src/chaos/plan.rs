@@ -181,7 +181,7 @@ impl Injected {
 /// One fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Fault {
-    /// When it begins, in milliseconds since the load began.
+    /// When it begins, in milliseconds since the warm-up ended.
     pub at_ms: u64,
     /// How long it lasts, in milliseconds.
     pub for_ms: u64,

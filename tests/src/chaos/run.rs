@@ -45,6 +45,10 @@ pub const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of ids queried concurrently.
 const ASKING: usize = 32;
 
+/// The most ids that finish before the first fault. Faults may leave the system hardly ever whole, so without these a
+/// slow machine would have too few final answers to check.
+const WARM_UP_IDS: u64 = 100;
+
 /// How many outcomes' worth of disk a saga may take, with its definition, its history and its steps' outcomes.
 const KEPT_PER_SAGA: usize = 8;
 
@@ -135,21 +139,36 @@ async fn load_and_inject(
     faults: &[Fault],
     restore: Option<&Restore<'_>>,
 ) -> Result<((Vec<bool>, Findings), History)> {
-    let (began, counts) = (Instant::now(), Arc::<Counts>::default());
+    let (mut began, counts) = (Instant::now(), Arc::<Counts>::default());
     let clients = (0..CALLER_LINES).map(|line| Client::new(&nodes.lines.url(Line::Callers(line))));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     let (mut reader, readers_client) = (Reader::default(), clients[0].clone());
-    let (mut callers, until) = (JoinSet::new(), began + options.duration);
+    let mut callers = JoinSet::new();
     for (caller, client) in (0..options.callers).zip(clients.into_iter().cycle()) {
-        let calls = callers::call(options.clone(), until, caller, client, counts.clone());
+        let calls = callers::call(options.clone(), caller, client, counts.clone());
         callers.spawn(calls);
     }
-    let injecting = try_join_all(faults.iter().map(async |fault| {
-        tokio::time::sleep_until(began + Duration::from_millis(fault.at_ms)).await;
-        let met = inject(nodes, &counts, *fault).await;
-        met.with_context(|| format!("injecting {fault:?}"))
-    }));
     let injecting = async {
+        // A low rate must not delay the faults for long.
+        let due = WARM_UP_IDS.min(options.rate / 2);
+        if !faults.is_empty() && due > 0 {
+            wait_until("the warm-up", QUIET_TIMEOUT, async || {
+                ensure!(
+                    counts.over() >= due,
+                    "{} of {due} ids have finished",
+                    counts.over()
+                );
+                Ok(())
+            })
+            .await?;
+            began = Instant::now();
+        }
+        let until = *counts.until.get_or_init(|| began + options.duration);
+        let injecting = try_join_all(faults.iter().map(async |fault| {
+            tokio::time::sleep_until(began + Duration::from_millis(fault.at_ms)).await;
+            let met = inject(nodes, &counts, *fault).await;
+            met.with_context(|| format!("injecting {fault:?}"))
+        }));
         if options.etcd {
             return Ok((
                 Vec::new(),
@@ -169,7 +188,7 @@ async fn load_and_inject(
     let (met, histories) = tokio::select! {
         ended = all => ended?,
         never = reader.follow(&readers_client) => never,
-        never = show_progress(&counts, began, options.duration) => never,
+        never = show_progress(&counts, options.duration) => never,
     };
     let mut history = History {
         reader,
@@ -182,11 +201,15 @@ async fn load_and_inject(
     Ok((met, history))
 }
 
-async fn show_progress(counts: &Counts, began: Instant, duration: Duration) -> ! {
+async fn show_progress(counts: &Counts, duration: Duration) -> ! {
     loop {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let [sent, committed, aborted, open] =
             [&counts.asked, &counts.committed, &counts.aborted, &counts.open].map(load);
+        let began = counts
+            .until
+            .get()
+            .map_or_else(Instant::now, |until| *until - duration);
         let (now, end) = (began.elapsed().as_secs(), duration.as_secs());
         progress(&format!(
             "{now} of {end} s: {sent} sent, {committed} committed, {aborted} aborted, {open} unanswered"
