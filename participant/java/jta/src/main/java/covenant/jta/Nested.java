@@ -38,7 +38,12 @@ public final class Nested implements AutoCloseable {
     } catch (IllegalStateException e) {
       throw state.fail(new TransactionAbortedException("NESTED", e.getMessage(), e));
     }
-    open().forEach(this::setSavepoint);
+    core.promotion.announcing.lock();
+    try {
+      open().forEach(this::setSavepoint);
+    } finally {
+      core.promotion.announcing.unlock();
+    }
     transaction = new CovenantTransaction(parent, scope);
     outer = parent.transactions.bind(transaction);
   }

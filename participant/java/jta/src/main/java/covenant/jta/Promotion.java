@@ -14,6 +14,12 @@ final class Promotion {
   /** Held while the coordinator is asked. The core's monitor is not, so a rollback never waits. */
   private final ReentrantLock asking = new ReentrantLock();
 
+  /**
+   * Held while the first branch is announced, and while a child begins. Otherwise the child would
+   * take the announcement for a running statement of the application.
+   */
+  final ReentrantLock announcing = new ReentrantLock();
+
   /** Null until the transaction is global, or a branch has needed its XA id. */
   volatile Global whole;
 
@@ -95,6 +101,7 @@ final class Promotion {
       asking.unlock();
     }
     if (first != null) {
+      announcing.lock();
       // Its statement may wait for a lock, and the coordinator would not see a cycle through that.
       // The wait ends at the latest when the connection is cut, soon after the deadline.
       first.use.lock();
@@ -102,6 +109,7 @@ final class Promotion {
         first.announceUnlessStreaming();
       } finally {
         first.use.unlock();
+        announcing.unlock();
       }
     }
   }

@@ -210,6 +210,63 @@ class NestedTest extends WithItems {
     assertItems(1, 3);
   }
 
+  private static Tap tapOf(Driver driver) throws IOException {
+    return new Tap(Servers.variable(driver == Driver.PGJDBC ? "ORDERS_URL" : "STOCK_URL"));
+  }
+
+  private static Shop shopBehind(Tap tap, Driver driver) {
+    String orders = tap.redirect(Shop.ORDERS) + "&sslmode=disable";
+    String stock = tap.redirect(driver.stockUrl) + "&sslMode=DISABLED";
+    return new Shop(Shop.CLIENT, orders, stock, null, 1);
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void aChildWaitsWhileAParallelCallMakesTheTransactionGlobal(Driver driver) throws Exception {
+    try (Tap tap = tapOf(driver);
+        Shop tapped = shopBehind(tap, driver)) {
+      tapped.jta.begin();
+      CovenantTransaction root = tapped.covenant.transaction();
+      tapped.insert(driver.database, 1);
+      tap.hold(driver == Driver.PGJDBC ? "application_name" : "covenant_session");
+      var call = root.inParallel(THREADS, same -> book(same, 2));
+      Servers.await("the announcement has left", () -> tap.caught() == 1);
+      Thread parent = Thread.currentThread();
+      THREADS.execute(
+          () -> {
+            Servers.await("the child waits", () -> parent.getState() == Thread.State.WAITING);
+            tap.release();
+          });
+      aborts(root, child -> tapped.insertBoth(3));
+      call.get();
+      tapped.insert(driver.other(), 1);
+      tapped.jta.commit();
+      assertItems(1, 2);
+    }
+  }
+
+  @ParameterizedTest
+  @EnumSource
+  void aChildIsRefusedWhileAParallelStatementRuns(Driver driver) throws Throwable {
+    try (Tap tap = tapOf(driver);
+        Shop tapped = shopBehind(tap, driver)) {
+      tap.hold("held up");
+      tapped.assertAborts(
+          "STILL_RUNNING",
+          () -> {
+            CovenantTransaction root = tapped.covenant.transaction();
+            tapped.insertBoth(1);
+            var running =
+                root.inParallel(THREADS, same -> tapped.sql(driver.database, "SELECT 'held up'"));
+            Servers.await("the statement has left", () -> tap.caught() == 1);
+            assertCode("STILL_RUNNING", () -> root.beginNested(null));
+            tap.release();
+            running.exceptionally(error -> null).join();
+          });
+      assertItems();
+    }
+  }
+
   @Test
   void aChildWithUnfinishedWorkOrAMarkIsAbortedAlone() throws Exception {
     CovenantTransaction root = begin();
