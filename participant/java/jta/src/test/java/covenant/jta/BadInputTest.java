@@ -301,14 +301,8 @@ class BadInputTest extends WithItems {
   @ParameterizedTest
   @EnumSource
   void aStatementThatStillRunsInAnotherThread(Driver driver) throws Throwable {
-    try (Tap tap = new Tap(Servers.variable(driver == Driver.PGJDBC ? "ORDERS_URL" : "STOCK_URL"));
-        Shop shop =
-            new Shop(
-                Shop.CLIENT,
-                tap.redirect(Shop.ORDERS) + "&sslmode=disable",
-                tap.redirect(driver.stockUrl) + "&sslMode=DISABLED",
-                null,
-                1)) {
+    try (Tap tap = driver.tap();
+        Shop shop = driver.shopBehind(tap)) {
       tap.hold("held up");
       List<Future<?>> running = new ArrayList<>();
       shop.assertAborts(

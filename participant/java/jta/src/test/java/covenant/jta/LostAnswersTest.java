@@ -122,15 +122,8 @@ class LostAnswersTest extends WithItems {
   @EnumSource
   void aConnectionThatBreaksInACommitAloneIsUnknownAndInAPrepareIsARollback(Driver driver)
       throws Exception {
-    try (Tap toDatabase =
-            new Tap(Servers.variable(driver == Driver.PGJDBC ? "ORDERS_URL" : "STOCK_URL"));
-        Shop shop =
-            new Shop(
-                Shop.CLIENT,
-                toDatabase.redirect(Shop.ORDERS) + "&sslmode=disable",
-                toDatabase.redirect(driver.stockUrl) + "&sslMode=DISABLED",
-                null,
-                1)) {
+    try (Tap toDatabase = driver.tap();
+        Shop shop = driver.shopBehind(toDatabase)) {
       toDatabase.loseAnswersTo(driver == Driver.PGJDBC ? "covenant.ended" : "ONE PHASE");
       Future<?> alone =
           inThread(() -> shop.covenant.run(null, tx -> shop.insert(driver.database, 1)));

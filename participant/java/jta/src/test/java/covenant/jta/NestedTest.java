@@ -210,21 +210,11 @@ class NestedTest extends WithItems {
     assertItems(1, 3);
   }
 
-  private static Tap tapOf(Driver driver) throws IOException {
-    return new Tap(Servers.variable(driver == Driver.PGJDBC ? "ORDERS_URL" : "STOCK_URL"));
-  }
-
-  private static Shop shopBehind(Tap tap, Driver driver) {
-    String orders = tap.redirect(Shop.ORDERS) + "&sslmode=disable";
-    String stock = tap.redirect(driver.stockUrl) + "&sslMode=DISABLED";
-    return new Shop(Shop.CLIENT, orders, stock, null, 1);
-  }
-
   @ParameterizedTest
   @EnumSource
   void aChildWaitsWhileAParallelCallMakesTheTransactionGlobal(Driver driver) throws Exception {
-    try (Tap tap = tapOf(driver);
-        Shop tapped = shopBehind(tap, driver)) {
+    try (Tap tap = driver.tap();
+        Shop tapped = driver.shopBehind(tap)) {
       tapped.jta.begin();
       CovenantTransaction root = tapped.covenant.transaction();
       tapped.insert(driver.database, 1);
@@ -248,8 +238,8 @@ class NestedTest extends WithItems {
   @ParameterizedTest
   @EnumSource
   void aChildIsRefusedWhileAParallelStatementRuns(Driver driver) throws Throwable {
-    try (Tap tap = tapOf(driver);
-        Shop tapped = shopBehind(tap, driver)) {
+    try (Tap tap = driver.tap();
+        Shop tapped = driver.shopBehind(tap)) {
       tap.hold("held up");
       tapped.assertAborts(
           "STILL_RUNNING",

@@ -7,6 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import com.zaxxer.hikari.HikariDataSource;
 import covenant.client.CovenantClient;
 import covenant.testing.Servers;
+import covenant.testing.Tap;
+import java.io.IOException;
 import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
@@ -61,6 +63,16 @@ final class Shop implements AutoCloseable {
 
     Shop shop(int connections) {
       return new Shop(CLIENT, ORDERS, stockUrl, database, connections);
+    }
+
+    Tap tap() throws IOException {
+      return new Tap(Servers.variable(this == PGJDBC ? "ORDERS_URL" : "STOCK_URL"));
+    }
+
+    /** It uses no TLS, so that the tap can read the statements. */
+    Shop shopBehind(Tap tap) {
+      String orders = tap.redirect(ORDERS) + "&sslmode=disable";
+      return new Shop(CLIENT, orders, tap.redirect(stockUrl) + "&sslMode=DISABLED", null, 1);
     }
   }
 
