@@ -70,15 +70,9 @@ def test_the_flags_of_a_block_hold_for_all_aliases() -> None:
         create(1)
         with pytest.raises(RuntimeError, match="durable"), transaction.atomic(using="stock", durable=True):
             pass
-        with suppress(ZeroDivisionError), transaction.atomic(using="stock", savepoint=False):
-            raise ZeroDivisionError
+        transaction.set_rollback(True, using="stock")
         with pytest.raises(transaction.TransactionManagementError):
             create(2, ("default",))
-    with transaction.atomic():
-        create(3)
-        with suppress(IntegrityError):
-            create(3, ("stock",))
-        assert transaction.get_rollback()
     assert items() == NOTHING
 
 
@@ -208,11 +202,12 @@ def test_an_unknown_outcome_is_no_database_error() -> None:
 
 def test_closing_an_alias_undoes_everything() -> None:
     with transaction.atomic():
-        create(1)
+        create(1, ("default",))
         connections["default"].close()
-    with pytest.raises(OperationalError), transaction.atomic():
-        create(2)
-        connections["stock"].close()
+    for alias in ALIASES:
+        with pytest.raises(OperationalError, match="closed"), transaction.atomic():
+            create(2)
+            connections[alias].close()
     with transaction.atomic():
         # Django opens a connection for this question, and would close it again.
         vars(connections["stock"]).pop("mysql_server_data")

@@ -19,13 +19,14 @@ from typing import Any
 
 from covenant_client.waiting import ASYNCIO, BLOCKING, Waiter, block, in_thread
 
-from .._drivers import Driver
+from .._drivers import Driver, PostgresDriver, Status
 from ..errors import Aborted, Error, Misuse, SetupError, Unknown, marked
 from .failures import Failures, code_of
 from .formats import XaId, new_number
 from .scope import Scope
 from .sources import Lease
 from .state import State, log, worker
+from .statements import controls_transaction
 
 GRACE_S = 2.0
 """How long a statement may go on after an interrupt or after its time, before its connection is cut."""
@@ -74,7 +75,7 @@ class Branch(ABC):
         self._unfinished: set[object] = set()
         self._half_batches: dict[Scope, Error] = {}
         self._announced = False, False
-        self._is_announcing = self.is_reserved = False
+        self._is_announcing = self._is_alone = self.is_reserved = False
 
     @property
     def xa_id(self) -> XaId:
@@ -250,6 +251,29 @@ class Branch(ABC):
                     self.batch_failed(error)
                 raise
             self.after()
+
+    @contextmanager
+    def alone(self, query: object) -> Iterator[None]:
+        """Inside `statement`, it lets the statement fail without its transaction, as it would in autocommit mode."""
+        driver = self.driver
+        # The others undo only the failed statement by themselves.
+        is_needed = isinstance(driver, PostgresDriver) and driver.status() is Status.IN_TRANSACTION
+        if not is_needed or controls_transaction(driver.text_of(query)):
+            self._is_alone = True
+            try:
+                yield
+            finally:
+                self._is_alone = False
+            return
+        block(driver.run("SAVEPOINT covenant_statement"))
+        try:
+            yield
+        except Exception:
+            # If this fails too, the branch cannot commit.
+            with suppress(*driver.errors):
+                block(driver.run("ROLLBACK TO covenant_statement; RELEASE covenant_statement"))
+            raise
+        block(driver.run("RELEASE covenant_statement"))
 
     def check(self, handle: Scope | None = None) -> None:
         """Raises unless the application may run a statement."""

@@ -33,6 +33,7 @@ _ROLLBACK_TO = re.compile(rf"\s*ROLLBACK\s+(?:WORK\s+)?TO\s+(?:SAVEPOINT\s+)?{_N
 _SET_TRANSACTION = re.compile(r"\s*SET\s+(?:SESSION\s+)?TRANSACTION\s[\w\s,]+;?\s*", re.IGNORECASE)
 _SHARED_LOCK = re.compile(r"\bLOCK\s+IN\s+SHARE\s+MODE\b", re.IGNORECASE)
 _WRITES = re.compile(r"(?:INSERT|UPDATE|REPLACE)\b")
+_CHANGES = re.compile(r"(?:INSERT|UPDATE|REPLACE|DELETE)\b")
 _READS = re.compile(r"[(\s]*(?:SELECT|SHOW|DESC|DESCRIBE|EXPLAIN|RELEASE)\b")
 
 
@@ -249,7 +250,8 @@ class MysqlBranch(Branch):
         statement = "" if self._has_earlier_answer else only_mysql_statement(self._sql)
         if number in _DUPLICATES and _WRITES.match(statement):
             return True
-        return number not in (0, _CANCELLED, *_CONFLICTS) and bool(_READS.match(statement))
+        is_expected = _READS.match(statement) or (self._is_alone and _CHANGES.match(statement))
+        return number not in (0, _CANCELLED, *_CONFLICTS) and bool(is_expected)
 
     def batch_failed(self, error: BaseException) -> None:
         if self.is_server_error(error):

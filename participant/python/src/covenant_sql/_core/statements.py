@@ -39,6 +39,12 @@ def ending_in(text: str, has_escapes: bool = False) -> str | None:
     return None
 
 
+def controls_transaction(text: str) -> bool:
+    """Whether a text for PostgreSQL may set or end a savepoint or choose an isolation level, so that none may enclose it."""
+    firsts = (words[0] for words in _statements(text, _TOKEN)) if ";" in text else [first_word(text)]
+    return any(first.lower() in ("savepoint", "release", "rollback", "set", "begin", "start") for first in firsts)
+
+
 def first_word(text: str) -> str:
     """The first token of a text for PostgreSQL that is no comment and no opening parenthesis, in upper case."""
     at = 0

@@ -12,7 +12,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import Error, OperationalError, connections
+from django.db import DEFAULT_DB_ALIAS, Error, OperationalError, connections
 from django.db.backends.utils import debug_transaction
 from django.db.transaction import TransactionManagementError
 
@@ -23,8 +23,9 @@ from .._core.mysql import AGENT_TABLES
 from .._drivers import MysqlDriver
 from .._versions import check
 from ..errors import Aborted, marked
+from ..errors import Error as CovenantError
 from . import _cursors, _raw
-from ._settings import NAME, forget_test, report_unreachable, transaction_for_block
+from ._settings import forget_test, name_of, note_alias, report_unreachable, transaction_for_block
 from ._span import Span, django_errors, slot_here
 
 if TYPE_CHECKING:
@@ -63,13 +64,19 @@ class CovenantMixin(_Base):
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **named: Any) -> None:
         check("django")
         super().__init__(settings_dict, *arguments, **named)
-        # A test runner changes NAME later, in this same dictionary.
-        self.covenant_name: str = settings_dict.setdefault(NAME, settings_dict["NAME"] or self.alias)
+        note_alias(self.alias, settings_dict)
         self.slot, self.atomic_blocks, self._thread = slot_here(), _Blocks(self), threading.get_ident()
         self.slot.wrappers.add(self)
         self._watch_commands()
         _cursors.install()
         self.is_aside = False
+        if self.slot.span and self.alias in connections.settings:
+            self.slot.span.levels.add(self.alias)
+
+    @property
+    def covenant_name(self) -> str:
+        """The name of its database at the coordinator."""
+        return name_of(self.alias, self.settings_dict)
 
     def _watch_commands(self) -> None:
         list_tables, flush = self.introspection.get_table_list, self.ops.execute_sql_flush
@@ -87,7 +94,7 @@ class CovenantMixin(_Base):
     def takes_part(self) -> bool:
         """Whether it is the alias's connection. A copy is made on purpose, to work separately."""
         if not (self._is_registered or self.is_aside):
-            self._is_registered = any(one is self for one in connections.all(initialized_only=True))
+            self._is_registered = getattr(vars(connections)["_connections"], self.alias, None) is self
         return self._is_registered and not self.is_aside
 
     def span(self) -> Span | None:
@@ -109,7 +116,7 @@ class CovenantMixin(_Base):
 
     def _join(self) -> None:
         # Django refuses the next statement anyway if the block must be rolled back.
-        if (span := self.span()) and not self.needs_rollback:
+        if (span := self.span()) and not span.marks.is_set():
             with django_errors():
                 span.join(self)
 
@@ -125,10 +132,13 @@ class CovenantMixin(_Base):
                 with django_errors():
                     span.join(self)
             # Whoever counts as a user of the branch shows it the statement.
-            if (branch := self.branch) and branch.is_blank and not branch.is_used():
-                with django_errors():
-                    branch.expect(None)
-                    block(branch.make_ready())
+            if (branch := self.branch) and not branch.is_used():
+                if self.slot.span:
+                    self.slot.span.note_change(self.alias)
+                if branch.is_blank:
+                    with django_errors():
+                        branch.expect(None)
+                        block(branch.make_ready())
             return bool(span)
 
         _raw.watch(raw, join)
@@ -165,12 +175,10 @@ class CovenantMixin(_Base):
             yield cursor
 
     def _cursor(self, name: str | None = None) -> Any:
-        self._join()
-        cursor = super()._cursor(name)  # type: ignore[misc]
-        if name and self.branch and hasattr(cursor.cursor, "_withhold"):
-            # psycopg 3 is in autocommit mode inside a branch, and PostgreSQL cannot prepare after a cursor WITH HOLD.
-            cursor.cursor._withhold = False
-        return cursor
+        # A named cursor may be declared before the alias joins.
+        if not name:
+            self._join()
+        return super()._cursor(name)  # type: ignore[misc]
 
     def close_if_unusable_or_obsolete(self) -> None:
         """As in Django. A request may begin inside its caller's transaction, which this alias has not joined yet."""
@@ -181,11 +189,17 @@ class CovenantMixin(_Base):
     def close(self) -> None:
         """As in Django. If the alias has joined, the whole transaction fails."""
         self.validate_thread_sharing()
-        if branch := self.branch:
+        span, branch = self.span(), self.branch
+        is_shared = span and span.leader is self and self.in_atomic_block and span.loses_others(self.alias, is_whole=True)
+        if state := branch.state if branch else span.core.state if span and is_shared else None:
             why = f"the connection of the alias {self.alias!r} was closed inside the transaction"
-            branch.state.fail(marked(Aborted("CONNECTION_LOST", why), "DATABASE_UNREACHABLE"))
+            state.fail(marked(Aborted("CONNECTION_LOST", why), "DATABASE_UNREACHABLE"))
+        if branch:
             block(branch.give_back())
-        span = self.span()
+        if is_shared:
+            # Django would end the block without an exception.
+            self.drop_connection()
+            return
         if span and self in span.manual and not self.in_atomic_block:
             span.manual.remove(self)
             if not span.manual:
@@ -202,12 +216,12 @@ class CovenantMixin(_Base):
     # The begin and the end
 
     def _open_span(self) -> Span:
-        span = Span(self.slot, self)
-        span.begin(transaction_for_block())
+        tx, span = transaction_for_block(), Span(self.slot, self)
+        span.begin(tx)
         return span
 
     def _entered(self, atomic: Any) -> None:
-        span, blocks = self.slot.span, vars(self)["atomic_blocks"]
+        span, blocks, alias = self.slot.span, vars(self)["atomic_blocks"], atomic.using or DEFAULT_DB_ALIAS
         if not self.takes_part():
             return
         if atomic._from_testcase:
@@ -219,6 +233,10 @@ class CovenantMixin(_Base):
             span = self._open_span()
             span.depth = len(blocks) - 1
             span.boundary = self.savepoint_ids[-1] = self.savepoint_ids[-1] or _NO_SAVEPOINT
+        elif span and not (atomic.savepoint or span.marks.is_set()) and not span.has_block(alias, but_last=True):
+            # In Django this block is the alias's outermost one, and fails alone. Without the savepoint it fails all.
+            with suppress(Error, CovenantError):
+                self.savepoint_ids[-1] = span.set_savepoint(None)
 
     def _leaving(self, atomic: Any) -> None:
         span = self.slot.span
@@ -276,8 +294,8 @@ class CovenantMixin(_Base):
             with debug_transaction(self, statement):
                 span.end(commit=statement == "COMMIT")
         finally:
-            if span.manual:
-                span.begin(transaction_for_block())
+            if span.manual and span.core.state.has_ended:
+                span.begin_next(transaction_for_block())
 
     def _commit(self) -> None:
         self._end(span, "COMMIT") if (span := self.span()) else super()._commit()  # type: ignore[misc]
@@ -292,6 +310,35 @@ class CovenantMixin(_Base):
         else:
             super().on_commit(func, robust)
 
+    # Errors that the application has caught
+
+    def _set_flag(self, name: str, value: Any) -> None:
+        if not (span := self.span()):
+            vars(self)[name] = value
+        elif name == "needs_rollback" and value and not self.closed_in_transaction:
+            span.marks.after_error(self.alias, span.loses_others(self.alias))
+        elif name == "rollback_exc" and value and not span.has_block(self.alias):
+            # Django sets this directly after the mark, and only for work that would have run in autocommit mode.
+            span.marks.take_back()
+        else:
+            span.flags[name] = value
+
+    def get_rollback(self) -> bool:
+        """As in Django."""
+        return super().get_rollback() or bool((span := self.span()) and span.marks.is_set())
+
+    def set_rollback(self, rollback: bool) -> None:
+        """As in Django, for all aliases."""
+        super().set_rollback(rollback)
+        if span := self.span():
+            span.marks.choose(rollback)
+
+    def validate_no_broken_transaction(self) -> None:
+        """As in Django."""
+        super().validate_no_broken_transaction()
+        if span := self.span():
+            span.check_marks()
+
     # Savepoints
 
     def savepoint(self) -> str | None:
@@ -299,19 +346,21 @@ class CovenantMixin(_Base):
         if not (span := self.span()):
             return super().savepoint()
         self.validate_thread_sharing()
+        if span.marks.is_hidden():
+            # Django sets none either in a block that it knows to be marked.
+            return None
         self.validate_no_broken_transaction()
         if span.is_enclosed:
             # A test may count the queries of a block that runs none of its own.
             self._join()
-        # Django's own numbers are those of one alias, and a `TestCase` has used them on each.
-        span.set_savepoint(self, sid := f"covenant_s{next(self.slot.savepoint_numbers)}")
-        return sid
+        return span.set_savepoint(self)
 
     def _end_savepoint(self, sid: str, keep: bool) -> bool:
         """Says whether Django itself must still end it."""
         if (span := self.span()) and sid != span.boundary:
             self.validate_thread_sharing()
-            self.validate_no_broken_transaction()
+            if keep or not span.marks.is_hidden():
+                self.validate_no_broken_transaction()
             (span.release if keep else span.roll_back_to)(sid)
             return False
         if span:
@@ -336,7 +385,7 @@ def _shared(name: str) -> property:
     def flags(wrapper: CovenantMixin) -> dict[str, Any]:
         return span.flags if (span := wrapper.span()) else vars(wrapper)
 
-    return property(lambda wrapper: flags(wrapper)[name], lambda wrapper, value: flags(wrapper).update({name: value}))
+    return property(lambda wrapper: flags(wrapper)[name], lambda wrapper, value: wrapper._set_flag(name, value))
 
 
 for _name in _SHARED:

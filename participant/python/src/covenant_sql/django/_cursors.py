@@ -9,24 +9,27 @@ from __future__ import annotations
 import functools
 import re
 import sys
-import traceback
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from django.core.signals import request_started
 from django.db import Error as DjangoError
 from django.db.backends.utils import CursorWrapper
 
 from covenant_client.waiting import BLOCKING, block
 
-from .._core.current import AROUND_OUTSIDE, Entry, enclosing
+from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
 from .._core.setup import Setup
 from .._core.state import log
 from .._patches import around
 from ..errors import Aborted, Misuse, SetupError
+from . import _caches
+from ._iterators import is_named, set_hold
+from ._leases import AliasSource, refuse_if_bound
 from ._settings import follow_test_runner, transaction_for_block
-from ._span import AliasSource, Span, django_errors, other_connections, refuse_if_bound
+from ._span import Span, django_errors, other_connections, slot_here
 
 ASK_TIMEOUT_S = 1.0
 """How long the coordinator is asked which database an alias with Django's own backend leads to."""
@@ -40,6 +43,8 @@ _READ = re.compile(
 _LITERAL = re.compile(r"'[^']*'|\"[^\"]*\"|`[^`]*`|\bFOR\s+(?:NO\s+KEY\s+)?UPDATE\b", re.I)
 _WRITE = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO)\b|;\s*\S", re.I)
 _DDL = re.compile(rf"{_START}(?:ALTER|CREATE|DROP|RENAME|TRUNCATE|ANALYZE|OPTIMIZE)\s+(?!TEMPORARY\b)", re.I | re.S)
+_COMMIT = re.compile(r"\s*COMMIT\s*;?\s*", re.I)
+_LOCKS = re.compile(r"\bFOR\s+(?:NO\s+KEY\s+|KEY\s+)?(?:UPDATE|SHARE)\b", re.I)
 _IDENTITY = {
     "postgresql": "SELECT identity FROM covenant_agent.identity",
     "mysql": "SELECT LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) FROM covenant_identity",
@@ -48,7 +53,17 @@ _IDENTITY = {
 _warned: set[str] = set()
 _names: WeakKeyDictionary[Setup, dict[str, str | None]] = WeakKeyDictionary()
 """The database of each `Covenant` that an alias leads to."""
+
+
+def tell_caches(*_: object, **__: object) -> None:
+    """Opens the span of a `Covenant`'s own block at once, because a query cache acts before Django looks for it."""
+    if _caches.installed():
+        slot_here().active()
+
+
 AROUND_OUTSIDE.append(other_connections)
+AFTER_ENTER.append(tell_caches)
+request_started.connect(tell_caches)
 
 
 def before_transaction() -> None:
@@ -70,7 +85,7 @@ def _is_write(sql: object) -> bool:
 
 def _span_for(wrapper: Any, sql: object) -> Span | None:
     """The span that a statement joins. It raises if that would be a write outside the transaction of the calling code."""
-    is_ours = hasattr(wrapper, "covenant_name")
+    is_ours = hasattr(wrapper, "takes_part")
     if is_ours and wrapper.is_aside:
         return None
     span: Span | None = wrapper.span() if is_ours else None
@@ -89,24 +104,36 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
     if not (span := _span_for(wrapper := cursor.db, sql)):
         return send(cursor, *arguments, **named)
     wrapper.validate_no_broken_transaction()
-    if _commits_as_in_django(span, wrapper, sql):
-        span.end(commit=True)
-        span.begin(transaction_for_block())
+    is_write, is_alone = _is_write(sql), not span.has_block(wrapper.alias)
+    if is_aside := span.is_only(wrapper) and _commits_by_itself(wrapper, sql):
+        span.commit_part(transaction_for_block())
+    elif is_named(cursor):
+        is_aside = is_alone and not (wrapper.branch or span.is_enclosed or is_write or _LOCKS.search(str(sql)))
+        set_hold(cursor, is_aside)
+    if is_aside:
         with wrapper.aside():
             return send(cursor, *arguments, **named)
+    if is_write:
+        span.check_write(wrapper)
     with django_errors():
-        return send(CursorWrapper(_Joined(cursor.cursor, span.join(wrapper)), wrapper), *arguments, **named)
+        result = send(CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper), *arguments, **named)
+    if is_write:
+        span.note_change(wrapper.alias)
+    if is_alone and is_named(cursor):
+        span.iterators.add(cursor)
+    return result
 
 
 class _Joined:
     """Lies between Django's cursor and the driver's, so that the branch sees the driver's own errors."""
 
-    def __init__(self, cursor: Any, branch: Any) -> None:
-        self._cursor, self._branch = cursor, branch
+    def __init__(self, cursor: Any, branch: Any, is_alone: bool) -> None:
+        self._cursor, self._branch, self._is_alone = cursor, branch, is_alone
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         def send(sql: object, *arguments: Any) -> Any:
-            with self._branch.statement("" if name == "callproc" else sql, many=name == "executemany"):
+            branch, text = self._branch, "" if name == "callproc" else sql
+            with branch.statement(text, many=name == "executemany"), branch.alone(text) if self._is_alone else nullcontext():
                 return getattr(self._cursor, name)(sql, *arguments)
 
         return send
@@ -135,19 +162,15 @@ def _before_copy(wrapper: Any, arguments: tuple[object, ...]) -> None:
             block(branch.make_ready())
 
 
-def _commits_as_in_django(span: Span, wrapper: Any, sql: object) -> bool:
-    """MySQL commits before DDL. `flush` and migrations count on that, so it stays so while they use no other alias."""
-    if wrapper.vendor != "mysql" or not (isinstance(sql, str) and _DDL.match(sql)):
-        return False
-    callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(sys._getframe())}
-    is_command = bool(callers & {"django.db.migrations.migration", "django.db.backends.base.operations"})
-    return is_command and span.leader is wrapper and all(one is wrapper.branch for one in span.branches())
+def _commits_by_itself(wrapper: Any, sql: object) -> bool:
+    """MySQL commits before DDL, and `flush` and migrations count on that."""
+    return isinstance(sql, str) and bool(_COMMIT.fullmatch(sql) or (wrapper.vendor == "mysql" and _DDL.match(sql)))
 
 
 def _check_other_alias(entry: Entry, wrapper: Any) -> None:
     engine = f"covenant_sql.django.{wrapper.vendor}"
     on_purpose = "write in `with covenant_sql.outside()` to commit separately"
-    if entry.state and not hasattr(wrapper, "covenant_name") and (name := _name_in(entry.handle._core.setup, wrapper)):
+    if entry.state and not hasattr(wrapper, "takes_part") and (name := _name_in(entry.handle._core.setup, wrapper)):
         why = (
             f"Django's alias {wrapper.alias!r} would write to {name} outside the transaction, so the statement was not sent"
         )

@@ -9,6 +9,7 @@ from covenant_client.waiting import BLOCKING, block
 
 from .._core.formats import CONTEXT_HEADER, RECEIPT_HEADER
 from .._http.serving import Refusal, Served
+from ._cursors import tell_caches
 from ._settings import covenant
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ class Middleware:
             return _refused(refusal)
         entry = served.transaction._make_current()
         try:
+            tell_caches()
             response = self._get_response(request)
             result = block(served.respond(response.status_code, RECEIPT_HEADER in response))
         except BaseException as error:

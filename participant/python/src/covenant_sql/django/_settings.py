@@ -16,17 +16,39 @@ from .._core.recording import ACTIVE, Recorded
 from ..errors import SetupError
 from ..runner import Covenant
 from ..transaction import Transaction
-from ._span import AliasSource, slot_here
+from ._leases import AliasSource
+from ._span import slot_here
 
 NAME = "COVENANT_NAME"
+_FIRST = "covenant_first"
+"""The key under which the settings of an alias keep the alias and its NAME, because a test runner changes that."""
 _LIMITS = ("TIMEOUT", "LOCK_TIMEOUT")
 _ARGUMENTS = ("CREDENTIALS", "CALL_TIMEOUT", "FOLLOW_THREADS")
 _OPTIONS = ("COORDINATOR", "KEYS_IN", *_ARGUMENTS, *_LIMITS)
 _recorded = Recorded()
 
 
+def note_alias(alias: str, given: dict[str, Any]) -> None:
+    """Comes before `name_of`. The settings may have been copied from another alias."""
+    if given.get(_FIRST, [None])[0] != alias:
+        given[_FIRST] = alias, given["NAME"]
+
+
+def _is_test_database(given: dict[str, Any]) -> bool:
+    return str(given["NAME"]).startswith(given.get("TEST", {}).get("NAME") or "test_")
+
+
+def name_of(alias: str, given: dict[str, Any]) -> str:
+    """The name of an alias's database at the coordinator. A name that was copied for another database does not count."""
+    if name := given.get(NAME):
+        first = next((one for one in list(connections.settings.values()) if one.get(NAME) == name), given)
+        if first["NAME"] == given["NAME"]:
+            return str(name)
+    return str((given[_FIRST][1] if _FIRST in given and _is_test_database(given) else given["NAME"]) or alias)
+
+
 def _aliases() -> list[Any]:
-    return [wrapper for wrapper in connections.all() if hasattr(wrapper, "covenant_name")]
+    return [wrapper for wrapper in connections.all() if hasattr(wrapper, "takes_part")]
 
 
 @cache
@@ -36,12 +58,13 @@ def _configured() -> Covenant:
         wanted = 'COVENANT = {"COORDINATOR": "http://HOST:PORT"}'
         raise ImproperlyConfigured(f"Add the setting {wanted}. Its only other keys are {', '.join(_OPTIONS[1:])}.")
     names = {wrapper.alias: wrapper.covenant_name for wrapper in _aliases()}
-    if not names or len(set(names.values())) < len(names):
-        way_out = f"Each needs the ENGINE of covenant_sql.django, and its own {NAME}, which is its agent's name"
-        raise ImproperlyConfigured(f"The aliases of Covenant have the names {names}. {way_out}.")
+    if not names:
+        raise ImproperlyConfigured("No alias takes part in Covenant. Give each the ENGINE of covenant_sql.django.")
     if (keys_in := given.get("KEYS_IN", "default" if "default" in names else next(iter(names)))) not in names:
         raise ImproperlyConfigured(f"KEYS_IN is {keys_in!r}; give one of the aliases {', '.join(names)}.")
-    sources = {name: AliasSource(name, alias) for alias, name in names.items()}
+    sources = {names[keys_in]: AliasSource(names[keys_in], keys_in)}
+    for alias, name in names.items():
+        sources.setdefault(name, AliasSource(name, alias))
     options = {key.lower(): given[key] for key in _ARGUMENTS if key in given}
     return Covenant(given["COORDINATOR"], sources, keys_in=names[keys_in], **options)
 
@@ -79,8 +102,7 @@ def _is_testing() -> bool:
     if not hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data"):
         return False
     # People also set up the test environment in a shell, with their real databases.
-    named = (one for one in connections.settings.values() if NAME in one)
-    return any(str(one["NAME"]).startswith(one["TEST"]["NAME"] or "test_") for one in named)
+    return any(_FIRST in one and _is_test_database(one) for one in list(connections.settings.values()))
 
 
 def follow_test_runner() -> None:

@@ -6,7 +6,6 @@ that connection at its first use.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from itertools import count
@@ -15,7 +14,7 @@ from weakref import WeakSet
 
 from asgiref.local import Local
 from django.conf import settings
-from django.db import OperationalError, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, transaction
 from django.db.backends.utils import debug_transaction
 
 from covenant_client.waiting import BLOCKING, Waiter, block
@@ -24,11 +23,14 @@ from .._core.branch import Branch
 from .._core.current import Entry, enclosing
 from .._core.lifecycle import Core
 from .._core.scope import Scope
-from .._core.sources import Lease, Source
-from .._core.state import COMMITTED, Member, State, log
+from .._core.state import COMMITTED, ROLLED_BACK, Member, log
 from .._drivers import PostgresDriver, Status
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ..transaction import Transaction
+from ._caches import Levels, without_levels
+from ._iterators import Iterators
+from ._leases import AliasLease, is_elsewhere, taken
+from ._marks import Marks
 
 _local = Local(thread_critical=True)
 
@@ -47,7 +49,7 @@ class Slot:
 
     def active(self) -> Span | None:
         """The open span. The block of a blocking `Covenant` gets one when Django first looks for it."""
-        if not self.span and (entry := enclosing()) and entry.is_open() and not _is_elsewhere(entry):
+        if not self.span and (entry := enclosing()) and entry.is_open() and not is_elsewhere(entry):
             Span(self, None).attach(entry.handle._core)
         return self.span
 
@@ -73,7 +75,8 @@ def other_connections() -> Iterator[None]:
         del connections[wrapper.alias]
     _local.slot = inner = Slot()
     try:
-        yield
+        with without_levels():
+            yield
     finally:
         added = [wrapper for wrapper in connections.all(initialized_only=True) if wrapper in inner.wrappers]
         _local.slot = slot
@@ -83,70 +86,6 @@ def other_connections() -> Iterator[None]:
             connections[wrapper.alias] = wrapper
         for wrapper in added:
             wrapper.close()
-
-
-def _is_elsewhere(entry: Entry) -> bool:
-    return not entry.state or entry.state.thread != threading.get_ident() or entry.handle._core.setup.for_asyncio
-
-
-def refuse_if_bound(entry: Entry | None, alias: str) -> None:
-    """Raises if the calling code belongs to a transaction that this thread's connections are not part of."""
-    if entry and entry.is_binding():
-        _refuse_thread(entry.use()._core.state, alias)
-
-
-def _refuse_thread(state: State, alias: str) -> None:
-    state.check()
-    why = f"the alias {alias!r} was not changed, because Django's connections join only in the thread of a blocking block"
-    ways_out = (
-        "do it in that thread, or in on_commit(), or in `with covenant_sql.outside()` to commit separately. "
-        "Asynchronous code calls a function that has the whole atomic block with sync_to_async"
-    )
-    raise state.fail(Misuse("OTHER_THREAD", f"{why}; {ways_out}{state.advice}"))
-
-
-def _taken(alias: str) -> Misuse:
-    why = f"the connection of the alias {alias!r} is in another transaction than the current one"
-    return Misuse("NESTED", f"{why}; do separate work in `with covenant_sql.outside()`")
-
-
-class _AliasLease(Lease):
-    def __init__(self, wrapper: Any) -> None:
-        if wrapper.branch and not wrapper.is_in_test_case():
-            raise _taken(wrapper.alias)
-        with wrapper.aside():
-            wrapper.close_if_health_check_failed()
-        wrapper.ensure_connection()
-        super().__init__(wrapper.connection)
-        self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
-
-    def opened(self, branch: Branch) -> None:
-        self.wrapper.branch = branch
-
-    async def give_back(self, is_clean: bool) -> None:
-        self.wrapper.branch = self._before
-        if is_clean:
-            self.wrapper.watch_driver()
-        else:
-            self.wrapper.drop_connection()
-
-
-class AliasSource(Source):
-    """Lends Django's connection to `tx.connection()` and to the claim of a key."""
-
-    def __init__(self, name: str, alias: str) -> None:
-        super().__init__(name)
-        self._alias = alias
-
-    def check_use(self, state: State) -> None:
-        """As `Source.check_use`. Another thread's own work would end up in the transaction with its connection."""
-        if state.thread != threading.get_ident() and not state.advice:
-            _refuse_thread(state, self._alias)
-
-    async def borrow(self, io: Waiter, timeout: float) -> Lease:
-        if (entry := enclosing()) and _is_elsewhere(entry):
-            refuse_if_bound(entry, self._alias)
-        return _AliasLease(connections[self._alias])
 
 
 @contextmanager
@@ -173,6 +112,8 @@ class _Savepoint(NamedTuple):
     callbacks: int
     open_calls: set[str]
     writes: int
+    changes: dict[str, int]
+    iterators: int
 
 
 class Span(Member):
@@ -200,11 +141,19 @@ class Span(Member):
         self._callbacks: list[tuple[Any, tuple[set[str], Callable[[], object], bool]]] = []
         self._children: list[int] = []
         self._entry: Entry | None = None
+        self.marks, self.iterators = Marks(self.flags), Iterators()
+        self.levels = Levels(leader and leader.alias)
+        self._changes: dict[str, int] = {}
+        """How many writes and callbacks of each alias a rollback would undo."""
+        self._has_others = False
+        """Another alias than the leader has joined, or has tried to."""
+        self._has_committed_part = self._is_going_on = self._may_have_committed = self._has_exit_failed = False
 
     def attach(self, core: Core) -> None:
         """Makes the aliases use a transaction that has begun."""
         self.core, self._slot.span = core, self
         self._savepoints, self._children = [], [0] * core.state.innermost.depth
+        self._changes = {}
         core.members.append(self)
         if not self.is_enclosed:
             # The names repeat, because pg_stat_statements keeps an entry for each.
@@ -218,13 +167,52 @@ class Span(Member):
 
     def end(self, commit: bool) -> None:
         """Ends the transaction that `begin` began, unless that has been done."""
+        if commit and not self.core.state.failure:
+            self.marks.check()
         entry, self._entry = self._entry, None
         if entry:
             try:
                 with django_errors():
+                    try:
+                        self.iterators.fetch()
+                    except BaseException:
+                        block(self.core.roll_back(BLOCKING))
+                        raise
                     block(self.core.end(BLOCKING, None) if commit else self.core.roll_back(BLOCKING))
+            except BaseException as error:
+                self._has_exit_failed = not (isinstance(error, DatabaseError) or self.manual or self._is_going_on)
+                raise
             finally:
                 entry.leave()
+
+    def begin_next(self, tx: Transaction) -> None:
+        """Begins the transaction that follows `commit()` or `rollback()` while autocommit is off."""
+        self.begin(tx)
+        self._has_committed_part = False
+        self.marks.choose(False)
+        try:
+            self.levels.end(self._may_have_committed)
+        finally:
+            self.levels = Levels(self.leader.alias)
+
+    def is_only(self, wrapper: Any) -> bool:
+        """Whether the transaction is nothing but Django's own on that alias."""
+        state = self.core.state
+        return self.leader is wrapper and not (self._has_others or state.is_global or state.innermost.parent)
+
+    def commit_part(self, rest: Transaction) -> None:
+        """Commits for a statement that does so by itself. The block goes on, and keeps its callbacks."""
+        self._has_committed_part |= any(self._changes.values())
+        self._is_going_on = True
+        try:
+            self.end(commit=True)
+        except BaseException:
+            self.begin(rest)
+            self.core.state.fail(Aborted("ROLLED_BACK", "a commit inside the block has failed"))
+            raise
+        finally:
+            self._is_going_on = False
+        self.begin(rest)
 
     def close(self) -> None:
         """Leaves the aliases to themselves."""
@@ -232,16 +220,53 @@ class Span(Member):
             self.end(commit=False)
         finally:
             self._slot.span = None
+            self.levels.end(self._may_have_committed, self._has_exit_failed)
+
+    def has_block(self, alias: str, but_last: bool = False) -> bool:
+        """Whether the application has asked for a transaction on that alias. Otherwise it expects autocommit mode."""
+        if not self.leader or any(alias == one.alias for one in (self.leader, *self.manual)):
+            return True
+        blocks = self.flags["atomic_blocks"][self.depth : -1 if but_last else None]
+        return any(alias == (one.using or DEFAULT_DB_ALIAS) for one in blocks)
+
+    def note_change(self, alias: str) -> None:
+        """Counts a write or a callback."""
+        self._changes[alias] = self._changes.get(alias, 0) + 1
+
+    def check_write(self, wrapper: Any) -> None:
+        """Raises if the write could not commit together with the rest of its block."""
+        if self._has_committed_part and wrapper is not self.leader:
+            why = f"DDL or COMMIT has committed a part of this block, so a write to the alias {wrapper.alias!r} was not sent"
+            state = self.core.state
+            raise state.fail(state.took_effect("ENDED_BY_APPLICATION", f"{why}; run that statement outside the block"))
+
+    def loses_others(self, alias: str, is_whole: bool = False) -> bool:
+        """Whether a rollback of the innermost block, or of the whole one, would undo more than it does in Django."""
+        state = self.core.state
+        if state.failure and (self._has_others or state.is_global):
+            return True
+        sid = None if is_whole else next(filter(None, reversed(self.flags["savepoint_ids"])), None)
+        before = next((one.changes for one in reversed(self._savepoints) if one.sid == sid), {})
+        return any(count > before.get(one, 0) for one, count in self._changes.items() if one != alias)
+
+    def check_marks(self) -> None:
+        """As `Marks.check`. If the whole transaction has failed, that error says more."""
+        if self.marks.is_hidden():
+            with django_errors():
+                self.core.state.check()
+            self.marks.check()
 
     async def before_commit(self, io: Waiter) -> None:
-        if not self.leader and self.flags["needs_rollback"]:
+        if self.core.state.is_called:
+            self.levels.check_needs_no_outcome()
+        if not self.leader and self.marks.is_set():
             why = (
                 "Django has marked the transaction for a rollback; to go on after an error, catch it outside an inner atomic"
             )
             raise Aborted("ROLLED_BACK", why) from self.flags["rollback_exc"]
 
     async def begin_child(self, io: Waiter, scope: Scope) -> None:
-        if self.flags["needs_rollback"]:
+        if self.marks.is_set():
             raise Aborted("ROLLED_BACK", "Django has marked the enclosing block for a rollback, so no child can begin")
         self._children.append(len(self._callbacks))
 
@@ -249,17 +274,21 @@ class Span(Member):
         self._savepoints = [savepoint for savepoint in self._savepoints if savepoint.depth < scope.depth]
         if not keep:
             self._drop_callbacks(self._children[scope.depth - 1])
-            self.flags["needs_rollback"] = False
+            self.marks.choose(False)
+            self.levels.forget_reads()
         del self._children[scope.depth - 1 :]
 
     async def ended(self, io: Waiter, outcome: str) -> None:
         """As `Member.ended`. In a `TestCase` the callbacks stay where `captureOnCommitCallbacks` finds them."""
+        self._may_have_committed = outcome != ROLLED_BACK
+        if self._is_going_on:
+            return
         if outcome == COMMITTED and not self.is_enclosed:
             self.due += [callback for _, callback in self._callbacks]
         if outcome != COMMITTED or not self.is_enclosed:
             self._drop_callbacks(0)
         if not self.leader:
-            self._slot.span = None
+            self.close()
 
     async def afterwards(self, io: Waiter, outcome: str) -> None:
         if not self.leader:
@@ -278,6 +307,7 @@ class Span(Member):
             raise self.core.state.fail(Misuse("NO_CALLBACK", f"{why}; use covenant.current().emit() instead"))
         self._callbacks.append((wrapper, callback := (set(vars(wrapper)["savepoint_ids"]), function, is_robust)))
         wrapper.run_on_commit.append(callback)
+        self.note_change(wrapper.alias)
 
     def _drop_callbacks(self, kept: int) -> None:
         # Django rebuilds the tuples, but not the set in each.
@@ -295,14 +325,17 @@ class Span(Member):
         state, entry = self.core.state, enclosing()
         is_other = entry.state is not state if entry and entry.is_open() else not self.leader
         if is_other and not self.is_enclosed:
-            raise _taken(wrapper.alias)
+            raise taken(wrapper.alias)
         state.check()
         if not (wrapper.branch and wrapper.branch.state is state):
-            name = wrapper.covenant_name
+            name, alias = wrapper.covenant_name, wrapper.alias
+            self._has_others |= wrapper is not self.leader
             with self._failing(f"the alias {wrapper.alias!r} could not join"):
-                key = f"{name} in Django" if name in self.core.branches else name
+                # Several aliases may lead to one database, each with its own schema.
+                is_first = getattr(self.core.setup.sources.get(name), "alias", alias) == alias
+                key = name if is_first and name not in self.core.branches else f"{name} as {alias}"
                 try:
-                    lease = _AliasLease(wrapper)
+                    lease = AliasLease(wrapper)
                 except OperationalError:
                     self.core.setup.failures.report(name)
                     raise
@@ -327,16 +360,19 @@ class Span(Member):
             self.core.state.fail(error if isinstance(error, Error) else Aborted("DATABASE_UNREACHABLE", f"{what}: {error}"))
             raise
 
-    def set_savepoint(self, owner: Any, sid: str) -> None:
-        """Sets a savepoint on every branch."""
-        core = self.core
+    def set_savepoint(self, owner: Any) -> str:
+        """Sets a savepoint on every branch, and returns its name."""
+        # Django's own numbers are those of one alias, and a `TestCase` has used them on each.
+        core, sid = self.core, f"covenant_s{next(self._slot.savepoint_numbers)}"
         with django_errors():
             depth = core.state.scope_of(core.state.root).depth
             for member in list(core.members):
                 member.before_savepoint()
             marks = core.mark(), len(self._callbacks), set(core.open_calls), self._writes()
-            _send(self.branches(), "SAVEPOINT", savepoint := _Savepoint(sid, owner, depth, *marks))
+            savepoint = _Savepoint(sid, owner, depth, *marks, dict(self._changes), self.iterators.count)
+            _send(self.branches(), "SAVEPOINT", savepoint)
         self._savepoints.append(savepoint)
+        return sid
 
     def _writes(self) -> int:
         return sum(branch.lease.writes for branch in self.core.branches.values() if branch.lease)
@@ -369,7 +405,11 @@ class Span(Member):
                 if savepoint.writes != self._writes() or any(member.has_pending() for member in core.members):
                     why = "a savepoint of Django cannot undo what a SQLAlchemy session or connection has changed"
                     raise Aborted("ROLLED_BACK", f"{why}; use tx.nested() for that")
+                self.iterators.fetch(savepoint.iterators)
                 _send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
+        self._changes = dict(savepoint.changes)
+        self.marks.choose(False)
+        self.levels.forget_reads()
         self._drop_callbacks(savepoint.callbacks)
         with core.state.lock:
             releases = core.release_dropped(savepoint.work)
@@ -385,7 +425,7 @@ def _send(branches: list[Branch], command: str, savepoint: _Savepoint) -> None:
     sql, owner = f"{command} {savepoint.sid}", savepoint.owner
     for branch in branches:
         try:
-            with debug_transaction(owner, sql) if branch is owner.branch else nullcontext(), branch.statement(sql):
+            with debug_transaction(owner, sql) if owner and branch is owner.branch else nullcontext(), branch.statement(sql):
                 block(branch.driver.run(sql))
         except branch.driver.errors as error:
             raise branch.database_error(str(error)) from error

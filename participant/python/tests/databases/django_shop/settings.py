@@ -1,4 +1,4 @@
-"""Besides the two aliases of Covenant, `plain` leads to orders and `other` to a database without an agent."""
+"""With Django's own backends, `plain` leads to orders, `plain_stock` to stock, and `other` to one without an agent."""
 
 import os
 from typing import Any
@@ -33,6 +33,7 @@ DATABASES = {
         TEST=test_database("OTHER_STOCK_URL"),
     ),
     "plain": alias("django.db.backends.postgresql", "ORDERS_URL"),
+    "plain_stock": alias("django.db.backends.mysql", "STOCK_URL"),
     "other": alias("django.db.backends.postgresql", "OTHER_ORDERS_URL"),
 }
 COVENANT = {"COORDINATOR": os.environ["COVENANT_ENDPOINT"]}

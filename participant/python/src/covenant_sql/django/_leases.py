@@ -1,0 +1,84 @@
+"""Lends the connection of an alias to a branch, but only in the thread of the transaction's block."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from django.db import connections
+
+from covenant_client.waiting import Waiter
+
+from .._core.branch import Branch
+from .._core.current import Entry, enclosing
+from .._core.sources import Lease, Source
+from .._core.state import State
+from ..errors import Misuse
+
+
+def is_elsewhere(entry: Entry) -> bool:
+    """Whether the connections of the calling thread cannot join that transaction."""
+    return not entry.state or entry.state.thread != threading.get_ident() or entry.handle._core.setup.for_asyncio
+
+
+def refuse_if_bound(entry: Entry | None, alias: str) -> None:
+    """Raises if the calling code belongs to a transaction that this thread's connections are not part of."""
+    if entry and entry.is_binding():
+        _refuse_thread(entry.use()._core.state, alias)
+
+
+def _refuse_thread(state: State, alias: str) -> None:
+    state.check()
+    why = f"the alias {alias!r} was not changed, because Django's connections join only in the thread of a blocking block"
+    ways_out = (
+        "do it in that thread, or in on_commit(), or in `with covenant_sql.outside()` to commit separately. "
+        "Asynchronous code calls a function that has the whole atomic block with sync_to_async"
+    )
+    raise state.fail(Misuse("OTHER_THREAD", f"{why}; {ways_out}{state.advice}"))
+
+
+def taken(alias: str) -> Misuse:
+    """The error for a use that could be meant for either of two transactions."""
+    why = f"the connection of the alias {alias!r} is in another transaction than the current one"
+    return Misuse("NESTED", f"{why}; do separate work in `with covenant_sql.outside()`")
+
+
+class AliasLease(Lease):
+    """The connection of an alias, for the time of one branch."""
+
+    def __init__(self, wrapper: Any) -> None:
+        if wrapper.branch and not wrapper.is_in_test_case():
+            raise taken(wrapper.alias)
+        with wrapper.aside():
+            wrapper.close_if_health_check_failed()
+        wrapper.ensure_connection()
+        super().__init__(wrapper.connection)
+        self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
+
+    def opened(self, branch: Branch) -> None:
+        self.wrapper.branch = branch
+
+    async def give_back(self, is_clean: bool) -> None:
+        self.wrapper.branch = self._before
+        if is_clean:
+            self.wrapper.watch_driver()
+        else:
+            self.wrapper.drop_connection()
+
+
+class AliasSource(Source):
+    """Lends Django's connection to `tx.connection()` and to the claim of a key."""
+
+    def __init__(self, name: str, alias: str) -> None:
+        super().__init__(name)
+        self.alias = alias
+
+    def check_use(self, state: State) -> None:
+        """As `Source.check_use`. Another thread's own work would end up in the transaction with its connection."""
+        if state.thread != threading.get_ident() and not state.advice:
+            _refuse_thread(state, self.alias)
+
+    async def borrow(self, io: Waiter, timeout: float) -> Lease:
+        if (entry := enclosing()) and is_elsewhere(entry):
+            refuse_if_bound(entry, self.alias)
+        return AliasLease(connections[self.alias])
