@@ -72,15 +72,16 @@ def test_sqlite_may_send_its_own_begin(tmp_path: Path) -> None:
     engine = create_engine(f"sqlite:///{tmp_path}/shop", connect_args={"isolation_level": None})
     InOrders.metadata.create_all(engine)
     manage(Covenant(COORDINATOR, {"orders": engine}))
-    with Session(engine) as session, pytest.raises(Misuse, match="AUTOCOMMIT"):
-        session.execute(INSERT, {"id": 1})
+    with Session(engine) as session:
+        session.add(Order(id=1))
+        session.flush()
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
     with Session(engine) as session:
         for item, end in ((2, session.rollback), (3, session.commit)):
             session.add(Order(id=item))
             session.flush()
             end()
-        assert session.scalars(select(Order.id)).all() == [3]
+        assert session.scalars(select(Order.id)).all() == [1, 3]
     engine.dispose()
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from covenant_client.waiting import block, in_thread
 
-from .._drivers import is_a, settled
+from .._drivers import is_a, settled, unwrapped
 from ..errors import Aborted
 from .branch import Branch
 from .scope import Scope
@@ -44,7 +44,7 @@ class Guarded:
         vars(self).update(_branch=branch, _scope=scope, _target=target, _in_threads=in_threads)
 
     def __getattr__(self, name: str) -> Any:
-        method = getattr(type(self._target), name, None)
+        method = getattr(self._target.__class__, name, None)
         if isinstance(method, type):
             # The connection carries its driver's exception classes.
             return method
@@ -67,7 +67,7 @@ class Guarded:
             # These run while an error is on its way up. The end of the transaction has cleaned up, or will.
             return (
                 settled(None)
-                if self._branch.is_async and inspect.iscoroutinefunction(getattr(type(self._target), name))
+                if self._branch.is_async and inspect.iscoroutinefunction(getattr(self._target.__class__, name))
                 else None
             )
         with self._used(name):
@@ -147,14 +147,14 @@ class Guarded:
         if name in ("__exit__", "__aexit__", "rollback") and not hasattr(self._target, "execute"):
             self._branch.saw_rollback()
         is_data = name.startswith(("fetch", "__next", "__anext")) or (
-            name in ("__enter__", "__aenter__") and result is not self._target
+            name in ("__enter__", "__aenter__") and unwrapped(result) is not unwrapped(self._target)
         )
         return result if is_data else self._wrap(result)
 
     def _wrap(self, value: Any) -> Any:
         if value is self._target:
             return self
-        if value is self._branch.raw:
+        if unwrapped(value) is self._branch.driver.raw:
             return connection_of(self._branch, self._scope, self._in_threads)
         # Cursors, savepoints, pipelines and streams can all reach the connection later.
         if any(hasattr(type(value), method) for method in ("__enter__", "__aenter__", "send", "asend")):

@@ -43,7 +43,7 @@ class Lease:
 
     async def give_back(self, is_clean: bool) -> None:
         """Returns the connection. One that is not clean has been closed, so that its pool replaces it."""
-        if is_clean:
+        if is_clean or is_a(self.raw, "aiosqlite.Connection"):
             await settled(self.raw.close())
 
 

@@ -23,6 +23,7 @@ ADAPTERS = {
     "pymysql.connections.Connection": "pymysql.PyMysql",
     "MySQLdb.connections.Connection": "mysqlclient.MysqlClient",
     "sqlite3.Connection": "sqlite.Sqlite",
+    "aiosqlite.Connection": "sqlite.Aiosqlite",
 }
 """The adapter for each class of connection. Neither is imported before such a connection is used."""
 _IN_TRANSACTION = 1
@@ -37,6 +38,13 @@ def is_a(value: object, name: str) -> bool:
     return kind is not None and isinstance(value, kind)
 
 
+def unwrapped(value: Any) -> Any:
+    """The driver's own connection or cursor inside the proxies of tracing packages."""
+    while hasattr(value, "__wrapped__"):
+        value = value.__wrapped__
+    return value
+
+
 async def settled(value: Any) -> Any:
     """The result of a driver's call, whether that driver is blocking or not."""
     return await value if inspect.isawaitable(value) else value
@@ -49,6 +57,7 @@ def as_text(value: Any) -> str:
 
 def driver_of(raw: object) -> Driver | None:
     """A new adapter for a connection, or None if its driver is not known."""
+    raw = unwrapped(raw)
     for kind, adapter in ADAPTERS.items():
         if is_a(raw, kind):
             check(kind)

@@ -1,4 +1,4 @@
-"""Adapts the connections of sqlite3, which cannot be part of a global transaction."""
+"""Adapts the connections of sqlite3 and aiosqlite, which cannot be part of a global transaction."""
 
 from __future__ import annotations
 
@@ -25,5 +25,18 @@ class Sqlite(Driver):
     def is_in_transaction(self) -> bool | None:
         try:
             return bool(self.raw.in_transaction)
-        except sqlite3.ProgrammingError:
+        except (sqlite3.ProgrammingError, ValueError):
             return None
+
+
+class Aiosqlite(Sqlite):
+    """It runs sqlite3 in a thread of its own, and raises `ValueError` once it is closed."""
+
+    is_async, stays_in_thread = True, False
+
+    async def run(self, sql: str) -> Answer:
+        await self.raw.execute_fetchall(sql)
+        return Answer()
+
+    def discard(self) -> None:
+        """It can be closed only by a coroutine, which its lease awaits."""

@@ -1,1 +1,1 @@
-"""Makes FastAPI end a request's dependencies before its response, if one of them may still commit."""
+"""Makes FastAPI end a dependency before the response, if that dependency may still commit."""

@@ -1,28 +1,63 @@
-"""Records what a request of FastAPI may still commit when its handler has returned."""
+"""Decides which dependencies of a request of FastAPI end before its response, so that the client sees a failed commit."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 from .._core.current import Entry, enclosing
+from .._drivers import is_a
 
 REQUEST: ContextVar[Request | None] = ContextVar("covenant_request", default=None)
 MAX_WATCHED = 1024
 """The most sessions and connections that are watched for one request. Those of its dependencies come first."""
+_SESSIONS = ("orm.Session", "orm.scoped_session", "ext.asyncio.AsyncSession", "ext.asyncio.async_scoped_session")
+
+
+class Holder(Protocol):
+    """A session or a connection, which a dependency may commit at its end."""
+
+    def is_unfinished(self) -> bool:
+        """Whether it has work that it has neither committed nor rolled back."""
+
+    def needs_coordinator(self) -> bool:
+        """Whether its commit is more than that of one database."""
+
+
+class _Dependency(NamedTuple):
+    stack: AsyncExitStack
+    is_involved: bool
+    """It has entered a block, or yields a session, or depends on one that does."""
+
+
+def _has_session(value: object) -> bool:
+    parts = (value, *getattr(value, "__dict__", {}).values())
+    return any(is_a(one, f"sqlalchemy.{kind}") for one in parts for kind in _SESSIONS)
 
 
 class Request:
     """One request, from its first dependency on."""
 
     def __init__(self, scope: Any) -> None:
-        self.scope, self.is_solving, self.is_ending = scope, True, False
+        self.scope, self.is_solving, self.is_ending, self.has_block = scope, True, False, False
+        self.is_complete = False
+        """The handler has made the whole response, and has left no background task."""
+        self.tasks: Any = None
         self.entries: list[Entry] = []
         """The blocks that its dependencies have entered."""
-        self.watched: dict[int, Callable[[], bool]] = {}
-        self.dependencies, self.afterwards = AsyncExitStack(), AsyncExitStack()
+        self.watched: set[Holder] = set()
+        self.afterwards = AsyncExitStack()
+        self.solved: list[object] = []
+        """The function of each dependency, after those on which it depends."""
+        self.next: list[object] = []
+        """That part of `solved` for the dependency that FastAPI calls next."""
+        self.commits: dict[Holder, Callable[[], Awaitable[None]]] = {}
+        self.closes: dict[Holder, Callable[[], Awaitable[None]]] = {}
+        """For the sessions of dependencies that have ended early: what those would have done after the response."""
+        self._dependencies: list[_Dependency] = []
+        self._involved: list[object] = []
 
     def follow(self) -> None:
         """Makes the transaction of a blocking dependency current for the next dependencies and the handler."""
@@ -30,19 +65,44 @@ class Request:
         if self.entries and not ((found := enclosing()) and found.handle is self.entries[-1].handle):
             self.afterwards.callback(self.entries[-1].handle._make_current().leave)
 
-    def is_unfinished(self) -> bool:
+    async def enter(self, stack: AsyncExitStack, manager: Any) -> Any:
+        """Runs a dependency up to its `yield`. It ends with FastAPI's stack, but can also end alone before."""
+        own, functions, blocks = stack.push_async_exit(AsyncExitStack()), self.next, len(self.entries)
+        value = await own.enter_async_context(manager)
+        if any(entry.is_open() for entry in self.entries[blocks:]) or _has_session(value):
+            self._involved += functions[-1:]
+        self._dependencies.append(_Dependency(own, any(one in self._involved for one in functions)))
+        return value
+
+    def is_unfinished(self, only_global: bool = False) -> bool:
         """Whether a dependency may still commit."""
-        return any(entry.is_open() for entry in self.entries) or any(is_open() for is_open in list(self.watched.values()))
+        holders = [one for one in self.watched.copy() if one not in self.closes and one.is_unfinished()]
+        return any(entry.is_open() for entry in self.entries) or any(
+            not only_global or one.needs_coordinator() for one in holders
+        )
 
     async def before_response(self, kind: object, *_: object) -> None:
         """FastAPI itself ends the dependencies after an exception, before it makes a response."""
-        must_end, self.watched = not kind and self.is_unfinished(), {}
-        if must_end:
-            self.is_ending = True
-            try:
-                await self.dependencies.aclose()
-            finally:
-                self.is_ending = False
+        # A stream or a task may go on with the transaction of one database, as it does without Covenant.
+        only_global = not self.is_complete
+        try:
+            if not kind and self.is_unfinished(only_global):
+                self.is_ending, self.has_block = True, any(entry.is_open() for entry in self.entries)
+                for dependency in reversed(self._dependencies if only_global else ()):
+                    if dependency.is_involved:
+                        await dependency.stack.aclose()
+                while self._dependencies and self.is_unfinished(only_global):
+                    await self._dependencies.pop().stack.aclose()
+        finally:
+            self.is_ending, self.watched = False, set()
+
+    async def after_response(self, kind: object, *_: object) -> None:
+        """Commits what a stream or a background task has added to a session, and closes that."""
+        async with AsyncExitStack() as stack:
+            for close in self.closes.values():
+                stack.push_async_callback(close)
+            for commit in () if kind else self.commits.values():
+                await commit()
 
 
 def note_entered(entry: Entry) -> None:
@@ -51,15 +111,12 @@ def note_entered(entry: Entry) -> None:
         request.entries.append(entry)
 
 
-def note_unfinished(holder: object, is_unfinished: Callable[[], bool]) -> None:
-    """Records a session or a connection with changes, which a dependency may commit at its end."""
+def note_unfinished(holder: Holder) -> None:
+    """Records a session or a connection that is about to be used."""
     if (request := REQUEST.get()) and len(request.watched) < MAX_WATCHED:
-        request.watched[id(holder)] = is_unfinished
+        request.watched.add(holder)
 
 
-def postpone(close: Callable[[], Awaitable[None]]) -> bool:
-    """Keeps a session that a dependency closes early open for the response's stream and its background tasks."""
-    if (request := REQUEST.get()) and request.is_ending:
-        request.afterwards.push_async_callback(close)
-        return True
-    return False
+def ending() -> Request | None:
+    """The request, if the calling code is a dependency that ends before the response."""
+    return request if (request := REQUEST.get()) and request.is_ending else None

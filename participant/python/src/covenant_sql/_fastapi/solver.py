@@ -1,8 +1,8 @@
-"""Wraps the function of FastAPI that calls a request's dependencies.
+"""Wraps the functions of FastAPI that call a request's dependencies and its handler.
 
-FastAPI ends a dependency with `yield` after the response, which would report a success before the commit. It also runs a
-blocking dependency in a copy of the context, where the handler would not find its transaction. Requests that have
-nothing to commit keep FastAPI's own order.
+FastAPI ends a dependency with `yield` after the response, which would report a success before the commit. Its own
+`scope="function"` prevents that, but only where the application asks for it. No scope helps a blocking dependency: that runs
+in a copy of the context, where the handler would not find its transaction.
 """
 
 from __future__ import annotations
@@ -24,14 +24,16 @@ _STACKS = {"fastapi_function_astack", "fastapi_inner_astack"}
 async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
     scope = getattr(named.get("request"), "scope", {})
     if not scope.keys() >= _STACKS:
-        around(sys.modules["fastapi.routing"], "run_endpoint_function", why="a refusal must precede the response")(_run)
         if not ((request := REQUEST.get()) and request.scope is scope):
             REQUEST.set(Request(scope))
         return await solve(*arguments, **named)
     if (request := REQUEST.get()) and request.scope is scope and request.is_solving:
         # It calls itself before each dependency.
         request.follow()
+        first = len(request.solved)
         solved = await solve(*arguments, **named)
+        request.solved.append(named["dependant"].call)
+        request.next, request.tasks = request.solved[first:], solved.background_tasks
         request.follow()
         return solved
     request, stack = Request(scope), scope["fastapi_inner_astack"]
@@ -40,16 +42,31 @@ async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
     REQUEST.set(request)
     # A stack ends in reverse order, so this runs after the dependencies with scope="function".
     scope["fastapi_function_astack"].push_async_exit(request.before_response)
+    stack.push_async_exit(request.afterwards)
+    stack.enter_async_context = functools.partial(request.enter, stack)
     try:
         return await _solve(solve, *arguments, **named)
     finally:
-        request.is_solving, request.dependencies = False, stack.pop_all()
-        stack.push_async_exit(request.afterwards)
-        stack.push_async_exit(request.dependencies)
+        request.is_solving = False
+        del stack.enter_async_context
+        stack.push_async_exit(request.after_response)
+
+
+def _is_complete(request: Request, result: Any) -> bool:
+    """Whether nothing that may use a dependency follows the handler."""
+    plain = sys.modules["starlette.responses"].Response
+    if isinstance(result, plain):
+        kind, tasks = type(result), result.background or request.tasks
+    else:
+        declared, tasks = getattr(request.scope.get("route"), "response_class", plain), request.tasks
+        kind = getattr(declared, "value", declared)
+    # A stream and a file send themselves in another way, and have no body yet.
+    has_body = kind.__call__ is plain.__call__ or (isinstance(result, plain) and bool(getattr(result, "body", None)))
+    return has_body and not getattr(tasks, "tasks", tasks)
 
 
 async def _run(run: Any, *arguments: Any, **named: Any) -> Any:
-    """In a version without those stacks, it refuses the requests that would need them. The others work as usual."""
+    """Runs the handler. In a version without those stacks, it refuses the requests that would need them."""
 
     def refuse() -> None:
         if (request := REQUEST.get()) and not request.scope.keys() >= _STACKS and request.is_unfinished():
@@ -59,12 +76,15 @@ async def _run(run: Any, *arguments: Any, **named: Any) -> Any:
     refuse()
     result = await run(*arguments, **named)
     refuse()
+    if (request := REQUEST.get()) and (request.entries or request.watched):
+        request.is_complete = _is_complete(request, result)
     return result
 
 
 def _wrap_solver() -> None:
     for module in ("fastapi.dependencies.utils", "fastapi.routing"):
         around(importlib.import_module(module), "solve_dependencies", why="no callback runs around the dependencies")(_solve)
+    around(sys.modules["fastapi.routing"], "run_endpoint_function", why="no callback sees the handler's result")(_run)
 
 
 class _AfterImport:
@@ -98,7 +118,7 @@ class _Loader:
 
 @functools.cache
 def install() -> None:
-    """Wraps that function, now or when FastAPI is imported."""
+    """Wraps those functions, now or when FastAPI is imported."""
     if "fastapi" in sys.modules:
         _wrap_solver()
     else:

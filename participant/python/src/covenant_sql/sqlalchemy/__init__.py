@@ -85,6 +85,7 @@ def _transaction_of(session: Session, options: dict[str, Any]) -> Any:
         part.make_way()
     if not part.own:
         part.begin_own(GIVEN[managed].manager, managed.is_async, **options)
+    part.was_asked_for = True
     return part.handle
 
 

@@ -9,14 +9,15 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
+from weakref import WeakSet
 
 from sqlalchemy.engine import Dialect, Engine
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
-from .._core.current import enclosing
+from .._core.current import enclosing, is_outside_on_purpose
 from .._core.lifecycle import Core
 from .._core.scope import Scope
 from .._core.sources import Lease
@@ -45,7 +46,7 @@ class User(Protocol):
     def check_commit(self) -> None:
         """Raises if its connection may not be committed."""
 
-    def ends(self, core: Core, keep: bool) -> bool:
+    def ends(self, router: Router, core: Core, keep: bool) -> bool:
         """Handles `commit()` or `rollback()` of its connection, or else returns False."""
 
     def owns(self, core: Core) -> bool:
@@ -127,7 +128,9 @@ class Router:
         self._options: dict[str, Any] = {}
         self._settings: list[Callable[[], None]] = []
         self._joins = bool(user or self._given.manager)
-        self._is_enclosing = False
+        self._is_enclosing = self._is_adopted = False
+        self._peers: WeakSet[Router] = WeakSet()
+        """The other connections of a session, if the application itself has begun the transactions of all."""
         # In a block the branch's connection serves all, but SQLAlchemy learns about the server from its first one.
         can_wait = user.can_wait(self.dialect) if user else self._joins and current_core(self.dialect)
         if not (can_wait and hasattr(self.dialect, "default_isolation_level")):
@@ -193,6 +196,28 @@ class Router:
         """A session in a block is bound to it. In test mode, the test's own transaction may enclose the branch."""
         self._joins, self._is_enclosing = True, is_enclosing
 
+    def is_free(self) -> bool:
+        """Whether neither a session nor a block ends its transaction."""
+        return not (self._user or self._joined())
+
+    def adopt(self, user: User | None) -> None:
+        """Makes the application's connection that of a session, for one transaction. None gives it back."""
+        self._user, self._is_adopted, self._joins = user, bool(user), True
+        self._core = self._joined()
+
+    def pair_with(self, others: Iterable[Router]) -> None:
+        """Keeps it from committing a session's changes while one of the others has some too."""
+        self._joins = True
+        for other in others:
+            self._peers.add(other)
+            other._peers.add(self)
+
+    def commits_apart(self) -> Misuse:
+        """The error for a session's changes that only this connection's own transaction could commit."""
+        why = f"the connection to {self._given.name} has its own transaction, so the session's work cannot commit together"
+        ways_out = "do all of it in `with covenant.transaction()`, or in `with covenant_sql.outside()` to commit separately"
+        return Misuse("BEGAN_EARLIER", f"{why}; {ways_out}")
+
     def has_earlier_work(self) -> bool:
         """Whether something would be lost or weakened if its transaction outside the branch ended now."""
         has_snapshot = self.dialect.name == "postgresql" or self._level() == "SERIALIZABLE"
@@ -202,6 +227,14 @@ class Router:
     def has_written(self) -> bool:
         """Whether it has changes that neither `commit()` nor `rollback()` has ended."""
         return any(not scope.is_dropped() for scope in self._written) if self._joined() else self._trace is Trace.WRITES
+
+    def is_unfinished(self) -> bool:
+        """As `Holder.is_unfinished`."""
+        return self.has_written()
+
+    def needs_coordinator(self) -> bool:
+        """As `Holder.needs_coordinator`."""
+        return False
 
     def _joined(self) -> Core | None:
         return self._core if self._core and not self._core.state.has_ended else None
@@ -264,6 +297,9 @@ class Router:
         # Django may have lent the database's branch its own connection, which SQLAlchemy cannot use.
         is_taken = name in core.branches and not isinstance(core.branches[name].lease, Lent)
         key = f"{name} in SQLAlchemy" if is_taken else name
+        if is_owned and self._is_adopted and key in core.branches:
+            # The application may have set this connection up, for example with a tenant's schema.
+            key = f"{name} on {id(self)}"
         lease = self.lend() if key not in core.branches and (self._own is not None or self._options) else None
         try:
             branch = wait(self.dialect.is_async, lambda io: core.branch(io, scope_in(core.state), name, lease, key))
@@ -301,6 +337,8 @@ class Router:
         self._is_lent = False
         if not is_clean:
             own, self._own = self._own, None
+            # Another connection would lack what the application has set on this one.
+            self._is_closed |= self._is_adopted
             own.invalidate()
         elif self._is_closed:
             self._release()
@@ -312,8 +350,8 @@ class Router:
             self._writes, branch.lease.writes = self._writes + 1, branch.lease.writes + 1
         if not self._is_in_block():
             self._trace = max(self._trace, trace)
-            if trace is Trace.WRITES and self._joins:
-                note_unfinished(self, self.has_written)
+            if trace is Trace.WRITES and self._joins and not self._user:
+                note_unfinished(self)
 
     def savepoint(self, found: re.Match[str]) -> str | None:
         """The statement to send for one of SQLAlchemy's savepoints, or None if its transaction has ended or failed."""
@@ -381,8 +419,11 @@ class Router:
         if self._user:
             self._user.check_commit()
         if not (core := self._joined()):
+            if self.has_written() and any(peer.has_written() for peer in self._peers) and not is_outside_on_purpose():
+                self._end_own(keep=False)
+                raise self.commits_apart()
             self._end_own(keep=True)
-        elif not (self._user and self._user.ends(core, True)):
+        elif not (self._user and self._user.ends(self, core, True)):
             core.state.check()
             self._written.clear()
 
@@ -390,7 +431,7 @@ class Router:
         """In a block, it fails the transaction or the child that has its changes."""
         if not (core := self._joined()):
             self._end_own(keep=False)
-        elif not (self._user and self._user.ends(core, False)):
+        elif not (self._user and self._user.ends(self, core, False)):
             self.discard()
 
     def discard(self) -> None:
@@ -402,11 +443,14 @@ class Router:
         """Its session has committed in a block."""
         self._written.clear()
 
-    def forget_trace(self) -> None:
-        """Its session's own transaction has ended."""
-        self._trace = Trace.NOTHING if self._core and self._core.state.has_ended else self._trace
+    def forget_trace(self, core: Core) -> None:
+        """Its session's own transaction has ended, perhaps without it."""
+        if self._core is core:
+            self._trace = Trace.NOTHING
 
     def _end_own(self, keep: bool) -> None:
+        while self._peers:
+            self._peers.pop()._peers.discard(self)
         if self._own is not None and not self._is_lent and (self._trace or not self._core):
             self._trace = Trace.NOTHING
             self._own.commit() if keep else self._own.rollback()

@@ -20,7 +20,7 @@ from .._drivers import is_a
 from .._versions import check
 from ..errors import SetupError
 
-DRIVERS = ("psycopg", "psycopg2", "asyncpg", "pymysql", "mysqldb", "aiomysql", "asyncmy", "pysqlite")
+DRIVERS = ("psycopg", "psycopg2", "asyncpg", "pymysql", "mysqldb", "aiomysql", "asyncmy", "pysqlite", "aiosqlite")
 
 T = TypeVar("T")
 

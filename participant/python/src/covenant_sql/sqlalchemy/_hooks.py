@@ -23,15 +23,16 @@ from covenant_client.waiting import ASYNCIO
 
 from .._core.current import enclosing
 from .._core.state import ROLLED_BACK, UNKNOWN, log
-from .._fastapi.requests import REQUEST, postpone
+from .._fastapi.requests import REQUEST, ending
 from .._patches import around
-from ..errors import causes_of
+from ..errors import Misuse, causes_of
 from ._connections import Router
 from ._engines import GIVEN, EngineSource, Given, name_in
 from ._explicit import open_session
 from ._members import MARK, WROTE_ELSEWHERE, call, dialects_of, has_one_bind
-from ._sessions import Part, bind_in_block, known_part, part_of, refused_commit
+from ._sessions import Part, known_part, part_of, refused_commit
 from ._statements import Trace, trace_of
+from ._twophase import IS_REPLACED, replace_phases
 
 _CONNECTING: ContextVar[list[Part] | None] = ContextVar("covenant_connecting", default=None)
 """The session that is asking an engine for a connection, until that has been made."""
@@ -46,6 +47,7 @@ def watched_source(name: str, engine: Any) -> EngineSource:
         engine.dialect._covenant_given = given = Given(name)
         GIVEN[engine.dialect] = weakref.proxy(given)
         event.listen(engine.dialect, "handle_error", _forget_frames)
+        replace_phases(engine.dialect)
     if source.is_async:
         from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -119,13 +121,15 @@ def _connection_for_bind(method: Any, transaction: SessionTransaction, bind: Any
         return transaction._parent._connection_for_bind(bind, options)
     if transaction._parent or bind in transaction._connections:
         return method(transaction, bind, options)
-    if isinstance(bind, Connection) and part and part.joined:
-        bind_in_block(bind, part.joined.core)
+    if isinstance(bind, Connection) and part:
+        part.bind(bind)
+    replaced = IS_REPLACED.set(bool(session.twophase and part and dialect in GIVEN and part.replaces_phases(dialect)))
     token = _CONNECTING.set([part] if part and dialect in GIVEN and not isinstance(bind, Connection) else None)
     try:
         connection = method(transaction, bind, options)
     finally:
         _CONNECTING.reset(token)
+        IS_REPLACED.reset(replaced)
     is_known = name_in(member.core, dialect) if member else dialect in GIVEN
     if not (is_known or (session.bind is bind and has_one_bind(session))):
         vars(connection)[WROTE_ELSEWHERE] = False
@@ -189,6 +193,8 @@ def _commit(method: Any, transaction: SessionTransaction, _to_root: bool = False
     if is_root:
         _join_for_pending(session)
     part = known_part(session)
+    if is_root and (request := ending()) and (part := _part_if_given(session)) and not part.is_explicit:
+        request.commits[part] = functools.partial(_commit_late_work, session, part)
     state = entry.state if part and (entry := enclosing()) else None
     if state and state.outcome in (ROLLED_BACK, UNKNOWN) and not state.is_called:
         # This thread or task has outlived a block that took the session's work with it. A service has said so already.
@@ -206,9 +212,19 @@ def _commit(method: Any, transaction: SessionTransaction, _to_root: bool = False
             transaction._state = SessionTransactionState.ACTIVE
             part.joined.note_commit()
             return
-        if part:
-            part.commit_own(transaction)
+    if is_root and part and transaction._state is SessionTransactionState.PREPARED:
+        part.commit_own(transaction)
     method(transaction, _to_root)
+
+
+@around(SessionTransaction, "prepare", why="no event tells it from the first phase of a commit")
+def _prepare(method: Any, transaction: SessionTransaction) -> None:
+    if (session := transaction.session).twophase and not transaction._parent:
+        part = known_part(session) or Part(session)
+        if part.member or any(part.commits_together(dialect) for dialect in dialects_of(session) if dialect in GIVEN):
+            why = "Covenant prepares this session's databases in its commit, so prepare() could promise nothing"
+            raise Misuse("TWO_PHASE", f"{why}; call only commit(), or remove twophase=True")
+    method(transaction)
 
 
 @around(SessionTransaction, "rollback", why="no event can hold back a rollback")
@@ -241,15 +257,34 @@ def _close(method: Any, transaction: SessionTransaction, invalidate: bool = Fals
         if part and is_root:
             part.transaction_closed()
     finally:
-        method(transaction, invalidate)
+        try:
+            method(transaction, invalidate)
+        finally:
+            if part and is_root:
+                part.unbind()
 
 
 @around(Session, "_close_impl", why="no event comes before a session drops its changes")
 def _close_session(method: Any, session: Session, *arguments: Any, **named: Any) -> None:
     close = functools.partial(method, session, *arguments, **named)
-    if part := known_part(session):
-        if not part.joined and postpone(lambda: call(part.is_async, ASYNCIO, close)):
+    if (request := ending()) and (part := _part_if_given(session)) and not part.is_explicit:
+        request.closes[part] = lambda: call(part.is_async, ASYNCIO, close)
+        if request.has_block:
+            request.commits[part] = functools.partial(_commit_late_work, session, part)
+        if not part.joined:
             return
-        if part.joined:
-            part.joined.close()
+    if (part := known_part(session)) and part.joined:
+        part.joined.close()
     close()
+
+
+def _part_if_given(session: Session) -> Part | None:
+    """A session may have its first use after the dependency that commits and closes it has ended."""
+    if not known_part(session) and (dialect := next((one for one in dialects_of(session) if one in GIVEN), None)):
+        part_of(session).is_async = dialect.is_async
+    return known_part(session)
+
+
+async def _commit_late_work(session: Session, part: Part) -> None:
+    if session.in_transaction():
+        await call(part.is_async, ASYNCIO, session.commit)

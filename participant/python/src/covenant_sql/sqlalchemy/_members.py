@@ -47,8 +47,8 @@ def binds_of(session: Session) -> list[Any]:
 
 
 def has_one_bind(session: Session) -> bool:
-    """Whether the session sends everything to its `bind`, unless a statement names another."""
-    return type(session).get_bind is Session.get_bind and not binds_of(session)
+    """Whether the session sends everything to one engine or connection, unless a statement names another."""
+    return type(session).get_bind is Session.get_bind and len({session.bind, *binds_of(session)} - {None}) <= 1
 
 
 def dialects_of(session: Session, mapper: Any = None) -> list[Dialect]:

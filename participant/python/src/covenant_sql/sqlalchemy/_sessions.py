@@ -23,10 +23,10 @@ from .._fastapi.requests import note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._connections import Router, as_driver_error, began_earlier, in_other_block, is_elsewhere
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
-from ._members import Joined, SessionMember, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
-from ._statements import Trace, is_definition, trace_of
+from ._members import Joined, SessionMember, dialects_of, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
+from ._statements import Trace, ending_of, is_definition, trace_of
 
-_PART = "_covenant_part"
+_PART, _SESSION = "_covenant_part", "_covenant_session"
 _forgotten: set[asyncio.Task[None]] = set()
 
 
@@ -54,6 +54,13 @@ class Part:
         self.is_explicit = False
         """It was made by `tx.session()`, so it belongs to that transaction wherever it is used."""
         self.is_async = False
+        self.was_asked_for = False
+        """The application has got the handle."""
+        self._apart: set[Router] = set()
+        """The connections whose transaction is the database's own, and so cannot commit together with anything."""
+        self._has_own_phases = False
+        """SQLAlchemy itself has begun a transaction in two phases."""
+        self._adopted: weakref.WeakKeyDictionary[Connection, Router] = weakref.WeakKeyDictionary()
         self._broken: Error | None = None
         self._finalizer: weakref.finalize[Any, Any] | None = None
 
@@ -75,7 +82,7 @@ class Part:
         elif (core := current_core(dialect)) and not (self.own and self.own.core is core):
             self._join(core, dialect.is_async)
         else:
-            note_unfinished(self, self._is_unfinished)
+            note_unfinished(self)
 
     def touch_joined(self) -> None:
         """As `touch`, for a session that has joined a block."""
@@ -85,9 +92,58 @@ class Part:
                 raise in_other_block("this session")
             _check_turn(self.joined.core)
 
-    def _is_unfinished(self) -> bool:
+    def is_unfinished(self) -> bool:
+        """Whether it has work outside any block that it has neither committed nor rolled back."""
         session = self._session()
         return bool(session and not self.joined and (self._has_extras() or is_unfinished(session)))
+
+    def needs_coordinator(self) -> bool:
+        """Whether its next commit is more than that of one database."""
+        session = self._get_session()
+        mappers = {one.mapper for one in (*session._new, *session._deleted, *session._dirty_states)}
+        used = {dialect for mapper in mappers for dialect in dialects_of(session, mapper)}
+        return self._has_extras() or len(used | {router.dialect for router in routers_of(session)}) > 1
+
+    def commits_together(self, dialect: Dialect) -> bool:
+        """Whether its work with that engine may have to commit together with something else."""
+        if not (manager := GIVEN[dialect].manager):
+            return False
+        has_several = len(manager._setup.sources) > 1 and not has_one_bind(self._get_session())
+        return has_several or self.was_asked_for or bool(self.own and self.own.core.state.is_global)
+
+    def replaces_phases(self, dialect: Dialect) -> bool:
+        """Decides who runs the phases of `twophase=True`, before the session begins on a connection."""
+        if self._has_own_phases and self._apart and GIVEN[dialect].manager:
+            why = "the session has begun in two phases without the coordinator, because it seemed to have one database"
+            raise Misuse("TWO_PHASE", f"{why}; give all of its engines to one Covenant, and name them in its binds")
+        is_replaced = bool(name_in(self.joined.core, dialect)) if self.joined else self.commits_together(dialect)
+        self._has_own_phases |= not (is_replaced or self.joined)
+        return is_replaced and not self._has_own_phases
+
+    def bind(self, connection: Connection) -> None:
+        """Comes before the session begins on a connection that the application has made."""
+        session, router = self._get_session(), vars(connection)["_dbapi_connection"]
+        if self.joined:
+            _bind_in_block(connection, self.joined.core)
+        elif isinstance(router, Router) and GIVEN[router.dialect].manager and router.is_free():
+            is_controlled = session.join_transaction_mode == "control_fully" and not connection.in_nested_transaction()
+            is_sessions = not connection.in_transaction() or (is_controlled and not router.has_earlier_work())
+            if is_sessions and self.commits_together(router.dialect):
+                router.adopt(self)
+                # A forgotten session would roll back what the application may still commit through the connection.
+                self._adopted[connection], vars(connection)[_SESSION] = router, session
+            elif not router.is_autocommit():
+                router.pair_with(self._apart)
+                self._apart.add(router)
+
+    def unbind(self) -> None:
+        """The session's outermost transaction has been closed."""
+        for connection, router in list(self._adopted.items()):
+            router.adopt(None)
+            del vars(connection)[_SESSION]
+        self._adopted.clear()
+        self._apart.clear()
+        self._has_own_phases = self.was_asked_for = False
 
     def _has_extras(self) -> bool:
         """Whether its own transaction has more than SQL."""
@@ -100,12 +156,13 @@ class Part:
         session, state = self._get_session(), core.state
         with state.lock:
             scope = _check_turn(core)
-            if session.twophase:
-                raise state.fail(Misuse("TWO_PHASE", "the block commits this session in two phases; remove twophase=True"))
+            if self._has_own_phases:
+                why = "the session has begun a transaction in two phases before this block"
+                raise state.fail(Misuse("TWO_PHASE", f"{why}; end that first, or remove twophase=True"))
             root = session.get_transaction()
             for connection, _, _, is_sessions_own in root._connections.values() if root else ():
                 if not is_sessions_own:
-                    bind_in_block(connection, core)
+                    _bind_in_block(connection, core)
             # What is pending would be sent in the child, and would be lost with it.
             is_lost = scope.parent and has_changes(session)
             if is_lost or self._has_extras() or any(router.has_earlier_work() for router in routers_of(session)):
@@ -140,7 +197,9 @@ class Part:
         if self._broken:
             raise self._broken
         manager = GIVEN[dialect].manager
-        if not manager or self._get_session().twophase:
+        if manager and self._has_own_phases:
+            self._apart.add(router)
+        if not manager or router in self._apart:
             return None
         if router.is_autocommit():
             self._check_autocommit(router, statement)
@@ -148,22 +207,52 @@ class Part:
         if dialect.name == "sqlite" and not self.own and trace_of(statement) is Trace.READS:
             # Its driver begins no transaction for a read, which would keep other connections from writing.
             return None
-        if dialect.name in ("mysql", "mariadb") and is_definition(statement) and not self._has_written():
+        if dialect.name in ("mysql", "mariadb") and is_definition(statement) and self._has_only_read(router):
             # It commits by itself, and nothing of this transaction with it.
             self.end_reads()
+            return None
+        if (ending := ending_of(statement, dialect.name)) and self._is_only(router):
+            self._end_as_driver(router, keep=ending != "ROLLBACK")
+            self._apart.add(router)
             return None
         if not self.own:
             self.begin_own(manager, dialect.is_async)
         assert self.own
         return self.own.core if name_in(self.own.core, dialect) else None
 
+    def _is_only(self, router: Router) -> bool:
+        """Whether the session's transaction is nothing but that of this connection, and is not meant to become more."""
+        return not self.commits_together(router.dialect) and set(routers_of(self._get_session())) <= {router}
+
+    def _end_as_driver(self, router: Router, keep: bool) -> None:
+        """As `end_own`, for a call that passes the session by. So it flushes nothing, and raises the driver's errors."""
+        if not (own := self.own):
+            return
+        lease = next((branch.lease for branch in own.core.branches.values()), None)
+        own.core.members.remove(own)
+        try:
+            self.end_own(keep)
+        except Error as error:
+            if plain := as_driver_error(error, lease, router.dialect.loaded_dbapi):
+                raise plain from None
+            raise
+
     def _check_autocommit(self, router: Router, statement: object) -> None:
-        """Refuses a write that the session's rollback would not undo."""
+        """Refuses a write that would commit without the rest of the session's work."""
         if trace_of(statement) is Trace.WRITES and not (is_outside_on_purpose() or router.is_begun_manually(statement)):
+            if self._is_only(router):
+                self._apart.add(router)
+                return
             why = f"the session's connection to {GIVEN[router.dialect].name} is in AUTOCOMMIT mode, so a write was not sent"
             way_out = "turn that mode off, or write in `with covenant_sql.outside()` to commit each statement separately"
             error = Misuse("OTHER_OPTIONS", f"{why}; {way_out}")
             raise self.own.core.state.fail(error) if self.own else error
+
+    def _has_only_read(self, router: Router) -> bool:
+        """Whether a commit of that connection's database would end no savepoint, and nothing in another database."""
+        session = self._get_session()
+        others = (one for one in routers_of(session) if one is not router)
+        return not (self._has_written() or session.in_nested_transaction() or any(one.has_earlier_work() for one in others))
 
     def _has_written(self) -> bool:
         return self._has_extras() or any(router.has_written() for router in routers_of(self._get_session()))
@@ -178,7 +267,7 @@ class Part:
         loop = asyncio.get_running_loop() if is_async else None
         self._finalizer = weakref.finalize(session, _roll_back_forgotten, handle._core, loop)
         self._finalizer.atexit = False
-        note_unfinished(self, self._is_unfinished)
+        note_unfinished(self)
 
     def make_way(self) -> None:
         """Ends the session's reads, so that a transaction with a key or other options can begin."""
@@ -205,7 +294,7 @@ class Part:
         finally:
             self.own = self.handle = None
             for router in routers:
-                router.forget_trace()
+                router.forget_trace(core)
             if self._finalizer:
                 self._finalizer.detach()
 
@@ -213,7 +302,7 @@ class Part:
         if self.is_explicit and self.joined:
             raise self.joined.core.state.fail(refused_commit("commit() of the session's connection"))
 
-    def ends(self, core: Core, keep: bool) -> bool:
+    def ends(self, router: Router, core: Core, keep: bool) -> bool:
         """As `User.ends`. One connection cannot end a transaction that has or may get other parts."""
         if not self.owns(core):
             return False
@@ -221,11 +310,11 @@ class Part:
         if keep and (core.state.is_global or may_grow):
             why = "the transaction may have more parts than this connection; call the session's commit() instead"
             raise core.state.fail(Misuse("ENDED_BY_APPLICATION", why))
-        if core.state.is_global or (not keep and self._has_written()):
+        if core.state.is_global or (not keep and self._has_written() and not self._is_only(router)):
             self._broken = Aborted(
                 "ROLLED_BACK", "a connection of the session was rolled back; call the session's rollback()"
             )
-        self.end_own(keep)
+        self._end_as_driver(router, keep) if self._is_only(router) else self.end_own(keep)
         return True
 
     def transaction_closed(self) -> None:
@@ -233,16 +322,26 @@ class Part:
         self._broken = None
         self.end_own(keep=False)
 
+    def _split(self) -> Misuse | None:
+        """The error for a commit that would leave out the changes of a connection."""
+        apart = next((router for router in self._apart if router.has_written()), None)
+        if not apart or is_outside_on_purpose() or (self.own and self.own.core.state.is_test):
+            return None
+        others = [router for router in routers_of(self._get_session()) if router is not apart and not router.is_free()]
+        return apart.commits_apart() if self.was_asked_for or any(router.has_written() for router in others) else None
+
     def commit_own(self, root: SessionTransaction) -> None:
         """Commits the databases, after the session's last flush. If that fails, the session needs a `rollback()`."""
         own, session = self.own, root.session
-        if not (own or self._broken):
+        refusal = self._broken or self._split()
+        if not (own or refusal):
             return
         leases = [branch.lease for branch in own.core.branches.values()] if own else []
         dialects = [router.dialect for router in routers_of(session)]
         try:
-            if self._broken:
-                raise self._broken
+            if refusal:
+                self.end_own(keep=False)
+                raise refusal
             self.end_own(keep=True)
         except BaseException as error:
             if own and own.core.state.outcome != ROLLED_BACK:
@@ -256,7 +355,7 @@ class Part:
         mark_prepared(root)
 
 
-def bind_in_block(connection: Connection, core: Core) -> None:
+def _bind_in_block(connection: Connection, core: Core) -> None:
     """Lets a connection join, because a session that is bound to it does."""
     router: object = connection._dbapi_connection
     if isinstance(router, Router):

@@ -13,6 +13,8 @@ _LOCKS = re.compile(
 )
 _WRITES = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO|pg_notify)\b|;\s*\S", re.IGNORECASE)
 _DEFINES = ("CREATE", "ALTER", "DROP", "TRUNCATE", "RENAME", "ANALYZE", "OPTIMIZE")
+_IMPLICIT_COMMIT = re.compile(rf"\s*(?:{'|'.join(_DEFINES)}|LOCK|BEGIN|START)\b(?!\s+(?:TEMPORARY|NOT)\b)", re.IGNORECASE)
+_ENDING = re.compile(r"\s*(?:COMMIT|END|ROLLBACK)\s*;?\s*", re.IGNORECASE)
 
 SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (sa_savepoint_\d+)")
 """SQLAlchemy's own statements for `begin_nested`."""
@@ -42,3 +44,11 @@ def trace_of(statement: object) -> Trace:
 def is_definition(statement: object) -> bool:
     """Whether MySQL and MariaDB commit before and after it."""
     return isinstance(statement, str) and _first_word(statement) in _DEFINES
+
+
+def ending_of(statement: object, dialect: str) -> str | None:
+    """The first word of a statement that ends its transaction."""
+    if not isinstance(statement, str):
+        return None
+    is_implicit = dialect in ("mysql", "mariadb") and _IMPLICIT_COMMIT.match(statement)
+    return _first_word(statement) if is_implicit or _ENDING.fullmatch(statement) else None

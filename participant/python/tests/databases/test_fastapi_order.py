@@ -1,0 +1,159 @@
+"""What follows a handler of FastAPI keeps its dependencies, and its writes are saved."""
+
+import asyncio
+from types import SimpleNamespace
+
+import httpx
+import pytest
+from fastapi import BackgroundTasks, Depends, FastAPI
+from fastapi.responses import FileResponse, StreamingResponse
+from sqlalchemy import event
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session, scoped_session
+
+from covenant_sql import AsyncCovenant
+from covenant_sql.sqlalchemy import manage
+
+from .orm import INSERT, MODELS, Cancelled, InOrders, InStock, Order, async_engines, place
+from .shop import BOTH, COORDINATOR, items, sql
+from .test_orm_commits import seats  # noqa: F401
+from .test_orm_escapes import engines_of
+from .test_orm_frameworks import app, dependencies_of, post, statuses  # noqa: F401
+
+# ruff: noqa: B008, F811
+STYLES = ["in_a_block", "in_a_block_on_the_loop", "with_begin", "with_commit"]
+
+
+def later(way, tasks, work):
+    return tasks.add_task(work) if way == "task" else StreamingResponse(str(work()) for _ in range(1))
+
+
+@pytest.mark.parametrize("database", BOTH)
+@pytest.mark.parametrize("way", ["task", "stream"])
+@pytest.mark.parametrize("fails", [False, True])
+def test_one_database_keeps_fastapis_order(app, database, way, fails):
+    def run(engine):
+        api, seen = FastAPI(), []
+
+        def committing():
+            with Session(engine) as session:
+                event.listen(session, "after_commit", lambda _: seen.append("commit"))
+                yield session
+                session.commit()
+
+        @api.post("/")
+        def order(tasks: BackgroundTasks, session=Depends(committing)):
+            def write(item):
+                session.execute(INSERT, {"id": item})
+                seen.append(items())
+                if fails and item == 2:
+                    raise Cancelled
+
+            write(1)
+            return later(way, tasks, lambda: write(2))
+
+        sql(database, "DELETE FROM item")
+        return statuses(api, "/"), seen, items()[BOTH.index(database)]
+
+    with engines_of() as plain:
+        assert run(plain[database]) == (ours := run(app.engines[database]))
+    assert ours[2] == ([] if fails else [1, 2])
+
+
+@pytest.mark.usefixtures("seats")
+@pytest.mark.parametrize("name", STYLES)
+def test_a_complete_response_waits_for_the_commit_of_one_database(app, name):
+    api = FastAPI()
+
+    @api.post("/{item}")
+    def order(item: int, session=Depends(dependencies_of(app)[name])):
+        session.add(Order(id=item))
+
+    assert (statuses(api, "/1", "/2"), items()) == ([200, 500], [[1], []])
+
+
+@pytest.mark.parametrize("name", [*STYLES, "scoped", "without_commit"])
+@pytest.mark.parametrize("way", ["task", "stream"])
+def test_later_writes_commit_if_the_dependency_did(app, name, way):
+    api, registry = FastAPI(), scoped_session(app.sessions, scopefunc=int)
+
+    def scoped():
+        yield
+        registry.commit()
+        registry.remove()
+
+    def without_commit():
+        with app.sessions() as session:
+            yield session
+
+    dependency = {**dependencies_of(app), "scoped": scoped, "without_commit": without_commit}[name]
+
+    @api.post("/{item}")
+    def order(item: int, tasks: BackgroundTasks, session=Depends(dependency)):
+        def write():
+            place(session or registry, item + 1)
+            (session or registry).flush()
+            assert item == 1
+
+        place(session or registry, item)
+        return later(way, tasks, write)
+
+    post(api, "/1", "/3")
+    registry.remove()
+    assert items() == [[] if name == "without_commit" else [1, 2, 3]] * 2
+
+
+@pytest.mark.parametrize("name", STYLES)
+@pytest.mark.parametrize("databases", [BOTH[:1], BOTH])
+def test_an_unrelated_dependency_ends_after_the_response(app, tmp_path, name, databases):
+    api, dependency, path = FastAPI(), dependencies_of(app)[name], tmp_path / "invoice"
+
+    async def invoice():
+        path.write_text("paid")
+        yield path
+        path.unlink()
+
+    @api.post("/1")
+    def first(file=Depends(invoice), session=Depends(dependency)):
+        session.add_all(MODELS[one](id=1) for one in databases)
+        return FileResponse(file)
+
+    @api.post("/2", response_class=FileResponse)
+    def last(session=Depends(dependency), file=Depends(invoice)):
+        session.add_all(MODELS[one](id=2) for one in databases)
+        return str(file)
+
+    assert [response.text for response in post(api, "/1", "/2")] == ["paid", "paid"]
+    assert (items(), path.exists()) == ([[1, 2] * (one in databases) for one in BOTH], False)
+
+
+def test_a_unit_of_work_under_asyncio():
+    api, engines, seen = FastAPI(), async_engines(), []
+    manage(AsyncCovenant(COORDINATOR, engines))
+
+    async def repository():
+        async with AsyncSession(binds={InOrders: engines["orders"], InStock: engines["stock"]}) as session:
+            yield SimpleNamespace(session=session)
+
+    async def committing(made=Depends(repository)):
+        yield
+        await made.session.commit()
+
+    async def unrelated():
+        yield
+        seen.append("ended")
+
+    @api.post("/", dependencies=[Depends(committing), Depends(unrelated)])
+    async def order(tasks: BackgroundTasks, made=Depends(repository)):
+        place(made.session, 1)
+        tasks.add_task(lambda: (seen.append(items()), place(made.session, 2)))
+
+    async def main():
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(api)) as client:
+            await client.post("http://shop/")
+        for engine in engines.values():
+            assert not engine.pool.checkedout()
+            await engine.dispose()
+
+    asyncio.run(main())
+    assert (seen, items()) == ([[[1], [1]], "ended"], [[1, 2], [1, 2]])
