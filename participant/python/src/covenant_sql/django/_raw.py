@@ -6,16 +6,17 @@ The application may have taken them long before the block. So each driver is wat
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any
 
-from .._drivers import is_a
+from .._drivers import is_a, unwrapped
 
 _SENDING = ("execute", "executemany", "callproc", "copy_expert", "copy_from", "copy_to")
 
 
 def watch(raw: Any, join: Callable[[], bool]) -> None:
     """Has `join` called before each statement. It says whether the alias has joined just then."""
+    raw = unwrapped(raw)
     if is_a(raw, "psycopg.Connection"):
         # A connection from Django's pool has been watched for its last user.
         raw.lock = _Lock(getattr(raw.lock, "inner", raw.lock), join)
@@ -52,10 +53,13 @@ def psycopg2_connection(base: Any, plain_cursor: type) -> type:
         kind = cursor_factory or self.cursor_factory or plain_cursor
         return base.cursor(self, name, _psycopg2_cursor(kind) if isinstance(kind, type) else kind, *arguments, **named)
 
-    return type(base.__name__, (base,), {"cursor": cursor, "covenant_join": staticmethod(bool)})
+    # ddtrace names some spans after the module of the class.
+    members = {"__module__": base.__module__, "cursor": cursor, "covenant_join": staticmethod(bool)}
+    return type(base.__name__, (base,), members)
 
 
-@cache
+# Some tracing packages make a new class for each connection.
+@lru_cache(maxsize=128)
 def _psycopg2_cursor(base: type) -> type:
     def joining(method: Callable[..., Any]) -> Callable[..., Any]:
         def send(self: Any, *arguments: Any, **named: Any) -> Any:

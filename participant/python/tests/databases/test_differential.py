@@ -1,0 +1,74 @@
+"""Runs the same random program with and without Covenant. COVENANT_TEST_SEED repeats a run."""
+
+from contextlib import ExitStack
+
+import pytest
+from sqlalchemy.orm import Session
+
+from .django_shop import setup  # noqa: F401
+from .orm import MODELS, application
+from .programs import DjangoRun, SessionRun
+from .shop import BOTH
+from .test_django import closed_connections  # noqa: F401
+from .test_orm_escapes import engines_of
+from .test_orm_random import RUNS, dice  # noqa: F401
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
+SESSIONS = ("engines", "connections", "twophase")
+
+
+def assert_same(ours, plain, program):
+    """PostgreSQL answers the commit after a caught error with a silent rollback. Only there does Covenant raise instead."""
+    until = next(iter(ours.swallowed), None)
+    assert (ours.seen[:until], ours.rows) == (plain.seen[:until], plain.rows), repr(program)
+
+
+@pytest.mark.parametrize("database", BOTH)
+def test_django_with_one_database(dice, database):
+    for _ in range(RUNS):
+        for step in DjangoRun.program(dice, [database]):
+            assert_same(DjangoRun("default", "stock").run([step]), DjangoRun("plain", "plain_stock").run([step]), step)
+
+
+def test_django_with_two_databases(dice, monkeypatch):
+    # DDL on MySQL commits a part of its block by design.
+    monkeypatch.setattr(DjangoRun, "definition", DjangoRun.read)
+    saved = set()
+    for _ in range(2 * RUNS):
+        for step in DjangoRun.program(dice, BOTH):
+            ours, plain = DjangoRun("default", "stock").run([step]), DjangoRun("plain", "plain_stock").run([step])
+            # Django itself drops the rows of a block in which an error of that block's alias was caught.
+            assert ours.reported & plain.rows <= ours.rows <= ours.reported, repr(step)
+            saved.add(len({database for database, _ in ours.rows}))
+    assert 2 in saved
+
+
+def run_session(engines, databases, kind, program):
+    with ExitStack() as stack:
+        connect = (lambda engine: stack.enter_context(engine.connect())) if kind == "connections" else lambda engine: engine
+        binds = {MODELS[name]: connect(engines[name]) for name in databases}
+        return SessionRun(Session(binds=binds, twophase=kind == "twophase")).run(program)
+
+
+@pytest.mark.parametrize("kind", SESSIONS)
+@pytest.mark.parametrize("database", BOTH)
+def test_sqlalchemy_with_one_database(dice, database, kind):
+    with application() as app, engines_of() as engines:
+        for _ in range(RUNS):
+            program = SessionRun.program(dice, [database])
+            ours, plain = (run_session(one, [database], kind, program) for one in (app.engines, engines))
+            # That error follows the events of its rollback.
+            ours.swallowed = [at - ours.seen[at::-1].index("after_rollback") for at in ours.swallowed]
+            assert_same(ours, plain, program)
+
+
+@pytest.mark.parametrize("kind", SESSIONS)
+def test_sqlalchemy_with_two_databases(dice, kind):
+    saved = set()
+    with application() as app:
+        for _ in range(4 * RUNS):
+            ours = run_session(app.engines, BOTH, kind, program := SessionRun.program(dice, BOTH))
+            assert ours.rows == ours.reported, repr(program)
+            saved.add(len({database for database, _ in ours.rows}))
+    assert 2 in saved
