@@ -21,7 +21,8 @@ TAKEN = 0
 class Run:
     """Each method that `KINDS` names is a step. It returns the rows that the application may believe to be saved."""
 
-    KINDS = BLOCKS = ()
+    KINDS: tuple[str, ...]
+    BLOCKS: tuple[str, ...]
 
     @classmethod
     def program(cls, dice, databases):

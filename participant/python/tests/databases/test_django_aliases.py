@@ -14,7 +14,7 @@ from .django_shop import setup  # noqa: F401
 from .django_shop.models import ALIASES, Item, create
 from .orm import Cancelled
 from .shop import insert, items, sql
-from .test_django import INSERT, NOTHING, closed_connections  # noqa: F401
+from .test_django import INSERT, NOTHING, closed_connections, migrate  # noqa: F401
 from .test_django_processes import python
 
 EITHER_FIRST = pytest.mark.parametrize(("first", "second"), [ALIASES, ALIASES[::-1]])
@@ -67,6 +67,37 @@ def test_a_marked_block_raises_if_it_takes_the_work_of_another_alias(first, seco
     view(ALIASES, is_asked_for=True)
     view((second,))
     assert (reason_of(raised.value), items()) == ("ROLLED_BACK", NOTHING)
+
+
+@EITHER_FIRST
+def test_a_mark_belongs_to_the_block_of_its_alias(first, second):
+    with transaction.atomic(first):
+        create(1)
+        with transaction.atomic(first):
+            create(2)
+            with transaction.atomic(second):
+                transaction.set_rollback(True, first)
+        with pytest.raises(TransactionManagementError), transaction.atomic(first):
+            create(3, (first,))
+            with transaction.atomic(second), suppress(IntegrityError):
+                create(3, (first,))
+    assert items() == [[1], [1]]
+
+
+def test_a_call_of_a_function_counts_as_work():
+    with pytest.raises(TransactionManagementError), transaction.atomic("stock"), suppress(IntegrityError):
+        connections["default"].cursor().execute("SELECT lo_create(0)")
+        create(1, ("stock", "stock"))
+
+
+def test_a_migration_on_mysql_may_go_on_after_ddl():
+    def change(_, editor):
+        create(1, ("stock",))
+        editor.connection.cursor().execute("DROP TABLE IF EXISTS missing")
+        create(2)
+
+    migrate("stock", change)
+    assert items() == [[2], [1, 2]]
 
 
 @pytest.mark.parametrize("inner", ALIASES)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import httpx
 import pytest
-from fastapi import BackgroundTasks, Depends, FastAPI
+from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, responses
 from fastapi.responses import FileResponse, StreamingResponse
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncSession
@@ -99,7 +99,7 @@ def test_later_writes_commit_if_the_dependency_did(app, name, way):
         return later(way, tasks, write)
 
     post(api, "/1", "/3")
-    registry.remove()
+    assert not registry.registry.has()
     assert items() == [[] if name == "without_commit" else [1, 2, 3]] * 2
 
 
@@ -118,11 +118,12 @@ def test_an_unrelated_dependency_ends_after_the_response(app, tmp_path, name, da
         session.add_all(MODELS[one](id=1) for one in databases)
         return FileResponse(file)
 
-    @api.post("/2", response_class=FileResponse)
+    @(router := APIRouter()).post("/2")
     def last(session=Depends(dependency), file=Depends(invoice)):
         session.add_all(MODELS[one](id=2) for one in databases)
         return str(file)
 
+    api.include_router(router, default_response_class=FileResponse)
     assert [response.text for response in post(api, "/1", "/2")] == ["paid", "paid"]
     assert (items(), path.exists()) == ([[1, 2] * (one in databases) for one in BOTH], False)
 
@@ -146,7 +147,8 @@ def test_a_unit_of_work_under_asyncio():
     @api.post("/", dependencies=[Depends(committing), Depends(unrelated)])
     async def order(tasks: BackgroundTasks, made=Depends(repository)):
         place(made.session, 1)
-        tasks.add_task(lambda: (seen.append(items()), place(made.session, 2)))
+        tasks.add_task(lambda: seen.append(items()))
+        tasks.add_task(place, made.session, 2)
 
     async def main():
         async with httpx.AsyncClient(transport=httpx.ASGITransport(api)) as client:
@@ -157,3 +159,63 @@ def test_a_unit_of_work_under_asyncio():
 
     asyncio.run(main())
     assert (seen, items()) == ([[[1], [1]], "ended"], [[1, 2], [1, 2]])
+
+
+def test_a_dependency_inside_a_block_ends_inside_it(app):
+    def transaction():
+        with app.covenant.transaction():
+            yield
+
+    def audit():
+        yield
+        with app.engines["stock"].begin() as connection:
+            connection.execute(INSERT, {"id": 9})
+
+    def closing():
+        with app.sessions() as session:
+            yield session
+
+    api = FastAPI(dependencies=[Depends(transaction), Depends(audit)])
+
+    @api.post("/{item}")
+    def order(item: int, tasks: BackgroundTasks, session=Depends(closing)):
+        place(session, item)
+        session.commit()
+        # Nobody commits this.
+        tasks.add_task(place, session, 5)
+
+    assert (statuses(api, "/1", "/2"), items()) == ([200, 500], [[1], [1, 9]])
+
+
+def test_another_session_with_one_database_keeps_its_order(app):
+    api = FastAPI()
+
+    def journal():
+        with Session(app.engines["orders"]) as session:
+            yield session
+            if session.in_transaction():
+                session.commit()
+
+    @api.post("/")
+    def order(tasks: BackgroundTasks, session=Depends(dependencies_of(app)["with_commit"]), other=Depends(journal)):
+        place(session)
+        tasks.add_task(other.add, Order(id=2))
+
+    assert (statuses(api, "/"), items()) == ([200], [[1, 2], [1]])
+
+
+def test_a_handler_that_is_a_stream_begins_after_the_commit(app):
+    api, seen = FastAPI(), []
+
+    def placed(session=Depends(dependencies_of(app)["with_commit"])):
+        place(session, 1)
+        return session
+
+    # Older versions have no server-sent events.
+    @api.post("/", response_class=getattr(responses, "EventSourceResponse", responses.JSONResponse))
+    def order(session=Depends(placed)):
+        seen.append(items())
+        place(session, 2)
+        yield "placed"
+
+    assert (statuses(api, "/"), seen, items()) == ([200], [[[1], [1]]], [[1, 2], [1, 2]])

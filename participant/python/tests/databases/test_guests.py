@@ -56,7 +56,7 @@ assert all(test_django.connections[alias].connection.__wrapped__ for alias in te
     assert items() == [[1, 3], [1, 3]]
 
 
-class Traced(wrapt.ObjectProxy):
+class Traced(wrapt.ObjectProxy):  # type: ignore[type-arg]
     """Like those of ddtrace and New Relic, it has methods of its own, so a replacement would stay on the proxy."""
 
     def commit(self):

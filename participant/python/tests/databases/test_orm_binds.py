@@ -5,12 +5,12 @@ import gc
 from contextlib import ExitStack, nullcontext, suppress
 
 import pytest
-from sqlalchemy import event, select, text
+from sqlalchemy import create_engine, event, select, text
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from covenant_sql import AsyncCovenant, Misuse, SetupError, outside, testing
+from covenant_sql import Aborted, AsyncCovenant, Covenant, Misuse, SetupError, outside, testing
 from covenant_sql.sqlalchemy import manage, transaction_of
 
 from .orm import INSERT, Cancelled, InOrders, InStock, Order, Stock, application, async_engines, place
@@ -195,3 +195,30 @@ def test_aiosqlite_works_alone_and_in_tests(tmp_path, is_in_memory, is_test):
     covenant, binds = manage(AsyncCovenant(COORDINATOR, engines)), {InOrders: engines["orders"], InStock: engines["stock"]}
     with testing.test_mode() if is_test else nullcontext():
         assert asyncio.run(main()) == ([[2, 4], [4]] if is_test else [[2], []])
+
+
+def test_sessions_may_overlap_on_sqlite_in_memory():
+    InOrders.metadata.create_all(engine := create_engine("sqlite://"))
+    manage(Covenant(COORDINATOR, {"orders": engine}))
+    with Session(engine) as first, Session(engine) as second:
+        first.add(Order(id=1))
+        first.flush()
+        second.add(Order(id=2))
+        second.commit()
+        first.commit()
+        assert first.scalars(select(Order.id)).all() == [1, 2]
+    engine.dispose()
+
+
+def test_a_connection_commits_alone_only_while_it_is_the_only_one(connections):
+    orders, stock = connections.values()
+    with Session(binds=connections) as session:
+        session.get(Order, 1)
+        orders.execute(INSERT, {"id": 1})
+        orders.commit()
+    with Session(binds=connections) as session, pytest.raises(Aborted, match="ROLLED_BACK"):
+        place(session, 2)
+        session.flush()
+        stock.rollback()
+        orders.commit()
+    assert items() == [[1], []]

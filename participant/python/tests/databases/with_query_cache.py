@@ -39,6 +39,10 @@ def cache_at_work(tables):
     assert found_by_others() == items()
 
 
+def child():
+    return covenant.current().nested()
+
+
 def found_by_others():
     seen = []
     with outside():
@@ -60,7 +64,7 @@ def test_others_see_only_what_has_committed(begin, commits):
 
 
 @pytest.mark.parametrize("begin", BLOCKS)
-@pytest.mark.parametrize("inner", [*BLOCKS[:2], lambda: covenant.current().nested()])
+@pytest.mark.parametrize("inner", [*BLOCKS[:2], child])
 def test_an_inner_block_takes_its_reads_with_it(begin, inner):
     with begin():
         create(1)

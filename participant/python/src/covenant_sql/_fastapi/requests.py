@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from contextvars import ContextVar
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from .._core.current import Entry, enclosing
 from .._drivers import is_a
@@ -16,25 +18,37 @@ MAX_WATCHED = 1024
 _SESSIONS = ("orm.Session", "orm.scoped_session", "ext.asyncio.AsyncSession", "ext.asyncio.async_scoped_session")
 
 
-class Holder(Protocol):
+class Holder(ABC):
     """A session or a connection, which a dependency may commit at its end."""
 
+    @abstractmethod
     def is_unfinished(self) -> bool:
         """Whether it has work that it has neither committed nor rolled back."""
 
     def needs_coordinator(self) -> bool:
-        """Whether its commit is more than that of one database."""
+        """Whether its commit may be more than that of one database."""
+        return False
+
+    def is_in(self, session: object) -> bool:
+        """Whether it belongs to a session that a dependency has yielded."""
+        return False
 
 
 class _Dependency(NamedTuple):
     stack: AsyncExitStack
-    is_involved: bool
-    """It has entered a block, or yields a session, or depends on one that does."""
+    functions: list[object]
+    """Those on which it depends, and then its own."""
+    value: object
+    has_block: bool
+    is_in_block: bool
 
+    def sessions(self) -> list[object]:
+        parts = (self.value, *getattr(self.value, "__dict__", {}).values())
+        return [one for one in parts if any(is_a(one, f"sqlalchemy.{kind}") for kind in _SESSIONS)]
 
-def _has_session(value: object) -> bool:
-    parts = (value, *getattr(value, "__dict__", {}).values())
-    return any(is_a(one, f"sqlalchemy.{kind}") for one in parts for kind in _SESSIONS)
+    def is_file(self) -> bool:
+        value = self.value
+        return isinstance(value, os.PathLike) or hasattr(value, "seek") or (isinstance(value, str) and os.path.exists(value))
 
 
 class Request:
@@ -57,7 +71,6 @@ class Request:
         self.closes: dict[Holder, Callable[[], Awaitable[None]]] = {}
         """For the sessions of dependencies that have ended early: what those would have done after the response."""
         self._dependencies: list[_Dependency] = []
-        self._involved: list[object] = []
 
     def follow(self) -> None:
         """Makes the transaction of a blocking dependency current for the next dependencies and the handler."""
@@ -69,17 +82,33 @@ class Request:
         """Runs a dependency up to its `yield`. It ends with FastAPI's stack, but can also end alone before."""
         own, functions, blocks = stack.push_async_exit(AsyncExitStack()), self.next, len(self.entries)
         value = await own.enter_async_context(manager)
-        if any(entry.is_open() for entry in self.entries[blocks:]) or _has_session(value):
-            self._involved += functions[-1:]
-        self._dependencies.append(_Dependency(own, any(one in self._involved for one in functions)))
+        has_block = any(entry.is_open() for entry in self.entries[blocks:])
+        self._dependencies.append(_Dependency(own, functions, value, has_block, self.is_in_block()))
         return value
+
+    def is_in_block(self) -> bool:
+        """Whether a dependency has a block open."""
+        return any(entry.is_open() for entry in self.entries)
+
+    def _unfinished(self, only_global: bool) -> list[Holder]:
+        holders = (one for one in self.watched.copy() if one not in self.closes and one.is_unfinished())
+        return [one for one in holders if not only_global or one.needs_coordinator()]
 
     def is_unfinished(self, only_global: bool = False) -> bool:
         """Whether a dependency may still commit."""
-        holders = [one for one in self.watched.copy() if one not in self.closes and one.is_unfinished()]
-        return any(entry.is_open() for entry in self.entries) or any(
-            not only_global or one.needs_coordinator() for one in holders
-        )
+        return self.is_in_block() or bool(self._unfinished(only_global))
+
+    def _involved(self) -> list[_Dependency]:
+        """The dependencies whose end may add to a global transaction, or end it."""
+        holders = self._unfinished(only_global=True)
+        roots = [
+            one.functions[-1]
+            for one in self._dependencies
+            if one.has_block
+            or (one.is_in_block and not one.is_file())
+            or any(self.has_block or any(holder.is_in(session) for holder in holders) for session in one.sessions())
+        ]
+        return [one for one in self._dependencies if any(function in roots for function in one.functions)]
 
     async def before_response(self, kind: object, *_: object) -> None:
         """FastAPI itself ends the dependencies after an exception, before it makes a response."""
@@ -87,10 +116,9 @@ class Request:
         only_global = not self.is_complete
         try:
             if not kind and self.is_unfinished(only_global):
-                self.is_ending, self.has_block = True, any(entry.is_open() for entry in self.entries)
-                for dependency in reversed(self._dependencies if only_global else ()):
-                    if dependency.is_involved:
-                        await dependency.stack.aclose()
+                self.is_ending, self.has_block = True, self.is_in_block()
+                for dependency in reversed(self._involved() if only_global else []):
+                    await dependency.stack.aclose()
                 while self._dependencies and self.is_unfinished(only_global):
                     await self._dependencies.pop().stack.aclose()
         finally:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import importlib.util
+import inspect
 import sys
 from importlib.machinery import ModuleSpec
 from typing import Any
@@ -40,16 +41,23 @@ async def _solve(solve: Any, *arguments: Any, **named: Any) -> Any:
     request.afterwards.callback(REQUEST.set, REQUEST.get())
     request.afterwards.enter_context(without_leftover())
     REQUEST.set(request)
-    # A stack ends in reverse order, so this runs after the dependencies with scope="function".
-    scope["fastapi_function_astack"].push_async_exit(request.before_response)
+    handler = named["dependant"].call
+    if not (is_generator := inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler)):
+        # A stack ends in reverse order, so this runs after the dependencies with scope="function".
+        scope["fastapi_function_astack"].push_async_exit(request.before_response)
     stack.push_async_exit(request.afterwards)
     stack.enter_async_context = functools.partial(request.enter, stack)
     try:
-        return await _solve(solve, *arguments, **named)
+        solved = await _solve(solve, *arguments, **named)
     finally:
         request.is_solving = False
         del stack.enter_async_context
         stack.push_async_exit(request.after_response)
+    if is_generator and not solved.errors and request.is_unfinished(only_global=True):
+        # All of this handler is a stream, and FastAPI may start that in another task at once.
+        await scope["fastapi_function_astack"].aclose()
+        await request.before_response(None)
+    return solved
 
 
 def _is_complete(request: Request, result: Any) -> bool:
@@ -58,7 +66,9 @@ def _is_complete(request: Request, result: Any) -> bool:
     if isinstance(result, plain):
         kind, tasks = type(result), result.background or request.tasks
     else:
-        declared, tasks = getattr(request.scope.get("route"), "response_class", plain), request.tasks
+        # Newer versions keep the defaults of include_router apart from the route.
+        route = request.scope.get("fastapi", {}).get("effective_route_context") or request.scope.get("route")
+        declared, tasks = getattr(route, "response_class", plain), request.tasks
         kind = getattr(declared, "value", declared)
     # A stream and a file send themselves in another way, and have no body yet.
     has_body = kind.__call__ is plain.__call__ or (isinstance(result, plain) and bool(getattr(result, "body", None)))

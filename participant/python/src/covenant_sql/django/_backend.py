@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -53,6 +54,20 @@ class _Blocks(list[Any]):
         return atomic
 
 
+@cache
+def _counted(base: Any) -> type:
+    def enter(editor: Any) -> Any:
+        entered = base.__enter__(editor)
+        editor.connection.editors += 1
+        return entered
+
+    def leave(editor: Any, *error: object) -> Any:
+        editor.connection.editors -= 1
+        return base.__exit__(editor, *error)
+
+    return type(base.__name__, (base,), {"__enter__": enter, "__exit__": leave})
+
+
 class CovenantMixin(_Base):
     """Put it before the `DatabaseWrapper` of any backend that is built on Django's for PostgreSQL or MySQL."""
 
@@ -66,6 +81,8 @@ class CovenantMixin(_Base):
         super().__init__(settings_dict, *arguments, **named)
         note_alias(self.alias, settings_dict)
         self.slot, self.atomic_blocks, self._thread = slot_here(), _Blocks(self), threading.get_ident()
+        self.editors = 0
+        """How many schema editors are open. A migration on MySQL is not atomic, so other aliases may follow its DDL."""
         self.slot.wrappers.add(self)
         self._watch_commands()
         _cursors.install()
@@ -90,6 +107,8 @@ class CovenantMixin(_Base):
 
         vars(self.introspection)["get_table_list"] = get_table_list
         vars(self.ops)["execute_sql_flush"] = execute_sql_flush
+        if self.vendor == "mysql":
+            vars(self)["SchemaEditorClass"] = _counted(self.SchemaEditorClass)
 
     def takes_part(self) -> bool:
         """Whether it is the alias's connection. A copy is made on purpose, to work separately."""
@@ -331,7 +350,7 @@ class CovenantMixin(_Base):
         """As in Django, for all aliases."""
         super().set_rollback(rollback)
         if span := self.span():
-            span.marks.choose(rollback)
+            span.set_rollback(self.alias, rollback)
 
     def validate_no_broken_transaction(self) -> None:
         """As in Django."""

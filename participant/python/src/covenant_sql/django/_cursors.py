@@ -43,6 +43,8 @@ _READ = re.compile(
 _LITERAL = re.compile(r"'[^']*'|\"[^\"]*\"|`[^`]*`|\bFOR\s+(?:NO\s+KEY\s+)?UPDATE\b", re.I)
 _WRITE = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO)\b|;\s*\S", re.I)
 _DDL = re.compile(rf"{_START}(?:ALTER|CREATE|DROP|RENAME|TRUNCATE|ANALYZE|OPTIMIZE)\s+(?!TEMPORARY\b)", re.I | re.S)
+_CALL = re.compile(rf"{_START}SELECT\s+(?:\*\s+FROM\s+)?[\w.]+\s*\((?!.*\bFROM\b)", re.I | re.S)
+"""A query that only calls a function, which may write."""
 _COMMIT = re.compile(r"\s*COMMIT\s*;?\s*", re.I)
 _LOCKS = re.compile(r"\bFOR\s+(?:NO\s+KEY\s+|KEY\s+)?(?:UPDATE|SHARE)\b", re.I)
 _IDENTITY = {
@@ -117,7 +119,7 @@ def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **name
         span.check_write(wrapper)
     with django_errors():
         result = send(CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper), *arguments, **named)
-    if is_write:
+    if is_write or _CALL.match(str(sql)):
         span.note_change(wrapper.alias)
     if is_alone and is_named(cursor):
         span.iterators.add(cursor)

@@ -7,6 +7,7 @@ and gets an error.
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from django.db.transaction import TransactionManagementError
@@ -22,6 +23,8 @@ class Marks:
         self._failed: str | None = None
         """The alias whose error has set the hidden mark."""
         self._is_asked_for = False
+        self._depth = math.inf
+        """How many blocks lie outside the one whose rollback the application has asked for."""
         self._before: tuple[bool, str | None] = False, None
 
     def is_set(self) -> bool:
@@ -44,9 +47,14 @@ class Marks:
         """Undoes the last `after_error`, because that statement has failed alone."""
         self._flags["needs_rollback"], self._failed = self._before
 
-    def choose(self, rolls_back: bool) -> None:
+    def choose(self, rolls_back: bool, depth: float = math.inf) -> None:
         """Follows `set_rollback()`, or a rollback. The application knows that its work is undone."""
         self._flags["needs_rollback"], self._is_asked_for, self._failed = rolls_back, rolls_back, None
+        self._depth = min(self._depth, depth) if rolls_back else math.inf
+
+    def after_rollback(self) -> None:
+        """Follows a rollback to a savepoint. The mark stays if it is that of an enclosing block."""
+        self.choose(len(self._flags["atomic_blocks"]) > self._depth)
 
     def check(self) -> None:
         """Raises if the mark is hidden."""

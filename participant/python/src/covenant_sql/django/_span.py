@@ -6,6 +6,7 @@ that connection at its first use.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from itertools import count
@@ -202,7 +203,7 @@ class Span(Member):
 
     def commit_part(self, rest: Transaction) -> None:
         """Commits for a statement that does so by itself. The block goes on, and keeps its callbacks."""
-        self._has_committed_part |= any(self._changes.values())
+        self._has_committed_part |= bool(self._changes) and not self.leader.editors
         self._is_going_on = True
         try:
             self.end(commit=True)
@@ -241,13 +242,23 @@ class Span(Member):
             raise state.fail(state.took_effect("ENDED_BY_APPLICATION", f"{why}; run that statement outside the block"))
 
     def loses_others(self, alias: str, is_whole: bool = False) -> bool:
-        """Whether a rollback of the innermost block, or of the whole one, would undo more than it does in Django."""
+        """Whether a rollback of the innermost block, or of the whole one, would undo other work than it does in Django."""
         state = self.core.state
         if state.failure and (self._has_others or state.is_global):
             return True
         sid = None if is_whole else next(filter(None, reversed(self.flags["savepoint_ids"])), None)
-        before = next((one.changes for one in reversed(self._savepoints) if one.sid == sid), {})
+        savepoint = next((one for one in reversed(self._savepoints) if one.sid == sid), None)
+        before = savepoint.changes if savepoint else {}
+        if savepoint and before.get(alias) and getattr(savepoint.owner, "alias", None) != alias:
+            # Django would undo the alias's own block, which began earlier.
+            return True
         return any(count > before.get(one, 0) for one, count in self._changes.items() if one != alias)
+
+    def set_rollback(self, alias: str, rolls_back: bool) -> None:
+        """Marks the alias's own innermost block, with all that lies inside it. Without one, it marks the innermost."""
+        blocks = list(enumerate(self.flags["atomic_blocks"]))[self.depth if self.leader else 1 :]
+        own = [(at, one) for at, one in blocks if alias == (one.using or DEFAULT_DB_ALIAS)]
+        self.marks.choose(rolls_back, max((at for at, one in own if one.savepoint or at == own[0][0]), default=math.inf))
 
     def check_marks(self) -> None:
         """As `Marks.check`. If the whole transaction has failed, that error says more."""
@@ -408,7 +419,7 @@ class Span(Member):
                 self.iterators.fetch(savepoint.iterators)
                 _send(self.branches(), "ROLLBACK TO SAVEPOINT", savepoint)
         self._changes = dict(savepoint.changes)
-        self.marks.choose(False)
+        self.marks.after_rollback()
         self.levels.forget_reads()
         self._drop_callbacks(savepoint.callbacks)
         with core.state.lock:

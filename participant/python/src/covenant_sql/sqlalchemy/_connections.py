@@ -10,10 +10,12 @@ import asyncio
 import re
 import threading
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Any, Protocol
 from weakref import WeakSet
 
 from sqlalchemy.engine import Dialect, Engine
+from sqlalchemy.pool import SingletonThreadPool, StaticPool
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
@@ -22,7 +24,7 @@ from .._core.lifecycle import Core
 from .._core.scope import Scope
 from .._core.sources import Lease
 from .._core.state import log
-from .._fastapi.requests import note_unfinished
+from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ._cursors import Cursor
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
@@ -74,6 +76,14 @@ class Lent(Lease):
             await greenlet_spawn(self.router.take_back, is_clean)
         else:
             self.router.take_back(is_clean)
+
+
+@dataclass(frozen=True)
+class _Written(Holder):
+    router: Router
+
+    def is_unfinished(self) -> bool:
+        return self.router.has_written()
 
 
 def began_earlier(what: str) -> Misuse:
@@ -196,6 +206,10 @@ class Router:
         """A session in a block is bound to it. In test mode, the test's own transaction may enclose the branch."""
         self._joins, self._is_enclosing = True, is_enclosing
 
+    def is_everyones(self) -> bool:
+        """Whether the pool gives all sessions one connection to SQLite, as it must for a database in memory."""
+        return self.dialect.name == "sqlite" and isinstance(self._engine.pool, StaticPool | SingletonThreadPool)
+
     def is_free(self) -> bool:
         """Whether neither a session nor a block ends its transaction."""
         return not (self._user or self._joined())
@@ -227,14 +241,6 @@ class Router:
     def has_written(self) -> bool:
         """Whether it has changes that neither `commit()` nor `rollback()` has ended."""
         return any(not scope.is_dropped() for scope in self._written) if self._joined() else self._trace is Trace.WRITES
-
-    def is_unfinished(self) -> bool:
-        """As `Holder.is_unfinished`."""
-        return self.has_written()
-
-    def needs_coordinator(self) -> bool:
-        """As `Holder.needs_coordinator`."""
-        return False
 
     def _joined(self) -> Core | None:
         return self._core if self._core and not self._core.state.has_ended else None
@@ -351,7 +357,7 @@ class Router:
         if not self._is_in_block():
             self._trace = max(self._trace, trace)
             if trace is Trace.WRITES and self._joins and not self._user:
-                note_unfinished(self)
+                note_unfinished(_Written(self))
 
     def savepoint(self, found: re.Match[str]) -> str | None:
         """The statement to send for one of SQLAlchemy's savepoints, or None if its transaction has ended or failed."""

@@ -19,17 +19,16 @@ from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 from sqlalchemy.orm.session import SessionTransactionState
 from sqlalchemy.util import greenlet_spawn
 
-from covenant_client.waiting import ASYNCIO
-
 from .._core.current import enclosing
 from .._core.state import ROLLED_BACK, UNKNOWN, log
-from .._fastapi.requests import REQUEST, ending
+from .._fastapi.requests import REQUEST
 from .._patches import around
 from ..errors import Misuse, causes_of
 from ._connections import Router
 from ._engines import GIVEN, EngineSource, Given, name_in
 from ._explicit import open_session
-from ._members import MARK, WROTE_ELSEWHERE, call, dialects_of, has_one_bind
+from ._members import MARK, WROTE_ELSEWHERE, dialects_of, has_one_bind
+from ._requests import note_commit, postpone_close
 from ._sessions import Part, known_part, part_of, refused_commit
 from ._statements import Trace, trace_of
 from ._twophase import IS_REPLACED, replace_phases
@@ -192,9 +191,8 @@ def _commit(method: Any, transaction: SessionTransaction, _to_root: bool = False
     session, is_root = transaction.session, not transaction._parent
     if is_root:
         _join_for_pending(session)
+        note_commit(session)
     part = known_part(session)
-    if is_root and (request := ending()) and (part := _part_if_given(session)) and not part.is_explicit:
-        request.commits[part] = functools.partial(_commit_late_work, session, part)
     state = entry.state if part and (entry := enclosing()) else None
     if state and state.outcome in (ROLLED_BACK, UNKNOWN) and not state.is_called:
         # This thread or task has outlived a block that took the session's work with it. A service has said so already.
@@ -267,24 +265,8 @@ def _close(method: Any, transaction: SessionTransaction, invalidate: bool = Fals
 @around(Session, "_close_impl", why="no event comes before a session drops its changes")
 def _close_session(method: Any, session: Session, *arguments: Any, **named: Any) -> None:
     close = functools.partial(method, session, *arguments, **named)
-    if (request := ending()) and (part := _part_if_given(session)) and not part.is_explicit:
-        request.closes[part] = lambda: call(part.is_async, ASYNCIO, close)
-        if request.has_block:
-            request.commits[part] = functools.partial(_commit_late_work, session, part)
-        if not part.joined:
-            return
+    if postpone_close(session, close):
+        return
     if (part := known_part(session)) and part.joined:
         part.joined.close()
     close()
-
-
-def _part_if_given(session: Session) -> Part | None:
-    """A session may have its first use after the dependency that commits and closes it has ended."""
-    if not known_part(session) and (dialect := next((one for one in dialects_of(session) if one in GIVEN), None)):
-        part_of(session).is_async = dialect.is_async
-    return known_part(session)
-
-
-async def _commit_late_work(session: Session, part: Part) -> None:
-    if session.in_transaction():
-        await call(part.is_async, ASYNCIO, session.commit)

@@ -17,13 +17,14 @@ from covenant_client.waiting import ASYNCIO, BLOCKING, block
 
 from .._core.current import is_outside_on_purpose
 from .._core.lifecycle import Core
+from .._core.recording import ACTIVE
 from .._core.scope import Scope
 from .._core.state import ROLLED_BACK
-from .._fastapi.requests import note_unfinished
+from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, marked
 from ._connections import Router, as_driver_error, began_earlier, in_other_block, is_elsewhere
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
-from ._members import Joined, SessionMember, dialects_of, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
+from ._members import Joined, SessionMember, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
 from ._statements import Trace, ending_of, is_definition, trace_of
 
 _PART, _SESSION = "_covenant_part", "_covenant_session"
@@ -41,7 +42,7 @@ def part_of(session: Session) -> Part:
     return part
 
 
-class Part:
+class Part(Holder):
     """What the library knows about one session. The session holds it, and so do its connections, as their `User`."""
 
     def __init__(self, session: Session) -> None:
@@ -61,6 +62,7 @@ class Part:
         self._has_own_phases = False
         """SQLAlchemy itself has begun a transaction in two phases."""
         self._adopted: weakref.WeakKeyDictionary[Connection, Router] = weakref.WeakKeyDictionary()
+        self._dialect: Dialect | None = None
         self._broken: Error | None = None
         self._finalizer: weakref.finalize[Any, Any] | None = None
 
@@ -76,7 +78,7 @@ class Part:
 
     def touch(self, dialect: Dialect) -> None:
         """Comes before the session changes an object or uses a connection of an engine. It sends nothing."""
-        self.is_async = dialect.is_async
+        self.is_async, self._dialect = dialect.is_async, dialect
         if self.joined:
             self.touch_joined()
         elif (core := current_core(dialect)) and not (self.own and self.own.core is core):
@@ -98,11 +100,12 @@ class Part:
         return bool(session and not self.joined and (self._has_extras() or is_unfinished(session)))
 
     def needs_coordinator(self) -> bool:
-        """Whether its next commit is more than that of one database."""
-        session = self._get_session()
-        mappers = {one.mapper for one in (*session._new, *session._deleted, *session._dirty_states)}
-        used = {dialect for mapper in mappers for dialect in dialects_of(session, mapper)}
-        return self._has_extras() or len(used | {router.dialect for router in routers_of(session)}) > 1
+        """Whether its commit may be more than that of one database."""
+        return self.was_asked_for or bool(self._dialect and self.commits_together(self._dialect))
+
+    def is_in(self, session: object) -> bool:
+        """Whether a session or an `AsyncSession` is this one, or a registry may hold it."""
+        return hasattr(session, "registry") or getattr(session, "sync_session", session) is self._session()
 
     def commits_together(self, dialect: Dialect) -> bool:
         """Whether its work with that engine may have to commit together with something else."""
@@ -113,7 +116,7 @@ class Part:
 
     def replaces_phases(self, dialect: Dialect) -> bool:
         """Decides who runs the phases of `twophase=True`, before the session begins on a connection."""
-        if self._has_own_phases and self._apart and GIVEN[dialect].manager:
+        if self._has_own_phases and GIVEN[dialect].manager and any(one.dialect is not dialect for one in self._apart):
             why = "the session has begun in two phases without the coordinator, because it seemed to have one database"
             raise Misuse("TWO_PHASE", f"{why}; give all of its engines to one Covenant, and name them in its binds")
         is_replaced = bool(name_in(self.joined.core, dialect)) if self.joined else self.commits_together(dialect)
@@ -207,6 +210,10 @@ class Part:
         if dialect.name == "sqlite" and not self.own and trace_of(statement) is Trace.READS:
             # Its driver begins no transaction for a read, which would keep other connections from writing.
             return None
+        if router.is_everyones() and not (self.own or ACTIVE) and self._is_only(router):
+            # A branch would keep the other sessions from ending the transaction that they all share.
+            self._apart.add(router)
+            return None
         if dialect.name in ("mysql", "mariadb") and is_definition(statement) and self._has_only_read(router):
             # It commits by itself, and nothing of this transaction with it.
             self.end_reads()
@@ -299,6 +306,8 @@ class Part:
                 self._finalizer.detach()
 
     def check_commit(self) -> None:
+        if self._broken:
+            raise self._broken
         if self.is_explicit and self.joined:
             raise self.joined.core.state.fail(refused_commit("commit() of the session's connection"))
 
@@ -306,6 +315,9 @@ class Part:
         """As `User.ends`. One connection cannot end a transaction that has or may get other parts."""
         if not self.owns(core):
             return False
+        if keep and router in self._adopted.values() and not (core.state.is_global or self.was_asked_for):
+            self._end_as_driver(router, keep)
+            return True
         may_grow = len(core.setup.sources) > 1 and not has_one_bind(self._get_session()) and self._has_written()
         if keep and (core.state.is_global or may_grow):
             why = "the transaction may have more parts than this connection; call the session's commit() instead"
@@ -328,7 +340,12 @@ class Part:
         if not apart or is_outside_on_purpose() or (self.own and self.own.core.state.is_test):
             return None
         others = [router for router in routers_of(self._get_session()) if router is not apart and not router.is_free()]
-        return apart.commits_apart() if self.was_asked_for or any(router.has_written() for router in others) else None
+        if self._has_own_phases:
+            return apart.commits_apart() if self.was_asked_for else None
+        if not (self.was_asked_for or any(router.has_written() for router in others)):
+            return None
+        # On the session's own connection, a statement may have committed by itself.
+        return marked(apart.commits_apart(), "BEGAN_EARLIER", "nothing" if apart.is_free() else "partial")
 
     def commit_own(self, root: SessionTransaction) -> None:
         """Commits the databases, after the session's last flush. If that fails, the session needs a `rollback()`."""

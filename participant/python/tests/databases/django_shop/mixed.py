@@ -107,7 +107,7 @@ class Run:
             if end == "duplicate":
                 create(0, (self._chance.choice(ALIASES),) * 2)
             if end == "flag":
-                transaction.set_rollback(True, using=self._chance.choice(ALIASES))
+                transaction.set_rollback(True, using=alias)
         return effects if end == "keep" else []
 
     def check(self) -> list[int]:
