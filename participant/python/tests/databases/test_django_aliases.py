@@ -138,6 +138,15 @@ def test_an_iterator_outlives_the_blocks_of_another_alias(begins, first_batch):
     assert (seen, list(rows), items()[1]) == ([1, 2, 3, 4, 5, 6], [], [10, 11, 12][first_batch != "commits" :])
 
 
+def test_the_rows_of_an_iterator_stay_in_the_server_if_its_alias_has_not_joined():
+    Item.objects.bulk_create(map(Item, range(3)))
+    with transaction.atomic("stock"):
+        create(next(rows := Item.objects.iterator(chunk_size=1)).id + 10)
+    with connections["default"].cursor() as cursor:
+        cursor.execute("SELECT count(*) FROM pg_cursors WHERE is_holdable")
+        assert (cursor.fetchone(), len(list(rows))) == ((1,), 2)
+
+
 def test_iterators_and_errors_with_psycopg2():
     arguments = ["-q", "-p", "no:cacheprovider", __file__, "-k", "outlives or fails_alone"]
     # Django takes psycopg2 only if it cannot import psycopg.

@@ -35,8 +35,10 @@ def cache_at_work(tables):
     yield
     assert found() == items()
     # A level that was left behind would keep this from other threads.
-    create(99)
-    assert found_by_others() == items()
+    for alias in ALIASES:
+        found_by_others()
+        create(99, (alias,))
+        assert found_by_others() == items()
 
 
 def child():
