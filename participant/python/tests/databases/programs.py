@@ -3,8 +3,10 @@
 from collections import namedtuple
 from contextlib import nullcontext
 from itertools import count
+from unittest.mock import ANY
 
 from django.db import connections, transaction
+from psycopg.errors import PipelineAborted
 from sqlalchemy import event, select, text
 
 from covenant_sql import reason_of
@@ -54,7 +56,9 @@ class Run:
             except Exception as error:
                 if reason_of(error) == "STATEMENT_FAILED":
                     self.swallowed.append(len(self.seen))
-                self.seen.append((step.item, type(error).__name__))
+                # Depending on timing, psycopg raises this in the place of a batch's real error, also without Covenant.
+                is_hidden = isinstance(error.__cause__, PipelineAborted)
+                self.seen.append((step.item, ANY if is_hidden else type(error).__name__))
                 if not step.is_caught:
                     raise
         return rows
