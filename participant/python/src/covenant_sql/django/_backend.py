@@ -75,6 +75,7 @@ class CovenantMixin(_Base):
     is_aside = True
     """Django is looking after the connection itself, which is no part of a transaction."""
     _is_registered = False
+    _chosen_name = ""
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **named: Any) -> None:
         check("django")
@@ -93,7 +94,11 @@ class CovenantMixin(_Base):
     @property
     def covenant_name(self) -> str:
         """The name of its database at the coordinator."""
-        return name_of(self.alias, self.settings_dict)
+        return self._chosen_name or name_of(self.alias, self.settings_dict)
+
+    @covenant_name.setter
+    def covenant_name(self, name: str) -> None:
+        self._chosen_name = name
 
     def _watch_commands(self) -> None:
         list_tables, flush = self.introspection.get_table_list, self.ops.execute_sql_flush
