@@ -7,7 +7,7 @@ import pytest
 from django.db import DatabaseError, IntegrityError, OperationalError, connections, transaction
 from django.db.transaction import TransactionManagementError
 
-from covenant_sql import Misuse, effect_of, reason_of
+from covenant_sql import Misuse, Unknown, effect_of, reason_of
 from covenant_sql.django import covenant
 
 from .django_shop import setup  # noqa: F401
@@ -117,6 +117,27 @@ def test_no_other_alias_may_write_after_a_statement_has_committed(alias, stateme
         connections[alias].cursor().execute(statement)
         create(2)
     assert (effect_of(raised.value), items()) == ("partial", [[1] * (one == alias) for one in ALIASES])
+
+
+def test_no_event_may_follow_a_statement_that_has_committed():
+    with pytest.raises(Misuse, match="outside the block") as raised, transaction.atomic():
+        create(1, ("default",))
+        connections["default"].cursor().execute("COMMIT")
+        create(2, ("default",))
+        covenant.current().emit("TooLate")
+    assert (effect_of(raised.value), items()) == ("partial", [[1], []])
+
+
+def test_the_unknown_outcome_of_a_commit_statement_stays_unknown():
+    with pytest.raises(Unknown), transaction.atomic():
+        connections["default"].cursor().execute(
+            "CREATE FUNCTION quit() RETURNS trigger LANGUAGE plpgsql "
+            "AS 'BEGIN PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(10); END'; "
+            "CREATE CONSTRAINT TRIGGER quit AFTER INSERT ON item INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION quit()"
+        )
+        create(1, ("default",))
+        with pytest.raises(Unknown):
+            connections["default"].cursor().execute("COMMIT")
 
 
 @pytest.mark.parametrize("begins", ["before the block", "before the alias joins", "after it has joined"])

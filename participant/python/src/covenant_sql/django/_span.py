@@ -207,9 +207,10 @@ class Span(Member):
         self._is_going_on = True
         try:
             self.end(commit=True)
-        except BaseException:
+        except BaseException as error:
             self.begin(rest)
-            self.core.state.fail(Aborted("ROLLED_BACK", "a commit inside the block has failed"))
+            failed = Aborted("ROLLED_BACK", "a commit inside the block has failed")
+            self.core.state.fail(error if isinstance(error, Error) else failed)
             raise
         finally:
             self._is_going_on = False
@@ -237,9 +238,11 @@ class Span(Member):
     def check_write(self, wrapper: Any) -> None:
         """Raises if the write could not commit together with the rest of its block."""
         if self._has_committed_part and wrapper is not self.leader:
-            why = f"DDL or COMMIT has committed a part of this block, so a write to the alias {wrapper.alias!r} was not sent"
-            state = self.core.state
-            raise state.fail(state.took_effect("ENDED_BY_APPLICATION", f"{why}; run that statement outside the block"))
+            raise self._after_part(f"a write to the alias {wrapper.alias!r}")
+
+    def _after_part(self, what: str) -> Misuse:
+        why, state = f"DDL or COMMIT has committed a part of this block, so {what} is refused", self.core.state
+        return state.fail(state.took_effect("ENDED_BY_APPLICATION", f"{why}; run that statement outside the block"))
 
     def loses_others(self, alias: str, is_whole: bool = False) -> bool:
         """Whether a rollback of the innermost block, or of the whole one, would undo other work than it does in Django."""
@@ -268,6 +271,8 @@ class Span(Member):
             self.marks.check()
 
     async def before_commit(self, io: Waiter) -> None:
+        if self._has_committed_part and self.core.mark():
+            raise self._after_part("a later event, operation or call")
         if self.core.state.is_called:
             self.levels.check_needs_no_outcome()
         if not self.leader and self.marks.is_set():
