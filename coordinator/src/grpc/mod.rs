@@ -12,6 +12,7 @@ mod page;
 mod partial_messages;
 mod sagas;
 mod transactions;
+mod turns;
 mod unread_pages;
 mod watch;
 
@@ -204,7 +205,7 @@ fn bound_requests() -> impl Fn(http::Request<Body>) -> http::Request<Body> + Clo
     move |request| {
         let is_health = request.uri().path().starts_with(covenant_net::roles::HEALTH);
         let budget = if is_health { &health } else { &known };
-        request.map(|body| budget.bound(body))
+        request.map(|body| turns::in_turns(budget.bound(body)))
     }
 }
 

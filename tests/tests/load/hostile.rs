@@ -23,12 +23,8 @@ use crate::{withstands, withstands_on};
 /// The messages of one flooding frame: below the bound of a frame in bytes.
 const FLOOD_FRAME: u64 = 10_000;
 
-/// The inquiries of one frame whose answers are not read. Larger frames can starve the keep-alive of a busy debug build,
-/// which ends the session before its outbox is full.
-const UNREAD_FRAME: u64 = 1_000;
-
 /// The frames of inquiries whose answers are more than the outbox of a session takes.
-const UNREAD_FRAMES: usize = 3_000;
+const UNREAD_FRAMES: usize = 300;
 
 /// How long the coordinator may take for a frame that it takes at all.
 const TAKEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,7 +132,7 @@ async fn a_participant_that_does_not_read_is_cut_and_others_go_on() -> Result<()
         let mut rogue = Rogue::at(cluster).await?;
         // Each of these is answered, and nobody takes the answers.
         let inquiry = |seq| message(Xid { seq, ..first }, Content::Inquiry(Inquiry {}));
-        let inquiries: Vec<_> = (0..UNREAD_FRAME).map(|n| inquiry(first.seq + n % 3)).collect();
+        let inquiries: Vec<_> = (0..FLOOD_FRAME).map(|n| inquiry(first.seq + n % 3)).collect();
         for _ in 0..UNREAD_FRAMES {
             // Nothing is taken once the session is cut.
             let taken = tokio::time::timeout(TAKEN_TIMEOUT, rogue.say(inquiries.clone())).await;
