@@ -212,7 +212,7 @@ abstract sealed class Branch permits PostgresBranch, MysqlBranch, PlainBranch {
   }
 
   static void run(Connection connection, String sql) throws SQLException {
-    try (Statement statement = connection.createStatement()) {
+    try (Statement statement = Firewalls.beneath(connection).createStatement()) {
       statement.setEscapeProcessing(false);
       statement.execute(sql);
     }

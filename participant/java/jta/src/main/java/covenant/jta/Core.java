@@ -129,6 +129,10 @@ final class Core {
     return List.copyOf(branches);
   }
 
+  boolean has(CovenantDataSource source) {
+    return find(source) != null;
+  }
+
   private synchronized Branch find(CovenantDataSource source) {
     for (Branch branch : branches) {
       if (branch.source == source) {

@@ -48,12 +48,21 @@ public final class CovenantDataSource implements DataSource {
 
   @Override
   public Connection getConnection() throws SQLException {
-    CovenantTransaction transaction = transactions.getTransaction();
-    if (transaction == null) {
-      return Guard.connection(new Handle(this, connect(), false));
+    ConnectionHook hook = transactions.connectionHook;
+    if (hook != null) {
+      return LocalConnection.open(this, hook);
     }
+    CovenantTransaction transaction = transactions.getTransaction();
+    return Guard.connection(transaction == null ? own() : within(transaction), null);
+  }
+
+  Handle own() throws SQLException {
+    return new Handle(this, connect(), false);
+  }
+
+  Handle within(CovenantTransaction transaction) throws SQLException {
     try {
-      return Guard.connection(new Handle(transaction.core.branch(this), transaction));
+      return new Handle(transaction.core.branch(this), transaction);
     } catch (AbortedException e) {
       throw e.forJdbc();
     }
@@ -66,7 +75,7 @@ public final class CovenantDataSource implements DataSource {
           "a transaction uses " + name + " with the pool's own login; call getConnection()");
     }
     try {
-      return Guard.connection(new Handle(this, pool.getConnection(user, password), true));
+      return Guard.connection(new Handle(this, pool.getConnection(user, password), true), null);
     } catch (SQLException | RuntimeException e) {
       Passwords.hide(name, pool, e);
       throw e;

@@ -97,6 +97,14 @@ public final class CovenantTransaction implements Transaction {
   }
 
   /**
+   * Sets the time from the begin to the deadline that this transaction gets if it becomes global.
+   * It is for a framework that enforces its timeout by itself. Call it before any other work.
+   */
+  public void setGlobalTimeout(Duration timeout) {
+    core.promotion.timeoutMs = core.state.limits.with(timeout, null).timeoutMs();
+  }
+
+  /**
    * Makes this transaction take effect at most once for the key. Call it before any other work.
    *
    * @throws AlreadyDoneException if the key has taken effect

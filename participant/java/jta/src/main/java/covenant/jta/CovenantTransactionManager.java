@@ -28,6 +28,7 @@ public final class CovenantTransactionManager
   private volatile Runnable beforeRun = () -> {};
   private volatile NestingHook nestingHook;
   private volatile ThreadHook threadHook;
+  volatile ConnectionHook connectionHook;
   private final ThreadLocal<Integer> timeoutS = ThreadLocal.withInitial(() -> 0);
 
   CovenantTransactionManager(Setup setup) {
@@ -80,6 +81,11 @@ public final class CovenantTransactionManager
   /** Lets a framework know of the transactions that it does not begin itself. */
   public void setThreadHook(ThreadHook hook) {
     threadHook = hook;
+  }
+
+  /** Lets a framework's own managers run transactions. Set it before any connection is taken. */
+  public void setConnectionHook(ConnectionHook hook) {
+    connectionHook = hook;
   }
 
   Runnable visitInFramework() {

@@ -64,6 +64,9 @@ final class Guard implements InvocationHandler {
   /** The text that was prepared or executed last, or that gave this result. It may be null. */
   private volatile String text;
 
+  /** The connection as the application knows it. */
+  private Object front;
+
   private Guard(Handle handle, Class<?> type, Object target, Guard parent, String text) {
     this.handle = handle;
     this.target = target;
@@ -72,9 +75,12 @@ final class Guard implements InvocationHandler {
     this.proxy = Proxy.newProxyInstance(Guard.class.getClassLoader(), new Class<?>[] {type}, this);
   }
 
-  static Connection connection(Handle handle) {
+  /** Its statements name {@code front} as their connection, unless that is null. */
+  static Connection connection(Handle handle, Connection front) {
     Connection target = handle.own != null ? handle.own : handle.tie.branch().connection();
-    return (Connection) new Guard(handle, Connection.class, target, null, null).proxy;
+    Guard guard = new Guard(handle, Connection.class, target, null, null);
+    guard.front = front == null ? guard.proxy : front;
+    return (Connection) guard.proxy;
   }
 
   @Override
@@ -132,6 +138,9 @@ final class Guard implements InvocationHandler {
   private Object send(Method method, Object[] arguments) throws Throwable {
     CovenantTransaction current = handle.source.transactions.getTransaction();
     Handle.Tie tie = handle.tie;
+    if (handle.ignoresThread()) {
+      return dispatch(tie, method, arguments);
+    }
     if (current == null) {
       handle.checkUseOutside();
     } else if (tie == null || !tie.origin().equals(current)) {
@@ -139,7 +148,8 @@ final class Guard implements InvocationHandler {
         if (!isConnection()) {
           throw handle.refuse(current, "made this statement in another session");
         }
-        return forward(handle.source.getConnection(), method, arguments);
+        return forward(
+            connection(handle.source.within(current), (Connection) front), method, arguments);
       }
       tie = handle.tie;
       // Another thread may have ended the transaction just now.
@@ -205,7 +215,7 @@ final class Guard implements InvocationHandler {
   /** The answer to getConnection or getStatement. The driver's own would bypass the guard. */
   Object owner(String method) {
     if (method.equals("getConnection")) {
-      return isConnection() ? proxy : parent.owner(method);
+      return isConnection() ? front : parent.owner(method);
     }
     return parent.target instanceof Statement ? parent.proxy : null;
   }

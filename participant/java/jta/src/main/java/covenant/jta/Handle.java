@@ -38,6 +38,12 @@ final class Handle {
 
   volatile boolean isClosed;
 
+  /** {@link #own} runs the application's own transactions, and joins no other. */
+  volatile boolean isApart;
+
+  /** A framework has bound it to one transaction, as that of a suspended method's entities. */
+  volatile boolean isFrameworks;
+
   private final boolean hasOtherLogin;
   private volatile Uncommitted uncommitted = Uncommitted.NOTHING;
 
@@ -76,6 +82,37 @@ final class Handle {
       throw refuse(transaction, "has settings that the transaction's own connection lacks");
     }
     return false;
+  }
+
+  /** Makes the own connection the first branch, with the settings that its manager has given it. */
+  void lead(CovenantTransaction transaction) throws SQLException {
+    isApart = false;
+    if (uncommitted == Uncommitted.READS) {
+      own.commit();
+      uncommitted = Uncommitted.NOTHING;
+    }
+    if (join(transaction)) {
+      tie.branch.isolation = Branch.DEFAULT_ISOLATION;
+    }
+  }
+
+  /** Whether its calls go where they do now, whichever transaction the thread has. */
+  boolean ignoresThread() {
+    Tie now = tie;
+    return isApart || (isFrameworks && now != null && !now.branch.state.hasEnded);
+  }
+
+  /** Whether it had only the session of a transaction that has ended. */
+  boolean isLeftOver() {
+    return own == null && tie.branch.state.hasEnded;
+  }
+
+  boolean isIdle() throws SQLException {
+    return tie == null && own.getAutoCommit();
+  }
+
+  boolean hasUncommittedWork() {
+    return uncommitted == Uncommitted.WORK;
   }
 
   AbortedException refuse(CovenantTransaction transaction, String problem) {

@@ -29,6 +29,11 @@ final class Lease {
     background.leases.add(this);
   }
 
+  /** The connection for the library's own statements. */
+  Connection direct() throws SQLException {
+    return Firewalls.beneath(connection);
+  }
+
   /** Bounds every wait on the connection, also for a server that has stopped answering. */
   void cutAfter(long ms) {
     cutAfter(System.nanoTime(), ms);

@@ -193,7 +193,7 @@ final class MysqlBranch extends Branch {
   /** Runs an INSERT or a SELECT that finds its row only in the database with this identity. */
   private void runMatching(String sql, String expected) throws SQLException {
     String matches = " WHERE LEFT(SHA2(CONCAT(seed, DATABASE()), 256), 32) = '" + expected + "'";
-    try (Statement statement = connection().createStatement()) {
+    try (Statement statement = lease.direct().createStatement()) {
       boolean hasRows =
           statement.execute(sql + " FROM covenant_identity" + (expected == null ? "" : matches));
       if (hasRows ? !statement.getResultSet().next() : statement.getUpdateCount() != 1) {
@@ -203,7 +203,7 @@ final class MysqlBranch extends Branch {
   }
 
   private String select(String sql) throws SQLException {
-    try (Statement statement = connection().createStatement();
+    try (Statement statement = lease.direct().createStatement();
         ResultSet row = statement.executeQuery(sql)) {
       row.next();
       return row.getString(1);
@@ -263,7 +263,7 @@ final class MysqlBranch extends Branch {
 
   private void checkTables() throws SQLException {
     deleteSessionRows();
-    try (Statement statement = connection().createStatement()) {
+    try (Statement statement = lease.direct().createStatement()) {
       statement.execute("SAVEPOINT covenant");
       statement.execute("ROLLBACK TO covenant");
       noteTablesWithoutRollback(statement);
@@ -347,7 +347,7 @@ final class MysqlBranch extends Branch {
         Background.LOG.log(DEBUG, "XA END fails after a deadlock, and XA ROLLBACK still works", e);
       }
     }
-    try (Statement statement = connection().createStatement()) {
+    try (Statement statement = lease.direct().createStatement()) {
       statement.execute(state.isTest ? "ROLLBACK" : "XA ROLLBACK " + xaId().forMysql());
       mayBePrepared = false;
       if (state.isGlobal) {

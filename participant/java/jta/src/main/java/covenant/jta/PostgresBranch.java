@@ -224,11 +224,11 @@ final class PostgresBranch extends Branch {
   private List<String> query(String sql, String... values) throws SQLException {
     if (values.length == 0) {
       // A text with an id or a time in it would only fill the driver's cache.
-      try (Statement statement = connection().createStatement()) {
+      try (Statement statement = lease.direct().createStatement()) {
         return firstValues(statement, statement.execute(sql));
       }
     }
-    try (PreparedStatement statement = connection().prepareStatement(sql)) {
+    try (PreparedStatement statement = lease.direct().prepareStatement(sql)) {
       for (int i = 0; i < values.length; i++) {
         statement.setString(i + 1, values[i]);
       }
@@ -299,7 +299,7 @@ final class PostgresBranch extends Branch {
     checkStatements();
     finishOpening();
     boolean isReplicated = true;
-    try (PreparedStatement statement = connection().prepareStatement(CHECK + "; COMMIT")) {
+    try (PreparedStatement statement = lease.direct().prepareStatement(CHECK + "; COMMIT")) {
       statement.execute();
       for (SQLWarning one = statement.getWarnings(); one != null; one = one.getNextWarning()) {
         isReplicated &= !String.valueOf(one.getMessage()).contains("synchronous replication");

@@ -26,6 +26,9 @@ final class Promotion {
   /** The transaction could not become global, and a new run could. */
   volatile boolean isWorthRepeating;
 
+  /** A timeout that applies only once the transaction is global. */
+  volatile long timeoutMs = Limits.NONE;
+
   private Branch first;
   private boolean isUsed;
 
@@ -120,10 +123,12 @@ final class Promotion {
     }
     isUsed = true;
     usedAt = System.nanoTime();
-    boolean isGiven = state.limits.timeoutMs() != Limits.NONE;
+    boolean isGiven = state.limits.timeoutMs() != Limits.NONE || timeoutMs != Limits.NONE;
     long longest =
         MILLISECONDS.toNanos(isGiven ? Global.MAX_DURATION_MS : Limits.DEFAULT_TIMEOUT_MS);
-    until = usedAt + Math.min(longest, state.until - usedAt);
+    long end =
+        timeoutMs == Limits.NONE ? state.until : state.began + MILLISECONDS.toNanos(timeoutMs);
+    until = usedAt + Math.min(longest, Math.min(end - usedAt, state.until - usedAt));
   }
 
   private void askCoordinator() {

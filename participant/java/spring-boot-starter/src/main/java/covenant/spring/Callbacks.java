@@ -1,11 +1,14 @@
 package covenant.spring;
 
+import covenant.jta.CovenantTransactionManager;
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.atomic.LongAdder;
 import org.apache.commons.logging.LogFactory;
+import org.springframework.transaction.jta.JtaAfterCompletionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
@@ -50,7 +53,7 @@ final class Callbacks {
     callbacks.forEach(TransactionSynchronizationManager::registerSynchronization);
   }
 
-  /** Takes all that Spring knows of a transaction off the thread. The result puts it back. */
+  /** Takes the callbacks and the modes of a transaction off the thread. The result puts it back. */
   static Runnable suspend() {
     List<TransactionSynchronization> callbacks =
         TransactionSynchronizationManager.isSynchronizationActive()
@@ -79,9 +82,69 @@ final class Callbacks {
     };
   }
 
+  /** Takes the sessions of the application's managers off the thread too. */
+  static Runnable suspendAll() {
+    Runnable resumeCallbacks = suspend();
+    Runnable resumeParts = Part.suspendAll();
+    return () -> {
+      resumeParts.run();
+      resumeCallbacks.run();
+    };
+  }
+
+  /** Keeps the callbacks of a method that has ended until the thread's transaction ends. */
+  static void awaitOutcome(
+      CovenantTransactionManager transactions, List<TransactionSynchronization> callbacks) {
+    if (callbacks.isEmpty()) {
+      return;
+    }
+    if (!TransactionSynchronizationManager.isSynchronizationActive()) {
+      transactions.registerInterposedSynchronization(
+          new JtaAfterCompletionSynchronization(List.of(new Waiting(callbacks))));
+      return;
+    }
+    if (holdResources(callbacks)) {
+      TransactionSynchronizationManager.registerSynchronization(new Waiting(callbacks));
+      return;
+    }
+    // Spring walks its list at each method, so a loop over methods must not make it longer.
+    Object scope = transactions.getTransaction();
+    for (TransactionSynchronization one : TransactionSynchronizationManager.getSynchronizations()) {
+      if (one instanceof Idle idle && idle.scope == scope) {
+        idle.callbacks.addAll(callbacks);
+        return;
+      }
+    }
+    TransactionSynchronizationManager.registerSynchronization(new Idle(callbacks, scope));
+  }
+
+  private static boolean holdResources(List<TransactionSynchronization> callbacks) {
+    int bound = TransactionSynchronizationManager.getResourceMap().size();
+    callbacks.forEach(TransactionSynchronization::suspend);
+    boolean hold = TransactionSynchronizationManager.getResourceMap().size() != bound;
+    callbacks.forEach(TransactionSynchronization::resume);
+    return hold;
+  }
+
+  /** Waiting callbacks of one transaction or child, which have nothing on the thread. */
+  private static final class Idle extends Waiting {
+    private final Object scope;
+
+    Idle(List<TransactionSynchronization> callbacks, Object scope) {
+      super(new ArrayList<>(callbacks));
+      this.scope = scope;
+    }
+
+    @Override
+    public void suspend() {}
+
+    @Override
+    public void resume() {}
+  }
+
   /** Callbacks that only wait for the outcome. */
-  static final class Waiting implements TransactionSynchronization {
-    private final List<TransactionSynchronization> callbacks;
+  static class Waiting implements TransactionSynchronization {
+    final List<TransactionSynchronization> callbacks;
 
     Waiting(List<TransactionSynchronization> callbacks) {
       this.callbacks = callbacks;

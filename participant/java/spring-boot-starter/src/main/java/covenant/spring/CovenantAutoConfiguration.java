@@ -25,9 +25,13 @@ import org.springframework.boot.jdbc.metadata.HikariDataSourcePoolMetadata;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Condition;
+import org.springframework.context.annotation.ConditionContext;
+import org.springframework.context.annotation.Conditional;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 import org.springframework.core.env.Environment;
+import org.springframework.core.type.AnnotatedTypeMetadata;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.jta.JtaTransactionManager;
@@ -86,6 +90,11 @@ public final class CovenantAutoConfiguration {
       builder.lockTimeout(properties.lockTimeout());
     }
     Covenant covenant = builder.build();
+    if (Wiring.adoptsPools(environment)) {
+      covenant
+          .transactionManager()
+          .setConnectionHook(new LocalCalls(covenant.transactionManager()));
+    }
     pools.byName.forEach(
         (name, pool) -> {
           if (!DatabaseBeans.isReplaced(beans, name)) {
@@ -100,9 +109,23 @@ public final class CovenantAutoConfiguration {
     return covenant.transactionManager();
   }
 
+  /** An application that names its own pools keeps the managers that it had. */
+  static final class MakesAllPools implements Condition {
+    @Override
+    public boolean matches(ConditionContext context, AnnotatedTypeMetadata unused) {
+      return !Wiring.adoptsPools(context.getEnvironment());
+    }
+  }
+
   @Bean
+  @Conditional(MakesAllPools.class)
   @ConditionalOnMissingBean(PlatformTransactionManager.class)
   JtaTransactionManager transactionManager(
+      CovenantTransactionManager transactions, ApplicationContext context) {
+    return jtaManager(transactions, context);
+  }
+
+  static JtaTransactionManager jtaManager(
       CovenantTransactionManager transactions, ApplicationContext context) {
     SpringTransactions spring = new SpringTransactions(transactions);
     if (Wiring.adoptsPools(context.getEnvironment())) {

@@ -51,9 +51,7 @@ final class DatabaseBeans implements ImportBeanDefinitionRegistrar {
     }
     for (String name : names) {
       Supplier<JdbcTemplate> template =
-          () ->
-              new JdbcTemplate(
-                  beans.getBean(beans.getBean(OwnPools.class).beanOf(name), DataSource.class));
+          () -> new JdbcTemplate(beans.getBean(OwnPools.class).sourceOf(name));
       define(registry, name, JdbcTemplate.class, template);
       define(
           registry,
@@ -85,6 +83,8 @@ final class DatabaseBeans implements ImportBeanDefinitionRegistrar {
     definition.setPrimary(hasUrl && database.equals(properties.primary()));
     // Spring Boot overlooks such a bean, and so still defines the application's existing ones.
     definition.setDefaultCandidate(definition.isPrimary() || !Wiring.adoptsPools(environment));
+    // A bean of the application may have the same qualifier.
+    definition.setFallback(!hasUrl);
     // A test may leave out the application's own data source.
     definition.setLazyInit(!hasUrl);
     definition.setAttribute(DatabaseBeans.class.getName(), database);

@@ -10,12 +10,15 @@ import jakarta.transaction.TransactionManager;
 import jakarta.transaction.UserTransaction;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.ConcurrentHashMap;
 import javax.sql.DataSource;
 import org.hibernate.engine.transaction.jta.platform.spi.JtaPlatform;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.orm.jpa.DefaultJpaDialect;
+import org.springframework.orm.jpa.EntityManagerFactoryInfo;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
@@ -24,28 +27,36 @@ import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
 /**
- * Sets up each entity manager factory for JTA. Nothing flushes the entity managers of any other
- * factory, so their changes would be lost without an error.
+ * Makes the entity managers of each factory join the transactions that their own manager did not
+ * begin. Nothing else flushes them, so their changes would be lost without an error.
+ *
+ * <p>An application that names its own pools keeps its factories' local transactions. In any other,
+ * they are set up for JTA.
  */
 final class EntityFactories implements BeanPostProcessor, SmartInitializingSingleton {
   private final ListableBeanFactory beans;
+  private final boolean adoptsPools;
 
   /** The factories whose data sources are not Covenant's. */
   private final Map<String, LocalContainerEntityManagerFactoryBean> outside =
       new ConcurrentHashMap<>();
 
-  EntityFactories(ListableBeanFactory beans) {
+  EntityFactories(ListableBeanFactory beans, boolean adoptsPools) {
     this.beans = beans;
+    this.adoptsPools = adoptsPools;
   }
 
   @Override
   public Object postProcessBeforeInitialization(Object bean, String name) {
     if (bean instanceof LocalContainerEntityManagerFactoryBean factory
-        && OwnPools.takesPart(factory.getDataSource())
+        && Routes.reachesCovenant(factory.getDataSource())
         && ClassUtils.isPresent("org.hibernate.Session", null)) {
-      DataSource source = factory.getDataSource();
-      factory.setDataSource(null);
-      factory.setJtaDataSource(source);
+      if (!adoptsPools) {
+        DataSource source = factory.getDataSource();
+        factory.setDataSource(null);
+        factory.setJtaDataSource(source);
+      }
+      // Hibernate ignores both settings in a factory with local transactions.
       Map<String, Object> settings = factory.getJpaPropertyMap();
       settings.put(
           "hibernate.transaction.jta.platform",
@@ -59,9 +70,16 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
   @Override
   public Object postProcessAfterInitialization(Object bean, String name) {
     if (bean instanceof LocalContainerEntityManagerFactoryBean factory) {
-      if (!OwnPools.takesPart(factory.getDataSource())) {
+      if (!Routes.reachesCovenant(factory.getDataSource())) {
         outside.put(name, factory);
-      } else if (!isJta(factory.getPersistenceUnitInfo())) {
+      } else if (isJta(factory.getPersistenceUnitInfo())) {
+        return bean;
+      } else if (adoptsPools) {
+        factory.setJpaDialect(
+            JoinedEntities.joining(
+                Objects.requireNonNullElseGet(factory.getJpaDialect(), DefaultJpaDialect::new),
+                beans.getBean(CovenantTransactionManager.class)));
+      } else {
         throw new IllegalStateException(
             ("the changes to the entities of %s would never be written; give its persistence unit"
                     + " the transaction type JTA")
@@ -69,6 +87,12 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
       }
     }
     return bean;
+  }
+
+  static boolean isJta(Object factory) {
+    return factory instanceof EntityManagerFactoryInfo info
+        && info.getPersistenceUnitInfo() != null
+        && isJta(info.getPersistenceUnitInfo());
   }
 
   /** The method's return type differs between the versions of JPA. */

@@ -19,7 +19,10 @@ final class JmsListeners implements BeanPostProcessor {
 
   private final boolean adoptsPools;
 
-  JmsListeners(boolean adoptsPools) {
+  private final OwnManagers managers;
+
+  JmsListeners(boolean adoptsPools, OwnManagers managers) {
+    this.managers = managers;
     this.adoptsPools = adoptsPools;
   }
 
@@ -40,7 +43,8 @@ final class JmsListeners implements BeanPostProcessor {
     return bean;
   }
 
-  private static boolean hasJta(Object bean) {
-    return new DirectFieldAccessor(bean).getPropertyValue(MANAGER) instanceof JtaTransactionManager;
+  private boolean hasJta(Object bean) {
+    Object manager = new DirectFieldAccessor(bean).getPropertyValue(MANAGER);
+    return manager instanceof JtaTransactionManager || managers.isOurs(manager);
   }
 }

@@ -1,6 +1,9 @@
 package covenant.spring;
 
 import covenant.jta.CovenantTransactionManager;
+import java.lang.reflect.Modifier;
+import java.util.Collections;
+import java.util.IdentityHashMap;
 import java.util.Set;
 import javax.sql.DataSource;
 import org.springframework.beans.BeanWrapper;
@@ -12,8 +15,8 @@ import org.springframework.transaction.support.AbstractPlatformTransactionManage
 import org.springframework.transaction.support.ResourceTransactionManager;
 
 /**
- * Replaces the application's own transaction managers for Covenant's databases. Each of them would
- * commit one database and leave the statements for the others outside the transaction.
+ * Makes the application's own transaction managers for Covenant's databases share one transaction.
+ * Alone, each would commit one database, and leave the statements for the others outside.
  */
 final class OwnManagers implements BeanPostProcessor {
   private static final Set<String> REPLACEABLE =
@@ -23,9 +26,20 @@ final class OwnManagers implements BeanPostProcessor {
           "org.springframework.orm.jpa.JpaTransactionManager");
 
   private final ListableBeanFactory beans;
+  private final boolean adoptsPools;
+  private final Set<Object> standIns =
+      Collections.synchronizedSet(Collections.newSetFromMap(new IdentityHashMap<>()));
 
-  OwnManagers(ListableBeanFactory beans) {
+  OwnManagers(ListableBeanFactory beans, boolean adoptsPools) {
     this.beans = beans;
+    this.adoptsPools = adoptsPools;
+  }
+
+  /** Whether a manager begins Covenant's transactions. */
+  boolean isOurs(Object manager) {
+    return standIns.contains(manager)
+        || (manager instanceof JtaTransactionManager jta
+            && jta.getTransactionManager() instanceof CovenantTransactionManager);
   }
 
   @Override
@@ -37,19 +51,40 @@ final class OwnManagers implements BeanPostProcessor {
       // atomic.
       return own.getClass() == JtaTransactionManager.class ? like(own, ours) : own;
     }
-    if (!(bean instanceof ResourceTransactionManager) || !OwnPools.takesPart(dataSourceOf(bean))) {
+    DataSource source = bean instanceof ResourceTransactionManager ? dataSourceOf(bean) : null;
+    if (!Routes.reachesCovenant(source)) {
       return bean;
     }
-    if (!REPLACEABLE.contains(bean.getClass().getName())) {
+    Object resource = ((ResourceTransactionManager) bean).getResourceFactory();
+    boolean isDriven =
+        adoptsPools && !(SpringTransactions.HAS_JPA && EntityFactories.isJta(resource));
+    if (!(bean instanceof AbstractPlatformTransactionManager own)
+        || (isDriven
+            ? Modifier.isFinal(bean.getClass().getModifiers())
+            : !REPLACEABLE.contains(bean.getClass().getName()))) {
       throw new IllegalStateException(
-          ("with the transaction manager %s, the databases would commit separately; remove that"
-                  + " bean")
-              .formatted(name));
+          "with the transaction manager %s, the databases would commit separately; remove that bean%s"
+              .formatted(name, isDriven ? ", or let its class be extended" : ""));
     }
     SpringTransactions ours =
-        new SpringTransactions(beans.getBean(CovenantTransactionManager.class));
+        new SpringTransactions(
+            beans.getBean(CovenantTransactionManager.class),
+            new LocalManager(own, source, isDriven));
     ours.behaveLikeLocalManagers(beans);
-    return like((AbstractPlatformTransactionManager) bean, ours);
+    like(own, ours);
+    return isDriven ? standIn(own, ours) : ours;
+  }
+
+  private Object standIn(AbstractPlatformTransactionManager own, SpringTransactions ours) {
+    AbstractPlatformTransactionManager standIn = ours.local.standIn(ours);
+    standIn.setNestedTransactionAllowed(
+        own.isNestedTransactionAllowed() || ours.local.hasEntities());
+    // Spring would tell its listeners that an unknown outcome is a rollback.
+    standIn.setRollbackOnCommitFailure(false);
+    // Each method that fails must be heard of, because it may have sessions to close.
+    standIn.setGlobalRollbackOnParticipationFailure(true);
+    standIns.add(standIn);
+    return standIn;
   }
 
   /** Null if the manager has none. */

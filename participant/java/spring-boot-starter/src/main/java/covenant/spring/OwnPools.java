@@ -2,24 +2,24 @@ package covenant.spring;
 
 import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
-import java.sql.SQLException;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
-import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.support.AbstractBeanDefinition;
-import org.springframework.beans.factory.support.AutowireCandidateQualifier;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
 import org.springframework.beans.factory.support.BeanDefinitionRegistryPostProcessor;
+import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.core.Ordered;
 import org.springframework.core.env.Environment;
-import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 
 /**
@@ -30,10 +30,17 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
   private final ConfigurableListableBeanFactory beans;
   private final CovenantProperties properties;
   private final Wiring wiring;
+  private final Environment environment;
+  private final Set<DataSource> seen = ConcurrentHashMap.newKeySet();
+  private final Set<DataSource> outside = ConcurrentHashMap.newKeySet();
   private final Map<String, String> databaseByBean = new HashMap<>();
+
+  /** Null unless only covenant.primary makes a bean primary. */
+  private String madePrimary;
 
   OwnPools(ConfigurableListableBeanFactory beans, Environment environment) {
     this.beans = beans;
+    this.environment = environment;
     this.properties = Wiring.properties(environment);
     this.wiring = Wiring.of(environment);
   }
@@ -57,7 +64,7 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
         .beans()
         .forEach(
             (name, bean) -> {
-              StartUpChecks.checkNamed("covenant.beans." + name, bean, pools);
+              StartUpChecks.checkNamed("covenant.beans." + name, beanIn(bean), pools);
               name(bean, name);
             });
     String primary = properties.primary();
@@ -67,7 +74,8 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
     }
     if (databaseByBean.containsValue(primary)
         && pools.stream().noneMatch(bean -> beans.getBeanDefinition(bean).isPrimary())) {
-      beans.getBeanDefinition(beanOf(primary)).setPrimary(true);
+      madePrimary = beanIn(nameOf(primary));
+      beans.getBeanDefinition(madePrimary).setPrimary(true);
     }
   }
 
@@ -103,17 +111,21 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
 
   @Override
   public void postProcessBeanFactory(ConfigurableListableBeanFactory unused) {
-    databaseByBean.forEach(
-        (bean, database) -> {
-          if (beans.getBeanDefinition(bean) instanceof AbstractBeanDefinition definition
-              && !definition.hasQualifier(Qualifier.class.getName())) {
-            definition.addQualifier(new AutowireCandidateQualifier(Qualifier.class, database));
-          }
-        });
+    if (Wiring.adoptsPools(environment)) {
+      Qualifiers.add((DefaultListableBeanFactory) beans, databaseByBean, madePrimary);
+    }
   }
 
-  /** The bean of a database's data source. */
-  String beanOf(String database) {
+  /** The data source of a database. */
+  DataSource sourceOf(String database) {
+    String named = nameOf(database);
+    DataSource bean = beans.getBean(beanIn(named), DataSource.class);
+    return named.equals(beanIn(named))
+        ? bean
+        : RouterTargets.of(beanIn(named), Routes.routerIn(bean)).get(named);
+  }
+
+  private String nameOf(String database) {
     return databaseByBean.keySet().stream()
         .filter(bean -> databaseByBean.get(bean).equals(database))
         .findFirst()
@@ -122,53 +134,81 @@ final class OwnPools implements BeanDefinitionRegistryPostProcessor, BeanPostPro
                 new IllegalStateException("the database " + database + " has no DataSource bean"));
   }
 
-  @Override
-  public Object postProcessAfterInitialization(Object bean, String name) {
-    if (!(bean instanceof DataSource pool)
-        || !databaseByBean.containsKey(name)
-        || takesPart(pool)) {
-      return bean;
-    }
-    CovenantDataSource ours =
-        beans.getBean(Covenant.class).dataSource(databaseByBean.get(name), pool);
-    return Proxies.around(
-        pool,
-        call -> {
-          Object[] arguments = call.getArguments();
-          boolean isOurs =
-              switch (call.getMethod().getName()) {
-                case "getConnection", "createConnectionBuilder" -> true;
-                case "unwrap", "isWrapperFor" -> arguments[0] == CovenantDataSource.class;
-                default -> false;
-              };
-          return isOurs
-              ? AopUtils.invokeJoinpointUsingReflection(
-                  ours,
-                  CovenantDataSource.class.getMethod(
-                      call.getMethod().getName(), call.getMethod().getParameterTypes()),
-                  arguments)
-              : call.proceed();
-        });
+  /** The bean in a name, which may be BEAN/KEY. */
+  private String beanIn(String named) {
+    return beans.containsBeanDefinition(named) ? named : named.split("/", 2)[0];
   }
 
-  /** Whether all connections of a data source come from Covenant. */
-  static boolean takesPart(DataSource source) {
-    if (!AopUtils.isAopProxy(source)) {
-      if (source instanceof AbstractRoutingDataSource router) {
-        DataSource fallback = router.getResolvedDefaultDataSource();
-        return router.getResolvedDataSources().values().stream().allMatch(OwnPools::takesPart)
-            && (fallback == null
-                ? !router.getResolvedDataSources().isEmpty()
-                : takesPart(fallback));
-      }
-      if (source instanceof DelegatingDataSource wrapper) {
-        return takesPart(wrapper.getTargetDataSource());
+  /** Whether the application has allowed this pool of a router. */
+  boolean isOutside(DataSource pool) {
+    return outside.contains(pool);
+  }
+
+  @Override
+  public Object postProcessAfterInitialization(Object bean, String name) {
+    if (!(bean instanceof DataSource pool)) {
+      return bean;
+    }
+    seen.add(pool);
+    nameTargets(name, pool);
+    if (!databaseByBean.containsKey(name) || Routes.takesPart(pool)) {
+      return bean;
+    }
+    if (Routes.poolsOf(pool).size() > 1) {
+      throw new IllegalStateException(
+          "the bean %s of the database %s is a router, whose pools would share one connection; %s"
+              .formatted(
+                  name, databaseByBean.get(name), RouterTargets.cure(name, Routes.routerIn(pool))));
+    }
+    return wrap(databaseByBean.get(name), pool);
+  }
+
+  private void nameTargets(String bean, DataSource source) {
+    List<String> targets =
+        Stream.concat(databaseByBean.keySet().stream(), wiring.outside().stream())
+            .filter(named -> !named.equals(bean) && beanIn(named).equals(bean))
+            .toList();
+    for (String named : targets) {
+      AbstractRoutingDataSource router = Routes.routerIn(source);
+      Map<String, DataSource> byName = router == null ? Map.of() : RouterTargets.of(bean, router);
+      String database = databaseByBean.get(named);
+      StartUpChecks.checkNamed(
+          database == null ? "a name in covenant.outside" : "covenant.beans." + database,
+          named,
+          router == null ? List.of(bean) : byName.keySet());
+      DataSource pool = byName.get(named);
+      if (database == null) {
+        outside.addAll(Routes.poolsOf(pool));
+      } else if (Routes.isOurs(pool) || seen.contains(pool)) {
+        throw new IllegalStateException(
+            "covenant.beans.%s is '%s', which is a bean or is named already; name a pool once, by its own bean if it has one"
+                .formatted(database, named));
+      } else {
+        RouterTargets.replace(router, pool, (DataSource) wrap(database, pool));
       }
     }
-    try {
-      return source != null && source.isWrapperFor(CovenantDataSource.class);
-    } catch (SQLException | RuntimeException e) {
-      return false;
-    }
+  }
+
+  private Object wrap(String database, DataSource pool) {
+    CovenantDataSource ours = beans.getBean(Covenant.class).dataSource(database, pool);
+    return Proxies.around(
+        pool,
+        (Proxies.OfPool)
+            call -> {
+              Object[] arguments = call.getArguments();
+              boolean isOurs =
+                  switch (call.getMethod().getName()) {
+                    case "getConnection", "createConnectionBuilder" -> true;
+                    case "unwrap", "isWrapperFor" -> arguments[0] == CovenantDataSource.class;
+                    default -> false;
+                  };
+              return isOurs
+                  ? AopUtils.invokeJoinpointUsingReflection(
+                      ours,
+                      CovenantDataSource.class.getMethod(
+                          call.getMethod().getName(), call.getMethod().getParameterTypes()),
+                      arguments)
+                  : call.proceed();
+            });
   }
 }

@@ -31,14 +31,22 @@ final class Processors implements ImportBeanDefinitionRegistrar {
     Supplier<CovenantTransactionManager> transactions =
         SingletonSupplier.of(() -> beans.getBean(CovenantTransactionManager.class));
     define(registry, OwnPools.class, () -> new OwnPools(beans, environment));
-    define(registry, OwnManagers.class, () -> new OwnManagers(beans));
+    define(
+        registry, OwnManagers.class, () -> new OwnManagers(beans, Wiring.adoptsPools(environment)));
     define(
         registry, Senders.class, () -> new Senders(transactions, Wiring.of(environment).outside()));
     if (has(CovenantAutoConfiguration.JPA)) {
-      define(registry, EntityFactories.class, () -> new EntityFactories(beans));
+      define(
+          registry,
+          EntityFactories.class,
+          () -> new EntityFactories(beans, Wiring.adoptsPools(environment)));
     }
     if (has("jakarta.jms.Session") && has("org.springframework.jms.core.JmsTemplate")) {
-      define(registry, JmsListeners.class, () -> new JmsListeners(Wiring.adoptsPools(environment)));
+      define(
+          registry,
+          JmsListeners.class,
+          () ->
+              new JmsListeners(Wiring.adoptsPools(environment), beans.getBean(OwnManagers.class)));
     }
     if (has("org.springframework.web.servlet.DispatcherServlet")) {
       define(registry, FailedRequests.class, FailedRequests::new);

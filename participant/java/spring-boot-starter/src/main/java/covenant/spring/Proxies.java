@@ -3,6 +3,7 @@ package covenant.spring;
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
 import org.aopalliance.intercept.MethodInterceptor;
+import org.springframework.aop.framework.Advised;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.util.ClassUtils;
 
@@ -17,6 +18,14 @@ final class Proxies {
     proxy.setProxyTargetClass(Modifier.isPublic(modifiers) && !Modifier.isFinal(modifiers));
     proxy.addAdvice(interceptor);
     return proxy.getProxy();
+  }
+
+  /** Marks the advice of a pool that takes part in transactions. */
+  interface OfPool extends MethodInterceptor {}
+
+  static boolean isOurs(Object bean) {
+    return bean instanceof Advised proxy
+        && Arrays.stream(proxy.getAdvisors()).anyMatch(one -> one.getAdvice() instanceof OfPool);
   }
 
   /** It goes by name, because the application may not have that library. */

@@ -25,7 +25,7 @@ enum RawPools implements TransactionSynchronization {
 
   static void warnOfUsed() {
     for (Object key : TransactionSynchronizationManager.getResourceMap().keySet()) {
-      if (key instanceof DataSource pool && KNOWN.add(pool) && !OwnPools.takesPart(pool)) {
+      if (key instanceof DataSource pool && KNOWN.add(pool) && !Routes.takesPart(pool)) {
         String problem =
             "a transaction has used a %s that is not Covenant's, so those statements took effect"
                 + " outside it; use the data source that Covenant.dataSource returns, name the"

@@ -1,5 +1,6 @@
 package covenant.spring;
 
+import covenant.jta.CovenantTransactionManager;
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
 import java.util.List;
@@ -17,7 +18,7 @@ import org.springframework.transaction.support.TransactionSynchronizationUtils;
  * EntityManager is left that would keep a nested transaction from beginning.
  */
 final class RunScope implements TransactionSynchronization {
-  private final Runnable resumeOuter = Callbacks.suspend();
+  private final Runnable resumeOuter = Callbacks.suspendAll();
   private boolean isCompleting;
 
   /** The outermost {@code @Transactional} method that is running, or null. */
@@ -28,7 +29,7 @@ final class RunScope implements TransactionSynchronization {
   private RunScope() {}
 
   /** The result ends the scope with the transaction. */
-  static Synchronization begin() {
+  static Synchronization begin(CovenantTransactionManager transactions) {
     RunScope scope = new RunScope();
     TransactionSynchronizationManager.initSynchronization();
     TransactionSynchronizationManager.setActualTransactionActive(true);
@@ -45,6 +46,7 @@ final class RunScope implements TransactionSynchronization {
       @Override
       public void beforeCompletion() {
         TransactionSynchronizationUtils.triggerBeforeCommit(false);
+        SpringTransactions.joinExtendedSessions(transactions);
         scope.releaseSessions();
       }
 

@@ -7,6 +7,11 @@ import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
 /** Ends the callbacks that a child has added, which include its EntityManager, with its abort. */
 final class SpringChild implements NestingHook.Child {
+  static final String REFUSAL =
+      "an EntityManager is open, whose entities a nested transaction cannot undo; use entities"
+          + " only in @Transactional methods that end before the child or run inside it, under"
+          + " Covenant.run, and set spring.jpa.open-in-view=false";
+
   private static final String FACTORY = "jakarta.persistence.EntityManagerFactory";
 
   private final Callbacks callbacks = new Callbacks();
@@ -18,12 +23,10 @@ final class SpringChild implements NestingHook.Child {
    * writes the child's changes later. With one, it silently loses the parent's later changes.
    */
   static NestingHook.Child begin() {
+    Part.all().forEach(Part::makeRoomForChild);
     if (TransactionSynchronizationManager.getResourceMap().keySet().stream()
         .anyMatch(key -> Proxies.is(key, FACTORY))) {
-      throw new IllegalStateException(
-          "an EntityManager is open, whose entities a nested transaction cannot undo; use entities"
-              + " only in @Transactional methods that end before the child or run inside it, under"
-              + " Covenant.run, and set spring.jpa.open-in-view=false");
+      throw new IllegalStateException(REFUSAL);
     }
     return TransactionSynchronizationManager.isSynchronizationActive()
         ? new SpringChild()

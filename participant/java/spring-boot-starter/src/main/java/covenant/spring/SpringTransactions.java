@@ -3,7 +3,6 @@ package covenant.spring;
 import covenant.jta.AbortedException;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
-import covenant.jta.Effect;
 import covenant.jta.Nested;
 import covenant.jta.ThreadHook;
 import jakarta.transaction.NotSupportedException;
@@ -11,12 +10,13 @@ import jakarta.transaction.Synchronization;
 import jakarta.transaction.SystemException;
 import jakarta.transaction.UserTransaction;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.Objects;
-import java.util.Set;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.dao.DataAccessException;
 import org.springframework.dao.support.PersistenceExceptionTranslator;
 import org.springframework.jdbc.support.SQLExceptionSubclassTranslator;
+import org.springframework.transaction.NestedTransactionNotSupportedException;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.UnexpectedRollbackException;
@@ -26,13 +26,17 @@ import org.springframework.transaction.support.DefaultTransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 
-/** Spring's JTA adapter, with what JTA 2.0 lacks: isolation levels, read-only mode and nesting. */
+/**
+ * Spring's JTA adapter, with what JTA 2.0 lacks: isolation levels, read-only mode and nesting. For
+ * one of the application's own managers, it lets that one open and close the sessions.
+ */
 final class SpringTransactions extends JtaTransactionManager {
   private static final long serialVersionUID = 1;
 
-  private static final boolean HAS_JPA = ClassUtils.isPresent(CovenantAutoConfiguration.JPA, null);
-  private static final Set<String> REFUSED_COMMIT =
-      Set.of("CONFLICT", "DEADLOCK", "DATABASE_ERROR");
+  static final boolean HAS_JPA = ClassUtils.isPresent(CovenantAutoConfiguration.JPA, null);
+
+  /** Null unless this stands for one of the application's managers. */
+  final transient LocalManager local;
 
   private final transient CovenantTransactionManager transactions;
 
@@ -40,13 +44,19 @@ final class SpringTransactions extends JtaTransactionManager {
   private transient ListableBeanFactory translators;
 
   SpringTransactions(CovenantTransactionManager transactions) {
+    this(transactions, null);
+  }
+
+  SpringTransactions(CovenantTransactionManager transactions, LocalManager local) {
     super(transactions, transactions);
+    this.local = local;
     this.transactions = transactions;
     setTransactionSynchronizationRegistry(transactions);
     setAllowCustomIsolationLevels(true);
     setTransactionSynchronization(SYNCHRONIZATION_ON_ACTUAL_TRANSACTION);
     transactions.setNestingHook(SpringChild::begin);
-    transactions.setThreadHook(new Threads(this));
+    transactions.setThreadHook(
+        new Threads(local == null ? this : new SpringTransactions(transactions)));
   }
 
   /**
@@ -64,22 +74,34 @@ final class SpringTransactions extends JtaTransactionManager {
     }
   }
 
+  static void joinExtendedSessions(CovenantTransactionManager transactions) {
+    if (HAS_JPA) {
+      JoinedEntities.joinExtended(transactions);
+    }
+  }
+
+  private boolean isDriving() {
+    return local != null && local.isDriven();
+  }
+
   /** Keeps Spring's view of a thread right while Covenant changes that thread's transaction. */
   private record Threads(SpringTransactions spring) implements ThreadHook {
     @Override
     public Synchronization begin() {
-      return RunScope.begin();
+      return RunScope.begin(spring.transactions);
     }
 
     @Override
     public Runnable suspend() {
-      return RunScope.current() == null ? () -> {} : Callbacks.suspend();
+      return RunScope.current() == null && Part.all().findAny().isEmpty()
+          ? () -> {}
+          : Callbacks.suspendAll();
     }
 
     @Override
     public Runnable visit() {
       // An executor may run the block in a thread that has a transaction.
-      Runnable resume = Callbacks.suspend();
+      Runnable resume = Callbacks.suspendAll();
       TransactionStatus guest = spring.getTransaction(null);
       return () -> {
         try {
@@ -91,23 +113,17 @@ final class SpringTransactions extends JtaTransactionManager {
     }
   }
 
-  /** What Spring keeps for one {@code @Transactional} method. */
-  private static final class Method extends JtaTransactionObject {
-    /** Null unless the method is a nested transaction. */
-    private Nested child;
-
-    Method(UserTransaction transaction) {
-      super(transaction);
-    }
-  }
-
   @Override
   protected JtaTransactionObject doGetJtaTransaction(UserTransaction transaction) {
-    return new Method(transaction);
+    return isDriving() ? new Method.WithSavepoints(transaction, local) : new Method(transaction);
+  }
+
+  private static Method methodOf(DefaultTransactionStatus status) {
+    return (Method) status.getTransaction();
   }
 
   private static Nested childOf(DefaultTransactionStatus status) {
-    return status.hasTransaction() ? ((Method) status.getTransaction()).child : null;
+    return status.hasTransaction() ? methodOf(status).child : null;
   }
 
   @Override
@@ -115,13 +131,66 @@ final class SpringTransactions extends JtaTransactionManager {
     CovenantTransaction parent = transactions.getTransaction();
     if (parent == null
         || definition.getPropagationBehavior() != TransactionDefinition.PROPAGATION_NESTED) {
-      super.doBegin(method, definition);
+      beginRoot((Method) method, definition);
       return;
     }
-    if (definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT) {
+    if (!Part.all().allMatch(Part::allowsChild)) {
+      throw new NestedTransactionNotSupportedException(SpringChild.REFUSAL);
+    }
+    if (definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT
+        && !(isDriving() && Part.of(local, parent) != null)) {
       parent.setIsolation(definition.getIsolationLevel());
     }
     ((Method) method).child = parent.beginNested(withoutPackage(definition.getName()));
+  }
+
+  private void beginRoot(Method method, TransactionDefinition definition) {
+    super.doBegin(method, definition);
+    // A listener that runs after a commit still has the sessions of that transaction.
+    method.resumeOuter = Part.suspendAll();
+    if (local == null) {
+      return;
+    }
+    CovenantTransaction transaction = transactions.getTransaction();
+    method.part = new Part(local, definition, transaction, true);
+    try {
+      if (local.isDriven()) {
+        method.part.begin();
+      }
+    } catch (RuntimeException | Error e) {
+      transactions.rollback();
+      doCleanupAfterCompletion(method);
+      throw e;
+    }
+  }
+
+  @Override
+  protected void doCleanupAfterCompletion(Object object) {
+    super.doCleanupAfterCompletion(object);
+    Method method = (Method) object;
+    if (method.resumeOuter != null) {
+      try {
+        if (method.part != null) {
+          method.part.close();
+        }
+      } finally {
+        method.resumeOuter.run();
+      }
+    }
+  }
+
+  private record Suspended(Object transaction, Runnable resumeParts) {}
+
+  @Override
+  protected Object doSuspend(Object method) {
+    Runnable resumeParts = Part.suspendAll();
+    return new Suspended(super.doSuspend(method), resumeParts);
+  }
+
+  @Override
+  protected void doResume(Object method, Object suspended) {
+    ((Suspended) suspended).resumeParts.run();
+    super.doResume(method, ((Suspended) suspended).transaction);
   }
 
   /** The tree has room for only 64 bytes of a name, and those at its end say most. */
@@ -131,13 +200,39 @@ final class SpringTransactions extends JtaTransactionManager {
         : name.substring(name.lastIndexOf('.', name.lastIndexOf('.') - 1) + 1);
   }
 
+  /** A JDBC manager does not call beforeCommit in a transaction that is marked for rollback. */
+  @Override
+  protected boolean shouldCommitOnGlobalRollbackOnly() {
+    Part part = Part.all().findFirst().orElse(null);
+    return part == null
+        || !part.isRoot
+        || !part.isRollbackOnly()
+        || (Boolean) part.manager.step("shouldCommitOnGlobalRollbackOnly");
+  }
+
+  private RootEnd endOf(DefaultTransactionStatus status) {
+    return new RootEnd(
+        methodOf(status).part, () -> commitAll(status), () -> super.doRollback(status));
+  }
+
+  private void commitAll(DefaultTransactionStatus status) {
+    String failedGuest = Guest.failureIn(transactions);
+    try {
+      super.doCommit(status);
+    } catch (UnexpectedRollbackException e) {
+      throw Objects.requireNonNullElse(
+          translate(e),
+          failedGuest == null ? e : new UnexpectedRollbackException(failedGuest, e.getCause()));
+    }
+  }
+
   @Override
   protected void doCommit(DefaultTransactionStatus status) {
     if (childOf(status) == null) {
-      try {
-        super.doCommit(status);
-      } catch (UnexpectedRollbackException e) {
-        throw Objects.requireNonNullElse(translate(e), e);
+      if (isDriving()) {
+        endOf(status).commit();
+      } else {
+        commitAll(status);
       }
       if (status.isNewSynchronization()) {
         Callbacks.shieldCommit();
@@ -152,17 +247,13 @@ final class SpringTransactions extends JtaTransactionManager {
   }
 
   private DataAccessException translate(UnexpectedRollbackException error) {
-    if (translators == null
-        || error.getCause() == null
-        || !(error.getCause().getCause() instanceof AbortedException aborted)
-        || aborted.effect() != Effect.NOTHING) {
+    AbortedException aborted = RootEnd.abortIn(error);
+    if (translators == null || aborted == null) {
       return null;
     }
-    if (aborted.getCause() instanceof SQLException cause
-        && REFUSED_COMMIT.contains(aborted.code())) {
-      var withReason =
-          new SQLException(cause.getMessage(), cause.getSQLState(), cause.getErrorCode(), aborted);
-      return new SQLExceptionSubclassTranslator().translate("commit", null, withReason);
+    SQLException refusal = RootEnd.refusalIn(error);
+    if (refusal != null) {
+      return new SQLExceptionSubclassTranslator().translate("commit", null, refusal);
     }
     if (!(aborted.getCause() instanceof RuntimeException cause)) {
       return null;
@@ -177,7 +268,11 @@ final class SpringTransactions extends JtaTransactionManager {
         .orElse(null);
   }
 
-  private static void leaveRun(DefaultTransactionStatus status, boolean commits) {
+  private static void leave(DefaultTransactionStatus status, boolean commits) {
+    Guest guest = status.hasTransaction() ? methodOf(status).guest : null;
+    if (guest != null) {
+      guest.leave(commits && (guest.part().isRollbackOnly() || !status.isRollbackOnly()));
+    }
     if (RunScope.current() != null) {
       RunScope.current().leave(status, commits);
     }
@@ -185,17 +280,39 @@ final class SpringTransactions extends JtaTransactionManager {
 
   @Override
   protected void doSetRollbackOnly(DefaultTransactionStatus status) {
-    leaveRun(status, false);
-    super.doSetRollbackOnly(status);
+    leave(status, false);
+    Method method = methodOf(status);
+    if (method.guest != null
+        || !(isGlobalRollbackOnParticipationFailure() || status.isLocalRollbackOnly())) {
+      return;
+    }
+    // The manager's own mark ends at a rollback to a savepoint. In a child, only that is marked.
+    if (method.part != null
+        && method.part.isBound()
+        && method.part.transaction == transactions.getTransaction()) {
+      method.part.end("doSetRollbackOnly");
+    } else {
+      super.doSetRollbackOnly(status);
+    }
   }
 
   @Override
   protected void doRollback(DefaultTransactionStatus status) {
-    leaveRun(status, false);
-    if (childOf(status) == null) {
-      super.doRollback(status);
-    } else {
+    leave(status, false);
+    if (childOf(status) != null) {
       childOf(status).close();
+    } else if (isDriving()) {
+      endOf(status).rollBack();
+    } else {
+      super.doRollback(status);
+    }
+  }
+
+  /** The application's manager enforces the timeout in its own way. */
+  @Override
+  protected void applyTimeout(JtaTransactionObject object, int timeout) throws SystemException {
+    if (!isDriving()) {
+      super.applyTimeout(object, timeout);
     }
   }
 
@@ -206,7 +323,7 @@ final class SpringTransactions extends JtaTransactionManager {
       super.doJtaBegin(object, definition);
     } finally {
       // Spring resets it only at the end, so REQUIRES_NEW would inherit this transaction's timeout.
-      if (determineTimeout(definition) > 0) {
+      if (determineTimeout(definition) > 0 && !isDriving()) {
         transactions.setTransactionTimeout(0);
       }
     }
@@ -214,8 +331,11 @@ final class SpringTransactions extends JtaTransactionManager {
     if (definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT) {
       transaction.setIsolation(definition.getIsolationLevel());
     }
-    if (definition.isReadOnly()) {
+    if (definition.isReadOnly() && !isDriving()) {
       transaction.setReadOnly();
+    }
+    if (determineTimeout(definition) > 0 && isDriving()) {
+      transaction.setGlobalTimeout(Duration.ofSeconds(determineTimeout(definition)));
     }
   }
 
@@ -230,12 +350,45 @@ final class SpringTransactions extends JtaTransactionManager {
       transactions.getTransaction().setIsolation(definition.getIsolationLevel());
     }
     super.prepareSynchronization(status, definition);
+    if (!status.hasTransaction()) {
+      return;
+    }
+    Method method = methodOf(status);
+    if (local != null && method.part == null) {
+      join(status, definition, isOutermostInRun || status.isNewSynchronization());
+    }
+    if (method.guest != null && method.guest.hasOwnSessions()) {
+      return;
+    }
     // Without that setting, Spring would not tell this class that the method has failed.
     if (isOutermostInRun && isGlobalRollbackOnParticipationFailure()) {
       run.enter(status, definition);
-    } else if (status.hasTransaction() && status.isNewSynchronization()) {
+    } else if (status.isNewSynchronization()) {
       TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
-      joinOpenSessions();
+      if (!isDriving()) {
+        joinOpenSessions();
+      }
+    }
+  }
+
+  private void join(
+      DefaultTransactionStatus status, TransactionDefinition definition, boolean isOutermost) {
+    Method method = methodOf(status);
+    method.part = Part.of(local, transactions.getTransaction());
+    if (method.part != null || !(isDriving() || isGlobalRollbackOnParticipationFailure())) {
+      return;
+    }
+    try {
+      method.guest = new Guest(transactions, local, definition, isOutermost);
+      method.part = method.guest.part();
+    } catch (RuntimeException | Error e) {
+      if (status.isNewSynchronization()) {
+        TransactionSynchronizationManager.clear();
+      }
+      if (method.child != null) {
+        method.child.close();
+      }
+      throw e;
     }
   }
 
@@ -250,7 +403,10 @@ final class SpringTransactions extends JtaTransactionManager {
    */
   @Override
   protected void prepareForCommit(DefaultTransactionStatus status) {
-    leaveRun(status, true);
+    if (status.isNewSynchronization()) {
+      joinExtendedSessions(transactions);
+    }
+    leave(status, true);
     boolean isOutermostChild = childOf(status) != null && status.isNewSynchronization();
     if (!isOutermostGuest(status) && !isOutermostChild) {
       return;

@@ -4,12 +4,13 @@ import covenant.jta.Covenant;
 import covenant.jta.CovenantDataSource;
 import java.util.Collection;
 import java.util.List;
+import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.context.ApplicationContext;
-import org.springframework.transaction.jta.JtaTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
 
 /** Stops an application in which {@code @Transactional} would look atomic, and would not be. */
 final class StartUpChecks implements SmartInitializingSingleton {
@@ -35,32 +36,48 @@ final class StartUpChecks implements SmartInitializingSingleton {
     }
     List<String> names = ours.stream().map(CovenantDataSource::name).toList();
     checkNamed("covenant.keys-in", context.getBean(CovenantProperties.class).keysIn(), names);
-    if (context.getBeansOfType(JtaTransactionManager.class).values().stream()
-        .noneMatch(spring -> spring.getTransactionManager() == covenant.transactionManager())) {
+    if (context.getBeansOfType(PlatformTransactionManager.class).values().stream()
+        .noneMatch(context.getBean(OwnManagers.class)::isOurs)) {
       throw new IllegalStateException(
           "another transaction manager has replaced Covenant's, so the databases would commit"
               + " separately; remove that bean or its starter");
     }
+    OwnPools named = context.getBean(OwnPools.class);
     dataSources.forEach(
         (name, bean) -> {
-          if (context.getBean(Wiring.class).outside().contains(name)) {
-            RawPools.ignore(bean);
-          } else if (!OwnPools.takesPart(bean)
-              && !ScopedProxyUtils.isScopedTarget(name)
-              && ours.stream().noneMatch(source -> bean == source.pool())) {
-            reportOutside(name);
-            RawPools.ignore(bean);
+          // The beans behind a router or a proxy get a check of their own.
+          boolean isAllowed =
+              context.getBean(Wiring.class).outside().contains(name)
+                  || ScopedProxyUtils.isScopedTarget(name)
+                  || ours.stream().anyMatch(source -> bean == source.pool())
+                  || leadsOnlyTo(
+                      bean,
+                      pool ->
+                          Routes.isOurs(pool)
+                              || named.isOutside(pool)
+                              || (pool != bean && dataSources.containsValue(pool)));
+          if (!isAllowed) {
+            reportOutside(name, bean);
           }
+          RawPools.ignore(bean);
         });
     covenant.connectInBackground();
   }
 
-  private void reportOutside(String bean) {
+  private static boolean leadsOnlyTo(DataSource source, Predicate<DataSource> isAllowed) {
+    List<DataSource> pools = Routes.poolsOf(source);
+    return !pools.isEmpty() && pools.stream().allMatch(isAllowed);
+  }
+
+  private void reportOutside(String name, DataSource bean) {
+    String cure =
+        Routes.isRouter(bean)
+            ? RouterTargets.cure(name, Routes.routerIn(bean))
+            : "name it with covenant.beans.NAME=%s, or allow that with covenant.outside=%1$s"
+                .formatted(name);
     String problem =
-        ("the statements of the data source %s would take effect at once, even inside a"
-                + " transaction; name it with covenant.beans.NAME=%1$s, or allow that with"
-                + " covenant.outside=%1$s")
-            .formatted(bean);
+        "the statements of the data source %s would take effect at once, even inside a transaction; %s"
+            .formatted(name, cure);
     if (Wiring.adoptsPools(context.getEnvironment())) {
       throw new IllegalStateException(problem);
     }

@@ -10,7 +10,8 @@ import org.springframework.core.env.Environment;
 /**
  * The properties that say which of the application's own beans take part in transactions.
  *
- * @param beans The names of existing DataSource beans, each under the name of its agent.
+ * @param beans The names of existing DataSource beans, each under the name of its agent. A pool
+ *     that exists only inside a router is named as BEAN/KEY.
  * @param outside What may take effect at once, even inside a transaction: the names of DataSource
  *     beans, and 'jms', 'kafka' or 'rabbit'.
  */

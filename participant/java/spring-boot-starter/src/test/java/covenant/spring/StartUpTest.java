@@ -168,7 +168,7 @@ class StartUpTest {
     two.withPropertyValues("covenant.outside=second")
         .run(
             context ->
-                assertThat(OwnPools.takesPart(context.getBean("second", DataSource.class)))
+                assertThat(Routes.takesPart(context.getBean("second", DataSource.class)))
                     .isFalse());
     two.withPropertyValues("covenant.beans.stock=second")
         .run(

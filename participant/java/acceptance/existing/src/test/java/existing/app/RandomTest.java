@@ -4,7 +4,6 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import existing.app.Ways.Way;
-import jakarta.persistence.EntityManagerFactory;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -12,7 +11,9 @@ import java.util.List;
 import java.util.Random;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
+import org.hibernate.Session;
 import org.junit.jupiter.api.Test;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -95,9 +96,16 @@ class RandomTest extends OnTwoDatabases {
   }
 
   private void child(int depth) {
-    // A child is refused while an EntityManager is open.
-    if (TransactionSynchronizationManager.getResourceMap().keySet().stream()
-        .anyMatch(EntityManagerFactory.class::isInstance)) {
+    // A child is refused while an EntityManager is in use.
+    if (TransactionSynchronizationManager.getResourceMap().values().stream()
+        .anyMatch(
+            held ->
+                held instanceof EntityManagerHolder open
+                    && open.getEntityManager()
+                            .unwrap(Session.class)
+                            .getStatistics()
+                            .getEntityCount()
+                        > 0)) {
       return;
     }
     int before = expected.size();

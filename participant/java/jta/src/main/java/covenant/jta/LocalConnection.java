@@ -1,0 +1,324 @@
+package covenant.jta;
+
+import covenant.jta.ConnectionHook.Owner;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Method;
+import java.lang.reflect.Proxy;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.LinkedHashMap;
+import java.util.Map;
+import java.util.Set;
+
+/**
+ * A connection of an application that was written for JDBC's local transactions. It finds out whose
+ * transaction the calls of setAutoCommit, commit and rollback mean, and leaves the rest to a {@link
+ * Guard}. Inside a transaction it takes a session only when it knows which one it needs.
+ */
+final class LocalConnection implements InvocationHandler {
+  private static final Set<String> WORK =
+      Set.of("createStatement", "prepareStatement", "prepareCall", "setSavepoint");
+
+  /** What a manager sets for the time of its transaction. */
+  private static final Set<String> MODES =
+      Set.of("setAutoCommit", "setReadOnly", "setTransactionIsolation");
+
+  private record Setting(Method method, Object[] arguments) {}
+
+  private final CovenantDataSource source;
+  private final ConnectionHook hook;
+  private final Connection proxy =
+      (Connection)
+          Proxy.newProxyInstance(
+              Guard.class.getClassLoader(), new Class<?>[] {Connection.class}, this);
+
+  /** They are repeated on each session that this connection takes. */
+  private final Map<String, Setting> settings = new LinkedHashMap<>();
+
+  private Owner owner = Owner.APPLICATION;
+
+  /** Both are null while there is no session. */
+  private volatile Handle handle;
+
+  private volatile Connection guarded;
+  private volatile boolean isClosed;
+
+  /** The transaction in which it last made a statement. */
+  private CovenantTransaction workedFor;
+
+  /** The transaction in which somebody set auto-commit before any statement. */
+  private CovenantTransaction begunIn;
+
+  private LocalConnection(CovenantDataSource source, ConnectionHook hook) {
+    this.source = source;
+    this.hook = hook;
+  }
+
+  static Connection open(CovenantDataSource source, ConnectionHook hook) throws SQLException {
+    LocalConnection connection = new LocalConnection(source, hook);
+    if (source.transactions.getTransaction() == null || hook.beginning() == Owner.ROOT) {
+      connection.take(source.own());
+    }
+    return connection.proxy;
+  }
+
+  @Override
+  public Object invoke(Object self, Method method, Object[] arguments) throws Throwable {
+    String name = method.getName();
+    if (method.getDeclaringClass() == Object.class) {
+      return switch (name) {
+        case "equals" -> self == arguments[0];
+        case "hashCode" -> System.identityHashCode(self);
+        default -> "a connection to " + source.name();
+      };
+    }
+    try {
+      return switch (name) {
+        case "close" -> close();
+        case "isClosed" -> isClosed || (hasOwnSession() && guarded.isClosed());
+        case "abort" -> guarded == null ? close() : Guard.forward(guarded, method, arguments);
+        default -> isClosed ? afterClose(name) : dispatch(method, arguments);
+      };
+    } catch (AbortedException e) {
+      throw e.forJdbc();
+    }
+  }
+
+  private Object afterClose(String name) throws SQLException {
+    if (name.equals("isValid")) {
+      return false;
+    }
+    throw new SQLException("the connection to " + source.name() + " is closed", "08003");
+  }
+
+  private Object dispatch(Method method, Object[] arguments) throws Throwable {
+    String name = method.getName();
+    CovenantTransaction current = source.transactions.getTransaction();
+    Owner beginning = current == null ? Owner.APPLICATION : hook.beginning();
+    belongTo(beginning);
+    if (owner != Owner.APPLICATION && handle != null && handle.isLeftOver()) {
+      // A mapper keeps its connection after the commit, to load more.
+      drop();
+    }
+    if (name.equals("unwrap") || name.equals("isWrapperFor")) {
+      Class<?> type = (Class<?>) arguments[0];
+      if (type.isInstance(proxy) || type == LocalConnection.class) {
+        return name.equals("isWrapperFor") ? Boolean.TRUE : type.isInstance(proxy) ? proxy : this;
+      }
+      if (type == ConnectionHook.class) {
+        return Boolean.FALSE;
+      }
+    }
+    if (name.equals("commit") || (name.equals("rollback") && arguments == null)) {
+      if (!isApart() && hook.end(this::isBehind, name.equals("commit"))) {
+        belongTo(owner == Owner.APPLICATION ? Owner.GUEST : owner);
+        return null;
+      }
+      if (current == null && owner == Owner.GUEST && (handle == null || handle.isIdle())) {
+        // The transaction has ended this guest's work already.
+        return null;
+      }
+    }
+    if (beginning == Owner.ROOT && (handle == null || hasOwnSession() && handle.tie == null)) {
+      return setUp(current, method, arguments);
+    }
+    if (name.startsWith("set") && !WORK.contains(name)) {
+      return set(current, method, arguments);
+    }
+    return use(current, method, arguments);
+  }
+
+  /** The root's session is set up as without a transaction, and joins once auto-commit is off. */
+  private Object setUp(CovenantTransaction current, Method method, Object[] arguments)
+      throws Throwable {
+    if (handle == null) {
+      take(source.own());
+    }
+    String name = method.getName();
+    handle.isApart = true;
+    try {
+      if (WORK.contains(name) && !handle.own.getAutoCommit()) {
+        handle.lead(current);
+      }
+      Object result = Guard.forward(guarded, method, arguments);
+      if (name.endsWith("AutoCommit") && !handle.own.getAutoCommit()) {
+        handle.lead(current);
+      }
+      return result;
+    } finally {
+      handle.isApart = false;
+    }
+  }
+
+  private Object set(CovenantTransaction current, Method method, Object[] arguments)
+      throws Throwable {
+    String name = method.getName();
+    boolean isInTransaction = current != null && !isApart();
+    boolean sends = guarded != null;
+    if (isInTransaction && name.equals("setAutoCommit") && !current.equals(workedFor)) {
+      begunIn = current;
+      sends = false;
+    }
+    if (isInTransaction && owner == Owner.GUEST && MODES.contains(name)) {
+      // The branch outlives this guest, and the next one may write.
+      boolean begins = hook.beginning() == Owner.GUEST;
+      sends &= name.equals("setTransactionIsolation") && begins;
+    }
+    if (sends) {
+      Guard.forward(guarded, method, arguments);
+    }
+    String key = arguments.length == 2 && arguments[0] instanceof String one ? name + one : name;
+    settings.put(key, new Setting(method, arguments));
+    return null;
+  }
+
+  private Object use(CovenantTransaction current, Method method, Object[] arguments)
+      throws Throwable {
+    String name = method.getName();
+    if (guarded == null && name.endsWith("Warnings")) {
+      return null;
+    }
+    if (current != null && !isApart()) {
+      if (name.equals("getAutoCommit") && !current.equals(workedFor)) {
+        return getAutoCommit(current);
+      }
+      boolean isSetUp =
+          current.equals(begunIn) || (guarded == null && settings.containsKey("setReadOnly"));
+      if (owner == Owner.APPLICATION && isSetUp && !name.endsWith("Warnings")) {
+        findOwner(current);
+      }
+      workedFor = WORK.contains(name) ? current : workedFor;
+    }
+    if (guarded == null) {
+      take(current == null ? source.own() : source.within(current));
+    }
+    boolean asksSession = owner == Owner.ROOT && hasOwnSession() && name.equals("isReadOnly");
+    return Guard.forward(asksSession ? handle.own : guarded, method, arguments);
+  }
+
+  /**
+   * Code that wants a transaction of its own turns auto-commit off only if it is on. So a new
+   * connection says that it is, unless the framework has handed it out.
+   */
+  private boolean getAutoCommit(CovenantTransaction current) throws SQLException {
+    if (current.equals(begunIn)) {
+      return (Boolean) settings.get("setAutoCommit").arguments[0];
+    }
+    if (hook.beginning() != Owner.GUEST
+        && (owner != Owner.APPLICATION || hook.isBound(this::isBehind))) {
+      return false;
+    }
+    return !hasOwnSession() || (handle.tie == null && handle.own.getAutoCommit());
+  }
+
+  /**
+   * A lazy proxy passes a manager's settings on only now, so they need not be the application's.
+   */
+  private void findOwner(CovenantTransaction current) throws Throwable {
+    boolean hasBegun = current.equals(begunIn);
+    begunIn = null;
+    belongTo(hook.ownerOf(this::isBehind));
+    if (owner == Owner.APPLICATION && hasBegun && !(hasOwnSession() && handle.tie != null)) {
+      if (hasOwnSession()) {
+        handle.isApart = true;
+        repeat(settings.get("setAutoCommit"));
+      } else {
+        drop();
+        takeApart();
+      }
+    } else if (owner == Owner.ROOT && handle == null && !current.core.has(source)) {
+      takeApart();
+      handle.lead(current);
+    }
+  }
+
+  private void takeApart() throws SQLException {
+    Handle own = source.own();
+    own.isApart = true;
+    take(own);
+  }
+
+  private void take(Handle session) throws SQLException {
+    handle = session;
+    guarded = Guard.connection(session, proxy);
+    session.isFrameworks = owner != Owner.APPLICATION;
+    try {
+      for (Setting setting : settings.values()) {
+        String name = setting.method.getName();
+        boolean isHint = name.equals("setReadOnly") && owner != Owner.APPLICATION;
+        if (session.own != null || !(isHint || name.equals("setAutoCommit"))) {
+          repeat(setting);
+        }
+      }
+    } catch (SQLException | RuntimeException e) {
+      drop();
+      throw e;
+    }
+  }
+
+  private void repeat(Setting setting) throws SQLException {
+    try {
+      Guard.forward(guarded, setting.method, setting.arguments);
+    } catch (SQLException | RuntimeException | Error e) {
+      throw e;
+    } catch (Throwable e) {
+      throw new SQLException(e);
+    }
+  }
+
+  private void drop() throws SQLException {
+    Connection old = guarded;
+    guarded = null;
+    handle = null;
+    if (old != null) {
+      old.close();
+    }
+  }
+
+  private Object close() throws SQLException {
+    CovenantTransaction current = source.transactions.getTransaction();
+    boolean losesWork = !isClosed && current != null && isApart() && handle.hasUncommittedWork();
+    isClosed = true;
+    if (guarded != null) {
+      guarded.close();
+    }
+    if (losesWork) {
+      String why =
+          "the application began a transaction of its own on a connection to %s, and closed that"
+              + " without a commit or a rollback; call one of them, or do not set auto-commit";
+      throw current.core.state.fail("CANNOT_JOIN", why.formatted(source.name()));
+    }
+    return null;
+  }
+
+  private void belongTo(Owner next) {
+    if (next == Owner.APPLICATION) {
+      return;
+    }
+    owner = next;
+    if (handle != null) {
+      handle.isApart = false;
+      handle.isFrameworks = true;
+    }
+  }
+
+  private boolean hasOwnSession() {
+    return handle != null && handle.own != null;
+  }
+
+  private boolean isApart() {
+    return handle != null && handle.isApart;
+  }
+
+  /** Whether a connection of the framework is this one, behind whatever proxies. */
+  private boolean isBehind(Connection outer) {
+    try {
+      return outer == proxy
+          || (outer.isWrapperFor(LocalConnection.class)
+              && outer.unwrap(LocalConnection.class) == this);
+    } catch (SQLException e) {
+      // It is closed or cannot connect, and so it is another one.
+      return false;
+    }
+  }
+}

@@ -1,0 +1,234 @@
+package covenant.spring;
+
+import covenant.jta.ConnectionHook.Owner;
+import covenant.jta.CovenantTransaction;
+import covenant.jta.CovenantTransactionManager;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.transaction.CannotCreateTransactionException;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.UnexpectedRollbackException;
+import org.springframework.transaction.support.ResourceHolderSupport;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
+
+/**
+ * A method of one manager in a transaction that another has begun. Without Covenant it would have a
+ * transaction of its own, so it has its own sessions, routing and modes. Only its commit waits.
+ */
+final class Guest {
+  private final CovenantTransactionManager transactions;
+  private final Part part;
+  private final boolean wasReadOnly =
+      TransactionSynchronizationManager.isCurrentTransactionReadOnly();
+
+  /** Null if the method uses sessions that are on the thread already. */
+  private Runnable resumeOuter;
+
+  private Runnable restoreFlushMode = () -> {};
+  private boolean hasLeft;
+
+  /**
+   * @param isOutermost no other method is running in the transaction, so its modes are set
+   */
+  Guest(
+      CovenantTransactionManager transactions,
+      LocalManager manager,
+      TransactionDefinition definition,
+      boolean isOutermost) {
+    this.transactions = transactions;
+    boolean shares = (isOutermost && !manager.isDriven()) || shares(manager);
+    if (!shares) {
+      // The method must see what its caller has changed.
+      flushJoined(wasReadOnly);
+      resumeOuter = Callbacks.suspend();
+    }
+    part = new Part(manager, definition, transactions.getTransaction(), false);
+    try {
+      if (!shares) {
+        beginOwn(manager, definition);
+      } else if (!isOutermost || manager.isDriven()) {
+        share(manager, definition);
+      }
+    } catch (RuntimeException | Error e) {
+      close(List.of());
+      throw e;
+    }
+  }
+
+  /** A router must choose again, unless open-in-view has a session for it. */
+  private static boolean shares(LocalManager manager) {
+    if (Part.all().anyMatch(one -> one.local != null && one.manager.source() == manager.source())) {
+      return true;
+    }
+    boolean routes = Routes.isRouter(manager.source());
+    if (manager.hasEntities()
+        && TransactionSynchronizationManager.getResource(manager.resource())
+            instanceof ResourceHolderSupport open) {
+      return !routes || !open.isSynchronizedWithTransaction();
+    }
+    return !manager.isDriven() && !routes;
+  }
+
+  Part part() {
+    return part;
+  }
+
+  boolean hasOwnSessions() {
+    return resumeOuter != null;
+  }
+
+  private void beginOwn(LocalManager manager, TransactionDefinition definition) {
+    if (manager.isDriven()) {
+      part.begin();
+    }
+    int level = definition.getIsolationLevel();
+    TransactionSynchronizationManager.initSynchronization();
+    TransactionSynchronizationManager.setActualTransactionActive(true);
+    TransactionSynchronizationManager.setCurrentTransactionName(definition.getName());
+    TransactionSynchronizationManager.setCurrentTransactionReadOnly(definition.isReadOnly());
+    TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(
+        level == TransactionDefinition.ISOLATION_DEFAULT ? null : level);
+    TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
+    if (!manager.isDriven()) {
+      setIsolation(manager, level);
+    }
+  }
+
+  private void share(LocalManager manager, TransactionDefinition definition) {
+    setIsolation(manager, definition.getIsolationLevel());
+    if (!definition.isReadOnly()) {
+      if (manager.hasEntities()) {
+        restoreFlushMode = JoinedEntities.allowWrites(manager.resource(), wasReadOnly);
+      }
+      TransactionSynchronizationManager.setCurrentTransactionReadOnly(false);
+    }
+  }
+
+  private static void setIsolation(LocalManager manager, int level) {
+    if (level != TransactionDefinition.ISOLATION_DEFAULT) {
+      LocalCalls.begin(Owner.GUEST, () -> setIsolationOfBranch(manager, level));
+    }
+  }
+
+  private static void setIsolationOfBranch(LocalManager manager, int level) {
+    Connection bound = DataSourceUtils.getConnection(manager.source());
+    try {
+      Connection connection = DataSourceUtils.getTargetConnection(bound);
+      if (connection.getTransactionIsolation() != level) {
+        connection.setTransactionIsolation(level);
+      }
+    } catch (SQLException e) {
+      throw new CannotCreateTransactionException("the method cannot have its isolation level", e);
+    } finally {
+      DataSourceUtils.releaseConnection(bound, manager.source());
+    }
+  }
+
+  private static void flushJoined(boolean isReadOnly) {
+    if (!isReadOnly && TransactionSynchronizationManager.isSynchronizationActive()) {
+      TransactionSynchronizationUtils.triggerFlush();
+    }
+  }
+
+  /** Ends the method. Only the first call counts. */
+  void leave(boolean commits) {
+    if (hasLeft) {
+      return;
+    }
+    hasLeft = true;
+    List<TransactionSynchronization> last = new ArrayList<>();
+    boolean hasSucceeded = false;
+    try {
+      if (commits) {
+        finish(last);
+        hasSucceeded = true;
+      }
+    } finally {
+      try {
+        if (!hasSucceeded) {
+          fail();
+        }
+      } finally {
+        close(last);
+      }
+    }
+  }
+
+  private void finish(List<TransactionSynchronization> last) {
+    boolean isReadOnly = part.definition.isReadOnly();
+    if (hasOwnSessions()) {
+      TransactionSynchronizationUtils.triggerBeforeCommit(isReadOnly);
+      SpringTransactions.joinExtendedSessions(transactions);
+    }
+    if (part.isRollbackOnly()) {
+      throw new UnexpectedRollbackException("the method was marked for rollback");
+    }
+    flushJoined(isReadOnly);
+    if (part.local == null) {
+      return;
+    }
+    if (!isReadOnly) {
+      part.flush();
+    }
+    if (part.isBound() && part.manager.hasEntities()) {
+      // Spring's own root gives each method entities that are detached after it.
+      boolean detaches = Part.all().anyMatch(one -> one.isRoot);
+      JoinedEntities.keepOpen(transactions, part.manager.resource(), detaches).ifPresent(last::add);
+    }
+    if (last.isEmpty()) {
+      LocalCalls.endGuest(() -> part.end("doCommit"));
+    }
+  }
+
+  /** No database can undo the method's statements alone. A read-only one has nothing to undo. */
+  private void fail() {
+    if (!part.definition.isReadOnly() || !part.manager.isDriven()) {
+      part.transaction.setRollbackOnly();
+      if (transactions.getResource(Guest.class) == null && part.definition.getName() != null) {
+        transactions.putResource(Guest.class, part.definition.getName());
+      }
+    }
+    if (part.local != null) {
+      LocalCalls.endGuest(() -> part.end("doRollback"));
+    }
+  }
+
+  /** Why the thread's transaction cannot commit, if a guest has failed. Else null. */
+  static String failureIn(CovenantTransactionManager transactions) {
+    CovenantTransaction transaction = transactions.getTransaction();
+    Object method = transaction == null ? null : transactions.getResource(Guest.class);
+    return method == null
+        ? null
+        : ("%s has failed, and the databases commit together, so all were rolled back; to go on"
+                + " after its failure, give that method the propagation REQUIRES_NEW")
+            .formatted(method);
+  }
+
+  private void close(List<TransactionSynchronization> last) {
+    if (!hasOwnSessions()) {
+      TransactionSynchronizationManager.setCurrentTransactionReadOnly(wasReadOnly);
+      restoreFlushMode.run();
+      part.close();
+      return;
+    }
+    List<TransactionSynchronization> waiting = new ArrayList<>();
+    try {
+      if (TransactionSynchronizationManager.isSynchronizationActive()) {
+        TransactionSynchronizationUtils.triggerBeforeCompletion();
+        waiting.addAll(TransactionSynchronizationManager.getSynchronizations());
+      }
+      TransactionSynchronizationManager.clear();
+      part.close();
+    } finally {
+      resumeOuter.run();
+      waiting.remove(RawPools.WATCH);
+      waiting.addAll(last);
+      Callbacks.awaitOutcome(transactions, waiting);
+    }
+  }
+}

@@ -1,0 +1,83 @@
+package covenant.spring;
+
+import covenant.jta.ConnectionHook;
+import covenant.jta.CovenantTransactionManager;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.List;
+import java.util.function.Predicate;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/** Tells the connections which calls come from Spring's managers, and not from the application. */
+record LocalCalls(CovenantTransactionManager transactions) implements ConnectionHook {
+  /** What a commit or a rollback means while a manager ends its transaction. */
+  interface Ending {
+    boolean end(Predicate<Connection> isIt, boolean commits) throws SQLException;
+  }
+
+  private static final ThreadLocal<Owner> BEGINNING = new ThreadLocal<>();
+  private static final ThreadLocal<Ending> ENDING = new ThreadLocal<>();
+
+  static void begin(Owner owner, Runnable step) {
+    with(BEGINNING, owner, step);
+  }
+
+  static void end(Ending ending, Runnable step) {
+    with(ENDING, ending, step);
+  }
+
+  /** A guest's commit or rollback only ends its sessions. The root ends the branches. */
+  static void endGuest(Runnable step) {
+    end((isIt, commits) -> true, step);
+  }
+
+  private static <T> void with(ThreadLocal<T> place, T value, Runnable step) {
+    T before = place.get();
+    place.set(value);
+    try {
+      step.run();
+    } finally {
+      place.set(before);
+    }
+  }
+
+  @Override
+  public Owner beginning() {
+    Owner owner = BEGINNING.get();
+    return owner == null ? Owner.APPLICATION : owner;
+  }
+
+  @Override
+  public boolean isBound(Predicate<Connection> isIt) {
+    return List.copyOf(TransactionSynchronizationManager.getResourceMap().values()).stream()
+        .filter(held -> Part.all().noneMatch(part -> part.holder == held))
+        .anyMatch(held -> holds(held, isIt));
+  }
+
+  @Override
+  public Owner ownerOf(Predicate<Connection> isIt) {
+    if (SpringTransactions.HAS_JPA) {
+      JoinedEntities.joinExtended(transactions);
+    }
+    return isBound(isIt)
+        ? Owner.GUEST
+        : Part.all()
+            .filter(part -> holds(part.holder, isIt))
+            .map(part -> part.isRoot ? Owner.ROOT : Owner.GUEST)
+            .findFirst()
+            .orElse(Owner.APPLICATION);
+  }
+
+  static boolean holds(Object held, Predicate<Connection> isIt) {
+    return held instanceof ConnectionHolder holder
+        && holder.getConnectionHandle() != null
+        && isIt.test(holder.getConnection());
+  }
+
+  @Override
+  public boolean end(Predicate<Connection> isIt, boolean commits) throws SQLException {
+    Ending ending = ENDING.get();
+    return ending != null && ending.end(isIt, commits);
+  }
+}
