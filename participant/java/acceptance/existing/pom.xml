@@ -21,6 +21,7 @@
     <!-- The last release that runs on Java 17. -->
     <jooq.version>3.19.40</jooq.version>
     <artemis.group>org.apache.artemis</artemis.group>
+    <batch-starter>spring-boot-starter-batch-jdbc</batch-starter>
     <mybatis-starter.version>4.1.0</mybatis-starter.version>
   </properties>
 
@@ -68,6 +69,19 @@
       <groupId>org.liquibase</groupId>
       <artifactId>liquibase-core</artifactId>
       <version>${liquibase.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>${batch-starter}</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>com.alibaba</groupId>
+      <artifactId>druid</artifactId>
+      <version>1.2.28</version>
+    </dependency>
+    <dependency>
+      <groupId>com.mysql</groupId>
+      <artifactId>mysql-connector-j</artifactId>
     </dependency>
     <dependency>
       <groupId>com.h2database</groupId>

@@ -15,6 +15,7 @@
     <spring-boot.version>3.5.16</spring-boot.version>
     <junit.version>5.12.2</junit.version>
     <artemis.group>org.apache.activemq</artemis.group>
+    <batch-starter>spring-boot-starter-batch</batch-starter>
     <mybatis-starter.version>3.0.5</mybatis-starter.version>
   </properties>
 

@@ -15,6 +15,9 @@ final class Handle {
   private static final Set<String> SETTERS =
       Set.of("setSchema", "setCatalog", "setTransactionIsolation");
 
+  private static final Set<String> WRITES =
+      Set.of("INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE");
+
   /** The branch, and the transaction or child in which the application got it. */
   record Tie(Branch branch, CovenantTransaction origin) {}
 
@@ -22,7 +25,9 @@ final class Handle {
   private enum Uncommitted {
     NOTHING,
     READS,
-    WORK
+    /** It may have changed or locked something. */
+    WORK,
+    WRITES
   }
 
   final CovenantDataSource source;
@@ -69,7 +74,7 @@ final class Handle {
     if (hasOtherLogin) {
       throw refuse(transaction, "has another login than its pool");
     }
-    if (uncommitted == Uncommitted.WORK) {
+    if (uncommitted.compareTo(Uncommitted.WORK) >= 0) {
       throw refuse(transaction, "has uncommitted work from before the transaction");
     }
     if (own != null && tie == null && !isClosed && uncommitted == Uncommitted.NOTHING) {
@@ -111,8 +116,8 @@ final class Handle {
     return tie == null && own.getAutoCommit();
   }
 
-  boolean hasUncommittedWork() {
-    return uncommitted == Uncommitted.WORK;
+  boolean hasUncommittedWrites() {
+    return uncommitted == Uncommitted.WRITES;
   }
 
   AbortedException refuse(CovenantTransaction transaction, String problem) {
@@ -152,7 +157,12 @@ final class Handle {
   void willRun(String sql) throws SQLException {
     String first = sql == null ? null : new SqlText(sql, SqlText.Dialect.STANDARD).token();
     hasSettings |= "SET".equals(first) || "USE".equals(first);
-    if (uncommitted != Uncommitted.WORK && !own.getAutoCommit()) {
+    if (uncommitted == Uncommitted.WRITES || own.getAutoCommit()) {
+      return;
+    }
+    if (first == null || WRITES.contains(first)) {
+      uncommitted = Uncommitted.WRITES;
+    } else if (uncommitted != Uncommitted.WORK) {
       boolean onlyReads =
           "SELECT".equals(first)
               && new SqlText(sql, SqlText.Dialect.STANDARD)

@@ -277,7 +277,7 @@ final class LocalConnection implements InvocationHandler {
 
   private Object close() throws SQLException {
     CovenantTransaction current = source.transactions.getTransaction();
-    boolean losesWork = !isClosed && current != null && isApart() && handle.hasUncommittedWork();
+    boolean losesWork = !isClosed && current != null && isApart() && handle.hasUncommittedWrites();
     isClosed = true;
     if (guarded != null) {
       guarded.close();

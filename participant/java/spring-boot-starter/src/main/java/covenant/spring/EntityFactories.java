@@ -8,6 +8,8 @@ import jakarta.transaction.Synchronization;
 import jakarta.transaction.Transaction;
 import jakarta.transaction.TransactionManager;
 import jakarta.transaction.UserTransaction;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -17,6 +19,7 @@ import org.hibernate.engine.transaction.jta.platform.spi.JtaPlatform;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.orm.jpa.DefaultJpaDialect;
 import org.springframework.orm.jpa.EntityManagerFactoryInfo;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
@@ -34,6 +37,8 @@ import org.springframework.util.ReflectionUtils;
  * they are set up for JTA.
  */
 final class EntityFactories implements BeanPostProcessor, SmartInitializingSingleton {
+  private static final String NO_AUTO_COMMIT = "hibernate.connection.provider_disables_autocommit";
+
   private final ListableBeanFactory beans;
   private final boolean adoptsPools;
 
@@ -56,8 +61,12 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
         factory.setDataSource(null);
         factory.setJtaDataSource(source);
       }
-      // Hibernate ignores both settings in a factory with local transactions.
       Map<String, Object> settings = factory.getJpaPropertyMap();
+      if (adoptsPools && Boolean.parseBoolean(String.valueOf(settings.get(NO_AUTO_COMMIT)))) {
+        settings.putIfAbsent(
+            "jakarta.persistence.nonJtaDataSource", new Announcing(factory.getDataSource()));
+      }
+      // Hibernate ignores the next two settings in a factory with local transactions.
       settings.put(
           "hibernate.transaction.jta.platform",
           Platform.of(beans.getBean(CovenantTransactionManager.class)));
@@ -125,6 +134,25 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
       if (key instanceof EntityManagerFactory factory) {
         EntityManagerFactoryUtils.getTransactionalEntityManager(factory);
       }
+    }
+  }
+
+  /**
+   * Says that each connection gets a transaction, which Hibernate does not do if it knows that
+   * auto-commit is off. That of an EntityManager which the application made can then stay outside.
+   */
+  private static final class Announcing extends DelegatingDataSource {
+    Announcing(DataSource source) {
+      super(source);
+    }
+
+    @Override
+    public Connection getConnection() throws SQLException {
+      Connection connection = super.getConnection();
+      if (!LocalCalls.isBeginning()) {
+        connection.setAutoCommit(false);
+      }
+      return connection;
     }
   }
 

@@ -75,6 +75,7 @@ final class JoinedEntities implements TransactionSynchronization {
         || transactions.getResource(entities) != null) {
       return;
     }
+    Part.all().forEach(Part::applyReadOnlyMode);
     JoinedEntities joined = new JoinedEntities(transactions, entities);
     LocalCalls.begin(ConnectionHook.Owner.GUEST, joined::begin);
     transactions.putResource(entities, joined);

@@ -23,6 +23,10 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
     with(BEGINNING, owner, step);
   }
 
+  static boolean isBeginning() {
+    return BEGINNING.get() != null;
+  }
+
   static void end(Ending ending, Runnable step) {
     with(ENDING, ending, step);
   }

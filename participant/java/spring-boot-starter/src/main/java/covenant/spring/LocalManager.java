@@ -86,7 +86,12 @@ record LocalManager(
     MethodInterceptor calls =
         (self, method, arguments, unused) -> {
           if (method.getDeclaringClass() == Object.class) {
-            return unused.invokeSuper(self, arguments);
+            return switch (method.getName()) {
+              case "equals" -> self == arguments[0];
+              case "hashCode" -> System.identityHashCode(self);
+              case "toString" -> own.toString();
+              default -> null;
+            };
           }
           Method step = STEPS.get(method.getName());
           return step != null && Arrays.equals(step.getParameterTypes(), method.getParameterTypes())

@@ -2,10 +2,14 @@ package covenant.spring;
 
 import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
+import java.sql.SQLException;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.Objects;
 import java.util.stream.Stream;
+import org.springframework.jdbc.CannotGetJdbcConnectionException;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.SmartTransactionObject;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -84,6 +88,20 @@ final class Part {
         isRoot ? Owner.ROOT : Owner.GUEST, () -> manager.step("doBegin", opened, definition));
     local = opened;
     holder = TransactionSynchronizationManager.getResource(manager.source());
+  }
+
+  /** A lazy proxy holds the root's mode back, and it is too late once others use the database. */
+  void applyReadOnlyMode() {
+    if (isRoot
+        && definition.isReadOnly()
+        && holder instanceof ConnectionHolder bound
+        && !manager.hasEntities()) {
+      try {
+        DataSourceUtils.getTargetConnection(bound.getConnection()).isReadOnly();
+      } catch (SQLException e) {
+        throw new CannotGetJdbcConnectionException("the transaction has no connection", e);
+      }
+    }
   }
 
   boolean isRollbackOnly() {
