@@ -152,6 +152,9 @@ public final class CovenantTransaction implements Transaction {
           "a parent was used inside its nested transaction; use the child there, and begin the"
               + " parent's calls before it, with inParallel");
     }
+    if (transactions.connectionHook != null) {
+      transactions.connectionHook.changed();
+    }
     return scope;
   }
 

@@ -281,6 +281,10 @@ final class GuardedCall {
     }
     if (kind.isExecution()) {
       branch.lastUsed = guard.target;
+      ConnectionHook hook = origin.transactions.connectionHook;
+      if (hook != null && (sql == null || countsRows(result) || writes(sql))) {
+        hook.changed();
+      }
       if (sql != null && branch.mayLoseAnnouncement() && ROLLBACK.matcher(sql).find()) {
         branch.announceAgain();
       }
@@ -325,6 +329,11 @@ final class GuardedCall {
       error.addSuppressed(
           new TransactionAbortedException(reason, "in " + branch.name).of(branch.state.id));
     }
+  }
+
+  private static boolean writes(String sql) {
+    String first = new SqlText(sql, SqlText.Dialect.STANDARD).token();
+    return first != null && (Handle.WRITES.contains(first) || first.equals("CALL"));
   }
 
   private static boolean countsRows(Object result) {

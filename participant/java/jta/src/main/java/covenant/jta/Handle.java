@@ -15,8 +15,7 @@ final class Handle {
   private static final Set<String> SETTERS =
       Set.of("setSchema", "setCatalog", "setTransactionIsolation");
 
-  private static final Set<String> WRITES =
-      Set.of("INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE");
+  static final Set<String> WRITES = Set.of("INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE");
 
   /** The branch, and the transaction or child in which the application got it. */
   record Tie(Branch branch, CovenantTransaction origin) {}

@@ -110,7 +110,13 @@ final class LocalConnection implements InvocationHandler {
       }
     }
     if (name.equals("commit") || (name.equals("rollback") && arguments == null)) {
-      if (!isApart() && hook.end(this::isBehind, name.equals("commit"))) {
+      // A listener of the mapper may run a transaction of its own after the commit.
+      boolean mayHaveJoined =
+          current != null
+              || owner != Owner.APPLICATION
+              || workedFor != null
+              || (handle != null && !hasOwnSession());
+      if (mayHaveJoined && !isApart() && hook.end(this::isBehind, name.equals("commit"))) {
         belongTo(owner == Owner.APPLICATION ? Owner.GUEST : owner);
         return null;
       }
@@ -132,7 +138,7 @@ final class LocalConnection implements InvocationHandler {
   private Object setUp(CovenantTransaction current, Method method, Object[] arguments)
       throws Throwable {
     if (handle == null) {
-      take(source.own());
+      takeApart();
     }
     String name = method.getName();
     handle.isApart = true;

@@ -47,6 +47,13 @@ final class Callbacks {
     replaceWith(List.of(new Waiting(TransactionSynchronizationManager.getSynchronizations())));
   }
 
+  static void replace(TransactionSynchronization old, TransactionSynchronization next) {
+    replaceWith(
+        TransactionSynchronizationManager.getSynchronizations().stream()
+            .map(one -> one == old ? next : one)
+            .toList());
+  }
+
   private static void replaceWith(List<TransactionSynchronization> callbacks) {
     TransactionSynchronizationManager.clearSynchronization();
     TransactionSynchronizationManager.initSynchronization();
@@ -140,6 +147,27 @@ final class Callbacks {
 
     @Override
     public void resume() {}
+
+    @Override
+    public void afterCommit() {
+      withoutTransaction(super::afterCommit);
+    }
+
+    @Override
+    public void afterCompletion(int status) {
+      withoutTransaction(() -> super.afterCompletion(status));
+    }
+
+    /** The outermost method's EntityManager then refuses changes, which nothing would write. */
+    private static void withoutTransaction(Runnable step) {
+      boolean wasActive = TransactionSynchronizationManager.isActualTransactionActive();
+      TransactionSynchronizationManager.setActualTransactionActive(false);
+      try {
+        step.run();
+      } finally {
+        TransactionSynchronizationManager.setActualTransactionActive(wasActive);
+      }
+    }
   }
 
   /** Callbacks that only wait for the outcome. */

@@ -20,6 +20,7 @@ import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.orm.jpa.DefaultJpaDialect;
 import org.springframework.orm.jpa.EntityManagerFactoryInfo;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
@@ -56,7 +57,10 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
     if (bean instanceof LocalContainerEntityManagerFactoryBean factory
         && Routes.reachesCovenant(factory.getDataSource())
         && ClassUtils.isPresent("org.hibernate.Session", null)) {
-      if (!adoptsPools) {
+      if (adoptsPools && factory.getDataSource() instanceof TransactionAwareDataSourceProxy aware) {
+        // Hibernate's connections join anyway, and it must not end those that Spring has bound.
+        factory.setDataSource(aware.getTargetDataSource());
+      } else if (!adoptsPools) {
         DataSource source = factory.getDataSource();
         factory.setDataSource(null);
         factory.setJtaDataSource(source);
@@ -131,7 +135,7 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
    */
   static void joinOpenManagers() {
     for (Object key : List.copyOf(TransactionSynchronizationManager.getResourceMap().keySet())) {
-      if (key instanceof EntityManagerFactory factory) {
+      if (key instanceof EntityManagerFactory factory && key instanceof EntityManagerFactoryInfo) {
         EntityManagerFactoryUtils.getTransactionalEntityManager(factory);
       }
     }

@@ -29,7 +29,12 @@ final class Guest {
   /** Null if the method uses sessions that are on the thread already. */
   private Runnable resumeOuter;
 
+  /** What a writing method adds to its caller's callbacks, if it shares them. Else null. */
+  private Callbacks shared;
+
+  private final long changesBefore;
   private Runnable restoreFlushMode = () -> {};
+  private Runnable closeSessions;
   private boolean hasLeft;
 
   /**
@@ -48,6 +53,8 @@ final class Guest {
       resumeOuter = Callbacks.suspend();
     }
     part = new Part(manager, definition, transactions.getTransaction(), false);
+    closeSessions = part::close;
+    changesBefore = LocalCalls.changes();
     try {
       if (!shares) {
         beginOwn(manager, definition);
@@ -63,7 +70,16 @@ final class Guest {
   /** A router must choose again, unless open-in-view has a session for it. */
   private static boolean shares(LocalManager manager) {
     if (Part.all().anyMatch(one -> one.local != null && one.manager.source() == manager.source())) {
+      if (!manager.isPlain()) {
+        throw new CannotCreateTransactionException(
+            ("%s cannot begin, because another manager uses its data source in this transaction;"
+                    + " use one manager for each data source")
+                .formatted(manager.own().getClass().getName()));
+      }
       return true;
+    }
+    if (!manager.isPlain()) {
+      return false;
     }
     boolean routes = Routes.isRouter(manager.source());
     if (manager.hasEntities()
@@ -86,26 +102,28 @@ final class Guest {
     if (manager.isDriven()) {
       part.begin();
     }
-    int level = definition.getIsolationLevel();
-    TransactionSynchronizationManager.initSynchronization();
-    TransactionSynchronizationManager.setActualTransactionActive(true);
-    TransactionSynchronizationManager.setCurrentTransactionName(definition.getName());
-    TransactionSynchronizationManager.setCurrentTransactionReadOnly(definition.isReadOnly());
-    TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(
-        level == TransactionDefinition.ISOLATION_DEFAULT ? null : level);
+    part.prepareSynchronization();
     TransactionSynchronizationManager.registerSynchronization(RawPools.WATCH);
     if (!manager.isDriven()) {
-      setIsolation(manager, level);
+      setIsolation(manager, definition.getIsolationLevel());
+    } else if (manager.hasEntities()) {
+      SharedCaches.admit(
+          transactions, JoinedEntities.boundFor(manager.resource()), definition.isReadOnly());
     }
   }
 
   private void share(LocalManager manager, TransactionDefinition definition) {
     setIsolation(manager, definition.getIsolationLevel());
-    if (!definition.isReadOnly()) {
-      if (manager.hasEntities()) {
-        restoreFlushMode = JoinedEntities.allowWrites(manager.resource(), wasReadOnly);
-      }
-      TransactionSynchronizationManager.setCurrentTransactionReadOnly(false);
+    if (definition.isReadOnly()) {
+      return;
+    }
+    if (manager.hasEntities()) {
+      restoreFlushMode =
+          JoinedEntities.allowWrites(manager.resource(), wasReadOnly || manager.isDriven());
+    }
+    TransactionSynchronizationManager.setCurrentTransactionReadOnly(false);
+    if (manager.isDriven() && TransactionSynchronizationManager.isSynchronizationActive()) {
+      shared = new Callbacks();
     }
   }
 
@@ -161,41 +179,59 @@ final class Guest {
 
   private void finish(List<TransactionSynchronization> last) {
     boolean isReadOnly = part.definition.isReadOnly();
+    part.run("prepareForCommit");
     if (hasOwnSessions()) {
-      TransactionSynchronizationUtils.triggerBeforeCommit(isReadOnly);
       SpringTransactions.joinExtendedSessions(transactions);
+      TransactionSynchronizationUtils.triggerBeforeCommit(isReadOnly);
+    } else if (shared != null) {
+      shared.added().forEach(callback -> callback.beforeCommit(false));
     }
     if (part.isRollbackOnly()) {
       throw new UnexpectedRollbackException("the method was marked for rollback");
     }
     flushJoined(isReadOnly);
-    if (part.local == null) {
-      return;
-    }
     if (!isReadOnly) {
       part.flush();
     }
-    if (part.isBound() && part.manager.hasEntities()) {
-      // Spring's own root gives each method entities that are detached after it.
-      boolean detaches = Part.all().anyMatch(one -> one.isRoot);
-      JoinedEntities.keepOpen(transactions, part.manager.resource(), detaches).ifPresent(last::add);
+    boolean hasEntities = part.isBound() && part.manager.hasEntities();
+    if (hasEntities && JoinedEntities.canKeepOpen(part)) {
+      last.add(JoinedEntities.keepOpen(transactions, part));
+      closeSessions =
+          () -> {
+            Runnable close = part.closeLater();
+            last.add(
+                new TransactionSynchronization() {
+                  @Override
+                  public void afterCompletion(int status) {
+                    close.run();
+                  }
+                });
+          };
+      return;
     }
-    if (last.isEmpty()) {
-      LocalCalls.endGuest(() -> part.end("doCommit"));
+    if (hasEntities && !isReadOnly) {
+      last.add(SharedCaches.evictUnlessCommitted(part.manager.resource()));
     }
+    LocalCalls.endGuest(() -> part.run("doCommit"));
   }
 
-  /** No database can undo the method's statements alone. A read-only one has nothing to undo. */
+  /** Whether a read-only method has changed something all the same. No database refuses that. */
+  private boolean hasChanged() {
+    return LocalCalls.changes() != changesBefore
+        || (!hasOwnSessions()
+            && part.manager.hasEntities()
+            && JoinedEntities.mayBeDirty(part.manager.resource()));
+  }
+
+  /** No database can undo the method's statements alone. */
   private void fail() {
-    if (!part.definition.isReadOnly() || !part.manager.isDriven()) {
+    if (!part.definition.isReadOnly() || !part.manager.isDriven() || hasChanged()) {
       part.transaction.setRollbackOnly();
       if (transactions.getResource(Guest.class) == null && part.definition.getName() != null) {
         transactions.putResource(Guest.class, part.definition.getName());
       }
     }
-    if (part.local != null) {
-      LocalCalls.endGuest(() -> part.end("doRollback"));
-    }
+    LocalCalls.endGuest(() -> part.run("doRollback"));
   }
 
   /** Why the thread's transaction cannot commit, if a guest has failed. Else null. */
@@ -214,6 +250,9 @@ final class Guest {
       TransactionSynchronizationManager.setCurrentTransactionReadOnly(wasReadOnly);
       restoreFlushMode.run();
       part.close();
+      if (shared != null) {
+        Callbacks.awaitOutcome(transactions, shared.takeAdded());
+      }
       return;
     }
     List<TransactionSynchronization> waiting = new ArrayList<>();
@@ -223,7 +262,7 @@ final class Guest {
         waiting.addAll(TransactionSynchronizationManager.getSynchronizations());
       }
       TransactionSynchronizationManager.clear();
-      part.close();
+      closeSessions.run();
     } finally {
       resumeOuter.run();
       waiting.remove(RawPools.WATCH);

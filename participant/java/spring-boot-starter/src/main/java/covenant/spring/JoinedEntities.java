@@ -9,10 +9,7 @@ import jakarta.persistence.EntityTransaction;
 import jakarta.persistence.RollbackException;
 import jakarta.transaction.Synchronization;
 import java.util.List;
-import java.util.Optional;
-import org.hibernate.FlushMode;
-import org.hibernate.Session;
-import org.hibernate.resource.jdbc.spi.JdbcSessionOwner;
+import org.springframework.dao.support.DataAccessUtils;
 import org.springframework.orm.jpa.EntityManagerFactoryInfo;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.orm.jpa.EntityManagerHolder;
@@ -28,7 +25,7 @@ import org.springframework.util.ClassUtils;
  * then updates its second-level cache.
  */
 final class JoinedEntities implements TransactionSynchronization {
-  private static final boolean HAS_HIBERNATE = ClassUtils.isPresent("org.hibernate.Session", null);
+  static final boolean HAS_HIBERNATE = ClassUtils.isPresent("org.hibernate.Session", null);
 
   private final CovenantTransaction transaction;
   private final EntityManager entities;
@@ -38,6 +35,12 @@ final class JoinedEntities implements TransactionSynchronization {
   private Runnable allowFlushes;
 
   private boolean hasEnded;
+
+  /** Null unless Spring has bound it through this dialect. */
+  private JpaDialect dialect;
+
+  /** Spring's callbacks at its opening, while Spring would close it. Else null. */
+  private Callbacks atOpening;
 
   private JoinedEntities(CovenantTransactionManager transactions, EntityManager entities) {
     this.transaction = transactions.getTransaction();
@@ -52,7 +55,7 @@ final class JoinedEntities implements TransactionSynchronization {
             dialect,
             call -> {
               if (call.getMethod().getName().equals("prepareTransaction")) {
-                join(transactions, (EntityManager) call.getArguments()[0]);
+                join(transactions, (EntityManager) call.getArguments()[0], dialect);
               }
               return call.proceed();
             });
@@ -62,14 +65,14 @@ final class JoinedEntities implements TransactionSynchronization {
   static void joinExtended(CovenantTransactionManager transactions) {
     for (Object key : List.copyOf(TransactionSynchronizationManager.getResourceMap().keySet())) {
       if (key instanceof EntityManager entities) {
-        join(transactions, entities);
+        join(transactions, entities, null);
       }
     }
   }
 
-  private static void join(CovenantTransactionManager transactions, EntityManager given) {
-    EntityManager entities =
-        given instanceof EntityManagerProxy proxy ? proxy.getTargetEntityManager() : given;
+  private static void join(
+      CovenantTransactionManager transactions, EntityManager given, JpaDialect dialect) {
+    EntityManager entities = withoutProxy(given);
     if (transactions.getTransaction() == null
         || !TransactionSynchronizationManager.isSynchronizationActive()
         || transactions.getResource(entities) != null) {
@@ -77,10 +80,25 @@ final class JoinedEntities implements TransactionSynchronization {
     }
     Part.all().forEach(Part::applyReadOnlyMode);
     JoinedEntities joined = new JoinedEntities(transactions, entities);
+    joined.dialect = dialect;
+    SharedCaches.admit(
+        transactions, entities, TransactionSynchronizationManager.isCurrentTransactionReadOnly());
     LocalCalls.begin(ConnectionHook.Owner.GUEST, joined::begin);
     transactions.putResource(entities, joined);
     joined.writeBeforeCommit(transactions);
     TransactionSynchronizationManager.registerSynchronization(joined);
+    if (dialect != null && !isBound(entities)) {
+      joined.atOpening = new Callbacks();
+    }
+    if (!isHibernates(entities)) {
+      TransactionSynchronizationManager.registerSynchronization(
+          SharedCaches.evictUnlessCommitted(entities.getEntityManagerFactory()));
+    }
+  }
+
+  private static boolean isBound(EntityManager entities) {
+    return TransactionSynchronizationManager.getResourceMap().keySet().stream()
+        .anyMatch(key -> boundFor(key) == entities);
   }
 
   private void begin() {
@@ -88,34 +106,37 @@ final class JoinedEntities implements TransactionSynchronization {
       local.begin();
     }
     if (isHibernates(entities)) {
-      // Any call that passes a lazy proxy tells the connection whose it is.
-      Hibernate.touch(entities);
+      // That tells the connection whose it is.
+      HibernateSessions.touch(entities);
     }
   }
 
-  /**
-   * Takes over the EntityManager of a method that is ending, if its provider lets it outlive that.
-   *
-   * @param detaches whether later changes to its entities stay unwritten
-   */
-  static Optional<TransactionSynchronization> keepOpen(
-      CovenantTransactionManager transactions, Object factory, boolean detaches) {
-    EntityManager entities = boundFor(factory);
-    if (!(factory instanceof EntityManagerFactoryInfo) || !isHibernates(entities)) {
-      return Optional.empty();
-    }
-    JoinedEntities joined = new JoinedEntities(transactions, entities);
+  /** Whether the EntityManager of a method can wait for the outcome after that method's end. */
+  static boolean canKeepOpen(Part guest) {
+    return guest.manager.isPlain()
+        && !guest.hasOlderEntities
+        && isHibernates(boundFor(guest.manager.resource()));
+  }
+
+  static TransactionSynchronization keepOpen(CovenantTransactionManager transactions, Part guest) {
+    JoinedEntities joined = new JoinedEntities(transactions, boundFor(guest.manager.resource()));
+    // Under another manager, entities are detached after their method. Under run they are not.
+    boolean detaches = Part.all().anyMatch(one -> one.isRoot);
     if (detaches) {
       joined.write();
     } else {
       joined.writeBeforeCommit(transactions);
     }
-    return Optional.of(joined);
+    return joined;
   }
 
-  /** Joins a factory's open EntityManager, and makes it flush. The result undoes that. */
-  static Runnable allowWrites(Object factory, boolean isReadOnly) {
-    if (!isReadOnly && !TransactionSynchronizationManager.hasResource(factory)) {
+  /**
+   * Joins a factory's EntityManager, and makes it flush. The result undoes that.
+   *
+   * @param opens whether to open one if the thread has none
+   */
+  static Runnable allowWrites(Object factory, boolean opens) {
+    if (!opens && !TransactionSynchronizationManager.hasResource(factory)) {
       return () -> {};
     }
     EntityManager entities =
@@ -132,16 +153,28 @@ final class JoinedEntities implements TransactionSynchronization {
   /** Whether the thread's EntityManager of a factory is known to have no entity. */
   static boolean isEmpty(Object factory) {
     EntityManager entities = boundFor(factory);
-    return isHibernates(entities) && Hibernate.isEmpty(entities);
+    return isHibernates(entities) && HibernateSessions.isEmpty(entities);
   }
 
-  private static EntityManager boundFor(Object factory) {
-    return ((EntityManagerHolder) TransactionSynchronizationManager.getResource(factory))
-        .getEntityManager();
+  static boolean mayBeDirty(Object factory) {
+    EntityManager entities = boundFor(factory);
+    return entities != null && (!isHibernates(entities) || HibernateSessions.isDirty(entities));
+  }
+
+  /** The provider's own object, or null if the thread has none. */
+  static EntityManager boundFor(Object factory) {
+    return TransactionSynchronizationManager.getResource(factory)
+            instanceof EntityManagerHolder open
+        ? withoutProxy(open.getEntityManager())
+        : null;
+  }
+
+  private static EntityManager withoutProxy(EntityManager entities) {
+    return entities instanceof EntityManagerProxy proxy ? proxy.getTargetEntityManager() : entities;
   }
 
   private static boolean isHibernates(EntityManager entities) {
-    return HAS_HIBERNATE && Hibernate.has(entities);
+    return HAS_HIBERNATE && HibernateSessions.has(entities);
   }
 
   private void writeBeforeCommit(CovenantTransactionManager transactions) {
@@ -164,7 +197,7 @@ final class JoinedEntities implements TransactionSynchronization {
       throw new RollbackException("an EntityManager has marked the transaction for rollback");
     }
     if (isHibernates(entities)) {
-      allowFlushes = Hibernate.writeAll(entities);
+      allowFlushes = HibernateSessions.writeAll(entities);
     } else {
       end(true);
     }
@@ -174,6 +207,25 @@ final class JoinedEntities implements TransactionSynchronization {
   @Override
   public int getOrder() {
     return EntityManagerFactoryUtils.ENTITY_MANAGER_SYNCHRONIZATION_ORDER - 1;
+  }
+
+  /**
+   * The entities' listeners may use other sessions, which must not have written for the last time.
+   */
+  @Override
+  public void beforeCommit(boolean isReadOnly) {
+    if (dialect == null || hasEnded || local.getRollbackOnly() || !isHibernates(entities)) {
+      return;
+    }
+    if (atOpening != null) {
+      LateClose.arrange(atOpening, entities);
+      atOpening = null;
+    }
+    try {
+      HibernateSessions.flush(entities);
+    } catch (RuntimeException e) {
+      throw DataAccessUtils.translateIfNecessary(e, dialect);
+    }
   }
 
   /** Hibernate drops a marked session at its close, and would forget the mark. */
@@ -200,31 +252,6 @@ final class JoinedEntities implements TransactionSynchronization {
     if (!hasEnded && local.isActive()) {
       hasEnded = true;
       LocalCalls.endGuest(commits ? local::commit : local::rollback);
-    }
-  }
-
-  /** It is a class of its own, so that only an application with Hibernate loads it. */
-  private static final class Hibernate {
-    static boolean has(EntityManager entities) {
-      return entities instanceof JdbcSessionOwner;
-    }
-
-    static void touch(EntityManager entities) {
-      ((Session) entities).doWork(connection -> connection.isWrapperFor(ConnectionHook.class));
-    }
-
-    static boolean isEmpty(EntityManager entities) {
-      return ((Session) entities).getStatistics().getEntityCount() == 0;
-    }
-
-    /** Does all that comes before a commit, and stops further flushes until the result runs. */
-    static Runnable writeAll(EntityManager entities) {
-      Session session = (Session) entities;
-      FlushMode before = session.getHibernateFlushMode();
-      ((JdbcSessionOwner) entities).beforeTransactionCompletion();
-      session.setHibernateFlushMode(FlushMode.MANUAL);
-      // Spring has restored the mode of a read-only transaction by then.
-      return before == FlushMode.MANUAL ? () -> {} : () -> session.setHibernateFlushMode(before);
     }
   }
 }

@@ -19,6 +19,18 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
   private static final ThreadLocal<Owner> BEGINNING = new ThreadLocal<>();
   private static final ThreadLocal<Ending> ENDING = new ThreadLocal<>();
 
+  private static final ThreadLocal<Long> CHANGES = ThreadLocal.withInitial(() -> 0L);
+
+  /** It grows with each change that this thread makes in a transaction. */
+  static long changes() {
+    return CHANGES.get();
+  }
+
+  @Override
+  public void changed() {
+    CHANGES.set(CHANGES.get() + 1);
+  }
+
   static void begin(Owner owner, Runnable step) {
     with(BEGINNING, owner, step);
   }

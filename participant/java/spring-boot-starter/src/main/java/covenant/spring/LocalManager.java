@@ -4,6 +4,7 @@ import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
 import java.util.Map;
+import java.util.Set;
 import java.util.function.Function;
 import java.util.stream.Collectors;
 import javax.sql.DataSource;
@@ -17,7 +18,6 @@ import org.springframework.objenesis.SpringObjenesis;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 import org.springframework.transaction.support.DefaultTransactionStatus;
-import org.springframework.transaction.support.ResourceTransactionManager;
 import org.springframework.util.ReflectionUtils;
 
 /**
@@ -35,12 +35,21 @@ record LocalManager(
           .filter(step -> !Modifier.isFinal(step.getModifiers()))
           .collect(Collectors.toMap(Method::getName, Function.identity()));
 
+  private static final Set<String> PLAIN =
+      Set.of(
+          "org.springframework.jdbc.datasource.DataSourceTransactionManager",
+          "org.springframework.jdbc.support.JdbcTransactionManager",
+          CovenantAutoConfiguration.JPA);
+
   static {
     STEPS.values().forEach(ReflectionUtils::makeAccessible);
   }
 
-  LocalManager(AbstractPlatformTransactionManager own, DataSource source, boolean isDriven) {
-    this(own, source, ((ResourceTransactionManager) own).getResourceFactory(), isDriven);
+  /**
+   * Whether it is known to do nothing but open and close sessions, so that steps may be left out.
+   */
+  boolean isPlain() {
+    return PLAIN.contains(own.getClass().getName());
   }
 
   boolean hasEntities() {
@@ -56,19 +65,10 @@ record LocalManager(
     return ReflectionUtils.invokeMethod(STEPS.get(name), own, arguments);
   }
 
-  /** Runs doCommit, doRollback or doSetRollbackOnly. */
-  void end(String name, Object transaction, TransactionDefinition definition) {
-    step(
-        name,
-        new DefaultTransactionStatus(
-            definition.getName(),
-            transaction,
-            true,
-            true,
-            false,
-            definition.isReadOnly(),
-            false,
-            null));
+  /** The status of a method that has begun a transaction of the manager. */
+  static DefaultTransactionStatus status(Object transaction, TransactionDefinition definition) {
+    return new DefaultTransactionStatus(
+        definition.getName(), transaction, true, true, false, definition.isReadOnly(), false, null);
   }
 
   /**

@@ -19,12 +19,6 @@ import org.springframework.transaction.support.ResourceTransactionManager;
  * Alone, each would commit one database, and leave the statements for the others outside.
  */
 final class OwnManagers implements BeanPostProcessor {
-  private static final Set<String> REPLACEABLE =
-      Set.of(
-          "org.springframework.jdbc.datasource.DataSourceTransactionManager",
-          "org.springframework.jdbc.support.JdbcTransactionManager",
-          "org.springframework.orm.jpa.JpaTransactionManager");
-
   private final ListableBeanFactory beans;
   private final boolean adoptsPools;
   private final Set<Object> standIns =
@@ -58,21 +52,21 @@ final class OwnManagers implements BeanPostProcessor {
     Object resource = ((ResourceTransactionManager) bean).getResourceFactory();
     boolean isDriven =
         adoptsPools && !(SpringTransactions.HAS_JPA && EntityFactories.isJta(resource));
-    if (!(bean instanceof AbstractPlatformTransactionManager own)
-        || (isDriven
-            ? Modifier.isFinal(bean.getClass().getModifiers())
-            : !REPLACEABLE.contains(bean.getClass().getName()))) {
+    LocalManager local =
+        bean instanceof AbstractPlatformTransactionManager own
+            ? new LocalManager(own, source, resource, isDriven)
+            : null;
+    if (local == null
+        || (isDriven ? Modifier.isFinal(bean.getClass().getModifiers()) : !local.isPlain())) {
       throw new IllegalStateException(
           "with the transaction manager %s, the databases would commit separately; remove that bean%s"
               .formatted(name, isDriven ? ", or let its class be extended" : ""));
     }
     SpringTransactions ours =
-        new SpringTransactions(
-            beans.getBean(CovenantTransactionManager.class),
-            new LocalManager(own, source, isDriven));
+        new SpringTransactions(beans.getBean(CovenantTransactionManager.class), local);
     ours.behaveLikeLocalManagers(beans);
-    like(own, ours);
-    return isDriven ? standIn(own, ours) : ours;
+    like(local.own(), ours);
+    return isDriven ? standIn(local.own(), ours) : ours;
   }
 
   private Object standIn(AbstractPlatformTransactionManager own, SpringTransactions ours) {

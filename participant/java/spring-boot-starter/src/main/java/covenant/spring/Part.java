@@ -2,10 +2,12 @@ package covenant.spring;
 
 import covenant.jta.ConnectionHook.Owner;
 import covenant.jta.CovenantTransaction;
+import jakarta.transaction.Status;
 import java.sql.SQLException;
 import java.util.ArrayDeque;
 import java.util.Deque;
-import java.util.Objects;
+import java.util.List;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.springframework.jdbc.CannotGetJdbcConnectionException;
 import org.springframework.jdbc.datasource.ConnectionHolder;
@@ -19,21 +21,22 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * the manager that began it. Each other manager has one for the time of its method.
  */
 final class Part {
+  /** The parts of a thread, from the innermost one outwards. */
+  private record Stack(List<Part> parts) {}
+
   final LocalManager manager;
   final TransactionDefinition definition;
   final CovenantTransaction transaction;
   final boolean isRoot;
 
-  /** The manager's own object, or null if it has begun nothing. */
+  /** Its EntityManager existed before, as with open-in-view. */
+  final boolean hasOlderEntities;
+
+  /** The manager's own object, or null if it has nothing open. */
   Object local;
 
   /** What the manager has bound for its data source, or null. */
   Object holder;
-
-  private final Part outer = innermost();
-
-  /** Its EntityManager existed before, as with open-in-view. */
-  private final boolean hasOlderEntities;
 
   /** Its EntityManager is off the thread for good. */
   private boolean isDetached;
@@ -48,33 +51,36 @@ final class Part {
     this.transaction = transaction;
     this.isRoot = isRoot;
     hasOlderEntities = TransactionSynchronizationManager.hasResource(manager.resource());
-    setInnermost(this);
-  }
-
-  private static Part innermost() {
-    return (Part) TransactionSynchronizationManager.getResource(Part.class);
-  }
-
-  private static void setInnermost(Part part) {
-    TransactionSynchronizationManager.unbindResourceIfPossible(Part.class);
-    if (part != null) {
-      TransactionSynchronizationManager.bindResource(Part.class, part);
-    }
+    setAll(Stream.concat(Stream.of(this), all()).toList());
   }
 
   /** Those of the thread, from the innermost one outwards. */
   static Stream<Part> all() {
-    return Stream.iterate(innermost(), Objects::nonNull, part -> part.outer);
+    return TransactionSynchronizationManager.getResource(Part.class) instanceof Stack stack
+        ? stack.parts.stream()
+        : Stream.empty();
+  }
+
+  static void setAll(List<Part> parts) {
+    TransactionSynchronizationManager.unbindResourceIfPossible(Part.class);
+    if (!parts.isEmpty()) {
+      TransactionSynchronizationManager.bindResource(Part.class, new Stack(parts));
+    }
   }
 
   /** The part in which a method of this manager takes part, or null if it needs a new one. */
-  static Part of(LocalManager manager, CovenantTransaction transaction) {
+  static Part of(LocalManager manager) {
+    Part innermost = all().findFirst().orElse(null);
     return all()
-        .filter(part -> part.transaction.equals(transaction))
-        .filter(part -> part.manager.resource() == manager.resource())
-        .filter(part -> part.isBound() || part == innermost())
+        .filter(part -> part.manager.resource() == manager.resource() && part.isActive())
+        .filter(part -> part.isBound() || part == innermost)
         .findFirst()
         .orElse(null);
+  }
+
+  boolean isActive() {
+    int status = transaction.getStatus();
+    return status == Status.STATUS_ACTIVE || status == Status.STATUS_MARKED_ROLLBACK;
   }
 
   boolean isBound() {
@@ -88,6 +94,14 @@ final class Part {
         isRoot ? Owner.ROOT : Owner.GUEST, () -> manager.step("doBegin", opened, definition));
     local = opened;
     holder = TransactionSynchronizationManager.getResource(manager.source());
+  }
+
+  /** Lets the manager begin Spring's list of callbacks, and publish its modes. */
+  void prepareSynchronization() {
+    manager.step(
+        "prepareSynchronization",
+        LocalManager.status(local == null ? this : local, definition),
+        definition);
   }
 
   /** A lazy proxy holds the root's mode back, and it is too late once others use the database. */
@@ -114,9 +128,11 @@ final class Part {
     }
   }
 
-  /** Runs the manager's doCommit, doRollback or doSetRollbackOnly. */
-  void end(String step) {
-    manager.end(step, local, definition);
+  /** Runs a template method that takes the transaction's status, such as doCommit. */
+  void run(String step) {
+    if (local != null) {
+      manager.step(step, LocalManager.status(local, definition));
+    }
   }
 
   /** Whether a nested transaction would have nothing of it to undo but SQL. */
@@ -141,30 +157,64 @@ final class Part {
         manager.step("doCleanupAfterCompletion", local);
       }
     } finally {
-      local = null;
-      setInnermost(outer);
+      forget();
     }
+  }
+
+  /** Takes this part off the thread. Whoever runs the result closes its sessions. */
+  Runnable closeLater() {
+    Object opened = local;
+    Runnable resume = suspend();
+    forget();
+    return () -> {
+      // The manager takes whatever it finds under its keys off the thread.
+      List<Runnable> others =
+          Stream.of(manager.resource(), manager.source()).map(Part::setAside).toList();
+      try {
+        resume.run();
+        manager.step("doCleanupAfterCompletion", opened);
+      } finally {
+        others.forEach(Runnable::run);
+      }
+    };
+  }
+
+  private void forget() {
+    local = null;
+    setAll(all().filter(part -> part != this).toList());
+  }
+
+  private static Runnable setAside(Object key) {
+    Object value = TransactionSynchronizationManager.unbindResourceIfPossible(key);
+    return value == null
+        ? () -> {}
+        : () -> TransactionSynchronizationManager.bindResource(key, value);
   }
 
   private Runnable suspend() {
     if (isDetached) {
-      TransactionSynchronizationManager.unbindResource(manager.source());
-      return () -> TransactionSynchronizationManager.bindResource(manager.source(), holder);
+      return setAside(manager.source());
     }
     Object bound = manager.transaction();
     Object sessions = manager.step("doSuspend", bound);
     return () -> manager.step("doResume", bound, sessions);
   }
 
-  /** Takes all parts and their sessions off the thread. The result puts them back. */
-  static Runnable suspendAll() {
-    Part innermost = innermost();
+  /** Takes parts and their sessions off the thread. The result puts them back. */
+  static Runnable suspend(Predicate<Part> isChosen) {
+    List<Part> before = all().toList();
     Deque<Runnable> resumes = new ArrayDeque<>();
-    all().filter(part -> part.local != null).forEach(part -> resumes.push(part.suspend()));
-    setInnermost(null);
+    all()
+        .filter(part -> part.local != null && isChosen.test(part))
+        .forEach(part -> resumes.push(part.suspend()));
+    setAll(all().filter(isChosen.negate()).toList());
     return () -> {
       resumes.forEach(Runnable::run);
-      setInnermost(innermost);
+      setAll(before);
     };
+  }
+
+  static Runnable suspendAll() {
+    return suspend(part -> true);
   }
 }

@@ -56,7 +56,7 @@ final class RootEnd implements LocalCalls.Ending {
 
   private void commitThroughManager() {
     try {
-      LocalCalls.end(this, () -> root.end("doCommit"));
+      LocalCalls.end(this, () -> root.run("doCommit"));
       // A lazy connection that nobody has used passes no commit on.
       endAll(true);
     } catch (RuntimeException e) {
@@ -70,7 +70,7 @@ final class RootEnd implements LocalCalls.Ending {
 
   void rollBack() {
     try {
-      LocalCalls.end(this, () -> root.end("doRollback"));
+      LocalCalls.end(this, () -> root.run("doRollback"));
     } finally {
       endAll(false);
     }

@@ -11,6 +11,7 @@ import jakarta.transaction.SystemException;
 import jakarta.transaction.UserTransaction;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.dao.DataAccessException;
@@ -127,10 +128,20 @@ final class SpringTransactions extends JtaTransactionManager {
   }
 
   @Override
+  protected boolean isExistingTransaction(Object method) {
+    return super.isExistingTransaction(method) || (isDriving() && Part.of(local) != null);
+  }
+
+  @Override
   protected void doBegin(Object method, TransactionDefinition definition) {
     CovenantTransaction parent = transactions.getTransaction();
-    if (parent == null
-        || definition.getPropagationBehavior() != TransactionDefinition.PROPAGATION_NESTED) {
+    boolean isNested =
+        definition.getPropagationBehavior() == TransactionDefinition.PROPAGATION_NESTED;
+    if (parent == null && isNested && isExistingTransaction(method)) {
+      throw new NestedTransactionNotSupportedException(
+          "another manager's NOT_SUPPORTED method is running; call the NESTED method outside it");
+    }
+    if (parent == null || !isNested) {
       beginRoot((Method) method, definition);
       return;
     }
@@ -138,7 +149,7 @@ final class SpringTransactions extends JtaTransactionManager {
       throw new NestedTransactionNotSupportedException(SpringChild.REFUSAL);
     }
     if (definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT
-        && !(isDriving() && Part.of(local, parent) != null)) {
+        && !(isDriving() && Part.of(local) != null)) {
       parent.setIsolation(definition.getIsolationLevel());
     }
     ((Method) method).child = parent.beginNested(withoutPackage(definition.getName()));
@@ -181,10 +192,18 @@ final class SpringTransactions extends JtaTransactionManager {
 
   private record Suspended(Object transaction, Runnable resumeParts) {}
 
+  /** The sessions of other managers go on working for their transaction, until a new one begins. */
   @Override
   protected Object doSuspend(Object method) {
-    Runnable resumeParts = Part.suspendAll();
-    return new Suspended(super.doSuspend(method), resumeParts);
+    Runnable resumeParts =
+        Part.suspend(
+            part -> !isDriving() || !part.isBound() || part.manager.source() == local.source());
+    List<Part> staying = Part.all().toList();
+    // The thread hook would take them for those of an application that suspends by itself.
+    Part.setAll(List.of());
+    Object transaction = super.doSuspend(method);
+    Part.setAll(staying);
+    return new Suspended(transaction, resumeParts);
   }
 
   @Override
@@ -287,10 +306,11 @@ final class SpringTransactions extends JtaTransactionManager {
       return;
     }
     // The manager's own mark ends at a rollback to a savepoint. In a child, only that is marked.
+    CovenantTransaction current = transactions.getTransaction();
     if (method.part != null
         && method.part.isBound()
-        && method.part.transaction == transactions.getTransaction()) {
-      method.part.end("doSetRollbackOnly");
+        && (current == null || current == method.part.transaction)) {
+      method.part.run("doSetRollbackOnly");
     } else {
       super.doSetRollbackOnly(status);
     }
@@ -345,15 +365,20 @@ final class SpringTransactions extends JtaTransactionManager {
     RunScope run = RunScope.current();
     boolean isOutermostInRun = run != null && !run.hasMethod();
     // This comes first, so that a refusal leaves nothing on the thread.
-    if ((isOutermostGuest(status) || (isOutermostInRun && childOf(status) == null))
+    if (transactions.getTransaction() != null
+        && (isOutermostGuest(status) || (isOutermostInRun && childOf(status) == null))
         && definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT) {
       transactions.getTransaction().setIsolation(definition.getIsolationLevel());
     }
-    super.prepareSynchronization(status, definition);
-    if (!status.hasTransaction()) {
+    Method method = status.hasTransaction() ? methodOf(status) : null;
+    if (method != null && method.part != null && status.isNewSynchronization()) {
+      method.part.prepareSynchronization();
+    } else {
+      super.prepareSynchronization(status, definition);
+    }
+    if (method == null) {
       return;
     }
-    Method method = methodOf(status);
     if (local != null && method.part == null) {
       join(status, definition, isOutermostInRun || status.isNewSynchronization());
     }
@@ -374,7 +399,7 @@ final class SpringTransactions extends JtaTransactionManager {
   private void join(
       DefaultTransactionStatus status, TransactionDefinition definition, boolean isOutermost) {
     Method method = methodOf(status);
-    method.part = Part.of(local, transactions.getTransaction());
+    method.part = Part.of(local);
     if (method.part != null || !(isDriving() || isGlobalRollbackOnParticipationFailure())) {
       return;
     }
@@ -405,6 +430,9 @@ final class SpringTransactions extends JtaTransactionManager {
   protected void prepareForCommit(DefaultTransactionStatus status) {
     if (status.isNewSynchronization()) {
       joinExtendedSessions(transactions);
+    }
+    if (status.hasTransaction() && methodOf(status).resumeOuter != null && isDriving()) {
+      methodOf(status).part.run("prepareForCommit");
     }
     leave(status, true);
     boolean isOutermostChild = childOf(status) != null && status.isNewSynchronization();

@@ -9,6 +9,8 @@ import jakarta.persistence.Version;
 import java.util.Map;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
+import org.hibernate.annotations.Cache;
+import org.hibernate.annotations.CacheConcurrencyStrategy;
 import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Primary;
@@ -27,6 +29,7 @@ class Depot {
   static final ThreadLocal<String> SHARD = new ThreadLocal<>();
 
   @Entity(name = "crate")
+  @Cache(usage = CacheConcurrencyStrategy.READ_WRITE)
   static class Crate {
     @Id int id;
     int n;
@@ -68,6 +71,7 @@ class Depot {
     factory.setDataSource(source);
     factory.setPackagesToScan(Crate.class.getPackageName());
     factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
+    factory.getJpaPropertyMap().put("hibernate.cache.use_second_level_cache", false);
     return factory;
   }
 
@@ -102,7 +106,16 @@ class Depot {
 
   @Bean
   LocalContainerEntityManagerFactoryBean secondEntities(@Qualifier("secondPool") DataSource pool) {
-    return factory(pool);
+    var factory = factory(pool);
+    factory
+        .getJpaPropertyMap()
+        .putAll(
+            Map.of(
+                "hibernate.cache.use_second_level_cache",
+                true,
+                "hibernate.javax.cache.missing_cache_strategy",
+                "create"));
+    return factory;
   }
 
   @Bean

@@ -20,6 +20,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import javax.sql.DataSource;
 import org.hibernate.Session;
@@ -85,6 +86,7 @@ class ManagersTest {
       Servers.table(database, "crate", "(id int PRIMARY KEY, n int, version int)");
       Servers.sql(database, "INSERT INTO crate VALUES (0, 0, 0)");
     }
+    factory("second").getCache().evictAll();
   }
 
   @AfterEach
@@ -136,6 +138,16 @@ class ManagersTest {
                   body.run();
                   return null;
                 }));
+  }
+
+  private void inView(Runnable request) {
+    try (EntityManager view = factory("first").createEntityManager()) {
+      TransactionSynchronizationManager.bindResource(
+          factory("first"), new EntityManagerHolder(view));
+      request.run();
+    } finally {
+      TransactionSynchronizationManager.unbindResource(factory("first"));
+    }
   }
 
   /** Runs the work twice in a method, and only the second one commits. */
@@ -205,23 +217,132 @@ class ManagersTest {
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
   void theEntitiesOfOpenInViewAreWrittenByTheirManagersMethod(boolean isReadOnly) {
-    try (EntityManager view = factory("first").createEntityManager()) {
-      TransactionSynchronizationManager.bindResource(
-          factory("first"), new EntityManagerHolder(view));
-      Crate crate = entities("first").find(Crate.class, 0);
-      method(
-          "second",
-          isReadOnly ? READING : WRITING,
-          () -> {
-            method("first", READING, () -> entities("first").find(Crate.class, 0));
-            method("first", WRITING, () -> crate.n++);
-            assertThat(counts()).isEqualTo("0 0");
-          });
-      method("first", WRITING, () -> crate.n++);
-    } finally {
-      TransactionSynchronizationManager.unbindResource(factory("first"));
-    }
+    inView(
+        () -> {
+          Crate crate = entities("first").find(Crate.class, 0);
+          method(
+              "second",
+              isReadOnly ? READING : WRITING,
+              () -> {
+                method("first", READING, () -> entities("first").find(Crate.class, 0));
+                method("first", WRITING, () -> crate.n++);
+                assertThat(counts()).isEqualTo("0 0");
+              });
+          method("first", WRITING, () -> crate.n++);
+        });
     assertThat(counts()).isEqualTo("2 0");
+  }
+
+  @Test
+  void anEntityManagerOfOpenInViewIsAGuestAndThenTheRoot() {
+    inView(
+        () -> {
+          method("second", WRITING, () -> count("first"));
+          count("first");
+          inRun(() -> count("first"));
+          count("first");
+        });
+    assertThat(counts()).isEqualTo("4 0");
+  }
+
+  @Test
+  void notSupportedLeavesTheSessionsOfOtherManagersInTheirTransaction() {
+    failThenCommit(
+        "first",
+        () ->
+            method(
+                "second",
+                method ->
+                    method.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED),
+                () -> {
+                  entities("first").find(Crate.class, 0).n++;
+                  method(
+                      "first",
+                      WRITING,
+                      () -> jdbc("first").update("INSERT INTO crate VALUES (1, 1, 0)"));
+                }),
+        "2 0");
+  }
+
+  @Test
+  void aReadOnlyMethodThatWritesAndFailsRollsAllBack() {
+    Runnable failing =
+        () -> {
+          stock.update("UPDATE crate SET n = 1");
+          throw new Declined();
+        };
+    assertThrows(
+        UnexpectedRollbackException.class,
+        () ->
+            method(
+                "first",
+                WRITING,
+                () -> assertThrows(Declined.class, () -> method("second", READING, failing))));
+    assertThat(counts()).isEqualTo("0 0");
+  }
+
+  @Test
+  void theSecondLevelCacheGetsNoRowThatIsRolledBack() {
+    Runnable read =
+        () ->
+            method(
+                "second", READING, () -> seen.add(entities("second").find(Crate.class, 1) != null));
+    Runnable add =
+        () -> {
+          count("first");
+          method("second", WRITING, () -> entities("second").persist(new Crate(1)));
+          read.run();
+        };
+    assertThrows(
+        Declined.class,
+        () ->
+            method(
+                "first",
+                WRITING,
+                () -> {
+                  add.run();
+                  throw new Declined();
+                }));
+    read.run();
+    method("first", WRITING, add);
+    read.run();
+    assertThat(seen).containsExactly(true, false, true, true);
+    assertThat(factory("second").getCache().contains(Crate.class, 1)).isTrue();
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aBulkUpdateClearsTheCacheOnlyAtTheCommit(boolean hasOwnMethod) {
+    Runnable update =
+        () -> entities("second").createQuery("UPDATE crate SET n = 1").executeUpdate();
+    Runnable read =
+        () ->
+            CompletableFuture.runAsync(() -> seen.add(entities("second").find(Crate.class, 0).n))
+                .join();
+    method(
+        "first",
+        WRITING,
+        () -> {
+          if (hasOwnMethod) {
+            method("second", WRITING, update);
+          } else {
+            update.run();
+          }
+          covenant
+              .transactionManager()
+              .registerInterposedSynchronization(
+                  new Synchronization() {
+                    @Override
+                    public void beforeCompletion() {
+                      read.run();
+                    }
+
+                    @Override
+                    public void afterCompletion(int status) {}
+                  });
+        });
+    read.run();
+    assertThat(seen).containsExactly(0, 1);
   }
 
   @Test

@@ -1,0 +1,52 @@
+package covenant.spring;
+
+import covenant.jta.ConnectionHook;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import org.hibernate.FlushMode;
+import org.hibernate.Session;
+import org.hibernate.resource.jdbc.spi.JdbcSessionOwner;
+
+/** The steps that JPA does not have. Only an application with Hibernate loads this class. */
+final class HibernateSessions {
+  private HibernateSessions() {}
+
+  static boolean has(EntityManager entities) {
+    return entities instanceof JdbcSessionOwner;
+  }
+
+  /** Makes a call that reaches the connection, also through a lazy proxy. */
+  static void touch(EntityManager entities) {
+    ((Session) entities).doWork(connection -> connection.isWrapperFor(ConnectionHook.class));
+  }
+
+  static boolean isEmpty(EntityManager entities) {
+    return ((Session) entities).getStatistics().getEntityCount() == 0;
+  }
+
+  static boolean isDirty(EntityManager entities) {
+    return ((Session) entities).isDirty();
+  }
+
+  /** Flushes unless the session's mode forbids that. */
+  static void flush(EntityManager entities) {
+    ((JdbcSessionOwner) entities).flushBeforeTransactionCompletion();
+  }
+
+  /** Does all that comes before a commit, and stops further flushes until the result runs. */
+  static Runnable writeAll(EntityManager entities) {
+    Session session = (Session) entities;
+    FlushMode before = session.getHibernateFlushMode();
+    ((JdbcSessionOwner) entities).beforeTransactionCompletion();
+    session.setHibernateFlushMode(FlushMode.MANUAL);
+    // Spring restores the mode of a read-only transaction by itself.
+    return before == FlushMode.MANUAL ? () -> {} : () -> session.setHibernateFlushMode(before);
+  }
+
+  /** JPA's own method leaves the collections and the results of queries. */
+  static void evictAll(EntityManagerFactory factory) {
+    if (factory.getCache() instanceof org.hibernate.Cache cache) {
+      cache.evictAllRegions();
+    }
+  }
+}

@@ -1,0 +1,43 @@
+package covenant.spring;
+
+import covenant.jta.CovenantTransactionManager;
+import jakarta.persistence.CacheRetrieveMode;
+import jakarta.persistence.CacheStoreMode;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import org.springframework.transaction.support.TransactionSynchronization;
+
+/** Keeps uncommitted rows out of a factory's second-level cache. */
+final class SharedCaches {
+  private record HasWritten(EntityManagerFactory factory) {}
+
+  private SharedCaches() {}
+
+  /** A provider knows only of a session's own changes, and not of those of an earlier one. */
+  static void admit(
+      CovenantTransactionManager transactions, EntityManager entities, boolean isReadOnly) {
+    Object key = new HasWritten(entities.getEntityManagerFactory());
+    if (transactions.getResource(key) != null) {
+      entities.setProperty("jakarta.persistence.cache.storeMode", CacheStoreMode.BYPASS);
+      entities.setProperty("jakarta.persistence.cache.retrieveMode", CacheRetrieveMode.BYPASS);
+    } else if (!isReadOnly) {
+      transactions.putResource(key, key);
+    }
+  }
+
+  /** For a session that has updated the cache before the outcome was known. */
+  static TransactionSynchronization evictUnlessCommitted(Object factory) {
+    return new TransactionSynchronization() {
+      @Override
+      public void afterCompletion(int status) {
+        EntityManagerFactory entities = (EntityManagerFactory) factory;
+        if (status != STATUS_COMMITTED && entities.getCache() != null) {
+          entities.getCache().evictAll();
+          if (JoinedEntities.HAS_HIBERNATE) {
+            HibernateSessions.evictAll(entities);
+          }
+        }
+      }
+    };
+  }
+}
