@@ -30,6 +30,9 @@ public interface ConnectionHook {
   /** The owner of a connection. To find that out, the framework may have to connect. */
   Owner ownerOf(Predicate<Connection> isIt);
 
+  /** The suspended transaction for which the framework still uses a connection, or null. */
+  CovenantTransaction suspendedFor(Predicate<Connection> isIt);
+
   /** This thread has written in its transaction, or has added an event, an operation or a call. */
   void changed();
 

@@ -283,6 +283,7 @@ final class GuardedCall {
       branch.lastUsed = guard.target;
       ConnectionHook hook = origin.transactions.connectionHook;
       if (hook != null && (sql == null || countsRows(result) || writes(sql))) {
+        guard.handle.hasWritten = true;
         hook.changed();
       }
       if (sql != null && branch.mayLoseAnnouncement() && ROLLBACK.matcher(sql).find()) {

@@ -48,6 +48,9 @@ final class Handle {
   /** A framework has bound it to one transaction, as that of a suspended method's entities. */
   volatile boolean isFrameworks;
 
+  /** It has written in a transaction. This is known only with a {@link ConnectionHook}. */
+  volatile boolean hasWritten;
+
   private final boolean hasOtherLogin;
   private volatile Uncommitted uncommitted = Uncommitted.NOTHING;
 

@@ -49,6 +49,9 @@ final class LocalConnection implements InvocationHandler {
   /** The transaction in which somebody set auto-commit before any statement. */
   private CovenantTransaction begunIn;
 
+  /** The last transaction whose managers were found not to own it. */
+  private CovenantTransaction apartFrom;
+
   private LocalConnection(CovenantDataSource source, ConnectionHook hook) {
     this.source = source;
     this.hook = hook;
@@ -96,7 +99,9 @@ final class LocalConnection implements InvocationHandler {
     CovenantTransaction current = source.transactions.getTransaction();
     Owner beginning = current == null ? Owner.APPLICATION : hook.beginning();
     belongTo(beginning);
-    if (owner != Owner.APPLICATION && handle != null && handle.isLeftOver()) {
+    if (handle != null
+        && handle.isLeftOver()
+        && (owner != Owner.APPLICATION || !handle.hasWritten)) {
       // A mapper keeps its connection after the commit, to load more.
       drop();
     }
@@ -184,6 +189,9 @@ final class LocalConnection implements InvocationHandler {
     if (guarded == null && name.endsWith("Warnings")) {
       return null;
     }
+    if (WORK.contains(name)) {
+      findLateOwner(current);
+    }
     if (current != null && !isApart()) {
       if (name.equals("getAutoCommit") && !current.equals(workedFor)) {
         return getAutoCommit(current);
@@ -235,6 +243,23 @@ final class LocalConnection implements InvocationHandler {
     } else if (owner == Owner.ROOT && handle == null && !current.core.has(source)) {
       takeApart();
       handle.lead(current);
+    }
+  }
+
+  /** A lazy manager may first use its connection while its transaction is suspended. */
+  private void findLateOwner(CovenantTransaction current) throws SQLException {
+    if (current != null) {
+      if (isApart() && !current.equals(apartFrom)) {
+        apartFrom = current;
+        belongTo(hook.ownerOf(this::isBehind));
+      }
+    } else if (handle == null || (handle.tie == null && !handle.own.getAutoCommit())) {
+      CovenantTransaction suspended = hook.suspendedFor(this::isBehind);
+      if (suspended != null) {
+        belongTo(Owner.GUEST);
+        drop();
+        take(source.within(suspended));
+      }
     }
   }
 

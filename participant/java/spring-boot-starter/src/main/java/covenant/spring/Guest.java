@@ -46,17 +46,16 @@ final class Guest {
       TransactionDefinition definition,
       boolean isOutermost) {
     this.transactions = transactions;
-    boolean shares = (isOutermost && !manager.isDriven()) || shares(manager);
-    if (!shares) {
-      // The method must see what its caller has changed.
-      flushJoined(wasReadOnly);
-      resumeOuter = Callbacks.suspend();
-    }
+    boolean shares =
+        (isOutermost && !manager.isDriven()) || shares(manager, definition.isReadOnly());
     part = new Part(manager, definition, transactions.getTransaction(), false);
     closeSessions = part::close;
     changesBefore = LocalCalls.changes();
     try {
       if (!shares) {
+        // The method must see what its caller has changed.
+        flushShared(wasReadOnly);
+        resumeOuter = Callbacks.suspend();
         beginOwn(manager, definition);
       } else if (!isOutermost || manager.isDriven()) {
         share(manager, definition);
@@ -67,8 +66,11 @@ final class Guest {
     }
   }
 
-  /** A router must choose again, unless open-in-view has a session for it. */
-  private static boolean shares(LocalManager manager) {
+  /**
+   * A method uses an EntityManager that the thread has, unless a router must choose again, or its
+   * changes must stay unwritten.
+   */
+  private boolean shares(LocalManager manager, boolean isReadOnly) {
     if (Part.all().anyMatch(one -> one.local != null && one.manager.source() == manager.source())) {
       if (!manager.isPlain()) {
         throw new CannotCreateTransactionException(
@@ -85,6 +87,9 @@ final class Guest {
     if (manager.hasEntities()
         && TransactionSynchronizationManager.getResource(manager.resource())
             instanceof ResourceHolderSupport open) {
+      if (isReadOnly && manager.isDriven() && Part.all().anyMatch(one -> one.isRoot)) {
+        return JoinedEntities.isOlderAndJoined(transactions, manager.resource());
+      }
       return !routes || !open.isSynchronizedWithTransaction();
     }
     return !manager.isDriven() && !routes;
@@ -108,7 +113,7 @@ final class Guest {
       setIsolation(manager, definition.getIsolationLevel());
     } else if (manager.hasEntities()) {
       SharedCaches.admit(
-          transactions, JoinedEntities.boundFor(manager.resource()), definition.isReadOnly());
+          transactions, BoundEntities.of(manager.resource()), definition.isReadOnly());
     }
   }
 
@@ -119,7 +124,7 @@ final class Guest {
     }
     if (manager.hasEntities()) {
       restoreFlushMode =
-          JoinedEntities.allowWrites(manager.resource(), wasReadOnly || manager.isDriven());
+          BoundEntities.allowWrites(manager.resource(), wasReadOnly || manager.isDriven());
     }
     TransactionSynchronizationManager.setCurrentTransactionReadOnly(false);
     if (manager.isDriven() && TransactionSynchronizationManager.isSynchronizationActive()) {
@@ -147,9 +152,9 @@ final class Guest {
     }
   }
 
-  private static void flushJoined(boolean isReadOnly) {
-    if (!isReadOnly && TransactionSynchronizationManager.isSynchronizationActive()) {
-      TransactionSynchronizationUtils.triggerFlush();
+  private void flushShared(boolean isReadOnly) {
+    if (!isReadOnly && part.manager.hasEntities()) {
+      BoundEntities.flush(part.manager.resource());
     }
   }
 
@@ -181,7 +186,7 @@ final class Guest {
     boolean isReadOnly = part.definition.isReadOnly();
     part.run("prepareForCommit");
     if (hasOwnSessions()) {
-      SpringTransactions.joinExtendedSessions(transactions);
+      SpringTransactions.joinUnpreparedSessions(transactions);
       TransactionSynchronizationUtils.triggerBeforeCommit(isReadOnly);
     } else if (shared != null) {
       shared.added().forEach(callback -> callback.beforeCommit(false));
@@ -189,8 +194,10 @@ final class Guest {
     if (part.isRollbackOnly()) {
       throw new UnexpectedRollbackException("the method was marked for rollback");
     }
-    flushJoined(isReadOnly);
-    if (!isReadOnly) {
+    if (!hasOwnSessions()) {
+      flushShared(isReadOnly);
+    } else if (!isReadOnly) {
+      TransactionSynchronizationUtils.triggerFlush();
       part.flush();
     }
     boolean hasEntities = part.isBound() && part.manager.hasEntities();
@@ -210,7 +217,7 @@ final class Guest {
       return;
     }
     if (hasEntities && !isReadOnly) {
-      last.add(SharedCaches.evictUnlessCommitted(part.manager.resource()));
+      last.add(SharedCaches.evictAtEnd(part.manager.resource()));
     }
     LocalCalls.endGuest(() -> part.run("doCommit"));
   }
@@ -220,7 +227,7 @@ final class Guest {
     return LocalCalls.changes() != changesBefore
         || (!hasOwnSessions()
             && part.manager.hasEntities()
-            && JoinedEntities.mayBeDirty(part.manager.resource()));
+            && BoundEntities.mayBeDirty(part.manager.resource()));
   }
 
   /** No database can undo the method's statements alone. */

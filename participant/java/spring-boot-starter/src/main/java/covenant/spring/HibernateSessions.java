@@ -5,6 +5,7 @@ import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import org.hibernate.FlushMode;
 import org.hibernate.Session;
+import org.hibernate.engine.spi.SharedSessionContractImplementor;
 import org.hibernate.resource.jdbc.spi.JdbcSessionOwner;
 
 /** The steps that JPA does not have. Only an application with Hibernate loads this class. */
@@ -13,6 +14,13 @@ final class HibernateSessions {
 
   static boolean has(EntityManager entities) {
     return entities instanceof JdbcSessionOwner;
+  }
+
+  static boolean followsJpa(EntityManager entities) {
+    return ((SharedSessionContractImplementor) entities)
+        .getFactory()
+        .getSessionFactoryOptions()
+        .isJpaBootstrap();
   }
 
   /** Makes a call that reaches the connection, also through a lazy proxy. */

@@ -4,20 +4,18 @@ import covenant.jta.ConnectionHook;
 import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
 import jakarta.persistence.EntityManager;
-import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.EntityTransaction;
 import jakarta.persistence.RollbackException;
 import jakarta.transaction.Synchronization;
 import java.util.List;
 import org.springframework.dao.support.DataAccessUtils;
+import org.springframework.orm.jpa.DefaultJpaDialect;
 import org.springframework.orm.jpa.EntityManagerFactoryInfo;
 import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.orm.jpa.EntityManagerHolder;
-import org.springframework.orm.jpa.EntityManagerProxy;
 import org.springframework.orm.jpa.JpaDialect;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
-import org.springframework.util.ClassUtils;
 
 /**
  * An EntityManager with a local transaction, inside a transaction that its manager did not begin.
@@ -25,8 +23,6 @@ import org.springframework.util.ClassUtils;
  * then updates its second-level cache.
  */
 final class JoinedEntities implements TransactionSynchronization {
-  static final boolean HAS_HIBERNATE = ClassUtils.isPresent("org.hibernate.Session", null);
-
   private final CovenantTransaction transaction;
   private final EntityManager entities;
   private final EntityTransaction local;
@@ -35,6 +31,12 @@ final class JoinedEntities implements TransactionSynchronization {
   private Runnable allowFlushes;
 
   private boolean hasEnded;
+
+  /** False for a session of Hibernate's own kind of factory. */
+  private final boolean outlivesClose;
+
+  /** It existed before the transaction, as with open-in-view. */
+  private boolean isOlder;
 
   /** Null unless Spring has bound it through this dialect. */
   private JpaDialect dialect;
@@ -46,6 +48,8 @@ final class JoinedEntities implements TransactionSynchronization {
     this.transaction = transactions.getTransaction();
     this.entities = entities;
     this.local = entities.getTransaction();
+    this.outlivesClose =
+        !BoundEntities.isHibernates(entities) || HibernateSessions.followsJpa(entities);
   }
 
   /** Spring prepares each EntityManager through the dialect when it binds it to a transaction. */
@@ -61,18 +65,27 @@ final class JoinedEntities implements TransactionSynchronization {
             });
   }
 
-  /** Joins those of extended persistence contexts, which Spring would commit separately. */
-  static void joinExtended(CovenantTransactionManager transactions) {
+  /**
+   * Joins those that no dialect has prepared: those of extended persistence contexts, and those of
+   * Hibernate's own session factories. Spring would commit them separately, or not at all.
+   */
+  static void joinUnprepared(CovenantTransactionManager transactions) {
     for (Object key : List.copyOf(TransactionSynchronizationManager.getResourceMap().keySet())) {
       if (key instanceof EntityManager entities) {
         join(transactions, entities, null);
+      } else if (!(key instanceof EntityManagerFactoryInfo)
+          && TransactionSynchronizationManager.getResource(key) instanceof EntityManagerHolder open
+          && open.isSynchronizedWithTransaction()
+          && Part.all().noneMatch(part -> part.isBound() && part.manager.resource() == key)
+          && !open.getEntityManager().isJoinedToTransaction()) {
+        join(transactions, open.getEntityManager(), null);
       }
     }
   }
 
   private static void join(
       CovenantTransactionManager transactions, EntityManager given, JpaDialect dialect) {
-    EntityManager entities = withoutProxy(given);
+    EntityManager entities = BoundEntities.withoutProxy(given);
     if (transactions.getTransaction() == null
         || !TransactionSynchronizationManager.isSynchronizationActive()
         || transactions.getResource(entities) != null) {
@@ -87,25 +100,21 @@ final class JoinedEntities implements TransactionSynchronization {
     transactions.putResource(entities, joined);
     joined.writeBeforeCommit(transactions);
     TransactionSynchronizationManager.registerSynchronization(joined);
-    if (dialect != null && !isBound(entities)) {
+    joined.isOlder = dialect == null || BoundEntities.isBound(entities);
+    if (!joined.isOlder) {
       joined.atOpening = new Callbacks();
     }
-    if (!isHibernates(entities)) {
+    if (!BoundEntities.isHibernates(entities) || !joined.outlivesClose) {
       TransactionSynchronizationManager.registerSynchronization(
-          SharedCaches.evictUnlessCommitted(entities.getEntityManagerFactory()));
+          SharedCaches.evictAtEnd(entities.getEntityManagerFactory()));
     }
-  }
-
-  private static boolean isBound(EntityManager entities) {
-    return TransactionSynchronizationManager.getResourceMap().keySet().stream()
-        .anyMatch(key -> boundFor(key) == entities);
   }
 
   private void begin() {
     if (!local.isActive()) {
       local.begin();
     }
-    if (isHibernates(entities)) {
+    if (BoundEntities.isHibernates(entities)) {
       // That tells the connection whose it is.
       HibernateSessions.touch(entities);
     }
@@ -115,11 +124,12 @@ final class JoinedEntities implements TransactionSynchronization {
   static boolean canKeepOpen(Part guest) {
     return guest.manager.isPlain()
         && !guest.hasOlderEntities
-        && isHibernates(boundFor(guest.manager.resource()));
+        && BoundEntities.isHibernates(BoundEntities.of(guest.manager.resource()));
   }
 
   static TransactionSynchronization keepOpen(CovenantTransactionManager transactions, Part guest) {
-    JoinedEntities joined = new JoinedEntities(transactions, boundFor(guest.manager.resource()));
+    JoinedEntities joined =
+        new JoinedEntities(transactions, BoundEntities.of(guest.manager.resource()));
     // Under another manager, entities are detached after their method. Under run they are not.
     boolean detaches = Part.all().anyMatch(one -> one.isRoot);
     if (detaches) {
@@ -130,51 +140,10 @@ final class JoinedEntities implements TransactionSynchronization {
     return joined;
   }
 
-  /**
-   * Joins a factory's EntityManager, and makes it flush. The result undoes that.
-   *
-   * @param opens whether to open one if the thread has none
-   */
-  static Runnable allowWrites(Object factory, boolean opens) {
-    if (!opens && !TransactionSynchronizationManager.hasResource(factory)) {
-      return () -> {};
-    }
-    EntityManager entities =
-        EntityManagerFactoryUtils.getTransactionalEntityManager((EntityManagerFactory) factory);
-    if (entities != null
-        && factory instanceof EntityManagerFactoryInfo info
-        && info.getJpaDialect() != null) {
-      Object before = info.getJpaDialect().prepareTransaction(entities, false, null);
-      return () -> info.getJpaDialect().cleanupTransaction(before);
-    }
-    return () -> {};
-  }
-
-  /** Whether the thread's EntityManager of a factory is known to have no entity. */
-  static boolean isEmpty(Object factory) {
-    EntityManager entities = boundFor(factory);
-    return isHibernates(entities) && HibernateSessions.isEmpty(entities);
-  }
-
-  static boolean mayBeDirty(Object factory) {
-    EntityManager entities = boundFor(factory);
-    return entities != null && (!isHibernates(entities) || HibernateSessions.isDirty(entities));
-  }
-
-  /** The provider's own object, or null if the thread has none. */
-  static EntityManager boundFor(Object factory) {
-    return TransactionSynchronizationManager.getResource(factory)
-            instanceof EntityManagerHolder open
-        ? withoutProxy(open.getEntityManager())
-        : null;
-  }
-
-  private static EntityManager withoutProxy(EntityManager entities) {
-    return entities instanceof EntityManagerProxy proxy ? proxy.getTargetEntityManager() : entities;
-  }
-
-  private static boolean isHibernates(EntityManager entities) {
-    return HAS_HIBERNATE && HibernateSessions.has(entities);
+  /** Whether a factory's EntityManager has joined, and will outlive the transaction. */
+  static boolean isOlderAndJoined(CovenantTransactionManager transactions, Object factory) {
+    return transactions.getResource(BoundEntities.of(factory)) instanceof JoinedEntities joined
+        && joined.isOlder;
   }
 
   private void writeBeforeCommit(CovenantTransactionManager transactions) {
@@ -193,10 +162,13 @@ final class JoinedEntities implements TransactionSynchronization {
   }
 
   private void write() {
+    if (hasEnded) {
+      return;
+    }
     if (local.getRollbackOnly()) {
       throw new RollbackException("an EntityManager has marked the transaction for rollback");
     }
-    if (isHibernates(entities)) {
+    if (BoundEntities.isHibernates(entities)) {
       allowFlushes = HibernateSessions.writeAll(entities);
     } else {
       end(true);
@@ -214,7 +186,7 @@ final class JoinedEntities implements TransactionSynchronization {
    */
   @Override
   public void beforeCommit(boolean isReadOnly) {
-    if (dialect == null || hasEnded || local.getRollbackOnly() || !isHibernates(entities)) {
+    if (hasEnded || local.getRollbackOnly()) {
       return;
     }
     if (atOpening != null) {
@@ -222,9 +194,14 @@ final class JoinedEntities implements TransactionSynchronization {
       atOpening = null;
     }
     try {
-      HibernateSessions.flush(entities);
+      if (BoundEntities.isHibernates(entities)) {
+        HibernateSessions.flush(entities);
+      } else if (!isReadOnly) {
+        entities.flush();
+      }
     } catch (RuntimeException e) {
-      throw DataAccessUtils.translateIfNecessary(e, dialect);
+      throw DataAccessUtils.translateIfNecessary(
+          e, dialect == null ? new DefaultJpaDialect() : dialect);
     }
   }
 
@@ -234,6 +211,8 @@ final class JoinedEntities implements TransactionSynchronization {
     if (!hasEnded && local.isActive() && local.getRollbackOnly()) {
       transaction.setRollbackOnly();
       end(false);
+    } else if (!outlivesClose) {
+      end(true);
     }
   }
 

@@ -1,6 +1,7 @@
 package covenant.spring;
 
 import covenant.jta.ConnectionHook;
+import covenant.jta.CovenantTransaction;
 import covenant.jta.CovenantTransactionManager;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -74,7 +75,7 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
   @Override
   public Owner ownerOf(Predicate<Connection> isIt) {
     if (SpringTransactions.HAS_JPA) {
-      JoinedEntities.joinExtended(transactions);
+      JoinedEntities.joinUnprepared(transactions);
     }
     return isBound(isIt)
         ? Owner.GUEST
@@ -83,6 +84,15 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
             .map(part -> part.isRoot ? Owner.ROOT : Owner.GUEST)
             .findFirst()
             .orElse(Owner.APPLICATION);
+  }
+
+  @Override
+  public CovenantTransaction suspendedFor(Predicate<Connection> isIt) {
+    return Part.all()
+        .filter(part -> part.isActive() && holds(part.holder, isIt))
+        .map(part -> part.transaction)
+        .findFirst()
+        .orElse(null);
   }
 
   static boolean holds(Object held, Predicate<Connection> isIt) {

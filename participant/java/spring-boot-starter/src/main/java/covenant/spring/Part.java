@@ -30,7 +30,7 @@ final class Part {
   final boolean isRoot;
 
   /** Its EntityManager existed before, as with open-in-view. */
-  final boolean hasOlderEntities;
+  boolean hasOlderEntities;
 
   /** The manager's own object, or null if it has nothing open. */
   Object local;
@@ -50,7 +50,6 @@ final class Part {
     this.definition = definition;
     this.transaction = transaction;
     this.isRoot = isRoot;
-    hasOlderEntities = TransactionSynchronizationManager.hasResource(manager.resource());
     setAll(Stream.concat(Stream.of(this), all()).toList());
   }
 
@@ -89,6 +88,7 @@ final class Part {
 
   /** Lets the manager open its sessions. */
   void begin() {
+    hasOlderEntities = TransactionSynchronizationManager.hasResource(manager.resource());
     Object opened = manager.transaction();
     LocalCalls.begin(
         isRoot ? Owner.ROOT : Owner.GUEST, () -> manager.step("doBegin", opened, definition));
@@ -139,7 +139,7 @@ final class Part {
   boolean allowsChild() {
     return !isBound()
         || !manager.hasEntities()
-        || (!hasOlderEntities && JoinedEntities.isEmpty(manager.resource()));
+        || (!hasOlderEntities && BoundEntities.isEmpty(manager.resource()));
   }
 
   /** Takes an unused EntityManager off the thread, so that a child gets one of its own. */

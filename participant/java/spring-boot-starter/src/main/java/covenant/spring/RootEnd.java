@@ -78,7 +78,7 @@ final class RootEnd implements LocalCalls.Ending {
 
   @Override
   public boolean end(Predicate<Connection> isIt, boolean commits) throws SQLException {
-    if (!LocalCalls.holds(root.holder, isIt)) {
+    if (hasCommitted || !LocalCalls.holds(root.holder, isIt)) {
       return false;
     }
     endAll(commits);

@@ -45,8 +45,8 @@ final class RunScope implements TransactionSynchronization {
     return new Synchronization() {
       @Override
       public void beforeCompletion() {
+        SpringTransactions.joinUnpreparedSessions(transactions);
         TransactionSynchronizationUtils.triggerBeforeCommit(false);
-        SpringTransactions.joinExtendedSessions(transactions);
         scope.releaseSessions();
       }
 

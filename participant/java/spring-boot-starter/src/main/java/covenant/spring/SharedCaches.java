@@ -25,15 +25,15 @@ final class SharedCaches {
     }
   }
 
-  /** For a session that has updated the cache before the outcome was known. */
-  static TransactionSynchronization evictUnlessCommitted(Object factory) {
+  /** For a session that has updated the cache, or cleaned it up, before the outcome. */
+  static TransactionSynchronization evictAtEnd(Object factory) {
     return new TransactionSynchronization() {
       @Override
       public void afterCompletion(int status) {
         EntityManagerFactory entities = (EntityManagerFactory) factory;
-        if (status != STATUS_COMMITTED && entities.getCache() != null) {
+        if (entities.getCache() != null) {
           entities.getCache().evictAll();
-          if (JoinedEntities.HAS_HIBERNATE) {
+          if (BoundEntities.HAS_HIBERNATE) {
             HibernateSessions.evictAll(entities);
           }
         }

@@ -75,9 +75,9 @@ final class SpringTransactions extends JtaTransactionManager {
     }
   }
 
-  static void joinExtendedSessions(CovenantTransactionManager transactions) {
+  static void joinUnpreparedSessions(CovenantTransactionManager transactions) {
     if (HAS_JPA) {
-      JoinedEntities.joinExtended(transactions);
+      JoinedEntities.joinUnprepared(transactions);
     }
   }
 
@@ -192,12 +192,19 @@ final class SpringTransactions extends JtaTransactionManager {
 
   private record Suspended(Object transaction, Runnable resumeParts) {}
 
-  /** The sessions of other managers go on working for their transaction, until a new one begins. */
+  /**
+   * The writing sessions of other managers go on working for their transaction, until a new one
+   * begins.
+   */
   @Override
   protected Object doSuspend(Object method) {
     Runnable resumeParts =
         Part.suspend(
-            part -> !isDriving() || !part.isBound() || part.manager.source() == local.source());
+            part ->
+                !isDriving()
+                    || !part.isBound()
+                    || part.definition.isReadOnly()
+                    || part.manager.source() == local.source());
     List<Part> staying = Part.all().toList();
     // The thread hook would take them for those of an application that suspends by itself.
     Part.setAll(List.of());
@@ -429,7 +436,7 @@ final class SpringTransactions extends JtaTransactionManager {
   @Override
   protected void prepareForCommit(DefaultTransactionStatus status) {
     if (status.isNewSynchronization()) {
-      joinExtendedSessions(transactions);
+      joinUnpreparedSessions(transactions);
     }
     if (status.hasTransaction() && methodOf(status).resumeOuter != null && isDriving()) {
       methodOf(status).part.run("prepareForCommit");

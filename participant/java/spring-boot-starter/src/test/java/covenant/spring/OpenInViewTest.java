@@ -15,11 +15,14 @@ import jakarta.persistence.Id;
 import jakarta.persistence.PersistenceContext;
 import java.util.concurrent.FutureTask;
 import javax.sql.DataSource;
-import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.annotation.Bean;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
 import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
@@ -65,16 +68,32 @@ class OpenInViewTest {
     }
   }
 
-  @Test
-  void aWriteAfterAReadOnlyMethodIsCommitted() {
+  static class OwnPool {
+    @Bean
+    DataSource pool() {
+      return new DriverManagerDataSource(Servers.jdbcUrl("ORDERS_URL"));
+    }
+
+    @Bean
+    JpaTransactionManager manager(EntityManagerFactory factory) {
+      return new JpaTransactionManager(factory);
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aWriteAfterAReadOnlyMethodIsCommitted(boolean hasOwnPool) {
     Servers.table("orders", "spring_article", "(id int, sold int)");
     Servers.sql("orders", "INSERT INTO spring_article VALUES (1, 0)");
     new ApplicationContextRunner()
         .withConfiguration(AutoConfigurations.of(CovenantAutoConfiguration.class))
         .withUserConfiguration(Entities.class, Shop.class)
+        .withUserConfiguration(hasOwnPool ? new Class<?>[] {OwnPool.class} : new Class<?>[0])
         .withPropertyValues(
             "covenant.endpoint=" + Servers.variable("COVENANT_ENDPOINT"),
-            "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"))
+            hasOwnPool
+                ? "covenant.primary=orders"
+                : "covenant.databases.orders.url=" + Servers.jdbcUrl("ORDERS_URL"))
         .run(
             context -> {
               Covenant covenant = context.getBean(Covenant.class);

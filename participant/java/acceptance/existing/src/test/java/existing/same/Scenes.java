@@ -267,6 +267,14 @@ final class Scenes extends Script {
                   }));
     }
     scene("in the view", this::inView);
+    scene(
+        "with an EntityManager that outlives a method",
+        () -> {
+          try (EntityManager own = factory.createEntityManager()) {
+            method(status -> own.find(Shelf.class, 0));
+            see("books", own.find(Shelf.class, 0)::bookIds);
+          }
+        });
   }
 
   private void inView() {

@@ -265,6 +265,19 @@ class ManagersTest {
   }
 
   @Test
+  void aLazyConnectionThatIsFirstUsedUnderNotSupportedJoinsItsTransaction() {
+    failThenCommit(
+        "lazy",
+        () ->
+            method(
+                "second",
+                method ->
+                    method.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED),
+                () -> jdbc("lazy").update("UPDATE crate SET n = n + 1")),
+        "1 0");
+  }
+
+  @Test
   void aReadOnlyMethodThatWritesAndFailsRollsAllBack() {
     Runnable failing =
         () -> {
@@ -343,6 +356,21 @@ class ManagersTest {
         });
     read.run();
     assertThat(seen).containsExactly(0, 1);
+  }
+
+  @Test
+  void theChangesOfAReadOnlyMethodStayUnwritten() {
+    Runnable mask =
+        () -> method("first", READING, () -> entities("first").find(Crate.class, 0).n = 100);
+    inView(() -> method("second", WRITING, mask));
+    method(
+        "second",
+        WRITING,
+        () -> {
+          entities("first").find(Crate.class, 0).n++;
+          mask.run();
+        });
+    assertThat(counts()).isEqualTo("1 0");
   }
 
   @Test

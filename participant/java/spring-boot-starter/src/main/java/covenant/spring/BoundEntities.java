@@ -1,0 +1,86 @@
+package covenant.spring;
+
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import org.springframework.dao.support.DataAccessUtils;
+import org.springframework.orm.jpa.EntityManagerFactoryInfo;
+import org.springframework.orm.jpa.EntityManagerFactoryUtils;
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.EntityManagerProxy;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+
+/** The EntityManager that Spring has bound to the thread for a factory. */
+final class BoundEntities {
+  static final boolean HAS_HIBERNATE = ClassUtils.isPresent("org.hibernate.Session", null);
+
+  private BoundEntities() {}
+
+  /** The provider's own object, or null if the thread has none. */
+  static EntityManager of(Object factory) {
+    return TransactionSynchronizationManager.getResource(factory)
+            instanceof EntityManagerHolder open
+        ? withoutProxy(open.getEntityManager())
+        : null;
+  }
+
+  static EntityManager withoutProxy(EntityManager entities) {
+    return entities instanceof EntityManagerProxy proxy ? proxy.getTargetEntityManager() : entities;
+  }
+
+  static boolean isHibernates(EntityManager entities) {
+    return HAS_HIBERNATE && HibernateSessions.has(entities);
+  }
+
+  static boolean isBound(EntityManager entities) {
+    return TransactionSynchronizationManager.getResourceMap().keySet().stream()
+        .anyMatch(key -> of(key) == entities);
+  }
+
+  /**
+   * Joins a factory's EntityManager, and makes it flush. The result undoes that.
+   *
+   * @param opens whether to open one if the thread has none
+   */
+  static Runnable allowWrites(Object factory, boolean opens) {
+    if (!opens && !TransactionSynchronizationManager.hasResource(factory)) {
+      return () -> {};
+    }
+    EntityManager entities =
+        EntityManagerFactoryUtils.getTransactionalEntityManager((EntityManagerFactory) factory);
+    if (entities != null
+        && factory instanceof EntityManagerFactoryInfo info
+        && info.getJpaDialect() != null) {
+      Object before = info.getJpaDialect().prepareTransaction(entities, false, null);
+      return () -> info.getJpaDialect().cleanupTransaction(before);
+    }
+    return () -> {};
+  }
+
+  /** Whether the thread's EntityManager of a JPA factory is known to have no entity. */
+  static boolean isEmpty(Object factory) {
+    EntityManager entities = of(factory);
+    return factory instanceof EntityManagerFactoryInfo
+        && isHibernates(entities)
+        && HibernateSessions.isEmpty(entities);
+  }
+
+  /** Flushes the thread's EntityManager of a factory, if it has joined. */
+  static void flush(Object factory) {
+    EntityManager entities = of(factory);
+    try {
+      if (entities != null && entities.isJoinedToTransaction()) {
+        entities.flush();
+      }
+    } catch (RuntimeException e) {
+      throw factory instanceof EntityManagerFactoryInfo info && info.getJpaDialect() != null
+          ? DataAccessUtils.translateIfNecessary(e, info.getJpaDialect())
+          : e;
+    }
+  }
+
+  static boolean mayBeDirty(Object factory) {
+    EntityManager entities = of(factory);
+    return entities != null && (!isHibernates(entities) || HibernateSessions.isDirty(entities));
+  }
+}
