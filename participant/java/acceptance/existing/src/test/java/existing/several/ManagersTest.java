@@ -1,168 +1,29 @@
 package existing.several;
 
 import static org.assertj.core.api.Assertions.assertThat;
-import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
-import com.zaxxer.hikari.HikariDataSource;
-import covenant.jta.Covenant;
-import covenant.spring.CovenantAutoConfiguration;
-import covenant.spring.WithCoordinator;
 import covenant.testing.Servers;
 import existing.several.Depot.Crate;
-import jakarta.persistence.EntityManager;
-import jakarta.persistence.EntityManagerFactory;
-import jakarta.transaction.Status;
-import jakarta.transaction.Synchronization;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
-import javax.sql.DataSource;
-import org.hibernate.Session;
-import org.junit.jupiter.api.AfterEach;
-import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
-import org.springframework.beans.factory.annotation.Autowired;
-import org.springframework.beans.factory.annotation.Qualifier;
-import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
-import org.springframework.context.ApplicationContext;
-import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.orm.jpa.EntityManagerFactoryUtils;
-import org.springframework.orm.jpa.EntityManagerHolder;
-import org.springframework.orm.jpa.ExtendedEntityManagerCreator;
 import org.springframework.orm.jpa.JpaTransactionManager;
-import org.springframework.orm.jpa.SharedEntityManagerCreator;
-import org.springframework.test.context.TestPropertySource;
-import org.springframework.test.context.junit.jupiter.SpringJUnitConfig;
 import org.springframework.transaction.CannotCreateTransactionException;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.UnexpectedRollbackException;
-import org.springframework.transaction.support.TransactionSynchronization;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** Methods of different managers call each other, and differ from before only in their commit. */
-@SpringJUnitConfig({Depot.class, ManagersTest.Starter.class})
-@TestPropertySource(
-    properties = {
-      "covenant.endpoint=${COVENANT_ENDPOINT}",
-      "covenant.beans.orders=firstPool",
-      "covenant.beans.stock=secondPool",
-      "covenant.outside=replica"
-    })
-@WithCoordinator
-class ManagersTest {
-  @ImportAutoConfiguration(CovenantAutoConfiguration.class)
-  static class Starter {}
-
-  private static final class Declined extends RuntimeException {
-    private static final long serialVersionUID = 1;
-  }
-
-  private static final Consumer<TransactionTemplate> WRITING = method -> {};
-  private static final Consumer<TransactionTemplate> READING = method -> method.setReadOnly(true);
-
-  @Autowired ApplicationContext context;
-  @Autowired Covenant covenant;
-
-  @Autowired
-  @Qualifier("stock")
-  JdbcTemplate stock;
-
-  private final List<Object> seen = new ArrayList<>();
-
-  @BeforeEach
-  void fill() {
-    for (String database : List.of("orders", "stock")) {
-      Servers.table(database, "crate", "(id int PRIMARY KEY, n int, version int)");
-      Servers.sql(database, "INSERT INTO crate VALUES (0, 0, 0)");
-    }
-    factory("second").getCache().evictAll();
-  }
-
-  @AfterEach
-  void nothingIsLeft() {
-    assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
-    assertThat(TransactionSynchronizationManager.isSynchronizationActive()).isFalse();
-    assertThat(context.getBeansOfType(HikariDataSource.class).values())
-        .allMatch(
-            pool -> !pool.isRunning() || pool.getHikariPoolMXBean().getActiveConnections() == 0);
-    Servers.awaitNothingPrepared();
-  }
-
-  /** The committed counts in orders and in stock. */
-  private static String counts() {
-    String sum = "SELECT sum(n) FROM crate";
-    return Servers.sql("orders", sum).get(0) + " " + Servers.sql("stock", sum).get(0);
-  }
-
-  private void method(String manager, Consumer<TransactionTemplate> settings, Runnable body) {
-    var method =
-        new TransactionTemplate(context.getBean(manager, PlatformTransactionManager.class));
-    method.setName(manager);
-    settings.accept(method);
-    method.executeWithoutResult(status -> body.run());
-  }
-
-  private EntityManagerFactory factory(String manager) {
-    return context.getBean(manager + "Entities", EntityManagerFactory.class);
-  }
-
-  private EntityManager entities(String manager) {
-    return SharedEntityManagerCreator.createSharedEntityManager(factory(manager));
-  }
-
-  private JdbcTemplate jdbc(String manager) {
-    return new JdbcTemplate(context.getBean(manager + "Pool", DataSource.class));
-  }
-
-  private void count(String manager) {
-    method(manager, WRITING, () -> entities(manager).find(Crate.class, 0).n++);
-  }
-
-  private void inRun(Runnable body) {
-    assertDoesNotThrow(
-        () ->
-            covenant.run(
-                null,
-                transaction -> {
-                  body.run();
-                  return null;
-                }));
-  }
-
-  private void inView(Runnable request) {
-    try (EntityManager view = factory("first").createEntityManager()) {
-      TransactionSynchronizationManager.bindResource(
-          factory("first"), new EntityManagerHolder(view));
-      request.run();
-    } finally {
-      TransactionSynchronizationManager.unbindResource(factory("first"));
-    }
-  }
-
-  /** Runs the work twice in a method, and only the second one commits. */
-  private void failThenCommit(String manager, Runnable work, String expected) {
-    Runnable failing =
-        () -> {
-          work.run();
-          throw new Declined();
-        };
-    assertThrows(Declined.class, () -> method(manager, WRITING, failing));
-    assertThat(counts()).isEqualTo("0 0");
-    method(manager, WRITING, work);
-    assertThat(counts()).isEqualTo(expected);
-  }
-
+class ManagersTest extends InDepot {
   @ParameterizedTest
   @ValueSource(strings = {"first", "second", "router", "lazy", "tenants"})
   void theMethodsOfAllManagersCommitWithTheOutermost(String outermost) {
@@ -214,37 +75,6 @@ class ManagersTest {
     assertThat(counts()).isEqualTo("1 3");
   }
 
-  @ParameterizedTest
-  @ValueSource(booleans = {false, true})
-  void theEntitiesOfOpenInViewAreWrittenByTheirManagersMethod(boolean isReadOnly) {
-    inView(
-        () -> {
-          Crate crate = entities("first").find(Crate.class, 0);
-          method(
-              "second",
-              isReadOnly ? READING : WRITING,
-              () -> {
-                method("first", READING, () -> entities("first").find(Crate.class, 0));
-                method("first", WRITING, () -> crate.n++);
-                assertThat(counts()).isEqualTo("0 0");
-              });
-          method("first", WRITING, () -> crate.n++);
-        });
-    assertThat(counts()).isEqualTo("2 0");
-  }
-
-  @Test
-  void anEntityManagerOfOpenInViewIsAGuestAndThenTheRoot() {
-    inView(
-        () -> {
-          method("second", WRITING, () -> count("first"));
-          count("first");
-          inRun(() -> count("first"));
-          count("first");
-        });
-    assertThat(counts()).isEqualTo("4 0");
-  }
-
   @Test
   void notSupportedLeavesTheSessionsOfOtherManagersInTheirTransaction() {
     failThenCommit(
@@ -292,114 +122,6 @@ class ManagersTest {
                 WRITING,
                 () -> assertThrows(Declined.class, () -> method("second", READING, failing))));
     assertThat(counts()).isEqualTo("0 0");
-  }
-
-  @Test
-  void theSecondLevelCacheGetsNoRowThatIsRolledBack() {
-    Runnable read =
-        () ->
-            method(
-                "second", READING, () -> seen.add(entities("second").find(Crate.class, 1) != null));
-    Runnable add =
-        () -> {
-          count("first");
-          method("second", WRITING, () -> entities("second").persist(new Crate(1)));
-          read.run();
-        };
-    assertThrows(
-        Declined.class,
-        () ->
-            method(
-                "first",
-                WRITING,
-                () -> {
-                  add.run();
-                  throw new Declined();
-                }));
-    read.run();
-    method("first", WRITING, add);
-    read.run();
-    assertThat(seen).containsExactly(true, false, true, true);
-    assertThat(factory("second").getCache().contains(Crate.class, 1)).isTrue();
-  }
-
-  @ParameterizedTest
-  @ValueSource(booleans = {false, true})
-  void aBulkUpdateClearsTheCacheOnlyAtTheCommit(boolean hasOwnMethod) {
-    Runnable update =
-        () -> entities("second").createQuery("UPDATE crate SET n = 1").executeUpdate();
-    Runnable read =
-        () ->
-            CompletableFuture.runAsync(() -> seen.add(entities("second").find(Crate.class, 0).n))
-                .join();
-    method(
-        "first",
-        WRITING,
-        () -> {
-          if (hasOwnMethod) {
-            method("second", WRITING, update);
-          } else {
-            update.run();
-          }
-          covenant
-              .transactionManager()
-              .registerInterposedSynchronization(
-                  new Synchronization() {
-                    @Override
-                    public void beforeCompletion() {
-                      read.run();
-                    }
-
-                    @Override
-                    public void afterCompletion(int status) {}
-                  });
-        });
-    read.run();
-    assertThat(seen).containsExactly(0, 1);
-  }
-
-  @Test
-  void theChangesOfAReadOnlyMethodStayUnwritten() {
-    Runnable mask =
-        () -> method("first", READING, () -> entities("first").find(Crate.class, 0).n = 100);
-    inView(() -> method("second", WRITING, mask));
-    method(
-        "second",
-        WRITING,
-        () -> {
-          entities("first").find(Crate.class, 0).n++;
-          mask.run();
-        });
-    assertThat(counts()).isEqualTo("1 0");
-  }
-
-  @Test
-  void anEntityIsDetachedAfterItsManagersMethod() {
-    Crate crate = new Crate(1);
-    method(
-        "first",
-        WRITING,
-        () -> {
-          method("second", WRITING, () -> entities("second").persist(crate));
-          crate.n = 1;
-          method("second", WRITING, () -> entities("second").merge(crate));
-          crate.n = 100;
-        });
-    assertThat(counts()).isEqualTo("0 1");
-  }
-
-  @Test
-  void anExtendedPersistenceContextJoins() {
-    failThenCommit(
-        "first",
-        () -> {
-          count("first");
-          var extended =
-              ExtendedEntityManagerCreator.createContainerManagedEntityManager(factory("second"));
-          extended.find(Crate.class, 0).n++;
-          extended.flush();
-        },
-        "1 1");
   }
 
   @Test
@@ -462,44 +184,6 @@ class ManagersTest {
     catching.accept(
         method -> method.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW));
     assertThat(counts()).isEqualTo("2 0");
-  }
-
-  @Test
-  void callbacksAndHibernateHearOnlyTheRealOutcome() {
-    Runnable listen =
-        () -> {
-          Crate unloaded = entities("second").getReference(Crate.class, 0);
-          stock.update("UPDATE crate SET n = n + 1");
-          TransactionSynchronizationManager.registerSynchronization(
-              new TransactionSynchronization() {
-                @Override
-                public void afterCommit() {
-                  seen.add("loaded " + unloaded.n());
-                }
-              });
-          // Hibernate updates its second-level cache at the same time.
-          EntityManagerFactoryUtils.getTransactionalEntityManager(factory("second"))
-              .unwrap(Session.class)
-              .getTransaction()
-              .registerSynchronization(
-                  new Synchronization() {
-                    @Override
-                    public void beforeCompletion() {}
-
-                    @Override
-                    public void afterCompletion(int status) {
-                      seen.add((status == Status.STATUS_COMMITTED) + " " + counts());
-                    }
-                  });
-        };
-    failThenCommit(
-        "first",
-        () -> {
-          count("first");
-          method("second", WRITING, listen);
-        },
-        "1 1");
-    assertThat(seen).containsExactly("false 0 0", "loaded 1", "true 1 1");
   }
 
   @ParameterizedTest
