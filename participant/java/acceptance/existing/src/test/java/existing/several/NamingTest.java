@@ -19,6 +19,7 @@ import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
@@ -132,6 +133,46 @@ class NamingTest {
                   context.getBean(DataSourceTransactionManager.class),
                   () -> {
                     new JdbcTemplate(context.getBean(DataSource.class)).update(COUNT);
+                    context.getBean("stockJdbcTemplate", JdbcTemplate.class).update(COUNT);
+                  });
+            });
+  }
+
+  /** Neither the pool nor the replica is a bean. */
+  static class Lazy {
+    @Bean
+    DataSource lazy() {
+      var lazy = new LazyConnectionDataSourceProxy(pool("ORDERS_URL"));
+      lazy.setReadOnlyDataSource(pool("OTHER_ORDERS_URL"));
+      return lazy;
+    }
+
+    @Bean
+    DataSourceTransactionManager manager(DataSource lazy) {
+      return new DataSourceTransactionManager(lazy);
+    }
+  }
+
+  @Test
+  void aLazyProxyWithAReplicaCanBeThePrimaryDatabase() {
+    bare.withUserConfiguration(Lazy.class)
+        .withPropertyValues(
+            "covenant.primary=orders",
+            "covenant.databases.stock.url=" + Servers.jdbcUrl("STOCK_URL"))
+        .run(
+            context -> {
+              var manager = context.getBean(PlatformTransactionManager.class);
+              var orders = new JdbcTemplate(context.getBean("lazy", DataSource.class));
+              var reading = new TransactionTemplate(manager);
+              reading.setReadOnly(true);
+              String read =
+                  reading.execute(
+                      status -> orders.queryForObject("SELECT current_database()", String.class));
+              assertThat(read).isEqualTo("other");
+              assertAtomic(
+                  manager,
+                  () -> {
+                    orders.update(COUNT);
                     context.getBean("stockJdbcTemplate", JdbcTemplate.class).update(COUNT);
                   });
             });
