@@ -16,8 +16,9 @@ import java.util.List;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.AfterEach;
-import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /**
  * The application is killed, and never started again. One kill hits two transactions, each held at
@@ -35,9 +36,11 @@ class KilledTest {
     }
   }
 
-  @Test
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
   @Timeout(400)
-  void betweenTheTwoCommitsBothCommitAndBeforeTheDecisionNeither() throws Exception {
+  void betweenTheTwoCommitsBothCommitAndBeforeTheDecisionNeither(boolean hasOwnPool)
+      throws Exception {
     ShopTests.createTables();
     Servers.sql("stock", "INSERT INTO article VALUES ('ink', 10), ('pen', 10)");
     try (Tap agentToOrders = new Tap(Servers.variable("ORDERS_URL"))) {
@@ -46,7 +49,7 @@ class KilledTest {
               agentToOrders.redirect(Servers.variable("ORDERS_URL")) + "?sslmode=disable");
       Process till;
       try (Tap tillToCoordinator = new Tap(coordinator)) {
-        till = startTill(tillToCoordinator.redirect(coordinator));
+        till = startTill(tillToCoordinator.redirect(coordinator), hasOwnPool);
 
         agentToOrders.hold("COMMIT PREPARED");
         buy(till, "pen");
@@ -92,7 +95,9 @@ class KilledTest {
     return "http://" + address.group(1);
   }
 
-  private Process startTill(String coordinator) throws IOException, InterruptedException {
+  /** With a pool of its own, the till commits through its JpaTransactionManager. */
+  private Process startTill(String coordinator, boolean hasOwnPool)
+      throws IOException, InterruptedException {
     Path log = Path.of("target/till.log");
     Process till =
         Processes.java(
@@ -101,6 +106,7 @@ class KilledTest {
                 Till.class.getName(),
                 "--covenant.endpoint=" + coordinator,
                 "--covenant.timeout=15s",
+                "--spring.config.name=" + (hasOwnPool ? "own-pool" : "application"),
                 "--orders-jdbc-url=" + Servers.jdbcUrl("ORDERS_URL"),
                 "--stock-jdbc-url=" + Servers.jdbcUrl("STOCK_URL"))
             .redirectOutput(log.toFile())
