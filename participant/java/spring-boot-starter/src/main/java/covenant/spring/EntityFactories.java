@@ -56,7 +56,7 @@ final class EntityFactories implements BeanPostProcessor, SmartInitializingSingl
   public Object postProcessBeforeInitialization(Object bean, String name) {
     if (bean instanceof LocalContainerEntityManagerFactoryBean factory
         && Routes.reachesCovenant(factory.getDataSource())
-        && ClassUtils.isPresent("org.hibernate.Session", null)) {
+        && BoundEntities.HAS_HIBERNATE) {
       if (adoptsPools && factory.getDataSource() instanceof TransactionAwareDataSourceProxy aware) {
         // Hibernate's connections join anyway, and it must not end those that Spring has bound.
         factory.setDataSource(aware.getTargetDataSource());

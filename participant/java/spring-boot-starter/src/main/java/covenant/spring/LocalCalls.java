@@ -74,9 +74,7 @@ record LocalCalls(CovenantTransactionManager transactions) implements Connection
 
   @Override
   public Owner ownerOf(Predicate<Connection> isIt) {
-    if (SpringTransactions.HAS_JPA) {
-      JoinedEntities.joinUnprepared(transactions);
-    }
+    SpringTransactions.joinUnpreparedSessions(transactions);
     return isBound(isIt)
         ? Owner.GUEST
         : Part.all()
