@@ -1,6 +1,7 @@
 package covenant
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -228,4 +229,18 @@ func TestLargeObjectsOfPgxJoinTheTransaction(t *testing.T) {
 		objects := before.pgx.LargeObjects()
 		return careless(objects.Create(ctx, 0))
 	}), ErrMisuse, "began before the block")
+}
+
+func TestOnlyTheKnownLayoutOfLargeObjectsIsWrittenTo(t *testing.T) {
+	type same struct{ tx pgx.Tx }
+	type longer struct{ tx, other pgx.Tx }
+	type other struct{ conn *pgx.Conn }
+	ask := func(tx pgx.Tx) error { return tx.QueryRow(t.Context(), "").Scan() }
+	equal(t, []bool{canBindLargeObjects(), canBind(func(o *same) error { return ask(o.tx) })}, "[true true]")
+	equal(t, []bool{
+		canBind(func(o *longer) error { return ask(cmp.Or(o.tx, o.other)) }),
+		canBind(func(o *other) error { return o.conn.Ping(t.Context()) }),
+		canBind(func(o *same) error { return o.tx.Conn().Ping(t.Context()) }),
+		canBind(func(*same) error { return nil }),
+	}, "[false false false false]")
 }

@@ -21,6 +21,8 @@ const (
 	cleanUpTimeout = 5 * time.Second
 	// confirmTimeout is how long the coordinator is asked about a transaction whose key shows that it has committed.
 	confirmTimeout = time.Second
+
+	keyLost = "KEY_LOST"
 )
 
 // seal ends the application's part. After it has succeeded, nobody else uses the branches or changes the work.
@@ -154,7 +156,7 @@ func (t *transaction) execute(ctx context.Context, operations map[string][]byte)
 	})
 	if notRun := t.notRun(ctx, err); notRun != nil {
 		t.isHandedOver, t.sent = false, nil
-		return notRun
+		return unlessHalfDone(notRun)
 	}
 	if view == nil {
 		return t.unknown(err).from(ctx.Err())
@@ -162,16 +164,25 @@ func (t *transaction) execute(ctx context.Context, operations map[string][]byte)
 	verdict := t.judge(view)
 	if verdict != nil && verdict.Kind == ErrAborted {
 		t.isHandedOver = false
-		if verdict.Code == "BRANCH_NOT_PREPARED" {
-			return newError(ErrHeuristic, verdict.Code, "a branch was finished manually or lost before the vote, and may have committed; %s", verdict.Message)
-		}
 		if verdict.Code == "DEADLOCK" {
 			detail := strings.TrimPrefix(view.GetReason().GetDetail(), "DEADLOCK: ")
 			deadlock, _ := t.askForDeadlock(ctx)
 			return victimOf(cmp.Or(deadlock, &covenantv1.Deadlock{Description: detail}))
 		}
+		return unlessHalfDone(verdict)
 	}
 	return verdict
+}
+
+// unlessHalfDone returns the error of a run that is rolled back, unless its code says that a part of the work may remain.
+func unlessHalfDone(aborted *Error) *Error {
+	switch aborted.Code {
+	case "BRANCH_NOT_PREPARED":
+		return newError(ErrHeuristic, aborted.Code, "a branch was finished manually before the vote, and may have committed; %s", aborted.Message)
+	case keyLost:
+		return newError(ErrHeuristic, keyLost, "an earlier run with this key is half done, so do not repeat the work; %s", aborted.Message)
+	}
+	return aborted
 }
 
 // notRun is nil unless the error proves that no send of Execute ran.

@@ -52,11 +52,13 @@ type Config struct {
 
 // A Covenant runs transactions over the application's own databases. Make one for the process; goroutines may share it.
 type Covenant struct {
-	client      *client.Client
-	directory   *directory
-	pools       map[string]Pool
-	names       []string
-	keysIn      string
+	client    *client.Client
+	directory *directory
+	pools     map[string]Pool
+	names     []string
+	keysIn    string
+	// isStrict says that all pools are strict.
+	isStrict    bool
 	callTimeout time.Duration
 	log         *slog.Logger
 	releases    chan struct{}
@@ -97,7 +99,7 @@ func New(config Config) (*Covenant, error) {
 		return nil, newError(ErrSetup, "BAD_ARGUMENT", "%v", err).from(err)
 	}
 	timeout := cmp.Or(config.CallTimeout, client.DefaultTimeout)
-	return &Covenant{
+	c := &Covenant{
 		client:      caller,
 		directory:   &directory{client: caller, timeout: timeout, entries: map[string]entry{}},
 		pools:       maps.Clone(config.Databases),
@@ -108,7 +110,13 @@ func New(config Config) (*Covenant, error) {
 		releases:    make(chan struct{}, maxReleases),
 		handles:     map[string]*sql.DB{},
 		reported:    map[string]time.Time{},
-	}, nil
+	}
+	pools := slices.Collect(maps.Values(c.pools))
+	c.isStrict = !slices.ContainsFunc(pools, func(pool Pool) bool { return !pool.isStrict })
+	if slices.ContainsFunc(pools, func(pool Pool) bool { return pool.pgx != nil }) && !canBindLargeObjects() {
+		c.log.Warn("covenant: " + noLargeObjects)
+	}
+	return c, nil
 }
 
 // Client returns the client of the same coordinator, for outcomes, sagas and events.

@@ -21,9 +21,9 @@ const (
 	EffectEarlier Effect = "earlier"
 )
 
-// Reason is the error's name in all of Covenant's libraries, as docs/reference/sql-branches.md lists it. Mostly it equals Code.
+// Reason is the error's name in all of Covenant's libraries, as docs/reference/library-errors.md lists it. Mostly it equals Code.
 func (e *Error) Reason() string {
-	if e.Kind == ErrHeuristic {
+	if e.Kind == ErrHeuristic && e.Code != keyLost {
 		return "HEURISTIC"
 	}
 	return cmp.Or(e.reason, e.Code)

@@ -20,7 +20,8 @@ var (
 	ErrUnknown = client.ErrUnknown
 	// ErrAlreadyDone says that the key has taken effect before. Nothing of this call did.
 	ErrAlreadyDone = errors.New("already done")
-	// ErrHeuristic says that a branch was decided manually or lost, so only a part may have taken effect. Call an operator.
+	// ErrHeuristic says that a branch of this run, or of an earlier one with its key, was decided manually or lost. So only a part
+	// may have taken effect. Call an operator.
 	ErrHeuristic = client.ErrHeuristic
 	// ErrMisuse says that the application did something that a transaction does not permit. Nothing took effect, unless
 	// [EffectOf] says so.

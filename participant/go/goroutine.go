@@ -13,7 +13,8 @@ import (
 )
 
 // A statement whose context was forgotten must not escape from its block. So a block labels its goroutine for the profiler,
-// which is the only state that Go passes on to the goroutines that it starts.
+// which is the only state that Go passes on to the goroutines that it starts. A strict pool refuses such a statement anyway,
+// so a Covenant that has only those sets and reads no label.
 
 const (
 	labelKey = "covenant"
@@ -27,6 +28,8 @@ var (
 	// blocks has the scope of each block that is running, by the address of its label.
 	blocks     sync.Map
 	blockCount atomic.Int64
+	// hasLabelled says that any block of this process has set a label.
+	hasLabelled atomic.Bool
 )
 
 // The runtime has promised to keep this function, because runtime/pprof can set labels but not read them: go.dev/issue/67401.
@@ -43,27 +46,27 @@ type labelContext struct {
 func (c labelContext) Value(key any) any { return c.answer(key) }
 
 // labelsType is the private type of a set of labels. With it, only runtime/pprof needs to know their layout.
-var labelsType = func() (found reflect.Type) {
+var labelsType = sync.OnceValue(func() (found reflect.Type) {
 	labelled := pprof.WithLabels(context.Background(), pprof.Labels())
 	pprof.Label(labelContext{labelled, func(key any) any {
 		found = reflect.TypeOf(labelled.Value(key)).Elem()
 		return nil
 	}}, "")
 	return found
-}()
+})
 
 // currentLabels is a context for runtime/pprof that has the labels of this goroutine.
 func currentLabels() context.Context {
-	labels := reflect.NewAt(labelsType, labelsOfGoroutine()).Interface()
+	labels := reflect.NewAt(labelsType(), labelsOfGoroutine()).Interface()
 	return labelContext{context.Background(), func(any) any { return labels }}
 }
 
 // blockFrame is on the stack of a goroutine for as long as it runs a block.
-var blockFrame = func() uintptr {
+var blockFrame = sync.OnceValue(func() uintptr {
 	var frame [1]uintptr
 	callBlock(func() { runtime.Callers(2, frame[:]) })
 	return frame[0]
-}()
+})
 
 //go:noinline
 func callBlock(block func()) {
@@ -74,7 +77,7 @@ func isRunningABlock() bool {
 	var frames [framesAtOnce]uintptr
 	for skip := 0; blockCount.Load() > 0; skip += framesAtOnce {
 		count := runtime.Callers(skip, frames[:])
-		if isFound := slices.Contains(frames[:count], blockFrame); isFound || count < framesAtOnce {
+		if isFound := slices.Contains(frames[:count], blockFrame()); isFound || count < framesAtOnce {
 			return isFound
 		}
 	}
@@ -83,7 +86,7 @@ func isRunningABlock() bool {
 
 // enter runs the application's code in a scope. The context outlives it, so that a late use gets an error that says so.
 // Without a scope, it runs the handler of a request that should have had a transaction.
-func enter(ctx context.Context, s *scope, block func(context.Context) error) (err error) {
+func (c *Covenant) enter(ctx context.Context, s *scope, block func(context.Context) error) (err error) {
 	if s == nil && ctx.Value(scopeKey{}) != nil {
 		// The application has called its own handler, with a context that says where the work belongs.
 		return block(ctx)
@@ -92,15 +95,20 @@ func enter(ctx context.Context, s *scope, block func(context.Context) error) (er
 		s.transaction.covenant.openBlocks.Add(1)
 		defer s.transaction.covenant.openBlocks.Add(-1)
 	}
+	ctx = context.WithValue(ctx, scopeKey{}, s)
+	if c.isStrict {
+		return block(ctx)
+	}
 	label := strings.Clone(labelText)
 	blocks.Store(unsafe.StringData(label), s)
 	blockCount.Add(1)
+	hasLabelled.Store(true)
 	defer func(before context.Context) {
 		pprof.SetGoroutineLabels(before)
 		blockCount.Add(-1)
 		blocks.Delete(unsafe.StringData(label))
 	}(currentLabels())
-	ctx = pprof.WithLabels(context.WithValue(ctx, scopeKey{}, s), pprof.Labels(labelKey, label))
+	ctx = pprof.WithLabels(ctx, pprof.Labels(labelKey, label))
 	pprof.SetGoroutineLabels(ctx)
 	callBlock(func() { err = block(ctx) })
 	return err
@@ -108,6 +116,9 @@ func enter(ctx context.Context, s *scope, block func(context.Context) error) (er
 
 // blockOfGoroutine finds the block that this goroutine runs, or that started it.
 func blockOfGoroutine() (s *scope, isOpen, hasReturned bool) {
+	if !hasLabelled.Load() {
+		return nil, false, false
+	}
 	label, isLabelled := pprof.Label(currentLabels(), labelKey)
 	if !isLabelled {
 		return nil, false, false

@@ -15,7 +15,7 @@ func (c *Covenant) UnaryServerInterceptor() grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		headers := metadata.ValueFromIncomingContext(ctx, contextHeader)
 		if len(headers) == 0 {
-			return handleIn(ctx, nil, handler, request)
+			return c.handleIn(ctx, nil, handler, request)
 		}
 		t, failure := c.join(ctx, headers)
 		if failure != nil {
@@ -26,7 +26,7 @@ func (c *Covenant) UnaryServerInterceptor() grpc.UnaryServerInterceptor {
 			return nil, status.Error(code, c.refusal(ctx, failure))
 		}
 		defer t.cleanUp()
-		response, err := handleIn(ctx, t.root, handler, request)
+		response, err := c.handleIn(ctx, t.root, handler, request)
 		if err != nil {
 			if failure, _ = t.explain(err); failure == nil || !failure.isConflict() {
 				return nil, err
@@ -53,8 +53,8 @@ func (c *Covenant) OptionalUnaryServerInterceptor() grpc.UnaryServerInterceptor 
 	}
 }
 
-func handleIn(ctx context.Context, s *scope, handler grpc.UnaryHandler, request any) (response any, err error) {
-	err = enter(ctx, s, func(ctx context.Context) (err error) {
+func (c *Covenant) handleIn(ctx context.Context, s *scope, handler grpc.UnaryHandler, request any) (response any, err error) {
+	err = c.enter(ctx, s, func(ctx context.Context) (err error) {
 		response, err = handler(ctx, request)
 		return err
 	})

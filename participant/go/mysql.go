@@ -19,11 +19,12 @@ const (
 	myDuplicate     = 1062
 	myNoTable       = 1146
 	myNotRolledBack = 1196
-	myDeadlock      = 1213
+	myLockTimeout   = 1205
 	myCancelled     = 1317
 	myNoSuchXID     = 1397
 	myWrongXAState  = 1399
 	myOutsideXA     = 1400
+	myLocked        = 3572
 )
 
 // Only MariaDB runs the first kind of comment, and only MySQL the second. That saves asking which of them the server is.
@@ -39,6 +40,9 @@ var (
 	rollbackToForm = regexp.MustCompile(`(?i)^\s*ROLLBACK\s+(?:WORK\s+)?TO\s+(?:SAVEPOINT\s+)?` + savepointName)
 	sharedLockForm = regexp.MustCompile(`(?i)\bLOCK\s+IN\s+SHARE\s+MODE\b`)
 )
+
+// myEndingConflicts roll back the whole branch, with its savepoints.
+var myEndingConflicts = []uint16{1020, 1213, 1613, 1614, 3101}
 
 // myTimeouts are the settings that a transaction may shorten. They count seconds.
 var myTimeouts = [...]string{"innodb_lock_wait_timeout", "lock_wait_timeout", "wait_timeout"}
@@ -56,6 +60,7 @@ type mysqlSession struct {
 	failed error
 	// savepoints has what failed was at each of the application's savepoints, and ownSavepoints at each of the library's.
 	savepoints, ownSavepoints map[string]error
+	statements                keptStatements
 }
 
 func errorNumber(err error) uint16 {
@@ -66,10 +71,10 @@ func errorNumber(err error) uint16 {
 }
 
 func explainMySQL(name string, err error) *Error {
-	switch errorNumber(err) {
-	case 1020, 1205, myDeadlock, 1613, 1614, 3101, 3572:
+	switch number := errorNumber(err); {
+	case number == myLockTimeout || number == myLocked || slices.Contains(myEndingConflicts, number):
 		return newError(ErrConflict, "CONFLICT", "%v", err).from(err)
-	case myWrongXAState:
+	case number == myWrongXAState:
 		if strings.Contains(err.Error(), "ROLLBACK ONLY") {
 			return newError(ErrConflict, "CONFLICT", "%s has rolled the transaction back after a conflict: %v", name, err).from(err)
 		}
@@ -270,35 +275,12 @@ func (m *mysqlSession) endSavepoint(ctx context.Context, name string, undo bool)
 
 // check fails if the branch does not hold all of its work, or cannot undo all of it.
 func (m *mysqlSession) check(ctx context.Context) *Error {
-	isPermanent := false
+	var lasting *Error
 	err := m.deleteRows(ctx)
 	if err == nil {
-		isPermanent, err = m.hasPermanentChanges(ctx)
+		lasting, err = m.checkTables(ctx)
 	}
-	if isPermanent {
-		return partial("NOT_TRANSACTIONAL", "the transaction changed a table in %s that has no transactions, such as one of MyISAM. That change has taken effect, and nothing else has; use InnoDB", m.name)
-	}
-	return cmp.Or(m.failure(), m.explainOwn(err))
-}
-
-func (m *mysqlSession) hasPermanentChanges(ctx context.Context) (found bool, err error) {
-	for _, query := range []string{"SAVEPOINT covenant", "ROLLBACK TO covenant"} {
-		if err := m.run(ctx, query); err != nil {
-			return false, err
-		}
-	}
-	// The driver does not tell whether there are warnings.
-	warnings, err := m.lease.sql.QueryContext(ctx, "SHOW WARNINGS")
-	if err != nil {
-		return false, err
-	}
-	for err == nil && warnings.Next() {
-		var level, message string
-		var number int
-		err = warnings.Scan(&level, &number, &message)
-		found = found || number == myNotRolledBack
-	}
-	return found, cmp.Or(err, warnings.Close(), warnings.Err())
+	return cmp.Or(lasting, m.failure(), m.explainOwn(err))
 }
 
 func (m *mysqlSession) endXA(ctx context.Context) error {
@@ -388,6 +370,7 @@ func (m *mysqlSession) rollBackPrepared(ctx context.Context) error {
 }
 
 func (m *mysqlSession) admit(ctx context.Context, query string) *Error {
+	m.statements.add(query)
 	if !m.hasRow && mentions(query, "savepoint") {
 		m.fence(ctx)
 	}
@@ -424,8 +407,8 @@ func (m *mysqlSession) saw(query string, failed error) *Error {
 		if !isCaughtOnPurpose(query, failed) {
 			m.failed = cmp.Or(m.failed, failed)
 		}
-		if number := errorNumber(failed); number == myDeadlock || number == myWrongXAState {
-			// A deadlock has undone the whole transaction with its savepoints, and no savepoint undoes a misuse.
+		if number := errorNumber(failed); slices.Contains(myEndingConflicts, number) || number == myWrongXAState {
+			// No savepoint undoes a misuse.
 			return explainMySQL(m.name, failed)
 		}
 	} else if found := savepointForm.FindStringSubmatch(query); found != nil {

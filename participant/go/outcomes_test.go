@@ -157,7 +157,7 @@ func TestAManualDecisionIsNoSuccess(t *testing.T) {
 		must(s.direct["orders"].Exec("ROLLBACK PREPARED '" + s.column("orders", "SELECT gid FROM pg_prepared_xacts")[0] + "'"))
 		return p.forward()
 	}))
-	s.refused(ErrHeuristic, "BRANCH_NOT_PREPARED", s.inserting(1))
+	s.refused(ErrAborted, "BRANCH_MISSING", s.inserting(1))
 
 	heuristic := covenantv1.Heuristic_HEURISTIC_NONE
 	s = newShop(t, atExecute(t, func(p passage) error {

@@ -2,9 +2,7 @@ package covenant
 
 import (
 	"context"
-	"reflect"
 	"strings"
-	"unsafe"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -88,19 +86,6 @@ func (tx *pgxTx) Prepare(ctx context.Context, name, query string) (description *
 		return true, err
 	})
 	return description, err
-}
-
-// LargeObjects sends its statements through this Tx. pgx has no constructor for that, so its private field is set.
-func (tx *pgxTx) LargeObjects() (objects pgx.LargeObjects) {
-	if layout := reflect.TypeOf(objects); layout.NumField() == 1 && layout.Field(0).Type == reflect.TypeFor[pgx.Tx]() {
-		*(*pgx.Tx)(unsafe.Pointer(&objects)) = tx
-		return objects
-	}
-	if tx.real == nil {
-		// The method has no error to return.
-		panic(newError(ErrMisuse, "WRONG_DRIVER", "LargeObjects of this version of pgx cannot join a transaction; call lo_from_bytea, lo_get and lo_put in statements"))
-	}
-	return tx.real.LargeObjects()
 }
 
 // Conn is nil inside a transaction, because the connection would let the application commit.

@@ -106,6 +106,33 @@ func TestOtherCodeDoesNotJoinUnlessThePoolIsStrictAndRefusesIt(t *testing.T) {
 	equal(t, s.items(), "[2 3] [3]")
 }
 
+func TestStrictPoolsNeedNoProfilerLabels(t *testing.T) {
+	s := newShop(t, func(config *Config) {
+		for name, pool := range config.Databases {
+			config.Databases[name] = pool.Strict()
+		}
+	})
+	// Earlier tests have set labels. Any read of one now panics, and so does a look at the stack.
+	wasLabelled, realType, realFrame := hasLabelled.Swap(false), labelsType, blockFrame
+	labelsType, blockFrame = nil, nil
+	defer func() {
+		hasLabelled.Store(wasLabelled)
+		labelsType, blockFrame = realType, realFrame
+	}()
+	block := func(ctx context.Context) error {
+		_, isLabelled := pprof.Label(ctx, labelKey)
+		equal(t, isLabelled, false)
+		isKind(t, s.insert(forgotten, 9, "orders"), ErrMisuse, "its pool is strict")
+		tx := s.begin(ctx, "stock")
+		return errors.Join(tx.insert(forgotten, 2), tx.Commit(), s.insert(ctx, 1, both...))
+	}
+	succeed(t, s.run("", func(ctx context.Context) error { return Nested(ctx, "", block) }))
+	s.Middleware(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		isKind(t, s.insert(r.Context(), 9, "orders"), ErrMisuse, "has no header")
+	})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(forgotten, http.MethodPost, "/", nil))
+	equal(t, []any{s.items(), hasLabelled.Load()}, "[[1] [1 2] false]")
+}
+
 func TestARunWithAForgottenContextWarnsOnce(t *testing.T) {
 	var logged strings.Builder
 	s := newShop(t, func(config *Config) { config.Logger = slog.New(slog.NewTextHandler(&logged, nil)) })

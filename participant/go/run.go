@@ -184,7 +184,7 @@ func (c *Covenant) runOnce(ctx context.Context, id, key string, chosen options, 
 	}
 	defer t.cleanUp()
 	if own = t.claimKey(); own == nil {
-		if err = enter(ctx, t.root, block); err != nil {
+		if err = c.enter(ctx, t.root, block); err != nil {
 			t.suspectCalls()
 			own, err = t.explain(err)
 			return t, own, err

@@ -43,7 +43,9 @@ impl Failures {
                     return;
                 };
                 let why = match &*no.code {
-                    "BRANCH_NOT_PREPARED" => format!("does not find their branches; {ELSEWHERE}"),
+                    "BRANCH_MISSING" | "BRANCH_NOT_PREPARED" => {
+                        format!("does not find their branches; {ELSEWHERE}")
+                    }
                     "BRANCH_NOT_ALLOWED" => {
                         "may not finish their branches; make its login a member of the applications' role"
                             .into()

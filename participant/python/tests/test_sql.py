@@ -260,6 +260,7 @@ def test_any_error_has_a_reason_and_an_effect(server: Scripted, covenant: Covena
     for reply, result in [
         (says(types.OUTCOME_ABORTED, reason=types.AbortReason(code="SOLD_OUT")), ("SOLD_OUT", "nothing")),
         (says(types.OUTCOME_ABORTED, reason=types.AbortReason(code="BRANCH_NOT_PREPARED")), ("HEURISTIC", "partial")),
+        (says(types.OUTCOME_ABORTED, reason=types.AbortReason(code="KEY_LOST")), ("KEY_LOST", "partial")),
         (says(types.OUTCOME_EXPIRED), ("UNKNOWN", "unknown")),
     ]:
         server.play("Execute", reply)

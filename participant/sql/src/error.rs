@@ -104,9 +104,9 @@ pub enum Error {
         /// See [`Error::reason`].
         reason: &'static str,
     },
-    /// A branch was decided manually or lost, so the databases may disagree.
+    /// A branch of this transaction, or of an earlier one with its key, was decided manually or lost. The databases may disagree.
     #[error(
-        "a branch of transaction {transaction_id} was decided manually or lost: {message}; do not repeat the work, and have an operator look at `covenant tx show {transaction_id}`"
+        "only a part of the work may have taken effect: {message}; do not repeat it, and call an operator"
     )]
     #[non_exhaustive]
     Heuristic {
@@ -114,6 +114,8 @@ pub enum Error {
         transaction_id: String,
         /// The decision, and the branches concerned.
         message: String,
+        /// See [`Error::reason`].
+        reason: &'static str,
     },
     /// The transaction is rolled back, but a part of its work may have taken effect outside it.
     #[error("a part of the work in {database} may have taken effect, and the rest is rolled back: {message}")]
@@ -155,8 +157,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// The name of this failure, which is the same in all of Covenant's libraries. `docs/reference/sql-branches.md` lists the
-    /// names. It is empty for the database's own error of a statement, which has the database's `code` instead.
+    /// The name of this failure, which is the same in all of Covenant's libraries. `docs/reference/library-errors.md` lists
+    /// the names. It is empty for the database's own error of a statement, which has the database's `code` instead.
     #[must_use]
     pub fn reason(&self) -> &str {
         match self {
@@ -166,8 +168,9 @@ impl Error {
             Self::Deadlock { .. } => DEADLOCK,
             Self::Statement { at_commit: true, .. } => "DATABASE_ERROR",
             Self::Statement { .. } => "",
-            Self::Unknown { reason, .. } | Self::NotAtomic { reason, .. } => reason,
-            Self::Heuristic { .. } => "HEURISTIC",
+            Self::Unknown { reason, .. }
+            | Self::Heuristic { reason, .. }
+            | Self::NotAtomic { reason, .. } => reason,
             Self::AlreadyDone { .. } => "ALREADY_DONE",
             Self::Ended { .. } => "ENDED",
             Self::Misuse(message) => reason_in(message).unwrap_or("MISUSE"),

@@ -89,7 +89,7 @@ fn begins(tokens: &[&str], keywords: &[&str]) -> bool {
     tokens.len() >= keywords.len() && tokens.iter().zip(keywords).all(is_same)
 }
 
-fn is_of_word(character: char) -> bool {
+pub(crate) fn is_of_word(character: char) -> bool {
     character.is_ascii_alphanumeric() || !character.is_ascii() || matches!(character, '_' | '$')
 }
 

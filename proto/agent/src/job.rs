@@ -24,6 +24,8 @@ pub(crate) enum Goal {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Step {
     Verify,
+    /// A branch is not prepared, and only its proof tells whether somebody has committed it.
+    ExplainMissing,
     LookUp,
     Fence,
     Finish(Goal),
@@ -66,7 +68,7 @@ impl Job {
             Step::Fence => Request::Fence(first.clone()),
             Step::Finish(Goal::Commit(_)) => Request::Finish(Decision::Commit, all),
             Step::Finish(Goal::Rollback) => Request::Finish(Decision::Abort, all),
-            Step::ReadProofs(_) => Request::ReadProofs(first.log, all),
+            Step::ExplainMissing | Step::ReadProofs(_) => Request::ReadProofs(first.log, all),
             Step::Promise(xid) => {
                 let (counter, seq) = (xid.incarnation.counter, xid.seq + ATTEMPTS_PER_PROMISE);
                 Request::Promise(xid.lineage, Floor { counter, seq })
@@ -77,10 +79,16 @@ impl Job {
     pub(crate) fn next(&self, answer: Answer) -> Next {
         match (self.step, answer) {
             (Step::Verify, Answer::Failed) => Next::AfterPause(Step::Verify),
+            (Step::ExplainMissing, Answer::Proofs { found, .. }) if found.is_empty() => no(
+                "BRANCH_MISSING",
+                "a branch is neither prepared nor committed in the agent's database",
+            ),
+            (Step::ExplainMissing, Answer::Proofs { .. } | Answer::Failed) => no(
+                "BRANCH_NOT_PREPARED",
+                "a branch is not prepared in the agent's database, and may have been committed",
+            ),
             (_, Answer::Failed) => Next::Failed,
-            (Step::Verify, Answer::Prepared { found, may_finish }) => {
-                Next::Voted(self.vote(&found, may_finish))
-            }
+            (Step::Verify, Answer::Prepared { found, may_finish }) => self.verified(&found, may_finish),
             (step @ (Step::LookUp | Step::Fence), Answer::Verdict(verdict)) => match verdict {
                 Verdict::Commit(xid) => Next::Now(Step::Finish(Goal::Commit(xid))),
                 Verdict::Rollback => Next::Now(Step::Finish(Goal::Rollback)),
@@ -110,15 +118,14 @@ impl Job {
         missing.cloned().collect()
     }
 
-    fn vote(&self, found: &[BranchId], may_finish: bool) -> Vote {
+    fn verified(&self, found: &[BranchId], may_finish: bool) -> Next {
         if !self.missing(found).is_empty() {
-            let detail = "a branch is not prepared in the agent's database";
-            Vote::No(NoReason::new("BRANCH_NOT_PREPARED", detail))
+            Next::Now(Step::ExplainMissing)
         } else if !may_finish {
             let detail = "the agent's login may not finish a branch that this role prepared";
-            Vote::No(NoReason::new("BRANCH_NOT_ALLOWED", detail))
+            no("BRANCH_NOT_ALLOWED", detail)
         } else {
-            Vote::Yes
+            Next::Voted(Vote::Yes)
         }
     }
 
@@ -133,4 +140,8 @@ impl Job {
             Next::Now(Step::Promise(xid))
         }
     }
+}
+
+fn no(code: &str, detail: &str) -> Next {
+    Next::Voted(Vote::No(NoReason::new(code, detail)))
 }

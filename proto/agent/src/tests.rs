@@ -9,7 +9,9 @@ use covenant_rules::{
     UnknownCause, Vote, Xid,
 };
 
-use crate::{Agent, Answer, BranchId, Effect, Event, Finding, Limits, Request, Task, Undecided, Verdict};
+use crate::{
+    Agent, Answer, BranchId, Effect, Event, Finding, Limits, Marks, Request, Task, Undecided, Verdict,
+};
 
 const LOG: Lineage = Lineage(1);
 const FORMER: Lineage = Lineage(2);
@@ -140,16 +142,23 @@ fn a9_proofs_that_cannot_be_remembered_wait_and_prepared_branches_do_not() {
 #[test]
 fn a1_a5_one_missing_branch_or_right_is_a_no_after_which_the_outcome_is_looked_up() {
     let both = vec![branch(0), branch(1)];
-    for (found, may_finish, code) in [
-        (vec![branch(0)], true, "BRANCH_NOT_PREPARED"),
-        (both.clone(), false, "BRANCH_NOT_ALLOWED"),
+    let prepared = |found, may_finish| Answer::Prepared { found, may_finish };
+    let one_missing = |then| vec![prepared(vec![branch(0)], true), then];
+    let proofs = |found| Answer::Proofs {
+        found,
+        marks: Marks::default(),
+    };
+    for (answers, code) in [
+        (one_missing(proofs(vec![])), "BRANCH_MISSING"),
+        (one_missing(proofs(vec![branch(1)])), "BRANCH_NOT_PREPARED"),
+        (one_missing(Answer::Failed), "BRANCH_NOT_PREPARED"),
+        (vec![prepared(both.clone(), false)], "BRANCH_NOT_ALLOWED"),
     ] {
         let mut agent = agent(9);
-        agent.step(prepare(1, both.clone()));
-        let effects = agent.step(Event::Answer(
-            Task::Vote(xid(1)),
-            Answer::Prepared { found, may_finish },
-        ));
+        let mut effects = agent.step(prepare(1, both.clone()));
+        for answer in answers {
+            effects = agent.step(Event::Answer(Task::Vote(xid(1)), answer));
+        }
         assert_eq!(refusal(&effects), code);
         let look_up = |number| Effect::Request(Task::Settle(branch(number)), Request::LookUp(branch(number)));
         assert_eq!(effects[1..], [look_up(0), look_up(1)]);

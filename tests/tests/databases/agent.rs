@@ -82,7 +82,7 @@ async fn basic_rules_commit_what_is_listed_and_roll_back_the_rest() -> Result<()
     half.prepare(&databases.stock, "INSERT INTO item VALUES (4)")
         .await?;
     drop(half.open(&databases.orders).await?);
-    assert_eq!(reason(&half.execute().await?), "BRANCH_NOT_PREPARED");
+    assert_eq!(reason(&half.execute().await?), "BRANCH_MISSING");
 
     // A9: the application dies after it prepared, and its commit arrives after the sweep.
     let abandoned = insert(&databases, 5, Duration::from_secs(1)).await?;

@@ -110,7 +110,7 @@ impl Application {
         let own = error.downcast_ref::<Error>();
         let (reason, effect) = own.map_or(("", Effect::Nothing), |own| (own.reason(), own.effect()));
         let outcome = match (reason, effect) {
-            ("HEURISTIC", _) => "heuristic",
+            _ if matches!(own, Some(Error::Heuristic { .. })) => "heuristic",
             ("DEADLOCK", _) => "deadlock",
             (_, Effect::Earlier) => "already_done",
             (_, Effect::Partial) => "partial",

@@ -167,12 +167,12 @@ impl Running {
         Ok(answer)
     }
 
-    /// Waits for an error with this reason, and with the effect that the specification gives it.
+    /// Waits for an error with this reason, and with the effect that the manual gives it.
     pub(crate) async fn fails_with(self, reason: &str) -> Result<Value> {
         let (request, effect) = (self.request.clone(), contract::effect(reason)?);
         let outcome = match (reason, &*effect) {
             ("DEADLOCK", _) => "deadlock",
-            ("HEURISTIC", _) => "heuristic",
+            ("HEURISTIC" | "KEY_LOST", _) => "heuristic",
             (_, "nothing") => "failed",
             (_, "earlier") => "already_done",
             (_, effect) => effect,

@@ -3,7 +3,7 @@
 use covenant_agent::xa::{Tag, XaId};
 use covenant_losses::{self as losses, Loss, LossRecord, LostKey};
 use covenant_rules::coordinator::Execute;
-use covenant_rules::{AbortReason, Floor, Heuristic, Name, UnixMillis, Xid, is_branch_list};
+use covenant_rules::{AbortReason, Floor, Heuristic, Name, NoReason, UnixMillis, Xid, is_branch_list};
 use tonic::{Code, Status};
 
 use crate::clock::unix_millis;
@@ -13,6 +13,8 @@ use crate::refusal;
 
 /// How long after its deadline a coordinator that works has certainly ended a branch.
 pub(crate) const SWEEP_GRACE_MS: UnixMillis = 5_000;
+
+const KEY_LOST: &str = "KEY_LOST";
 
 impl Driver {
     /// Appends a change of the list, with its entry for the audit if an operator settles the loss.
@@ -59,14 +61,18 @@ impl Driver {
                 "the database {database} has lost its part of {earlier}, which may have used this key, and this call \
                  ran nothing. The key can be used again when an operator has settled that with `covenant reconcile`"
             );
-            refusal::new(Code::FailedPrecondition, "KEY_LOST", why)
+            refusal::new(Code::FailedPrecondition, KEY_LOST, why)
         })
     }
 
     /// Aborts the transaction that claimed this loss's key again before the loss was known.
     pub(crate) fn abort_second_claim(&mut self, database: &Name, loss: &Loss) {
         if let Some(id) = self.databases.claims.second(&self.machine, database, loss) {
-            drop(self.abort(id, None, AbortReason::Operator));
+            // Its caller must learn of the loss, and only a NO can carry that code in the released formats.
+            let why = "it has lost its part of an earlier transaction with this key, and an operator must settle that \
+                       with `covenant reconcile`";
+            let no = AbortReason::VoteNo(database.clone(), NoReason::new(KEY_LOST, why));
+            drop(self.abort(id, None, no));
         }
     }
 

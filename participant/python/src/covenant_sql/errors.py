@@ -56,7 +56,7 @@ class Unknown(Error):
 
 
 class Heuristic(Error):
-    """A branch was decided manually or lost, so only a part may have taken effect. An operator must look at it."""
+    """A branch of this run, or of an earlier one with its key, was decided manually or lost. An operator must look at it."""
 
     _effect = "partial"
 

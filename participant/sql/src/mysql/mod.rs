@@ -2,6 +2,7 @@
 
 mod errors;
 mod session;
+mod temporary;
 
 use mysql_async::Params;
 use mysql_async::prelude::{FromRow, Queryable};
@@ -44,7 +45,7 @@ macro_rules! on_connection {
     ($handle:expr, $sql:expr, |$conn:ident| $call:expr) => {{
         let text = &Text::read($sql, Dialect::MySql);
         statement!($handle, text, |session: MySqlSession| async {
-            session.before(text).await?;
+            session.before($sql, text).await?;
             let $conn = session.conn();
             let result = $call.await;
             result.map_err(|error| failure(&session.plan().database, error))

@@ -14,6 +14,7 @@ use mysql_async::{Conn, Row};
 use super::errors::{
     DUPLICATE_KEY, ROLLED_BACK, UNKNOWN_XID, code, describe, failure, harm, is_conflict, own_failure,
 };
+use super::temporary::Statements;
 use crate::Error;
 use crate::session::{Harm, Plan, Pool, Session, Vote};
 use crate::text::Text;
@@ -24,7 +25,7 @@ const SAVE: &str = "SET @covenant_lock = @@SESSION.innodb_lock_wait_timeout, @co
 const RESTORE: &str = "; SET SESSION innodb_lock_wait_timeout = @covenant_lock, SESSION lock_wait_timeout = @covenant_table, \
     SESSION wait_timeout = @covenant_wait";
 
-/// The warning of a rollback after a change of a table without transactions.
+/// The warning of a rollback after a change of a table without transactions. MariaDB also gives it for a temporary table.
 const NOT_ROLLED_BACK: u16 = 1196;
 
 impl Pool for mysql_async::Pool {
@@ -49,6 +50,7 @@ impl Pool for mysql_async::Pool {
                 is_limited: false,
                 is_announced: false,
                 has_fences: None,
+                statements: Statements::default(),
             };
             let (limits, row) = (session.limits(), session.row());
             let sql = format!("{limits}XA START {}{row}", session.xid);
@@ -84,6 +86,7 @@ pub(super) struct MySqlSession {
     is_late: bool,
     /// Whether [`Self::fences`] were inserted, once that was tried.
     has_fences: Option<bool>,
+    statements: Statements,
 }
 
 impl MySqlSession {
@@ -94,7 +97,8 @@ impl MySqlSession {
     }
 
     /// Comes before each text of the application.
-    pub(super) async fn before(&mut self, text: &Text<'_>) -> Result<(), Error> {
+    pub(super) async fn before(&mut self, sql: &str, text: &Text<'_>) -> Result<(), Error> {
+        self.statements.add(sql, text);
         if !text.sets.is_empty() {
             self.fence().await?;
         }
@@ -216,29 +220,35 @@ impl MySqlSession {
     }
 
     /// Checks the tables that were changed, and runs more statements in the same round trip, whatever the check finds.
-    async fn check_and(&mut self, more: &str) -> Result<(), Error> {
+    /// Returns whether the session is outside a transaction after them.
+    async fn check_and(&mut self, more: &str) -> Result<bool, Error> {
         let sql = format!(
             "{}SAVEPOINT covenant; ROLLBACK TO covenant; SHOW WARNINGS{more}",
             self.delete_rows()
         );
-        let (conn, mut is_partial) = (self.conn(), false);
+        let (conn, mut has_warned) = (self.conn(), false);
         let result = async {
             let mut results = conn.query_iter(sql).await?;
             while !results.is_empty() {
                 let warnings = results.collect::<Row>().await?;
-                is_partial |= warnings.iter().any(|row| row.get(1) == Some(NOT_ROLLED_BACK));
+                has_warned |= warnings.iter().any(|row| row.get(1) == Some(NOT_ROLLED_BACK));
             }
             results.drop_result().await
         };
         let result = result.await;
-        if is_partial {
+        let status = conn.last_ok_packet().map(|ok| ok.status_flags());
+        if has_warned
+            && let Some(conn) = &mut self.conn
+            && let Some(why) = self.statements.lasting_change(conn).await
+        {
             return Err(Error::NotAtomic {
                 database: self.plan.database.to_string(),
-                message: "the transaction changed a table without transactions, such as MyISAM; convert it with ALTER TABLE ... ENGINE = InnoDB".to_owned(),
+                message: format!("{why}; convert it with ALTER TABLE ... ENGINE = InnoDB"),
                 reason: "NOT_TRANSACTIONAL",
             });
         }
-        result.map_err(|error| own_failure(&self.plan.database, error))
+        result.map_err(|error| own_failure(&self.plan.database, error))?;
+        Ok(status.is_some_and(|status| !status.contains(StatusFlags::SERVER_STATUS_IN_TRANS)))
     }
 
     async fn try_prepare(&mut self) -> Result<(), Error> {
@@ -248,9 +258,7 @@ impl MySqlSession {
             "; INSERT INTO covenant_proof VALUES ({deadline}, {name}); \
              XA END {xid}; /*M! SET STATEMENT pseudo_slave_mode = 1 FOR */ XA PREPARE {xid}{restore}"
         );
-        self.check_and(&prepare).await?;
-        let status = self.conn().last_ok_packet().map(|ok| ok.status_flags());
-        if status.is_none_or(|status| status.contains(StatusFlags::SERVER_STATUS_IN_TRANS)) {
+        if !self.check_and(&prepare).await? {
             return Err(Error::Setup(format!(
                 "{} keeps a prepared transaction attached to its session, so its agent cannot finish it safely; use MariaDB 10.11 or later, or MySQL 8.0.30 or later with xa_detach_on_prepare = ON",
                 self.plan.database
@@ -357,7 +365,7 @@ impl Session for MySqlSession {
     fn commit(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             let checked = match self.delete_rows() {
-                _ if self.plan.is_global => self.check_and("").await,
+                _ if self.plan.is_global => self.check_and("").await.map(drop),
                 delete if delete.is_empty() => Ok(()),
                 delete => self.run(delete + "DO 0").await,
             };

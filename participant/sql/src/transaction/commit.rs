@@ -21,6 +21,9 @@ use crate::work::{attach_key, attach_tree};
 /// The coordinator's default time for votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// This run is rolled back, but an earlier one with its key is half done.
+const KEY_LOST: &str = "KEY_LOST";
+
 /// A transaction that has committed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -105,9 +108,13 @@ async fn finish(mut ending: Ending, reply: &Reply) -> Result<Committed, Error> {
     }
     Err(match error {
         // Somebody else has finished a branch, and may have committed it.
-        Error::Aborted { code, message } if code == "BRANCH_NOT_PREPARED" => Error::Heuristic {
+        Error::Aborted { code, message } if code == "BRANCH_NOT_PREPARED" => {
+            heuristic(id, &format!("it is ABORTED with {code}: {message}"))
+        }
+        Error::Aborted { code, message } if code == KEY_LOST => Error::Heuristic {
             transaction_id: id.to_owned(),
-            message: format!("it is ABORTED, but a branch was finished manually or lost ({code}: {message})"),
+            message: format!("{KEY_LOST}: {message}"),
+            reason: KEY_LOST,
         },
         Error::Aborted { code, message } if code == DEADLOCK => {
             settings.directory.deadlock(id).await.unwrap_or(Error::Deadlock {
@@ -223,10 +230,10 @@ pub(super) async fn confirm(shared: &Shared) -> Result<Committed, Error> {
         match judge(id, shared.stamp.get().map(|stamp| stamp.log), &outcome) {
             Err(Error::Unknown { .. }) => {}
             Err(Error::Aborted { .. }) => {
-                return Err(Error::Heuristic {
-                    transaction_id: id.to_owned(),
-                    message: "it is ABORTED, but the branch with its key has committed".to_owned(),
-                });
+                return Err(heuristic(
+                    id,
+                    "it is ABORTED, but the branch with its key has committed",
+                ));
             }
             known => return known,
         }
@@ -242,14 +249,12 @@ fn judge(id: &str, log: Option<Lineage>, outcome: &Outcome) -> Result<Committed,
         let manual = view.branches.iter().filter(|branch| is_manual(branch.heuristic));
         let manual =
             manual.map(|branch| format!("{} has {}", branch.participant, branch.heuristic().as_str_name()));
-        return Err(Error::Heuristic {
-            transaction_id: id.to_owned(),
-            message: format!(
-                "it is {}, and {}",
-                outcome.word(),
-                Vec::from_iter(manual).join(", ")
-            ),
-        });
+        let what = format!(
+            "it is {}, and {}",
+            outcome.word(),
+            Vec::from_iter(manual).join(", ")
+        );
+        return Err(heuristic(id, &what));
     }
     let is_ours = |view: &View| {
         let decider = view
@@ -282,6 +287,14 @@ fn judge(id: &str, log: Option<Lineage>, outcome: &Outcome) -> Result<Committed,
         Outcome::InProgress(_) | Outcome::NotFound(_) | Outcome::Expired(_) => {
             Err(unknown(id, &format!("the coordinator says {}", outcome.word())))
         }
+    }
+}
+
+fn heuristic(id: &str, what: &str) -> Error {
+    Error::Heuristic {
+        transaction_id: id.to_owned(),
+        message: format!("a branch was decided manually or lost ({what}), as `covenant tx show {id}` shows"),
+        reason: "HEURISTIC",
     }
 }
 

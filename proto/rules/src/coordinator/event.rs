@@ -44,7 +44,7 @@ pub enum Event {
         transaction_id: TransactionId,
         /// When the caller first used the id, if it still knows.
         created: Option<UnixMillis>,
-        /// [`AbortReason::Caller`] or [`AbortReason::Operator`].
+        /// The reason that is stored, if the transaction is running.
         by: AbortReason,
         /// The archived outcome of this id, if any.
         known: Option<Arc<Outcome>>,

@@ -3,6 +3,7 @@
 //! Each round has one accident under load. The load then pauses, and the books are compared with what `status` and
 //! `reconcile` say. The load goes on and repeats every lost request, while the runbook's commands repair the loss.
 
+mod reports;
 mod shop;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,8 @@ const CLAIMS: &str = "
     losses: some accidents left orders half done
     kept: a failover to a synchronous replica and a clock jump lose no order
     repaired: after the runbook's commands, the books are balanced and status is green
-    once: no key has taken effect twice, although every lost request was repeated";
+    once: no key has taken effect twice, although every lost request was repeated
+    told: the effect that each caller was told agrees with what the databases hold";
 
 /// How far the coordinator's clock jumps, and for how long.
 const JUMP_MS: i64 = 90_000;
@@ -78,7 +80,7 @@ pub(super) async fn carry_through(options: &Options, directory: &Path) -> Result
         dice: Dice::new(options.seed, 0),
     };
     let mut checks =
-        ["explained", "losses", "kept", "repaired", "once"].map(|name| Check::among(CLAIMS, name));
+        ["explained", "losses", "kept", "repaired", "once", "told"].map(|name| Check::among(CLAIMS, name));
     let (began, mut injected) = (Instant::now(), json!({}));
     for round in 0.. {
         let accident = match ACCIDENTS.get(round) {
@@ -119,8 +121,8 @@ fn note<T>(check: &mut Check, accident: Accident, result: Result<T>) -> Option<T
 
 impl Run {
     /// Returns how many orders the accident left half done.
-    async fn round(&mut self, shop: &Shop, accident: Accident, checks: &mut [Check; 5]) -> Result<usize> {
-        let [explained, losses, kept, repaired, once] = checks;
+    async fn round(&mut self, shop: &Shop, accident: Accident, checks: &mut [Check; 6]) -> Result<usize> {
+        let [explained, losses, kept, repaired, once, told] = checks;
         if let Some(dump) = shop.under_load(self.strike(shop, accident)).await? {
             self.databases.nothing_prepared().await?;
             dump.restore(&self.databases.orders).await?;
@@ -134,6 +136,11 @@ impl Run {
             note(kept, accident, shop.has_all_that_it_confirmed().await);
         }
         shop.repeat(&halves);
+        // After a lost coordinator, branches stay prepared until the operator decides them.
+        if accident != Accident::LostCoordinator {
+            self.databases.nothing_prepared().await?;
+            shop.compare_reports(told).await?;
+        }
         let completes = self.dice.chance(50);
         let followed = shop.under_load(self.repair(shop, accident, completes)).await;
         let is_whole = async || {
@@ -146,6 +153,8 @@ impl Run {
             note(repaired, accident, eventually(is_whole).await);
         }
         note(once, accident, shop.has_no_key_twice().await);
+        self.databases.nothing_prepared().await?;
+        shop.compare_reports(told).await?;
         Ok(halves.len())
     }
 
@@ -236,6 +245,7 @@ impl Run {
     async fn repair(&self, shop: &Shop, accident: Accident, completes: bool) -> Result<()> {
         let databases = &self.databases;
         if accident == Accident::LostCoordinator {
+            shop.begin_corrections();
             return eventually(async || {
                 databases.follow(UNDECIDED, "--abort")?.await?;
                 databases.follow(UNDECIDED, "--commit")?.await?;
@@ -259,6 +269,7 @@ impl Run {
         })
         .await?;
         shop.sells().await?;
+        shop.begin_corrections();
         databases.follow(RESTORE, "--csv")?.await?;
         let list = std::fs::read_to_string(databases.directory().join("lost.csv"))?;
         for line in list.lines().skip(1) {

@@ -7,6 +7,8 @@ use covenant_sql::{Client, Covenant, Error};
 use futures_util::future::join_all;
 use serde_json::json;
 
+use super::reports::{Books, Report};
+use crate::chaos::checker::Check;
 use crate::databases::{Database, Databases, ORDERS, STOCK};
 use crate::prelude::*;
 
@@ -36,6 +38,11 @@ pub(super) struct Shop {
     /// The keys of the last accident's half-done orders, and the requests that wait to be repeated.
     lost: RefCell<Vec<String>>,
     to_repeat: RefCell<Vec<String>>,
+    /// Whether those orders are still as the accident left them.
+    is_uncorrected: Cell<bool>,
+    /// The calls that have not been compared with the books yet, and how often each answer was.
+    reports: RefCell<Vec<Report>>,
+    told: RefCell<BTreeMap<String, usize>>,
 }
 
 impl Shop {
@@ -53,11 +60,14 @@ impl Shop {
             confirmed: RefCell::default(),
             lost: RefCell::default(),
             to_repeat: RefCell::default(),
+            is_uncorrected: Cell::default(),
+            reports: RefCell::default(),
+            told: RefCell::default(),
         })
     }
 
     pub(super) fn figures(&self) -> Value {
-        json!({"ids": self.sent.get(), "committed": self.committed.get()})
+        json!({"ids": self.sent.get(), "committed": self.committed.get(), "told": *self.told.borrow()})
     }
 
     /// Places orders until `work` is done, and returns when the last has ended.
@@ -94,16 +104,48 @@ impl Shop {
             .borrow_mut()
             .pop()
             .unwrap_or_else(|| format!("order-{}", self.sent.get()));
-        let ran = covenant.run(key, |tx| async move {
-            let insert = insert(key, tx.id());
-            tx.postgres(ORDERS).await?.batch_execute(&insert).await?;
-            tx.mysql(STOCK).await?.query_drop(&insert).await?;
-            Ok::<_, Error>(())
+        let (mut ids, was_uncorrected) = (Vec::new(), self.is_uncorrected.get());
+        let ran = covenant.run(key, |tx| {
+            ids.push(tx.id().to_owned());
+            async move {
+                let insert = insert(key, tx.id());
+                tx.postgres(ORDERS).await?.batch_execute(&insert).await?;
+                tx.mysql(STOCK).await?.query_drop(&insert).await?;
+                Ok::<_, Error>(())
+            }
         });
-        if ran.await.is_ok() {
+        let error = ran.await.err();
+        if error.is_none() {
             self.committed.update(|committed| committed + 1);
             self.confirmed.borrow_mut().insert(key.clone());
         }
+        self.reports.borrow_mut().push(Report {
+            key: key.clone(),
+            ids,
+            error,
+            was_half_done: was_uncorrected && self.is_uncorrected.get() && self.lost.borrow().contains(key),
+        });
+    }
+
+    /// Compares the calls since the last time with the books, in which nothing may be prepared.
+    pub(super) async fn compare_reports(&self, check: &mut Check) -> Result<()> {
+        let (books, lost) = (
+            self.books().await?,
+            BTreeSet::from_iter(self.lost.borrow().clone()),
+        );
+        for report in self.reports.take() {
+            let holds = books
+                .each_ref()
+                .map(|book| book.iter().filter(|(_, key)| **key == report.key));
+            check.look(report.is_true(&books, &lost), || {
+                format!(
+                    "{report:?}, but the databases hold {:?}",
+                    holds.map(Vec::from_iter)
+                )
+            });
+            *self.told.borrow_mut().entry(report.told()).or_default() += 1;
+        }
+        Ok(())
     }
 
     /// Waits until every repeat is sent, and some more orders have committed.
@@ -129,7 +171,13 @@ impl Shop {
     pub(super) fn repeat(&self, halves: &BTreeMap<String, Half>) {
         self.lost
             .replace(halves.values().map(|half| half.key.clone()).collect());
+        self.is_uncorrected.set(true);
         self.repeat_again(true);
+    }
+
+    /// The operator is about to change the half-done orders.
+    pub(super) fn begin_corrections(&self) {
+        self.is_uncorrected.set(false);
     }
 
     pub(super) fn repeat_again(&self, are_confirmed: bool) {
@@ -140,8 +188,7 @@ impl Shop {
         self.to_repeat.replace(lost.clone());
     }
 
-    /// For each database, the key of each transaction.
-    async fn books(&self) -> Result<[BTreeMap<String, String>; 2]> {
+    async fn books(&self) -> Result<Books> {
         let read = async |database: &Database| {
             let rows = database.rows("SELECT transaction_id, name FROM entry").await?;
             anyhow::Ok(

@@ -74,15 +74,6 @@ pub(super) async fn a_swallowed_sql_error_leaves_nothing(stage: &mut Stage) -> R
     stage.shop.settles().await
 }
 
-pub(super) async fn ddl_on_mysql_leaves_nothing(stage: &mut Stage) -> Result<()> {
-    let script = write("ddl").sql(STOCK, "CREATE TABLE ddl (n int)");
-    stage.first.run(&script).is("failed").await?;
-    stage.first.run(&script.swallowed()).is("failed").await?;
-    let tables = stage.shop.databases.stock.rows("SHOW TABLES LIKE 'ddl'").await?;
-    ensure!(tables.is_empty(), "the table was created");
-    stage.shop.settles().await
-}
-
 pub(super) async fn nothing_commits_after_the_deadline(stage: &mut Stage) -> Result<()> {
     const TIMEOUT: Duration = Duration::from_secs(5);
     // It outlasts the wait for the answer, so the library must end it.

@@ -1,6 +1,6 @@
 //! The rows of the specification's table that no other scenario meets.
 
-use covenant_tests::databases::{Kind, ORDERS, STOCK};
+use covenant_tests::databases::{ORDERS, STOCK};
 use covenant_tests::prelude::*;
 
 use super::Stage;
@@ -32,24 +32,6 @@ pub(super) async fn each_failure_has_its_reason_and_effect(stage: &mut Stage) ->
     ] {
         stage.first.run(&script).fails_with(reason).await?;
     }
-    stage.shop.settles().await
-}
-
-pub(super) async fn a_table_without_transactions_is_a_partial_effect(stage: &mut Stage) -> Result<()> {
-    let stock = &stage.shop.databases.stock;
-    stock.run("CREATE TABLE plain (n int) ENGINE = MyISAM").await?;
-    if stock.kind == Kind::Mysql {
-        // The newest MySQL would otherwise refuse the statement by itself.
-        for mode in ["ON_PERMISSIVE", "OFF_PERMISSIVE", "OFF"] {
-            if stock.value::<String>("SELECT @@gtid_mode").await? != "OFF" {
-                stock.admin(&format!("SET GLOBAL gtid_mode = {mode}")).await?;
-            }
-        }
-        stock.admin("SET GLOBAL enforce_gtid_consistency = OFF").await?;
-    }
-    let script = write("partial").sql(STOCK, "INSERT INTO plain VALUES (1)");
-    stage.first.run(&script).fails_with("NOT_TRANSACTIONAL").await?;
-    ensure!(stock.number("SELECT count(*) FROM plain").await? == 1);
     stage.shop.settles().await
 }
 

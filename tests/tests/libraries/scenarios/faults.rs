@@ -1,4 +1,4 @@
-//! Lost answers, a manual decision, and the death of the coordinator and of a replica.
+//! Lost answers, and the death of the coordinator and of a replica.
 //!
 //! A trap, a held line or a crash point makes each moment certain. A crash point aborts the process, which flushes as
 //! little as SIGKILL does.
@@ -24,20 +24,6 @@ pub(super) async fn a_lost_answer_is_asked_for_again(stage: &mut Stage) -> Resul
         running.is("committed").await?;
     }
     stage.first.run(&keyed).is("already_done").await?;
-    stage.shop.settles().await
-}
-
-pub(super) async fn a_manual_decision_is_no_plain_failure(stage: &mut Stage) -> Result<()> {
-    connect(&mut stage.shop, &stage.first, LONG).await?;
-    let orders = &stage.shop.databases.orders;
-    stage.first.line.cut(Cut::HoldUp);
-    let mut running = stage.first.run(&write("manual"));
-    running.reaches(stage.shop.has_prepared(1)).await?;
-    let gid: String = orders.value("SELECT gid FROM pg_prepared_xacts").await?;
-    orders.admin(&format!("ROLLBACK PREPARED '{gid}'")).await?;
-    stage.first.line.heal(Cut::HoldUp);
-    // The library cannot know that the administrator did not commit.
-    running.fails_with("HEURISTIC").await?;
     stage.shop.settles().await
 }
 

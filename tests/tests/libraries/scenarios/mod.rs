@@ -9,6 +9,8 @@ mod commits;
 mod deadlocks;
 mod errors;
 mod faults;
+mod losses;
+mod mysql;
 mod nested;
 mod readers;
 mod settings;
@@ -63,7 +65,6 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     commits::sql_an_operation_and_an_event_commit_or_abort_together,
     commits::an_error_leaves_nothing,
     commits::a_swallowed_sql_error_leaves_nothing,
-    commits::ddl_on_mysql_leaves_nothing,
     commits::nothing_commits_after_the_deadline,
     commits::a_key_takes_effect_once,
     commits::the_coordinator_learns_the_key_and_which_branches_are_the_roots,
@@ -71,7 +72,6 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     single::only_a_second_database_needs_the_coordinator,
     single::only_a_second_database_needs_the_agents_tables,
     single::a_caught_error_has_the_databases_own_meaning,
-    single::a_cancelled_wait_for_a_standby_is_no_success,
     single::a_timeout_that_was_given_applies,
     single::a_rollback_to_before_the_second_database_keeps_the_transaction,
     settings::no_setting_outlives_its_transaction,
@@ -87,11 +87,15 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     readers::a_write_to_a_foreign_table_is_no_read,
     readers::only_calls_that_write_count_against_the_limit,
     errors::each_failure_has_its_reason_and_effect,
-    errors::a_table_without_transactions_is_a_partial_effect,
     errors::a_conflict_and_a_held_key_use_up_the_runs,
     errors::the_timeouts_have_their_defaults_and_their_limit,
     errors::a_key_has_a_limit,
     errors::what_only_the_library_sees_is_shown_in_the_status,
+    mysql::a_statement_that_commits_by_itself_is_refused_in_a_block,
+    mysql::a_table_without_transactions_is_a_partial_effect,
+    mysql::a_temporary_table_is_no_partial_effect,
+    mysql::a_snapshot_conflict_is_repeated_although_it_was_caught,
+    mysql::error_4031_ends_a_connection_only_in_mysql,
     calls::a_called_service_commits_with_its_caller,
     calls::a_called_service_fails_alone,
     calls::a_failed_caller_undoes_the_called_service,
@@ -110,12 +114,19 @@ const SCENARIOS: &[(&str, Scenario)] = named![
     deadlocks::a_transaction_that_waits_for_itself_is_told_and_not_repeated,
     nested::the_tree_of_what_committed_is_stored,
     faults::a_lost_answer_is_asked_for_again,
-    faults::a_manual_decision_is_no_plain_failure,
+    losses::only_a_manual_commit_makes_an_abort_partial,
+    losses::work_in_another_copy_of_a_database_is_a_plain_abort,
+    losses::the_retry_of_a_half_done_key_is_told_so,
     faults::the_coordinator_dies_before_its_decision,
     calls::a_receipt_that_never_arrives_commits_nothing_of_its_call,
     faults::the_coordinator_dies_after_its_decision,
     faults::a_replica_dies_at_five_moments_and_never_returns,
 ];
+
+/// A library plays one of these two, by whether it sees PostgreSQL's warnings.
+const WITH_WARNINGS: &[(&str, Scenario)] = named![single::a_cancelled_wait_for_a_standby_is_no_success,];
+const WITHOUT_WARNINGS: &[(&str, Scenario)] =
+    named![single::without_warnings_a_cancelled_wait_for_a_standby_passes_for_a_success,];
 
 /// The servers, and two replicas of one language's service.
 struct Stage {
@@ -129,7 +140,11 @@ struct Stage {
 async fn play(language: Language) -> Result<()> {
     let wanted = std::env::var("SCENARIO").unwrap_or_default();
     let is_wanted = |name: &str| wanted.split(',').any(|part| name.contains(part.trim()));
-    let chosen = Vec::from_iter(SCENARIOS.iter().filter(|(name, _)| is_wanted(name)));
+    let (own, never_reported) = match language {
+        Language::Rust => (WITHOUT_WARNINGS, &["NOT_REPLICATED"][..]),
+        _ => (WITH_WARNINGS, &[][..]),
+    };
+    let chosen = Vec::from_iter(own.iter().chain(SCENARIOS).filter(|(name, _)| is_wanted(name)));
     ensure!(!chosen.is_empty(), "no scenario's name contains {wanted:?}");
     let ((dead, _reserved), mut kept, mut failures) = (free_port()?, None, Vec::new());
     for (name, scenario) in &chosen {
@@ -148,8 +163,8 @@ async fn play(language: Language) -> Result<()> {
         eprintln!("{language:?} {name}: {result} in {:.1?}", began.elapsed());
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
-    match chosen.len() == SCENARIOS.len() {
-        true => contract::every_row_was_used(),
+    match chosen.len() == own.len() + SCENARIOS.len() {
+        true => contract::every_row_was_used_except(never_reported),
         false => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 
 use super::Stage;
 use crate::script::{Script, only, write};
-use crate::service::{Language, Service};
+use crate::service::{Running, Service};
 use crate::traps::Trap;
 
 pub(super) async fn only_a_second_database_needs_the_coordinator(stage: &mut Stage) -> Result<()> {
@@ -119,6 +119,20 @@ pub(super) async fn a_rollback_to_before_the_second_database_keeps_the_transacti
 }
 
 pub(super) async fn a_cancelled_wait_for_a_standby_is_no_success(stage: &mut Stage) -> Result<()> {
+    cancel_the_wait_for_a_standby(stage, async |running| running.fails_with("NOT_REPLICATED").await).await
+}
+
+/// Rust's pool drops the server's warning, so the library learns no more than a program without it.
+pub(super) async fn without_warnings_a_cancelled_wait_for_a_standby_passes_for_a_success(
+    stage: &mut Stage,
+) -> Result<()> {
+    cancel_the_wait_for_a_standby(stage, async |running| running.is("committed").await).await
+}
+
+async fn cancel_the_wait_for_a_standby(
+    stage: &mut Stage,
+    check: impl AsyncFnOnce(Running) -> Result<Value>,
+) -> Result<()> {
     let orders = stage.shop.databases.orders.clone();
     let expect = async |names: &str| {
         orders
@@ -143,23 +157,13 @@ pub(super) async fn a_cancelled_wait_for_a_standby_is_no_success(stage: &mut Sta
         Ok(())
     });
     waits.await?;
-    // Rust's driver shows no warnings.
-    let outcome = if matches!(stage.language, Language::Rust) {
-        "committed"
-    } else {
-        "unknown"
-    };
     let running = stage.first.run(&only(ORDERS, "unreplicated").key("unreplicated"));
     let answer = tokio::select! {
-        answer = running.is(outcome) => answer,
+        answer = check(running) => answer,
         () = cancel() => bail!("PostgreSQL does not answer"),
     };
     expect("").await?;
-    let answer = answer?;
-    ensure!(
-        outcome == "committed" || answer["reason"] == "NOT_REPLICATED",
-        "{answer}"
-    );
+    answer?;
     stage.shop.databases.wait_joined().await?;
     stage.shop.expect_in(ORDERS, "unreplicated");
     stage.shop.settles().await

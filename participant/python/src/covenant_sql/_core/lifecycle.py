@@ -22,7 +22,7 @@ from ..errors import Aborted, AlreadyDone, Deadlock, Error, Heuristic, Misuse, S
 from .branch import CLEAN_UP_S, Branch, run_steps
 from .formats import MAX_DURATION_MS, MAX_RECEIPT_CHARACTERS, read_context, read_receipt, write_receipt
 from .opening import Opening
-from .outcome import judge
+from .outcome import half_done, judge
 from .recording import ACTIVE
 from .scope import Scope
 from .setup import Setup
@@ -406,14 +406,14 @@ class Core(Opening):
                 raise Aborted("COORDINATOR_UNREACHABLE", str(error)) from error
             if error.reason in ("OTHER_LOG", "NOT_RUN"):
                 self.setup.directory.forget()
-            raise Aborted(error.reason, f"the coordinator ran nothing: {error.message}") from error
+            refused = Aborted(error.reason, f"the coordinator ran nothing: {error.message}")
+            raise half_done(refused) or refused from error
         try:
             self.pending = judge(outcome, self.state, self._named_log)
         except Aborted as error:
             self._is_handed_over = False
-            if error.code == "BRANCH_NOT_PREPARED":
-                why = "a branch was finished manually or lost before the vote, and may have committed"
-                raise marked(Heuristic(error.code, f"{why}; {error.message}"), "HEURISTIC", "partial") from error
+            if partial := half_done(error):
+                raise partial from error
             if error.code == "DEADLOCK":
                 with suppress(client.CallError):
                     self.state.deadlock = await self.setup.deadlock_of(io, self.state.id)

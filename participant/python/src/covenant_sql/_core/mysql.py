@@ -17,13 +17,16 @@ from ..errors import Conflict, Error, Misuse, SetupError, Unknown
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
 from .statements import only_mysql_statement, without_mysql_literals
+from .temporary import Statements
 
 AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
 
 _DUPLICATE, _NO_TABLE, _NO_SCHEMA, _NOT_ROLLED_BACK = 1062, 1146, 1046, 1196
-_NO_SUCH_XID, _WRONG_XA_STATE, _OUTSIDE_XA, _DEADLOCK = 1397, 1399, 1400, 1213
+_NO_SUCH_XID, _WRONG_XA_STATE, _OUTSIDE_XA = 1397, 1399, 1400
 _CANCELLED, _READ_ONLY = 1317, 1792
-_CONFLICTS, _DENIED = (1020, 1205, _DEADLOCK, 1613, 1614, 3101, 3572), (1044, 1142, 1143)
+ENDING_CONFLICTS = (1020, 1213, 1613, 1614, 3101)
+"""They roll back the whole branch, with its savepoints."""
+CONFLICTS, _DENIED = (1205, 3572, *ENDING_CONFLICTS), (1044, 1142, 1143)
 _DUPLICATES = (1022, _DUPLICATE, 1586)
 _MAX_SETTING_S = 365 * 86_400
 _NAME = r"(?:`([^`]+)`|\"([^\"]+)\"|(\w+))\s*;?\s*"
@@ -64,6 +67,7 @@ class MysqlBranch(Branch):
     _error: BaseException | None = None
     """The first failed statement that counts, and that no rollback to a savepoint has undone."""
     _savepoints: dict[str, _Savepoint]
+    _statements: Statements
     _settings: dict[str, tuple[int, int]]
     """The session's own value and ours, for each timeout that was lowered."""
 
@@ -87,7 +91,7 @@ class MysqlBranch(Branch):
         return f"FROM covenant_identity{matches}"
 
     async def open(self) -> None:
-        self._savepoints, self._settings = {}, {}
+        self._savepoints, self._settings, self._statements = {}, {}, Statements()
         try:
             await self._start()
         except self.driver.errors as error:
@@ -182,6 +186,7 @@ class MysqlBranch(Branch):
             await self._fence()
         if self.state.is_called and self.driver.is_mariadb() and _SHARED_LOCK.search(sql):
             await self._check_shared_lock(sql)
+        self._statements.add(sql)
         self._sql, self._has_earlier_answer, self.is_touched = sql, self.driver.is_busy(), True
         return None
 
@@ -242,8 +247,8 @@ class MysqlBranch(Branch):
             self.is_cut = True
         elif number == _CANCELLED:
             self.state.suspect_deadlock()
-        elif number in (_DEADLOCK, _WRONG_XA_STATE) and not (self.state.has_ended or self._is_own):
-            # A deadlock has undone the whole transaction with its savepoints, and no savepoint undoes a misuse.
+        elif number in (*ENDING_CONFLICTS, _WRONG_XA_STATE) and not (self.state.has_ended or self._is_own):
+            # No savepoint undoes a misuse.
             self.state.fail(self.swallowed(error))
 
     def _is_caught_on_purpose(self, number: int) -> bool:
@@ -251,7 +256,7 @@ class MysqlBranch(Branch):
         if number in _DUPLICATES and _WRITES.match(statement):
             return True
         is_expected = _READS.match(statement) or (self._is_alone and _CHANGES.match(statement))
-        return number not in (0, _CANCELLED, *_CONFLICTS) and bool(is_expected)
+        return number not in (0, _CANCELLED, *CONFLICTS) and bool(is_expected)
 
     def batch_failed(self, error: BaseException) -> None:
         if self.is_server_error(error):
@@ -266,7 +271,7 @@ class MysqlBranch(Branch):
             try:
                 return await self._claim(f"X'{key.encode().hex()}'")
             except self.driver.errors as error:
-                if self.driver.number(error) in (*_CONFLICTS, _CANCELLED):
+                if self.driver.number(error) in (*CONFLICTS, _CANCELLED):
                     raise key_in_use() from error
                 raise
             finally:
@@ -312,21 +317,29 @@ class MysqlBranch(Branch):
     def failed_statement(self) -> Error | None:
         return self.failed_batch() or (self.swallowed(self._error) if self._error and self.state.is_global else None)
 
-    async def _is_undone_in_part(self, rollback: str) -> bool:
-        """Runs a rollback, and says whether a global transaction has changed a table that it could not undo."""
+    async def _undo(self, rollback: str) -> Misuse | None:
+        """Runs a rollback. It returns an error if a global transaction has changed a table that it could not undo."""
         if not ((await self._run(rollback)).warnings and self.state.is_global):
-            return False
-        return any(int(warning[1]) == _NOT_ROLLED_BACK for warning in (await self._run("SHOW WARNINGS")).rows)
-
-    def _not_transactional(self) -> Misuse:
-        why = f"the transaction changed a table in {self.name} that has no transactions, such as one of MyISAM"
-        return self.state.took_effect(
-            "NOT_TRANSACTIONAL", f"{why}. That change has taken effect, and nothing else has; use InnoDB"
+            return None
+        if all(int(warning[1]) != _NOT_ROLLED_BACK for warning in (await self._run("SHOW WARNINGS")).rows):
+            return None
+        table: str | None = ""
+        with suppress(*self.driver.errors):
+            table = await self._statements.suspect(self._run)
+        if table is None:
+            return None
+        why = (
+            f"the table {table} in {self.name} has no transactions, and beside a temporary table MariaDB does not tell "
+            "whether it was changed. Nothing else has taken effect"
+            if table
+            else f"the transaction changed a table in {self.name} that has no transactions, such as one of MyISAM. "
+            "That change has taken effect, and nothing else has"
         )
+        return self.state.took_effect("NOT_TRANSACTIONAL", f"{why}; use InnoDB")
 
     async def _roll_back_to(self, sql: str) -> None:
-        if await self._is_undone_in_part(sql):
-            raise self._not_transactional()
+        if partial := await self._undo(sql):
+            raise partial
 
     @contextmanager
     def _ending(self) -> Iterator[None]:
@@ -394,7 +407,7 @@ class MysqlBranch(Branch):
         try:
             await self._run(f"XA COMMIT {self.xa_id.for_mysql()} ONE PHASE")
         except self.driver.errors as error:
-            if self.driver.number(error) in _CONFLICTS:
+            if self.driver.number(error) in CONFLICTS:
                 raise self._explain_own(error) from error
             raise Unknown("CONNECTION_LOST", f"{self.name} did not confirm the commit ({error})") from error
         self.is_open = False
@@ -404,8 +417,7 @@ class MysqlBranch(Branch):
             # It fails after a deadlock, and XA ROLLBACK then still works.
             with suppress(*self.driver.errors):
                 await self._end()
-        if await self._is_undone_in_part(f"XA ROLLBACK {self.xa_id.for_mysql()}"):
-            self._not_transactional()
+        await self._undo(f"XA ROLLBACK {self.xa_id.for_mysql()}")
         self.may_be_prepared = False
 
     async def roll_back_prepared(self) -> None:
@@ -431,8 +443,11 @@ class MysqlBranch(Branch):
         return bool(self.driver.number(error))
 
     def explain(self, error: BaseException) -> Error | None:
-        if (number := self.driver.number(error)) in _CONFLICTS:
+        if (number := self.driver.number(error)) in CONFLICTS:
             return Conflict("CONFLICT", str(error.args[-1]))
+        if number == _WRONG_XA_STATE and "ROLLBACK ONLY" in str(error):
+            # With innodb_rollback_on_timeout, a lock timeout that the application caught leaves the branch in this state.
+            return Conflict("CONFLICT", f"{self.name} has rolled the transaction back after a conflict")
         if number == _WRONG_XA_STATE:
             why = f"{self.name} refused a statement that commits by itself, such as DDL or COMMIT, and nothing took effect"
             return Misuse("ENDED_BY_APPLICATION", f"{why}; run it outside the transaction")

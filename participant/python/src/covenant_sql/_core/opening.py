@@ -16,6 +16,7 @@ from ..errors import Aborted, Error, Misuse, SetupError, Unknown
 from .branch import CLEAN_UP_S, POLL_S, Branch, Step, key_in_use, run_steps
 from .directory import Entry
 from .formats import MAX_DURATION_MS, NO_LOG, Global
+from .locked import LockedBranch
 from .mysql import MysqlBranch
 from .plain import PlainBranch
 from .postgres import PostgresBranch
@@ -225,6 +226,7 @@ class Opening:
         if not (state.is_test and lease.is_enclosed):
             kind = PostgresBranch if isinstance(lease.driver, PostgresDriver) else kind
             kind = MysqlBranch if isinstance(lease.driver, MysqlDriver) else kind
+            kind = LockedBranch if lease.has_table_locks else kind
         branch = kind(state, name, lease, self.setup.failures)
         with state.lock:
             if not (is_late := state.has_ended):

@@ -6,7 +6,7 @@ from covenant.v1 import types_pb2 as types
 
 import covenant_client as client
 
-from ..errors import Aborted, Heuristic, Unknown
+from ..errors import Aborted, Heuristic, Unknown, marked
 from .formats import hex_of
 from .state import State
 
@@ -27,3 +27,14 @@ def judge(outcome: client.Outcome, state: State, named_log: str | None) -> tuple
     if isinstance(outcome, client.Committed | client.Aborted):
         why = "the answer came from another log than the one that the branches name"
     raise Unknown("UNKNOWN", f"the transaction may have committed, or may still commit: {why}; {look}")
+
+
+def half_done(aborted: Aborted) -> Heuristic | None:
+    """The error for a run that is rolled back, if its code says that a part of the work may remain."""
+    if aborted.code == "BRANCH_NOT_PREPARED":
+        why = "a branch was finished manually before the vote, and may have committed"
+        return marked(Heuristic(aborted.code, f"{why}; {aborted.message}"), "HEURISTIC", "partial")
+    if aborted.code == "KEY_LOST":
+        why = "an earlier run with this key is half done, so do not repeat the work"
+        return Heuristic(aborted.code, f"{why}; {aborted.message}")
+    return None

@@ -24,7 +24,7 @@ class PlainBranch(Branch):
         except self.driver.errors as error:
             raise Aborted("DATABASE_ERROR", f"{self.name}: {error}") from error
 
-    def cannot_prepare(self) -> SetupError:
+    def cannot_prepare(self) -> Error:
         """The error for a use that needs the agent."""
         why = f"{self.name} is in SQLite, which has no agent and cannot prepare a transaction"
         return SetupError("BAD_SOURCE", f"{why}; use it alone and without a key, or in test mode")

@@ -28,6 +28,8 @@ class Lease:
     """Where to get another connection, to roll back a prepared branch if this one breaks."""
     is_enclosed = False
     """In test mode: the test has a transaction of its own on the connection, so the branch is only a savepoint."""
+    has_table_locks = False
+    """The connection has run MySQL's LOCK TABLES, so the branch is an ordinary transaction."""
     writes = 0
     """How many statements of SQLAlchemy may have written."""
 

@@ -90,6 +90,8 @@ class State:
         self._as_victim: Conflict | None = None
         self._signs = self._signs_asked = self._last_cancellation = 0
         self.partial_effect: Misuse | None = None
+        self.follows_part = False
+        """A statement of the same block has committed by itself, so no error can say that nothing took effect."""
         self.has_ended = True
         """Also true before the block begins."""
         self.failure: Error | None = None
@@ -115,6 +117,8 @@ class State:
     def own(self, error: E) -> E:
         """Marks an error as this transaction's."""
         error.transaction_id = error.transaction_id or self.id
+        if self.follows_part and error.effect == "nothing":
+            marked(error, error.reason, "partial")
         return error
 
     def fail(self, error: E) -> E:

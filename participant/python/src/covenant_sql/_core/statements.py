@@ -12,6 +12,12 @@ _OTHERS = rf"""--[^\r\n]*|/\*|"[^"]*"|(\$(?:[{_LETTER}][{_LETTER}0-9]*)?\$).*?\1
 _TOKEN = re.compile(rf"[Ee]{_ESCAPED}|'[^']*'|{_OTHERS}", re.DOTALL)
 _TOKEN_WITH_ESCAPES = re.compile(rf"[Ee]?{_ESCAPED}|{_OTHERS}", re.DOTALL)
 _MYSQL_LITERAL = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`|/\*(?!M?!).*?\*/|(?:#|--\s)[^\n]*""", re.DOTALL)
+_IMPLICIT_COMMIT = re.compile(
+    r"(?:\s|/\*M?!\d*|/\*(?!M?!)(?:[^*]|\*(?!/))*\*/|(?:#|--\s)[^\n]*\n)*(?:(GRANT|REVOKE)\b|"
+    r"(ALTER|CREATE|DROP|RENAME|TRUNCATE|LOCK|UNLOCK|ANALYZE|CHECK|OPTIMIZE|REPAIR|FLUSH)\b"
+    r"(?!\s+(?:(?:OR\s+REPLACE\s+)?TEMPORARY|PREPARE|FORMAT|SELECT|UPDATE|DELETE)\b))",
+    re.IGNORECASE | re.DOTALL,
+)
 _COMMENT_MARK = re.compile(r"/\*|\*/")
 
 
@@ -93,3 +99,9 @@ def only_mysql_statement(text: str) -> str:
     """The words of a text for MySQL in upper case, or nothing if it has several statements."""
     words = without_mysql_literals(text).strip().removesuffix(";")
     return "" if ";" in words else words.upper()
+
+
+def implicit_commit_in(text: object) -> str:
+    """The first word of a text before which MySQL commits, such as TRUNCATE, or nothing. UNLOCK commits only after LOCK."""
+    found = _IMPLICIT_COMMIT.match(text) if isinstance(text, str) else None
+    return (found[1] or found[2]).upper() if found else ""

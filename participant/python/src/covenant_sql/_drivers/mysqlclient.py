@@ -12,7 +12,9 @@ from covenant_client.waiting import block
 
 from . import Answer, MysqlDriver, Watcher, reported_to
 
-_CONNECTION_ERRORS = (2006, 2013, 2055, 4031)
+_CONNECTION_ERRORS = (2006, 2013, 2055)
+_IDLE_TOO_LONG = 4031
+"""In MariaDB this number is an ordinary error."""
 
 
 class MysqlClient(MysqlDriver):
@@ -34,7 +36,8 @@ class MysqlClient(MysqlDriver):
                     with reported_to(watcher):
                         return method(*arguments, **named)
                 except MySQLdb.MySQLError as error:
-                    self._is_broken |= self.number(error) in _CONNECTION_ERRORS
+                    number = self.number(error)
+                    self._is_broken |= number in _CONNECTION_ERRORS or (number == _IDLE_TOO_LONG and not self.is_mariadb())
                     raise
 
             return call

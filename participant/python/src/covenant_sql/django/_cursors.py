@@ -23,6 +23,7 @@ from covenant_client.waiting import BLOCKING, block
 from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
 from .._core.setup import Setup
 from .._core.state import log
+from .._core.statements import implicit_commit_in
 from .._patches import around
 from ..errors import Aborted, Misuse, SetupError
 from . import _caches
@@ -42,7 +43,6 @@ _READ = re.compile(
 )
 _LITERAL = re.compile(r"'[^']*'|\"[^\"]*\"|`[^`]*`|\bFOR\s+(?:NO\s+KEY\s+)?UPDATE\b", re.I)
 _WRITE = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO)\b|;\s*\S", re.I)
-_DDL = re.compile(rf"{_START}(?:ALTER|CREATE|DROP|RENAME|TRUNCATE|ANALYZE|OPTIMIZE)\s+(?!TEMPORARY\b)", re.I | re.S)
 _CALL = re.compile(rf"{_START}SELECT\s+(?:\*\s+FROM\s+)?[\w.]+\s*\((?!.*\bFROM\b)", re.I | re.S)
 """A query that only calls a function, which may write."""
 _COMMIT = re.compile(r"\s*COMMIT\s*;?\s*", re.I)
@@ -103,12 +103,33 @@ def _span_for(wrapper: Any, sql: object) -> Span | None:
 @around(CursorWrapper, "_execute", "_executemany", "callproc", why="execute_wrappers miss other threads and procedures")
 def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **named: Any) -> Any:
     sql = arguments[0] if send.__name__ != "callproc" else None
+    wrapper = cursor.db
+    keyword = implicit_commit_in(sql) if wrapper.vendor == "mysql" and hasattr(wrapper, "takes_part") else ""
+    if keyword not in ("LOCK", "UNLOCK"):
+        return _send(send, cursor, sql, keyword, arguments, named)
+    had_locks = wrapper.has_table_locks
+    try:
+        result = _send(send, cursor, sql, keyword if keyword == "LOCK" or had_locks else "", arguments, named)
+    except BaseException:
+        wrapper.has_table_locks = had_locks
+        raise
+    wrapper.has_table_locks = keyword == "LOCK"
+    return result
+
+
+def _send(
+    send: Callable[..., Any], cursor: Any, sql: object, keyword: str, arguments: tuple[Any, ...], named: dict[str, Any]
+) -> Any:
+    """`keyword` is set for a statement before which MySQL commits. `flush` and migrations count on that."""
     if not (span := _span_for(wrapper := cursor.db, sql)):
         return send(cursor, *arguments, **named)
     wrapper.validate_no_broken_transaction()
     is_write, is_alone = _is_write(sql), not span.has_block(wrapper.alias)
-    if is_aside := span.is_only(wrapper) and _commits_by_itself(wrapper, sql):
-        span.commit_part(transaction_for_block())
+    if is_aside := span.is_only(wrapper) and bool(keyword or (isinstance(sql, str) and _COMMIT.fullmatch(sql))):
+        span.commit_part(transaction_for_block(), is_change=keyword not in ("", "LOCK", "UNLOCK"))
+        if keyword == "LOCK":
+            # InnoDB keeps its own lock on a table only if a transaction takes it.
+            wrapper.has_table_locks, is_aside, is_write = True, False, False
     elif is_named(cursor):
         is_aside = is_alone and not (wrapper.branch or span.is_enclosed or is_write or _LOCKS.search(str(sql)))
         set_hold(cursor, is_aside)
@@ -162,11 +183,6 @@ def _before_copy(wrapper: Any, arguments: tuple[object, ...]) -> None:
             (branch := span.join(wrapper)).check()
             branch.expect(None)
             block(branch.make_ready())
-
-
-def _commits_by_itself(wrapper: Any, sql: object) -> bool:
-    """MySQL commits before DDL, and `flush` and migrations count on that."""
-    return isinstance(sql, str) and bool(_COMMIT.fullmatch(sql) or (wrapper.vendor == "mysql" and _DDL.match(sql)))
 
 
 def _check_other_alias(entry: Entry, wrapper: Any) -> None:

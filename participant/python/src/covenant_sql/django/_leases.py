@@ -54,6 +54,7 @@ class AliasLease(Lease):
         wrapper.ensure_connection()
         super().__init__(wrapper.connection)
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
+        self.has_table_locks = wrapper.has_table_locks
 
     def opened(self, branch: Branch) -> None:
         self.wrapper.branch = branch

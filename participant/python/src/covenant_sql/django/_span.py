@@ -98,7 +98,7 @@ def django_errors() -> Iterator[None]:
         for cause in causes_of(error)[1:]:
             for wrapper in connections.all(initialized_only=True):
                 if isinstance(cause, getattr(getattr(wrapper, "Database", None), "Error", ())):
-                    marked(cause, error.reason)
+                    marked(cause, error.reason, error.effect)
                     wrapper.wrap_database_errors.__exit__(type(cause), cause, error.__traceback__)
         raise OperationalError(str(error)) from error
 
@@ -201,13 +201,15 @@ class Span(Member):
         state = self.core.state
         return self.leader is wrapper and not (self._has_others or state.is_global or state.innermost.parent)
 
-    def commit_part(self, rest: Transaction) -> None:
+    def commit_part(self, rest: Transaction, is_change: bool) -> None:
         """Commits for a statement that does so by itself. The block goes on, and keeps its callbacks."""
         self._has_committed_part |= bool(self._changes) and not self.leader.editors
+        rest._core.state.follows_part = is_change or bool(self._changes) or self.core.state.follows_part
         self._is_going_on = True
         try:
             self.end(commit=True)
         except BaseException as error:
+            rest._core.state.follows_part = self.core.state.follows_part
             self.begin(rest)
             failed = Aborted("ROLLED_BACK", "a commit inside the block has failed")
             self.core.state.fail(error if isinstance(error, Error) else failed)
@@ -241,7 +243,7 @@ class Span(Member):
             raise self._after_part(f"a write to the alias {wrapper.alias!r}")
 
     def _after_part(self, what: str) -> Misuse:
-        why, state = f"DDL or COMMIT has committed a part of this block, so {what} is refused", self.core.state
+        why, state = f"DDL, LOCK TABLES or COMMIT has committed a part of this block, so {what} is refused", self.core.state
         return state.fail(state.took_effect("ENDED_BY_APPLICATION", f"{why}; run that statement outside the block"))
 
     def loses_others(self, alias: str, is_whole: bool = False) -> bool:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from enum import IntEnum
 
+from .._core.statements import implicit_commit_in
+
 _FIRST_WORD = re.compile(r"(?:[\s(]|/\*(?!M?!)[^*]*\*/|--[^\n]*\n)*(\w*)")
 _READS = ("SELECT", "SHOW", "DESCRIBE", "VALUES", "PRAGMA", "WITH", "EXPLAIN")
 _HOLDS = ("SET", "RESET", "LOCK", "SAVEPOINT", "RELEASE", "ROLLBACK")
@@ -13,7 +15,7 @@ _LOCKS = re.compile(
 )
 _WRITES = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO|pg_notify)\b|;\s*\S", re.IGNORECASE)
 _DEFINES = ("CREATE", "ALTER", "DROP", "TRUNCATE", "RENAME", "ANALYZE", "OPTIMIZE")
-_IMPLICIT_COMMIT = re.compile(rf"\s*(?:{'|'.join(_DEFINES)}|LOCK|BEGIN|START)\b(?!\s+(?:TEMPORARY|NOT)\b)", re.IGNORECASE)
+_BEGIN = re.compile(r"\s*(?:BEGIN|START)\b(?!\s+NOT\b)", re.IGNORECASE)
 _ENDING = re.compile(r"\s*(?:COMMIT|END|ROLLBACK)\s*;?\s*", re.IGNORECASE)
 
 SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (sa_savepoint_\d+)")
@@ -50,5 +52,9 @@ def ending_of(statement: object, dialect: str) -> str | None:
     """The first word of a statement that ends its transaction."""
     if not isinstance(statement, str):
         return None
-    is_implicit = dialect in ("mysql", "mariadb") and _IMPLICIT_COMMIT.match(statement)
-    return _first_word(statement) if is_implicit or _ENDING.fullmatch(statement) else None
+    if dialect in ("mysql", "mariadb"):
+        if (keyword := implicit_commit_in(statement)) not in ("", "UNLOCK"):
+            return keyword
+        if _BEGIN.match(statement):
+            return _first_word(statement)
+    return _first_word(statement) if _ENDING.fullmatch(statement) else None

@@ -16,6 +16,7 @@ import jakarta.transaction.HeuristicMixedException;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -72,6 +73,14 @@ final class Completion {
     branches.removeIf(branch -> !branch.isStarted);
     if (state.isTest) {
       commitInTurn(branches);
+      return;
+    }
+    if (state.staysAlone) {
+      // The others have only read. If one of them fails, the branch that wrote still rolls back.
+      branches.sort(Comparator.comparing(branch -> !core.promotion.isBystander(branch)));
+      for (Branch branch : branches) {
+        commitAlone(branch);
+      }
       return;
     }
     if (branches.size() == 1
@@ -248,7 +257,7 @@ final class Completion {
       if (e.reason().equals("OTHER_LOG") || e.reason().equals("NOT_RUN")) {
         setup.directory.forget();
       }
-      throw state.fail(AbortedException.refused(e));
+      throw failUnlessHalfDone(AbortedException.refused(e));
     } catch (RuntimeException e) {
       throw unknown(e.toString(), e);
     }
@@ -256,12 +265,20 @@ final class Completion {
       pending = judge(outcome);
     } catch (AbortedException e) {
       isHandedOver = false;
-      if (e.code().equals("BRANCH_NOT_PREPARED")) {
-        throw heuristic(
-            "a branch was finished manually or lost before the vote, and may have committed");
-      }
-      throw state.fail(e);
+      throw failUnlessHalfDone(e);
     }
+  }
+
+  /** This run is rolled back. It throws if the code says that a part of the work may remain. */
+  private AbortedException failUnlessHalfDone(AbortedException aborted)
+      throws HeuristicMixedException {
+    if (aborted.code().equals("BRANCH_NOT_PREPARED")) {
+      throw heuristic("a branch was finished manually before the vote, and may have committed");
+    }
+    if (aborted.code().equals(KeyLostException.REASON)) {
+      throw new KeyLostException(aborted.getMessage());
+    }
+    return state.fail(aborted);
   }
 
   /** Returns what is pending after a commit, and throws for any other outcome. */

@@ -105,6 +105,15 @@ public final class CovenantTransaction implements Transaction {
   }
 
   /**
+   * Lets MySQL and MariaDB commit at statements such as TRUNCATE, as long as there is no key,
+   * event, call or second database. It is for a framework whose own transactions allow that. After
+   * such a statement the other databases are read-only, and the rest is refused.
+   */
+  public void allowImplicitCommits() {
+    core.state.allowsImplicitCommits = !isManaged && !core.state.isTest;
+  }
+
+  /**
    * Makes this transaction take effect at most once for the key. Call it before any other work.
    *
    * @throws AlreadyDoneException if the key has taken effect
@@ -250,7 +259,8 @@ public final class CovenantTransaction implements Transaction {
    *
    * @throws RollbackException if nothing took effect; its cause is an {@link AbortedException}
    * @throws UnknownOutcomeException if it may have committed, or may still commit
-   * @throws HeuristicMixedException if a branch was decided manually or lost
+   * @throws HeuristicMixedException if a branch of this transaction, or of an earlier one with its
+   *     key, was decided manually or lost
    */
   @Override
   public void commit() throws RollbackException, HeuristicMixedException, UnknownOutcomeException {
@@ -285,7 +295,7 @@ public final class CovenantTransaction implements Transaction {
       outcome = core.child == null ? STATUS_COMMITTED : STATUS_UNKNOWN;
     } catch (AbortedException e) {
       outcome = STATUS_ROLLEDBACK;
-      failure = e.of(id());
+      failure = core.state.own(e);
     } catch (HeuristicMixedException | UnknownOutcomeException e) {
       failure = e;
       throw e;

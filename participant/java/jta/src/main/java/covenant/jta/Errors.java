@@ -43,6 +43,9 @@ public final class Errors {
     if (error instanceof UnknownOutcomeException unknown) {
       return new Meaning(unknown.reason(), unknown.effect());
     }
+    if (error instanceof KeyLostException) {
+      return new Meaning(KeyLostException.REASON, Effect.PARTIAL);
+    }
     return error instanceof HeuristicMixedException
         ? new Meaning("HEURISTIC", Effect.PARTIAL)
         : null;

@@ -38,6 +38,11 @@ final class Failures {
     }
   }
 
+  /** Whether the server has refused a write in a read-only transaction. */
+  static boolean isRefusedWrite(SQLException error) {
+    return READ_ONLY.contains(Branch.sqlState(error));
+  }
+
   private static String codeOf(Branch branch, Throwable error) {
     for (Throwable cause : Causes.of(error)) {
       if (cause instanceof AbortedException ours && ours.code().equals("WRONG_DATABASE")) {

@@ -58,6 +58,9 @@ final class Guard implements InvocationHandler {
   /** The first text in that batch. */
   String firstInBatch;
 
+  /** Whether MySQL or MariaDB would commit at a statement of that batch. */
+  boolean batchCommits;
+
   /** What made this object; null for the connection. */
   private final Guard parent;
 

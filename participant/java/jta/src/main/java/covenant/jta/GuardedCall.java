@@ -23,6 +23,7 @@ final class GuardedCall {
   private final Method method;
   private final String name;
   private final Object[] arguments;
+  private boolean batchCommits;
 
   GuardedCall(Guard guard, Handle.Tie tie, Method method, Object[] arguments) {
     this.guard = guard;
@@ -218,7 +219,15 @@ final class GuardedCall {
     }
     if (isAdded && guard.batchedIn.isEmpty()) {
       guard.firstInBatch = sql;
+      guard.batchCommits = false;
     }
+    // The text of a prepared statement is the same for all its rows.
+    if (isAdded
+        && branch instanceof MysqlBranch
+        && (arguments != null || guard.batchedIn.isEmpty())) {
+      guard.batchCommits |= sql != null && ImplicitCommits.isFirstIn(sql);
+    }
+    batchCommits = kind == Guard.Kind.BATCH && !guard.batchedIn.isEmpty() && guard.batchCommits;
     String first =
         kind == Guard.Kind.BATCH && !guard.batchedIn.isEmpty() ? guard.firstInBatch : sql;
     watchBatch(kind);
@@ -295,7 +304,7 @@ final class GuardedCall {
   private Object call(Guard.Kind kind, String sql) throws Throwable {
     boolean isSuccess = false;
     try {
-      Object result = Guard.forward(guard.target, method, arguments);
+      Object result = send(kind, sql);
       isSuccess = true;
       return result;
     } catch (Throwable e) {
@@ -307,6 +316,11 @@ final class GuardedCall {
         branch.core.setup.failures.saw(branch, e);
       }
       branch.failed(e, kind, sql);
+      if (e instanceof SQLException error
+          && Failures.isRefusedWrite(error)
+          && branch.core.promotion.isBystander(branch)) {
+        branch.core.promotion.checkNotAlone("a write to " + branch.name);
+      }
       ConflictException deadlock = branch.deadlock(e);
       throw deadlock == null ? e : branch.state.fail(deadlock);
     } finally {
@@ -314,6 +328,20 @@ final class GuardedCall {
         branch.savepoints.ran(sql, isSuccess);
       }
     }
+  }
+
+  private Object send(Guard.Kind kind, String sql) throws Throwable {
+    if (kind.isExecution() && branch instanceof MysqlBranch mysql) {
+      mysql.beforeExecution(sql, batchCommits);
+      try {
+        return Guard.forward(guard.target, method, arguments);
+      } catch (SQLException e) {
+        if (kind == Guard.Kind.BATCH || sql == null || !mysql.makesWayFor(sql, e)) {
+          throw e;
+        }
+      }
+    }
+    return Guard.forward(guard.target, method, arguments);
   }
 
   /** Frameworks translate the driver's own error, so it only gets a note for {@link Errors}. */
@@ -328,7 +356,7 @@ final class GuardedCall {
     reason = branch.state.isLate() ? "DEADLINE_EXCEEDED" : reason;
     if (reason != null && error.getSuppressed().length == 0) {
       error.addSuppressed(
-          new TransactionAbortedException(reason, "in " + branch.name).of(branch.state.id));
+          branch.state.own(new TransactionAbortedException(reason, "in " + branch.name)));
     }
   }
 

@@ -13,6 +13,7 @@ final class Keys {
   /** Whatever this throws has failed the transaction. */
   static void claim(Core core, String wanted) {
     core.state.check();
+    core.promotion.checkNotAlone("a key");
     try {
       Branch branch = core.branch(core.setup.source(databaseFor(core.setup, wanted)));
       branch.use.lock();

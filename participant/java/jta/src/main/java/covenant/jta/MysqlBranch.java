@@ -6,8 +6,6 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
-import java.sql.SQLTimeoutException;
-import java.sql.SQLWarning;
 import java.sql.Statement;
 import java.util.Collections;
 import java.util.HexFormat;
@@ -19,33 +17,17 @@ import java.util.regex.Pattern;
 /**
  * An XA transaction in MySQL or MariaDB. There a failed statement undoes only itself, and the
  * branch could be prepared with half its work. So the errors of the application count, except those
- * that frameworks catch on purpose. In test mode it is an ordinary transaction.
+ * that frameworks catch on purpose. It is an ordinary transaction in test mode, and after a
+ * statement that XA does not allow.
  */
 final class MysqlBranch extends Branch {
-  private static final int DUPLICATE = 1062;
-  private static final int NOT_ROLLED_BACK = 1196;
-  private static final int DEADLOCK = 1213;
-  private static final int INTERRUPTED = 1317;
-  private static final int NO_SUCH_XID = 1397;
-  private static final int WRONG_XA_STATE = 1399;
-  private static final Set<Integer> CONFLICTS =
-      Set.of(1020, 1205, DEADLOCK, 1613, 1614, 3101, 3572);
-  private static final Set<Integer> ROLLED_BACK = Set.of(1020, DEADLOCK, 1613, 1614, 3101);
-  private static final Set<Integer> NO_TABLE = Set.of(1046, 1146);
-  private static final Set<Integer> DENIED = Set.of(1044, 1142, 1143);
-  private static final Set<Integer> IN_TRANSACTION = Set.of(WRONG_XA_STATE, 1400, 1568);
-  private static final Set<Integer> DUPLICATES = Set.of(1022, DUPLICATE, 1586);
-  private static final Set<Integer> TIMED_OUT = Set.of(1969, 3024);
-  private static final Set<Integer> KILLED = Set.of(1053, 1927, 4031);
-  private static final int IN_READ_ONLY_TRANSACTION = 1792;
-  private static final Set<String> READS =
-      Set.of("SELECT", "SHOW", "DESCRIBE", "DESC", "EXPLAIN", "RELEASE");
-  private static final Set<String> WRITES = Set.of("INSERT", "UPDATE", "REPLACE", "DELETE");
   private static final Pattern SHARE = Pattern.compile("share", Pattern.CASE_INSENSITIVE);
 
   private final boolean isMariadb;
+  private final MysqlTimeouts timeouts = new MysqlTimeouts(this);
+  private final LastingChanges lastingChanges = new LastingChanges(this);
   private boolean isActive;
-  private boolean hasSavedTimeouts;
+  private boolean isXa;
   private boolean hasHadSavepoint;
 
   /** The values of xa_id in this branch's rows of covenant_session. */
@@ -54,6 +36,7 @@ final class MysqlBranch extends Branch {
   MysqlBranch(Core core, CovenantDataSource source, Lease lease, boolean isMariadb) {
     super(core, source, lease);
     this.isMariadb = isMariadb;
+    this.isXa = !state.isTest;
   }
 
   @Override
@@ -84,7 +67,7 @@ final class MysqlBranch extends Branch {
         isActive = true;
       }
     } catch (SQLException e) {
-      if (IN_TRANSACTION.contains(e.getErrorCode())) {
+      if (MysqlErrors.IN_TRANSACTION.contains(e.getErrorCode())) {
         throw inTransactionAlready(e);
       }
       throw e;
@@ -95,14 +78,14 @@ final class MysqlBranch extends Branch {
   @Override
   boolean sendAnnouncement() throws SQLException {
     try {
-      lowerTimeouts(state.hasLockTimeout());
+      timeouts.lower(state.hasLockTimeout());
       if (state.isCoordinated() && !isReadOnly) {
         // The agent reads this uncommitted row to learn whose session waits for a lock.
         run("INSERT IGNORE INTO covenant_session VALUES (CONNECTION_ID(), '" + xaId() + "')");
         sessionRows.add(xaId().toString());
       }
     } catch (SQLException e) {
-      if (e.getErrorCode() == IN_READ_ONLY_TRANSACTION) {
+      if (e.getErrorCode() == MysqlErrors.IN_READ_ONLY_TRANSACTION) {
         // The pool or a statement has declared it.
         isReadOnly = true;
       } else if (e.getErrorCode() == 0 && !isBroken(e) && isStreaming()) {
@@ -121,7 +104,7 @@ final class MysqlBranch extends Branch {
   @Override
   void beforeSavepoint() {
     super.beforeSavepoint();
-    if (hasHadSavepoint || isMariadb || isReadOnly || state.isTest || !sessionRows.isEmpty()) {
+    if (hasHadSavepoint || isMariadb || isReadOnly || !isXa || !sessionRows.isEmpty()) {
       return;
     }
     hasHadSavepoint = true;
@@ -148,41 +131,6 @@ final class MysqlBranch extends Branch {
               + (" WHERE connection_id = CONNECTION_ID() AND xa_id = '" + row + "'"));
     }
     sessionRows.clear();
-  }
-
-  private void lowerTimeouts(boolean limitsLocks) throws SQLException {
-    // These servers have no other timeout that would end a waiting statement at the deadline.
-    long lockMs = Math.min(limitsLocks ? state.lockTimeoutMs() : Long.MAX_VALUE, state.leftMs());
-    String saving =
-        "@covenant_lock = @@session.innodb_lock_wait_timeout,"
-            + " @covenant_metadata = @@session.lock_wait_timeout,"
-            + " @covenant_wait = @@session.wait_timeout, ";
-    run(
-        ("SET " + (hasSavedTimeouts ? "" : saving))
-            + (atMost("innodb_lock_wait_timeout", lockMs) + ", ")
-            + atMost("lock_wait_timeout", lockMs)
-            + (state.hasDeadline() ? ", " + atMost("wait_timeout", state.leftMs()) : ""));
-    hasSavedTimeouts = true;
-  }
-
-  private static String atMost(String setting, long ms) {
-    long seconds = (ms + 999) / 1000;
-    return "SESSION "
-        + setting
-        + " = CAST(LEAST(@@session."
-        + setting
-        + ", "
-        + seconds
-        + ") AS UNSIGNED)";
-  }
-
-  private void restoreTimeouts() throws SQLException {
-    if (hasSavedTimeouts) {
-      run(
-          "SET SESSION innodb_lock_wait_timeout = @covenant_lock,"
-              + " lock_wait_timeout = @covenant_metadata, wait_timeout = @covenant_wait");
-      hasSavedTimeouts = false;
-    }
   }
 
   @Override
@@ -215,11 +163,11 @@ final class MysqlBranch extends Branch {
     if (state.hasLockTimeout()) {
       return insertKey(key, expected);
     }
-    lowerTimeouts(true);
+    timeouts.lower(true);
     String earlier = insertKey(key, expected);
-    restoreTimeouts();
+    timeouts.restore();
     if (state.hasDeadline()) {
-      lowerTimeouts(state.hasLockTimeout());
+      timeouts.lower(state.hasLockTimeout());
     }
     return earlier;
   }
@@ -236,7 +184,7 @@ final class MysqlBranch extends Branch {
           expected);
       return null;
     } catch (SQLException e) {
-      if (e.getErrorCode() != DUPLICATE) {
+      if (e.getErrorCode() != MysqlErrors.DUPLICATE) {
         throw e;
       }
     }
@@ -266,20 +214,9 @@ final class MysqlBranch extends Branch {
     try (Statement statement = lease.direct().createStatement()) {
       statement.execute("SAVEPOINT covenant");
       statement.execute("ROLLBACK TO covenant");
-      noteTablesWithoutRollback(statement);
+      lastingChanges.noteAfter(statement);
     }
     state.checkUnfailed();
-  }
-
-  private void noteTablesWithoutRollback(Statement rollback) throws SQLException {
-    for (SQLWarning one = rollback.getWarnings(); one != null; one = one.getNextWarning()) {
-      if (one.getErrorCode() == NOT_ROLLED_BACK && state.partialEffect == null) {
-        String why =
-            "the transaction changed a table in %s that has no transactions, such as one of"
-                + " MyISAM. That change has taken effect, and nothing else has; use InnoDB";
-        state.failPartly("NOT_TRANSACTIONAL", why.formatted(name), null);
-      }
-    }
   }
 
   @Override
@@ -332,9 +269,61 @@ final class MysqlBranch extends Branch {
     }
   }
 
+  /**
+   * Comes before an execution. A part of a batch or of a text cannot be sent again, so the branch
+   * does not wait for the server's refusal there.
+   */
+  void beforeExecution(String sql, boolean batchCommits) {
+    if (state.allowsImplicitCommits
+        && (batchCommits || (sql != null && ImplicitCommits.isLaterIn(sql)))) {
+      leaveXa(true);
+    }
+    // Outside XA the server does not say what has committed, and a procedure may commit too.
+    state.hasCommittedPart |= state.staysAlone && !isXa && ImplicitCommits.mayBeIn(sql);
+  }
+
+  /** Whether a statement that XA has refused without any effect can be sent again now. */
+  boolean makesWayFor(String sql, SQLException refusal) {
+    if (refusal.getErrorCode() == MysqlErrors.NO_TEMPORARY_TABLE_IN_XA && !isMariadb) {
+      // The server would not commit here, so there must be no earlier statement.
+      return lastUsed == null
+          && !hasHadSavepoint
+          && ImplicitCommits.isOneStep(sql)
+          && leaveXa(false);
+    }
+    return refusal.getErrorCode() == MysqlErrors.WRONG_XA_STATE
+        && !MysqlErrors.hasRolledBack(refusal)
+        && ImplicitCommits.isFirstIn(sql)
+        && leaveXa(true);
+  }
+
+  /** Commits the work so far, and goes on as an ordinary transaction, if that is allowed. */
+  private boolean leaveXa(boolean commitsPart) {
+    if (!core.promotion.stayAlone(this)) {
+      return false;
+    }
+    state.hasCommittedPart |= commitsPart;
+    if (!isXa) {
+      return false;
+    }
+    try {
+      deleteSessionRows();
+      end();
+      run("XA COMMIT " + xaId().forMysql() + " ONE PHASE");
+      isXa = false;
+      turnAutoCommitOff();
+      if (isReadOnly) {
+        run("SET TRANSACTION READ ONLY");
+      }
+    } catch (SQLException e) {
+      throw explain(e);
+    }
+    return true;
+  }
+
   @Override
   void commitOpen() throws SQLException {
-    run(state.isTest ? "COMMIT" : "XA COMMIT " + xaId().forMysql() + " ONE PHASE");
+    run(isXa ? "XA COMMIT " + xaId().forMysql() + " ONE PHASE" : "COMMIT");
     isOpen = false;
   }
 
@@ -348,10 +337,10 @@ final class MysqlBranch extends Branch {
       }
     }
     try (Statement statement = lease.direct().createStatement()) {
-      statement.execute(state.isTest ? "ROLLBACK" : "XA ROLLBACK " + xaId().forMysql());
+      statement.execute(isXa ? "XA ROLLBACK " + xaId().forMysql() : "ROLLBACK");
       mayBePrepared = false;
       if (state.isGlobal) {
-        noteTablesWithoutRollback(statement);
+        lastingChanges.noteAfter(statement);
       }
     }
   }
@@ -361,7 +350,7 @@ final class MysqlBranch extends Branch {
     try {
       run(connection, "XA ROLLBACK " + xaId().forMysql());
     } catch (SQLException e) {
-      if (e.getErrorCode() != NO_SUCH_XID) {
+      if (e.getErrorCode() != MysqlErrors.NO_SUCH_XID) {
         throw e;
       }
     }
@@ -369,37 +358,40 @@ final class MysqlBranch extends Branch {
 
   @Override
   void restore() throws SQLException {
-    restoreTimeouts();
+    timeouts.restore();
     super.restore();
   }
 
   @Override
   boolean isBroken(SQLException error) {
-    return sqlState(error).matches("08...|25S..") || KILLED.contains(error.getErrorCode());
+    return sqlState(error).matches("08...|25S..")
+        || MysqlErrors.KILLED.contains(error.getErrorCode())
+        || (error.getErrorCode() == MysqlErrors.IDLE_TOO_LONG && !isMariadb);
   }
 
   @Override
   boolean isConflict(SQLException error) {
-    return CONFLICTS.contains(error.getErrorCode());
+    return MysqlErrors.isConflict(error);
   }
 
   @Override
   boolean isCancelled(SQLException error) {
-    return error.getErrorCode() == INTERRUPTED || TIMED_OUT.contains(error.getErrorCode());
+    return MysqlErrors.isCancelled(error);
   }
 
   @Override
   AbortedException meaning(SQLException error) {
-    if (NO_TABLE.contains(error.getErrorCode())) {
+    if (MysqlErrors.NO_TABLE.contains(error.getErrorCode())) {
       return wrongDatabase(error);
     }
-    return DENIED.contains(error.getErrorCode()) ? notAllowed(error) : null;
+    return MysqlErrors.DENIED.contains(error.getErrorCode()) ? notAllowed(error) : null;
   }
 
   @Override
   void checkText(String sql) {
-    // Otherwise the server itself refuses whatever would end the XA transaction.
-    if (state.isTest) {
+    lastingChanges.keep(sql);
+    // The server itself refuses whatever would end an XA transaction.
+    if (!isXa) {
       refuseCommitOrRollback(new SqlText(sql, SqlText.Dialect.MYSQL));
     }
     if (core.child != null
@@ -430,38 +422,19 @@ final class MysqlBranch extends Branch {
     }
   }
 
-  /** Whether an error is one that frameworks catch on purpose, and that has lost no other work. */
-  private boolean isHarmless(SQLException error, Guard.Kind call, String text) {
-    if (text == null
-        || call == Guard.Kind.BATCH
-        || isConflict(error)
-        || isCancelled(error)
-        || error instanceof SQLTimeoutException) {
-      return false;
-    }
-    List<String> words = new SqlText(text, SqlText.Dialect.MYSQL).tokens();
-    String first = words.stream().filter(word -> !word.equals("(")).findFirst().orElse("");
-    if (words.contains(";")) {
-      return false;
-    }
-    // A procedure that fails keeps the work of its earlier statements, so CALL is not here.
-    return READS.contains(first)
-        || (first.equals("WITH") && Collections.disjoint(words, WRITES))
-        || (WRITES.contains(first) && DUPLICATES.contains(error.getErrorCode()));
-  }
-
   @Override
   void failed(Throwable error, Guard.Kind call, String text) {
     SQLException sql = error instanceof SQLException one ? one : new SQLException();
     // Any call may read from the server. But an error without a number is the driver's own, and
     // after a call such as getInt it has lost no work.
-    if ((call.isStatement() || sql.getErrorCode() > 0) && !isHarmless(sql, call, text)) {
+    if ((call.isStatement() || sql.getErrorCode() > 0)
+        && !MysqlErrors.isHarmless(sql, call, text)) {
       savepoints.failed(error);
     }
-    if (ROLLED_BACK.contains(sql.getErrorCode())) {
+    if (MysqlErrors.hasRolledBack(sql)) {
       // The server has undone the whole transaction, and its savepoints with it.
       state.fail(swallowed(error));
-    } else if (sql.getErrorCode() == WRONG_XA_STATE) {
+    } else if (sql.getErrorCode() == MysqlErrors.WRONG_XA_STATE) {
       String why =
           "%s refused a statement that commits by itself, such as DDL or COMMIT; run it outside the"
               + " transaction";

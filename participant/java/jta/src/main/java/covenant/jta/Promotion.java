@@ -58,6 +58,10 @@ final class Promotion {
       if (!state.isTest) {
         branch.checkSupported();
       }
+      if (state.staysAlone) {
+        branch.isReadOnly = true;
+        return;
+      }
       becomeGlobal();
       if (!state.isTest) {
         branch.identity = entry(branch.name).identity();
@@ -91,6 +95,7 @@ final class Promotion {
       if (state.isGlobal) {
         return;
       }
+      checkNotAlone("an event, an operation or a call");
       noteUse();
       if (!state.isTest) {
         askCoordinator();
@@ -114,6 +119,36 @@ final class Promotion {
         first.use.unlock();
         announcing.unlock();
       }
+    }
+  }
+
+  /** Gives up becoming global, unless a key, a child or the coordinator needs this branch whole. */
+  boolean stayAlone(Branch branch) {
+    asking.lock();
+    try {
+      boolean isAlone = branch == first && !state.isGlobal && core.key == null;
+      boolean mayStay = isAlone && state.allowsImplicitCommits && state.innermost == state.root;
+      state.staysAlone |= mayStay;
+      return mayStay;
+    } finally {
+      asking.unlock();
+    }
+  }
+
+  /** Whether the branch may only read, because the first one cannot be prepared any more. */
+  boolean isBystander(Branch branch) {
+    return state.staysAlone && branch != first;
+  }
+
+  /** Fails the transaction if it can no longer commit together with a step. */
+  void checkNotAlone(String step) {
+    if (state.staysAlone) {
+      String what =
+          state.hasCommittedPart
+              ? "a statement such as TRUNCATE has committed a part of the work in %s"
+              : "MySQL cannot prepare the work in %s, because it uses a temporary table";
+      String why = what + ", so %s is refused; do that in a transaction of its own";
+      throw state.fail("ENDED_BY_APPLICATION", why.formatted(first.name, step));
     }
   }
 

@@ -37,6 +37,15 @@ final class State {
 
   volatile boolean isGlobal;
 
+  /** A statement may commit by itself while there is only one database. */
+  volatile boolean allowsImplicitCommits;
+
+  /** The first branch has left XA for such a statement, so it cannot be prepared. */
+  volatile boolean staysAlone;
+
+  /** Such a statement may have committed, so no error can say that nothing took effect. */
+  volatile boolean hasCommittedPart;
+
   volatile boolean hasEnded;
 
   /** The newest error of a statement that was a conflict. */
@@ -104,8 +113,13 @@ final class State {
    * Makes sure that the transaction does not commit, even if the application swallows the error.
    */
   AbortedException fail(AbortedException error) {
-    failure.compareAndSet(null, error.of(id));
+    failure.compareAndSet(null, own(error));
     return error;
+  }
+
+  /** Gives an error this transaction's id, and the effect of what it has committed. */
+  AbortedException own(AbortedException error) {
+    return (hasCommittedPart ? error.withEffect(Effect.PARTIAL) : error).of(id);
   }
 
   AbortedException fail(String code, String message) {

@@ -108,7 +108,7 @@ class LostAnswersTest extends WithItems {
       Future<?> run = inThread(() -> shop.covenant.run(null, tx -> shop.insertBoth(1)));
       Servers.await("Execute has left", () -> tap.caught() == 1);
       String gid = Servers.sql("orders", "SELECT gid FROM pg_prepared_xacts").get(0);
-      Servers.sql("orders", "ROLLBACK PREPARED '" + gid + "'");
+      Servers.sql("orders", "COMMIT PREPARED '" + gid + "'");
       tap.release();
       assertInstanceOf(
           HeuristicMixedException.class,

@@ -355,6 +355,7 @@ final class SpringTransactions extends JtaTransactionManager {
       }
     }
     CovenantTransaction transaction = transactions.getTransaction();
+    transaction.allowImplicitCommits();
     if (definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT) {
       transaction.setIsolation(definition.getIsolationLevel());
     }

@@ -29,7 +29,8 @@ class SameResultsTest {
           "modes", Scenes::modes,
           "listeners", Scenes::listeners,
           "lazy loading", Scenes::lazyLoading,
-          "own transactions", Scenes::ownTransactions);
+          "own transactions", Scenes::ownTransactions,
+          "implicit commits", Scenes::implicitCommits);
 
   /** The profiles are those of {@link Library}. With "manual", the pool has auto-commit off. */
   @ParameterizedTest
@@ -70,6 +71,9 @@ class SameResultsTest {
         .containsOnly(expectedOfJobs(without.get("jobs")));
     assertThat(without.get("propagations"))
         .contains("REQUIRES_NEW in a method that fails left [0old, 2]");
+    assertThat(without.get("implicit commits"))
+        .contains(
+            "TRUNCATE that fails left " + (database.equals("stock") ? "[0old, 1]" : "[0old]"));
     assertThat(without.get(profiles.startsWith("jpa") ? "lazy loading" : "savepoints"))
         .containsAnyOf("after the commit: [1, 2, 3, 4, 5]", "savepoints left [0old, 1, 2, 4]");
   }

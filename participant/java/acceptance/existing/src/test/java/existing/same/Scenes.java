@@ -9,7 +9,9 @@ import existing.same.Library.Shelf;
 import jakarta.persistence.EntityManager;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.function.Consumer;
 import org.springframework.context.ApplicationContext;
 import org.springframework.jdbc.datasource.ConnectionHolder;
@@ -289,6 +291,50 @@ final class Scenes extends Script {
     } finally {
       TransactionSynchronizationManager.unbindResource(factory);
     }
+  }
+
+  /** MySQL and MariaDB commit before these statements. PostgreSQL only runs the first. */
+  void implicitCommits() {
+    Map<String, Runnable> steps = new LinkedHashMap<>();
+    steps.put("TRUNCATE", () -> jdbc.execute("TRUNCATE TABLE loan"));
+    if (database.equals("stock")) {
+      steps.put("prepared", () -> jdbc.update(on -> on.prepareStatement("TRUNCATE TABLE loan")));
+      steps.put("DDL that fails", () -> attempt("DDL", () -> jdbc.execute("DROP TABLE missing")));
+      steps.put("a typo", () -> attempt("typo", () -> jdbc.execute("TRUNCATE TABLES loan")));
+      steps.put("a comment", () -> jdbc.execute("/*!40000 ALTER TABLE loan DISABLE KEYS */"));
+      steps.put(
+          "a batch", () -> jdbc.batchUpdate("INSERT INTO shelf (id) VALUES (2)", "TRUNCATE loan"));
+      steps.put("a temporary table", this::useTemporaryTable);
+      steps.put("LOCK TABLES", this::lockTables);
+    }
+    for (boolean fails : BOTH) {
+      steps.forEach(
+          (name, step) ->
+              scene(
+                  name + (fails ? " that fails" : ""),
+                  () ->
+                      method(
+                          status -> {
+                            if (!name.contains("temporary")) {
+                              add(1);
+                            }
+                            step.run();
+                            add(3);
+                            declineIf(fails);
+                          })));
+    }
+  }
+
+  private void useTemporaryTable() {
+    jdbc.execute("CREATE TEMPORARY TABLE chosen SELECT 2 AS id");
+    insert(2);
+    jdbc.execute("DROP TEMPORARY TABLE chosen");
+  }
+
+  private void lockTables() {
+    jdbc.execute("LOCK TABLES shelf WRITE");
+    insert(2);
+    jdbc.execute("UNLOCK TABLES");
   }
 
   void ownTransactions() {

@@ -1,0 +1,105 @@
+package covenant
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file finds changes to tables without transactions. MariaDB gives the same warning for them as for a temporary table.
+
+// maxKeptBytes is the most bytes of statements that a branch keeps.
+const maxKeptBytes = 256 << 10
+
+// mySuspects lists the tables without transactions. An empty name says that this is MySQL, or that the session has had no
+// temporary table.
+const mySuspects = `SELECT '' /*M! FROM information_schema.session_status
+	WHERE variable_name LIKE 'COM%TEMPORARY_TABLE' HAVING SUM(variable_value) = 0
+	UNION ALL SELECT table_name FROM information_schema.tables JOIN information_schema.engines USING (engine)
+	WHERE transactions <> 'YES' AND table_type <> 'TEMPORARY'
+	AND table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') */`
+
+var myWord = regexp.MustCompile(`[\w$[:^ascii:]]+`)
+
+// keptStatements has the statements of a branch, apart from its queries.
+type keptStatements struct {
+	texts map[string]bool
+	bytes int
+}
+
+func (k *keptStatements) add(query string) {
+	if k.texts[query] || firstWord(query) == "SELECT" && !strings.Contains(query, ";") {
+		return
+	}
+	if k.texts == nil {
+		k.texts = map[string]bool{}
+	}
+	if k.bytes += len(query); k.bytes <= maxKeptBytes {
+		k.texts[query] = true
+	}
+}
+
+// suspect follows the warning. It finds nothing if temporary tables explain that, and an empty name if they cannot.
+func (k *keptStatements) suspect(ctx context.Context, conn *sql.Conn) (table string, isFound bool) {
+	used := map[string]bool{}
+	for text := range k.texts {
+		for _, word := range myWord.FindAllString(strings.ToLower(text), -1) {
+			used[word] = true
+		}
+	}
+	isHidden := k.bytes > maxKeptBytes || used["call"] || used["execute"]
+	if !isHidden && !used["temporary"] {
+		return "", true
+	}
+	tables, err := conn.QueryContext(ctx, mySuspects)
+	if err != nil {
+		return "", true
+	}
+	isUnused := func(word string) bool { return !used[word] }
+	for err == nil && !isFound && tables.Next() {
+		err = tables.Scan(&table)
+		isFound = isHidden || !slices.ContainsFunc(myWord.FindAllString(strings.ToLower(table), -1), isUnused)
+	}
+	if cmp.Or(err, tables.Close(), tables.Err()) != nil {
+		return "", true
+	}
+	return table, isFound
+}
+
+// checkTables gives a partial effect if the branch cannot undo all of its work.
+func (m *mysqlSession) checkTables(ctx context.Context) (*Error, error) {
+	hasWarned, err := m.rollbackWarns(ctx)
+	if !hasWarned {
+		return nil, err
+	}
+	switch table, isFound := m.statements.suspect(ctx, m.lease.sql); {
+	case !isFound:
+		return nil, err
+	case table != "":
+		return partial("NOT_TRANSACTIONAL", "the table %s in %s has no transactions, and beside a temporary table MariaDB does not tell whether it was changed. Nothing else has taken effect; use InnoDB", table, m.name), nil
+	}
+	return partial("NOT_TRANSACTIONAL", "the transaction changed a table in %s that has no transactions, such as one of MyISAM. That change has taken effect, and nothing else has; use InnoDB", m.name), nil
+}
+
+func (m *mysqlSession) rollbackWarns(ctx context.Context) (found bool, err error) {
+	for _, query := range []string{"SAVEPOINT covenant", "ROLLBACK TO covenant"} {
+		if err := m.run(ctx, query); err != nil {
+			return false, err
+		}
+	}
+	// The driver does not tell whether there are warnings.
+	warnings, err := m.lease.sql.QueryContext(ctx, "SHOW WARNINGS")
+	if err != nil {
+		return false, err
+	}
+	for err == nil && warnings.Next() {
+		var level, message string
+		var number int
+		err = warnings.Scan(&level, &number, &message)
+		found = found || number == myNotRolledBack
+	}
+	return found, cmp.Or(err, warnings.Close(), warnings.Err())
+}

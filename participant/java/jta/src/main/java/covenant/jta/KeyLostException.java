@@ -1,0 +1,14 @@
+package covenant.jta;
+
+import jakarta.transaction.HeuristicMixedException;
+
+/** A database has lost its part of an earlier transaction with the same key. */
+final class KeyLostException extends HeuristicMixedException {
+  static final String REASON = "KEY_LOST";
+
+  private static final long serialVersionUID = 1;
+
+  KeyLostException(String said) {
+    super("an earlier run with this key is half done, so do not repeat the work; " + said);
+  }
+}

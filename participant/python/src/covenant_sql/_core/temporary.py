@@ -1,0 +1,44 @@
+"""Tells a temporary table from a table without transactions. MariaDB gives the same warning for both."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+
+from .._drivers import Answer, as_text
+
+MAX_CHARACTERS = 256 * 1024
+"""The most that is kept of a branch's statements."""
+
+_SUSPECTS = """SELECT '' /*M! FROM information_schema.session_status
+    WHERE variable_name LIKE 'COM%TEMPORARY_TABLE' HAVING SUM(variable_value) = 0
+    UNION ALL SELECT table_name FROM information_schema.tables JOIN information_schema.engines USING (engine)
+    WHERE transactions <> 'YES' AND table_type <> 'TEMPORARY'
+    AND table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') */"""
+"""The tables without transactions. An empty name says that this is MySQL, or that the session has had no temporary table."""
+_QUERY = re.compile(r"[(\s]*SELECT\b", re.IGNORECASE)
+_WORD = re.compile(r"[\w$]+")
+
+
+class Statements:
+    """The statements of a branch, apart from its queries."""
+
+    def __init__(self) -> None:
+        self._texts: set[str] = set()
+        self._characters = 0
+
+    def add(self, sql: str) -> None:
+        """Keeps a text of the application."""
+        if (";" in sql or not _QUERY.match(sql)) and sql not in self._texts:
+            self._characters += len(sql)
+            if self._characters <= MAX_CHARACTERS:
+                self._texts.add(sql)
+
+    async def suspect(self, run: Callable[[str], Awaitable[Answer]]) -> str | None:
+        """After the warning: None if temporary tables explain it, and an empty name if they cannot."""
+        used = set(_WORD.findall(" ".join(self._texts).lower()))
+        is_hidden = self._characters > MAX_CHARACTERS or "call" in used or "execute" in used
+        if not (is_hidden or "temporary" in used):
+            return ""
+        tables = (as_text(row[0]) for row in (await run(_SUSPECTS)).rows)
+        return next((table for table in tables if is_hidden or used.issuperset(_WORD.findall(table.lower()))), None)
