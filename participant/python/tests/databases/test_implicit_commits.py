@@ -3,11 +3,11 @@
 from contextlib import suppress
 
 import pytest
-from django.db import connections, transaction
+from django.db import OperationalError, connections, transaction
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from covenant_sql import Misuse, effect_of
+from covenant_sql import effect_of, reason_of
 from covenant_sql.django import covenant
 
 from .django_shop import setup  # noqa: F401
@@ -95,7 +95,11 @@ def test_blocks_and_inner_blocks_work_under_a_table_lock():
     assert items() == [[], [1]]
 
 
-@pytest.mark.parametrize("step", [lambda: create(2, ("default",)), lambda: covenant.current().emit("TooLate")])
+def emit():
+    covenant.current().emit("TooLate")
+
+
+@pytest.mark.parametrize("step", [lambda: create(2, ("default",)), emit])
 @pytest.mark.parametrize("commits_part", [False, True])
 def test_nothing_commits_together_with_work_under_a_table_lock(step, commits_part):
     with pytest.raises(Exception, match="ENDED_BY_APPLICATION") as raised, transaction.atomic("stock"):
@@ -110,8 +114,9 @@ def test_nothing_commits_together_with_work_under_a_table_lock(step, commits_par
 
 def test_an_error_after_a_statement_that_has_committed_is_partial():
     create(1, ("stock",))
-    with pytest.raises(Misuse, match="ENDED_BY_APPLICATION") as raised, transaction.atomic("stock"):
+    with pytest.raises(OperationalError) as raised, transaction.atomic("stock"):
         in_stock("TRUNCATE item")
         assert not Item.objects.using("default").exists()
         in_stock(LOCK)
-    assert (effect_of(raised.value), items()) == ("partial", [[], []])
+    assert (reason_of(raised.value), effect_of(raised.value), items()) == ("ENDED_BY_APPLICATION", "partial", [[], []])
+    assert "run it outside the transaction" in raised.value.__cause__.__notes__[0]

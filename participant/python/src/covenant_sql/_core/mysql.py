@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from .._drivers import Answer, MysqlDriver, as_text, settled
-from ..errors import Conflict, Error, Misuse, SetupError, Unknown
+from ..errors import Conflict, Error, Misuse, SetupError, Unknown, marked
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
 from .statements import only_mysql_statement, without_mysql_literals
@@ -249,7 +249,10 @@ class MysqlBranch(Branch):
             self.state.suspect_deadlock()
         elif number in (*ENDING_CONFLICTS, _WRONG_XA_STATE) and not (self.state.has_ended or self._is_own):
             # No savepoint undoes a misuse.
-            self.state.fail(self.swallowed(error))
+            failure = self.state.fail(self.swallowed(error))
+            if isinstance(failure, Misuse):
+                # Frameworks pass on the driver's own error, which only says XAER_RMFAIL.
+                vars(marked(error, failure.reason, failure.effect))["__notes__"] = [str(failure)]
 
     def _is_caught_on_purpose(self, number: int) -> bool:
         statement = "" if self._has_earlier_answer else only_mysql_statement(self._sql)
@@ -449,7 +452,7 @@ class MysqlBranch(Branch):
             # With innodb_rollback_on_timeout, a lock timeout that the application caught leaves the branch in this state.
             return Conflict("CONFLICT", f"{self.name} has rolled the transaction back after a conflict")
         if number == _WRONG_XA_STATE:
-            why = f"{self.name} refused a statement that commits by itself, such as DDL or COMMIT, and nothing took effect"
+            why = f"{self.name} refused a statement that commits by itself, such as DDL or COMMIT"
             return Misuse("ENDED_BY_APPLICATION", f"{why}; run it outside the transaction")
         return None
 

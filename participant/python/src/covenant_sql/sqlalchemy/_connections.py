@@ -28,7 +28,7 @@ from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ._cursors import Cursor
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
-from ._statements import Trace, trace_of
+from ._statements import HAS_TABLE_LOCKS, MYSQL, Trace, trace_of
 
 _ONLY_LOOKED_AT = frozenset(
     ("closed", "broken", "info", "record_info", "is_detached", "open", "autocommit", "get_autocommit")
@@ -209,6 +209,10 @@ class Router:
     def is_everyones(self) -> bool:
         """Whether the pool gives all sessions one connection to SQLite, as it must for a database in memory."""
         return self.dialect.name == "sqlite" and isinstance(self._engine.pool, StaticPool | SingletonThreadPool)
+
+    def has_table_locks(self) -> bool:
+        """Whether its own connection has run MySQL's LOCK TABLES, and no UNLOCK TABLES since."""
+        return self._own is not None and bool(self._own.info.get(HAS_TABLE_LOCKS))
 
     def is_free(self) -> bool:
         """Whether neither a session nor a block ends its transaction."""
@@ -394,7 +398,7 @@ class Router:
 
     def is_shared(self) -> bool:
         """Whether a statement of another connection would end an unbuffered result of this one."""
-        return self._is_in_block() and self.dialect.name in ("mysql", "mariadb")
+        return self._is_in_block() and self.dialect.name in MYSQL
 
     def _exposed(self) -> Any:
         """The connection for code whose statements cannot be seen."""

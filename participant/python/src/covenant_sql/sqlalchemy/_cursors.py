@@ -9,10 +9,11 @@ from functools import partial
 from typing import Any, Protocol
 
 from .._core.branch import Branch
+from .._core.statements import implicit_commit_in
 from .._drivers import settled
 from ..errors import causes_of
 from ._engines import scope_in, wait
-from ._statements import SAVEPOINT, Trace, trace_of
+from ._statements import HAS_TABLE_LOCKS, MYSQL, SAVEPOINT, Trace, trace_of
 
 _BEFORE_A_STATEMENT = {"description": None, "rowcount": -1}
 _OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "copy_expert", "copy_from", "copy_to"))
@@ -20,6 +21,8 @@ _OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "cop
 
 class Routing(Protocol):
     """What a cursor asks its connection. `Router` explains the methods."""
+
+    dialect: Any
 
     def route(self, statement: object) -> tuple[Any, Branch | None]: ...
 
@@ -66,6 +69,8 @@ class Cursor:
             result = getattr(real, method)(*arguments, **named)
             if branch:
                 branch.after(getattr(real, "_cursor", real))
+            elif self._router.dialect.name in MYSQL and (word := implicit_commit_in(statement)) in ("LOCK", "UNLOCK"):
+                pooled.info[HAS_TABLE_LOCKS] = word == "LOCK"
         return self if result is real else result
 
     def close(self) -> None:

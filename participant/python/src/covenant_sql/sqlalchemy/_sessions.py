@@ -25,7 +25,7 @@ from ..errors import Aborted, Error, Misuse, marked
 from ._connections import Router, as_driver_error, began_earlier, in_other_block, is_elsewhere
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
 from ._members import Joined, SessionMember, has_changes, has_one_bind, is_unfinished, mark_prepared, routers_of
-from ._statements import Trace, ending_of, is_definition, trace_of
+from ._statements import MYSQL, Trace, ending_of, is_definition, trace_of
 
 _PART, _SESSION = "_covenant_part", "_covenant_session"
 _forgotten: set[asyncio.Task[None]] = set()
@@ -200,7 +200,7 @@ class Part(Holder):
         if self._broken:
             raise self._broken
         manager = GIVEN[dialect].manager
-        if manager and self._has_own_phases:
+        if manager and (self._has_own_phases or router.has_table_locks()):
             self._apart.add(router)
         if not manager or router in self._apart:
             return None
@@ -214,7 +214,7 @@ class Part(Holder):
             # A branch would keep the other sessions from ending the transaction that they all share.
             self._apart.add(router)
             return None
-        if dialect.name in ("mysql", "mariadb") and is_definition(statement) and self._has_only_read(router):
+        if dialect.name in MYSQL and is_definition(statement) and self._has_only_read(router):
             # It commits by itself, and nothing of this transaction with it.
             self.end_reads()
             return None

@@ -18,6 +18,9 @@ _DEFINES = ("CREATE", "ALTER", "DROP", "TRUNCATE", "RENAME", "ANALYZE", "OPTIMIZ
 _BEGIN = re.compile(r"\s*(?:BEGIN|START)\b(?!\s+NOT\b)", re.IGNORECASE)
 _ENDING = re.compile(r"\s*(?:COMMIT|END|ROLLBACK)\s*;?\s*", re.IGNORECASE)
 
+MYSQL = ("mysql", "mariadb")
+HAS_TABLE_LOCKS = "covenant_has_table_locks"
+"""The key in a pooled connection's `info`. The locks of LOCK TABLES outlast a commit, and XA cannot start under them."""
 SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (sa_savepoint_\d+)")
 """SQLAlchemy's own statements for `begin_nested`."""
 
@@ -52,7 +55,7 @@ def ending_of(statement: object, dialect: str) -> str | None:
     """The first word of a statement that ends its transaction."""
     if not isinstance(statement, str):
         return None
-    if dialect in ("mysql", "mariadb"):
+    if dialect in MYSQL:
         if (keyword := implicit_commit_in(statement)) not in ("", "UNLOCK"):
             return keyword
         if _BEGIN.match(statement):

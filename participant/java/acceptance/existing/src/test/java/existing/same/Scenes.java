@@ -305,7 +305,10 @@ final class Scenes extends Script {
       steps.put(
           "a batch", () -> jdbc.batchUpdate("INSERT INTO shelf (id) VALUES (2)", "TRUNCATE loan"));
       steps.put("a temporary table", this::useTemporaryTable);
-      steps.put("LOCK TABLES", this::lockTables);
+      // Druid's firewall passes LOCK TABLES, but not UNLOCK TABLES.
+      if (!context.getEnvironment().matchesProfiles("druid")) {
+        steps.put("LOCK TABLES", this::lockTables);
+      }
     }
     for (boolean fails : BOTH) {
       steps.forEach(
