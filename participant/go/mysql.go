@@ -277,6 +277,11 @@ func (m *mysqlSession) endSavepoint(ctx context.Context, name string, undo bool)
 func (m *mysqlSession) check(ctx context.Context) *Error {
 	var lasting *Error
 	err := m.deleteRows(ctx)
+	for _, query := range []string{"SAVEPOINT covenant", "ROLLBACK TO covenant"} {
+		if err == nil {
+			err = m.run(ctx, query)
+		}
+	}
 	if err == nil {
 		lasting, err = m.checkTables(ctx)
 	}
@@ -346,7 +351,15 @@ func (m *mysqlSession) restore(ctx context.Context) error {
 		if err := m.run(ctx, "XA ROLLBACK "+m.id().forMySQL()); err != nil {
 			return err
 		}
-		m.mayBePrepared = false
+		if m.mayBePrepared = false; m.transaction.isGlobal.Load() {
+			lasting, err := m.checkTables(ctx)
+			if lasting != nil {
+				_ = m.transaction.fail(lasting) // Run reports it.
+			}
+			if err != nil {
+				return err
+			}
+		}
 	}
 	return m.raise(ctx)
 }

@@ -69,9 +69,9 @@ func (k *keptStatements) suspect(ctx context.Context, conn *sql.Conn) (table str
 	return table, isFound
 }
 
-// checkTables gives a partial effect if the branch cannot undo all of its work.
+// checkTables follows a rollback. It gives a partial effect if that could not undo all of the work.
 func (m *mysqlSession) checkTables(ctx context.Context) (*Error, error) {
-	hasWarned, err := m.rollbackWarns(ctx)
+	hasWarned, err := m.hasWarned(ctx)
 	if !hasWarned {
 		return nil, err
 	}
@@ -84,12 +84,7 @@ func (m *mysqlSession) checkTables(ctx context.Context) (*Error, error) {
 	return partial("NOT_TRANSACTIONAL", "the transaction changed a table in %s that has no transactions, such as one of MyISAM. That change has taken effect, and nothing else has; use InnoDB", m.name), nil
 }
 
-func (m *mysqlSession) rollbackWarns(ctx context.Context) (found bool, err error) {
-	for _, query := range []string{"SAVEPOINT covenant", "ROLLBACK TO covenant"} {
-		if err := m.run(ctx, query); err != nil {
-			return false, err
-		}
-	}
+func (m *mysqlSession) hasWarned(ctx context.Context) (found bool, err error) {
 	// The driver does not tell whether there are warnings.
 	warnings, err := m.lease.sql.QueryContext(ctx, "SHOW WARNINGS")
 	if err != nil {

@@ -182,7 +182,15 @@ func (c *Covenant) runOnce(ctx context.Context, id, key string, chosen options, 
 	if t.isTest {
 		t.beginInTest()
 	}
-	defer t.cleanUp()
+	defer func() {
+		t.cleanUp()
+		if lasting := t.partialEffect(); lasting != nil && err != nil && !errors.Is(err, errPartial) {
+			if own == nil {
+				lasting.cause = err
+			}
+			own, err = lasting, lasting
+		}
+	}()
 	if own = t.claimKey(); own == nil {
 		if err = c.enter(ctx, t.root, block); err != nil {
 			t.suspectCalls()

@@ -162,6 +162,16 @@ func (t *transaction) fail(err *Error) *Error {
 	return err
 }
 
+// partialEffect is a copy of the failure, if a part of the work has taken effect. The rollback may be the first to find that.
+func (t *transaction) partialEffect() *Error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if weight(t.failure) < weightOfPartial {
+		return nil
+	}
+	return t.failure.of(t.id)
+}
+
 // add changes the work of the scope in ctx.
 func add(ctx context.Context, change func(*scope) error) error {
 	s, err := scopeIn(ctx)

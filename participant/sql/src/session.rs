@@ -87,7 +87,8 @@ pub(crate) trait Session: Any + Send {
     /// Commits the only branch of a transaction, or one that only read.
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<(), Error>>;
 
-    fn roll_back(self: Box<Self>) -> BoxFuture<'static, ()>;
+    /// Returns the partial effect, if the branch of a global transaction could not undo all of its work.
+    fn roll_back(self: Box<Self>) -> BoxFuture<'static, Option<Error>>;
 }
 
 /// What a failed statement fails, until a rollback to an older savepoint.

@@ -231,24 +231,28 @@ impl MySqlSession {
             let mut results = conn.query_iter(sql).await?;
             while !results.is_empty() {
                 let warnings = results.collect::<Row>().await?;
-                has_warned |= warnings.iter().any(|row| row.get(1) == Some(NOT_ROLLED_BACK));
+                has_warned |= has_warning(&warnings);
             }
             results.drop_result().await
         };
         let result = result.await;
         let status = conn.last_ok_packet().map(|ok| ok.status_flags());
-        if has_warned
-            && let Some(conn) = &mut self.conn
-            && let Some(why) = self.statements.lasting_change(conn).await
-        {
-            return Err(Error::NotAtomic {
-                database: self.plan.database.to_string(),
-                message: format!("{why}; convert it with ALTER TABLE ... ENGINE = InnoDB"),
-                reason: "NOT_TRANSACTIONAL",
-            });
+        if let Some(lasting) = self.lasting_change(has_warned).await {
+            return Err(lasting);
         }
         result.map_err(|error| own_failure(&self.plan.database, error))?;
         Ok(status.is_some_and(|status| !status.contains(StatusFlags::SERVER_STATUS_IN_TRANS)))
+    }
+
+    /// The partial effect that a rollback has warned of, unless temporary tables explain the warning.
+    async fn lasting_change(&mut self, has_warned: bool) -> Option<Error> {
+        let conn = self.conn.as_mut().filter(|_| has_warned)?;
+        let why = self.statements.lasting_change(conn).await?;
+        Some(Error::NotAtomic {
+            database: self.plan.database.to_string(),
+            message: format!("{why}; convert it with ALTER TABLE ... ENGINE = InnoDB"),
+            reason: "NOT_TRANSACTIONAL",
+        })
     }
 
     async fn try_prepare(&mut self) -> Result<(), Error> {
@@ -390,8 +394,19 @@ impl Session for MySqlSession {
         })
     }
 
-    fn roll_back(mut self: Box<Self>) -> BoxFuture<'static, ()> {
-        Box::pin(async move { self.leave().await })
+    fn roll_back(mut self: Box<Self>) -> BoxFuture<'static, Option<Error>> {
+        Box::pin(async move {
+            self.leave().await;
+            if self.is_open || !self.plan.is_global {
+                return None;
+            }
+            // If this is dropped before its answer, the connection must be closed.
+            self.is_open = true;
+            let warnings = self.conn().query::<Row, _>("SHOW WARNINGS").await.ok()?;
+            let lasting = self.lasting_change(has_warning(&warnings)).await;
+            self.is_open = false;
+            lasting
+        })
     }
 }
 
@@ -402,4 +417,8 @@ impl Drop for MySqlSession {
             let _ = conn.disconnect().now_or_never();
         }
     }
+}
+
+fn has_warning(warnings: &[Row]) -> bool {
+    warnings.iter().any(|row| row.get(1) == Some(NOT_ROLLED_BACK))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use covenant_agent::xa::XaId;
 use deadpool_postgres::Object;
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::{BoxFuture, FutureExt, join};
 use tokio::time::timeout;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{NoTls, Row, SimpleQueryMessage, SimpleQueryRow, Statement};
@@ -470,8 +470,8 @@ impl Session for PostgresSession {
         })
     }
 
-    fn roll_back(mut self: Box<Self>) -> BoxFuture<'static, ()> {
-        Box::pin(async move { self.leave().await })
+    fn roll_back(mut self: Box<Self>) -> BoxFuture<'static, Option<Error>> {
+        Box::pin(async move { self.leave().map(|()| None).await })
     }
 }
 

@@ -50,7 +50,7 @@ pub(super) fn abort(shared: &Arc<Shared>) -> Option<JoinHandle<()>> {
     drop(state);
     let shared = shared.clone();
     let roll_back = async move {
-        let own = join_all(branches.iter().map(|branch| roll_back_open(branch)));
+        let own = join_all(branches.iter().map(|branch| roll_back_open(&shared, branch)));
         let called = shared.settings.directory.release(shared.id.as_str(), lists);
         join3(own, called, shared.abandon()).await;
     };
@@ -63,11 +63,13 @@ pub(super) async fn abort_and_wait(shared: &Arc<Shared>) {
     }
 }
 
-async fn roll_back_open(branch: &Branch) {
+async fn roll_back_open(shared: &Shared, branch: &Branch) {
     // A statement in another task holds the session until it ends, or until the deadline.
     let session = branch.session.lock().await.take();
-    if let Some(session) = session {
-        let _ = timeout(ROLLBACK_WAIT, session.roll_back()).await;
+    if let Some(session) = session
+        && let Ok(Some(lasting)) = timeout(ROLLBACK_WAIT, session.roll_back()).await
+    {
+        shared.fail(lasting);
     }
 }
 
@@ -76,10 +78,9 @@ impl Ending {
     pub(super) async fn take(shared: &Arc<Shared>) -> Result<Self, Error> {
         shared.settle().await;
         let taken = Self::try_take(shared, &mut shared.state());
-        if taken.is_err() {
-            abort_and_wait(shared).await;
-        }
-        taken
+        let Err(error) = taken else { return taken };
+        abort_and_wait(shared).await;
+        Err(shared.partial_effect().unwrap_or(error))
     }
 
     fn try_take(shared: &Arc<Shared>, state: &mut State) -> Result<Self, Error> {

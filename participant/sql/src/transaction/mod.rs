@@ -177,6 +177,7 @@ impl Transaction {
             (failure, state.may_be_victim)
         };
         self.abort().await;
+        let failure = shared.partial_effect().or(failure);
         if !may_be_victim || matches!(failure, Some(Error::NotAtomic { .. } | Error::Deadlock { .. })) {
             return failure;
         }

@@ -209,6 +209,12 @@ impl Shared {
         weightiest(state.doom.clone().into_iter().chain(branches))
     }
 
+    /// What has taken effect although the transaction failed. Its rollback may be the first to find that.
+    pub(super) fn partial_effect(&self) -> Option<Error> {
+        let doom = self.state().doom.clone();
+        doom.filter(|error| matches!(error, Error::NotAtomic { .. }))
+    }
+
     /// The error for whatever follows a failed statement in this branch.
     pub(super) fn check(&self, branch: &Branch) -> Result<(), Error> {
         branch.failures().check(self.is_global())

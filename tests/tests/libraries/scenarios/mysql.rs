@@ -51,8 +51,16 @@ pub(super) async fn a_table_without_transactions_is_a_partial_effect(stage: &mut
         stock.admin("SET GLOBAL enforce_gtid_consistency = OFF").await?;
     }
     let script = write("partial").sql(STOCK, "INSERT INTO plain VALUES (1)");
-    stage.first.run(&script).fails_with("NOT_TRANSACTIONAL").await?;
-    ensure!(stock.number("SELECT count(*) FROM plain").await? == 1);
+    // Neither the block's own error nor a failed statement may hide the change.
+    for script in [
+        script.clone(),
+        script.clone().fail(),
+        script.clone().bad_sql(STOCK).swallowed(),
+        script.bad_sql(ORDERS).swallowed(),
+    ] {
+        stage.first.run(&script).fails_with("NOT_TRANSACTIONAL").await?;
+    }
+    ensure!(stock.number("SELECT count(*) FROM plain").await? == 4);
     stage.shop.settles().await
 }
 
