@@ -2,11 +2,37 @@
 
 from __future__ import annotations
 
-from .._drivers import MysqlDriver, settled
+import re
+import secrets
+
+from .._drivers import Driver, MysqlDriver, settled
 from ..errors import Conflict, Error, Misuse
 from .branch import Branch
-from .mysql import CONFLICTS, ENDING_CONFLICTS
+from .mysql import CONFLICTS, ENDING_CONFLICTS, OUTSIDE_XA
 from .plain import PlainBranch
+from .statements import implicit_commit_in
+
+_LOCKS = re.compile(r"\bLOCK\s+TABLE|\bFOR\s+EXPORT\b|\bREAD\s+LOCK\b", re.IGNORECASE)
+_ENDS = re.compile(r"\s*(COMMIT|ROLLBACK(?!\s+(?:WORK\s+)?TO\b)|BEGIN(?!\s+NOT\b)|START)\b", re.IGNORECASE)
+_MAY_COMMIT = re.compile(r"\s*(?:CALL|EXECUTE|BEGIN)\b|\s*$|.*;\s*\S", re.IGNORECASE | re.DOTALL)
+
+
+def may_lock_tables(statement: object) -> bool:
+    """Whether `holds_table_locks` must be asked after a statement. Most begin with a word that rules that out."""
+    is_text = isinstance(statement, str) and (";" in statement or implicit_commit_in(statement) in ("LOCK", "FLUSH"))
+    return is_text and bool(_LOCKS.search(str(statement)))
+
+
+async def holds_table_locks(driver: Driver) -> bool:
+    """Asks the server whether XA can start, on a connection that is in no transaction."""
+    assert isinstance(driver, MysqlDriver)
+    probe = f"'covenant-probe-{secrets.token_hex(8)}'"
+    try:
+        for verb in ("START", "END", "ROLLBACK"):
+            await driver.run(f"XA {verb} {probe}")
+    except driver.errors as error:
+        return driver.number(error) == OUTSIDE_XA
+    return False
 
 
 class LockedBranch(PlainBranch):
@@ -33,13 +59,19 @@ class LockedBranch(PlainBranch):
 
     async def roll_back_open(self) -> None:
         await self._run("ROLLBACK")
+        if self.state.failure:
+            # The application's own UNLOCK TABLES was refused with the rest.
+            await self._run("UNLOCK TABLES")
 
     async def restore(self) -> None:
         await settled(self.raw.autocommit(self._had_autocommit))
 
     def check_statement(self, query: object) -> None:
-        if self.driver.text_of(query).upper().replace(";", " ").split() in (["ROLLBACK"], ["COMMIT"]):
-            raise self.would_end(self.driver.text_of(query).strip())
+        text = self.driver.text_of(query)
+        if keyword := found[1].upper() if (found := _ENDS.match(text)) else implicit_commit_in(text):
+            raise self.would_end(keyword)
+        # A procedure or a second statement may commit, and the server would not say so. `callproc` has no text.
+        self.state.follows_part |= bool(_MAY_COMMIT.match(text))
 
     def saw_error(self, error: BaseException) -> None:
         if self.driver.number(error) in ENDING_CONFLICTS:

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from .._drivers import Answer, MysqlDriver, as_text, settled
-from ..errors import Conflict, Error, Misuse, SetupError, Unknown, marked
+from ..errors import Conflict, Error, Misuse, SetupError, Unknown, causes_of, marked
 from .branch import Branch, key_in_use
 from .formats import NO_LOG
 from .statements import only_mysql_statement, without_mysql_literals
@@ -22,7 +22,7 @@ from .temporary import Statements
 AGENT_TABLES = frozenset(f"covenant_{name}" for name in ("identity", "key", "mark", "proof", "session"))
 
 _DUPLICATE, _NO_TABLE, _NO_SCHEMA, _NOT_ROLLED_BACK = 1062, 1146, 1046, 1196
-_NO_SUCH_XID, _WRONG_XA_STATE, _OUTSIDE_XA = 1397, 1399, 1400
+_NO_SUCH_XID, _WRONG_XA_STATE, OUTSIDE_XA = 1397, 1399, 1400
 _CANCELLED, _READ_ONLY = 1317, 1792
 ENDING_CONFLICTS = (1020, 1213, 1613, 1614, 3101)
 """They roll back the whole branch, with its savepoints."""
@@ -55,7 +55,7 @@ class MysqlBranch(Branch):
     """An XA transaction, and the `Watcher` of its driver."""
 
     driver: MysqlDriver
-    _is_started = _is_own = _has_session_row = _is_read_only = False
+    _is_started = _is_own = _is_trying = _has_session_row = _is_read_only = False
     _has_fences: bool | None = None
     """It is None until they were tried."""
     _is_serializable: bool | None = None
@@ -95,7 +95,7 @@ class MysqlBranch(Branch):
         try:
             await self._start()
         except self.driver.errors as error:
-            if self.driver.number(error) in (_OUTSIDE_XA, _WRONG_XA_STATE):
+            if self.driver.number(error) in (OUTSIDE_XA, _WRONG_XA_STATE):
                 raise self.in_transaction_already() from error
             raise
         self.driver.watch(self)
@@ -238,7 +238,27 @@ class MysqlBranch(Branch):
             # It may have moved a savepoint to after the error.
             self._savepoints.clear()
 
+    @contextmanager
+    def trying(self) -> Iterator[None]:
+        """Surrounds a statement that seems to commit by itself. If the server refuses it for that, nothing has failed.
+
+        Only the server knows. It commits nothing for a syntax error, or for a comment that is meant for another version.
+        """
+        self._is_trying = True
+        try:
+            yield
+        except Exception as error:
+            if not any(map(self._is_refusal, causes_of(error))):
+                raise
+        finally:
+            self._is_trying = False
+
+    def _is_refusal(self, error: BaseException) -> bool:
+        return self.driver.number(error) == _WRONG_XA_STATE and "ROLLBACK ONLY" not in str(error)
+
     def query_failed(self, error: BaseException) -> None:
+        if self._is_trying and self._is_refusal(error):
+            return
         number = self.driver.number(error)
         if not self._is_own and not self._is_caught_on_purpose(number):
             self._error = self._error or error

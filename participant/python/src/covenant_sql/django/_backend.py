@@ -82,8 +82,8 @@ class CovenantMixin(_Base):
         super().__init__(settings_dict, *arguments, **named)
         note_alias(self.alias, settings_dict)
         self.slot, self.atomic_blocks, self._thread = slot_here(), _Blocks(self), threading.get_ident()
-        self.has_table_locks = False
-        """Its connection has run MySQL's LOCK TABLES, and no UNLOCK TABLES since."""
+        self.may_have_table_locks = False
+        """Its connection has run a statement such as MySQL's LOCK TABLES, whose locks outlast a commit."""
         self.editors = 0
         """How many schema editors are open. A migration on MySQL is not atomic, so other aliases may follow its DDL."""
         self.slot.wrappers.add(self)
@@ -185,7 +185,7 @@ class CovenantMixin(_Base):
 
     def connect(self) -> None:
         """As in Django, which resets the attributes that other aliases may be using."""
-        span, self.has_table_locks = self.span(), False
+        span = self.span()
         kept = {name: vars(self)[name] for name in _SHARED} if span and span.leader is self else {}
         try:
             with self.aside():

@@ -21,11 +21,13 @@ from django.db.backends.utils import CursorWrapper
 from covenant_client.waiting import BLOCKING, block
 
 from .._core.current import AFTER_ENTER, AROUND_OUTSIDE, Entry, enclosing
+from .._core.locked import may_lock_tables
+from .._core.mysql import MysqlBranch
 from .._core.setup import Setup
 from .._core.state import log
 from .._core.statements import implicit_commit_in
 from .._patches import around
-from ..errors import Aborted, Misuse, SetupError
+from ..errors import Aborted, Misuse, SetupError, marked, reason_of
 from . import _caches
 from ._iterators import is_named, set_hold
 from ._leases import AliasSource, refuse_if_bound
@@ -104,42 +106,45 @@ def _span_for(wrapper: Any, sql: object) -> Span | None:
 def _statement(send: Callable[..., Any], cursor: Any, /, *arguments: Any, **named: Any) -> Any:
     sql = arguments[0] if send.__name__ != "callproc" else None
     wrapper = cursor.db
-    keyword = implicit_commit_in(sql) if wrapper.vendor == "mysql" and hasattr(wrapper, "takes_part") else ""
-    if keyword not in ("LOCK", "UNLOCK"):
-        return _send(send, cursor, sql, keyword, arguments, named)
-    had_locks = wrapper.has_table_locks
-    try:
-        result = _send(send, cursor, sql, keyword if keyword == "LOCK" or had_locks else "", arguments, named)
-    except BaseException:
-        wrapper.has_table_locks = had_locks
-        raise
-    wrapper.has_table_locks = keyword == "LOCK"
-    return result
-
-
-def _send(
-    send: Callable[..., Any], cursor: Any, sql: object, keyword: str, arguments: tuple[Any, ...], named: dict[str, Any]
-) -> Any:
-    """`keyword` is set for a statement before which MySQL commits. `flush` and migrations count on that."""
-    if not (span := _span_for(wrapper := cursor.db, sql)):
+    if wrapper.vendor == "mysql" and may_lock_tables(sql):
+        wrapper.may_have_table_locks = True
+    if not (span := _span_for(wrapper, sql)):
         return send(cursor, *arguments, **named)
     wrapper.validate_no_broken_transaction()
-    is_write, is_alone = _is_write(sql), not span.has_block(wrapper.alias)
+    try:
+        return _in_span(span, cursor, sql, lambda on: send(on, *arguments, **named))
+    except DjangoError as error:
+        if span.core.state.follows_part:
+            marked(error, reason_of(error), "partial")
+        raise
+
+
+def _in_span(span: Span, cursor: Any, sql: object, send: Callable[[Any], Any]) -> Any:
+    wrapper = cursor.db
+    # MySQL commits before DDL, and `flush` and migrations count on that.
+    keyword = implicit_commit_in(sql) if wrapper.vendor == "mysql" else ""
     if is_aside := span.is_only(wrapper) and bool(keyword or (isinstance(sql, str) and _COMMIT.fullmatch(sql))):
+        if keyword and isinstance(wrapper.branch, MysqlBranch):
+            with wrapper.branch.trying():
+                return _in_branch(span, cursor, sql, send)
         span.commit_part(transaction_for_block(), is_change=keyword not in ("", "LOCK", "UNLOCK"))
-        if keyword == "LOCK":
-            # InnoDB keeps its own lock on a table only if a transaction takes it.
-            wrapper.has_table_locks, is_aside, is_write = True, False, False
     elif is_named(cursor):
-        is_aside = is_alone and not (wrapper.branch or span.is_enclosed or is_write or _LOCKS.search(str(sql)))
+        is_idle = not (span.has_block(wrapper.alias) or wrapper.branch or span.is_enclosed)
+        is_aside = is_idle and not (_is_write(sql) or _LOCKS.search(str(sql)))
         set_hold(cursor, is_aside)
-    if is_aside:
-        with wrapper.aside():
-            return send(cursor, *arguments, **named)
+    if not is_aside:
+        return _in_branch(span, cursor, sql, send)
+    with wrapper.aside():
+        return send(cursor)
+
+
+def _in_branch(span: Span, cursor: Any, sql: object, send: Callable[[Any], Any]) -> Any:
+    wrapper = cursor.db
+    is_write, is_alone = _is_write(sql), not span.has_block(wrapper.alias)
     if is_write:
         span.check_write(wrapper)
     with django_errors():
-        result = send(CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper), *arguments, **named)
+        result = send(CursorWrapper(_Joined(cursor.cursor, span.join(wrapper), is_alone), wrapper))
     if is_write or _CALL.match(str(sql)):
         span.note_change(wrapper.alias)
     if is_alone and is_named(cursor):

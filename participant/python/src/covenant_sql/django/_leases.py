@@ -7,10 +7,11 @@ from typing import Any
 
 from django.db import connections
 
-from covenant_client.waiting import Waiter
+from covenant_client.waiting import Waiter, block
 
 from .._core.branch import Branch
 from .._core.current import Entry, enclosing
+from .._core.locked import holds_table_locks
 from .._core.sources import Lease, Source
 from .._core.state import State
 from ..errors import Misuse
@@ -54,7 +55,10 @@ class AliasLease(Lease):
         wrapper.ensure_connection()
         super().__init__(wrapper.connection)
         self.wrapper, self.is_enclosed, self._before = wrapper, wrapper.is_in_test_case(), wrapper.branch
-        self.has_table_locks = wrapper.has_table_locks
+        # A `Covenant`'s own block is refused under table locks.
+        if wrapper.may_have_table_locks and not self.is_enclosed and wrapper.slot.span and wrapper.slot.span.leader:
+            with wrapper.aside():
+                self.has_table_locks = wrapper.may_have_table_locks = block(holds_table_locks(self.driver))
 
     def opened(self, branch: Branch) -> None:
         self.wrapper.branch = branch

@@ -21,6 +21,7 @@ from sqlalchemy.util import greenlet_spawn
 from .._core.branch import Branch
 from .._core.current import enclosing, is_outside_on_purpose
 from .._core.lifecycle import Core
+from .._core.locked import holds_table_locks
 from .._core.scope import Scope
 from .._core.sources import Lease
 from .._core.state import log
@@ -28,7 +29,7 @@ from .._fastapi.requests import Holder, note_unfinished
 from ..errors import Aborted, Error, Misuse, causes_of, marked
 from ._cursors import Cursor
 from ._engines import GIVEN, current_core, name_in, scope_in, wait
-from ._statements import HAS_TABLE_LOCKS, MYSQL, Trace, trace_of
+from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, Trace, trace_of
 
 _ONLY_LOOKED_AT = frozenset(
     ("closed", "broken", "info", "record_info", "is_detached", "open", "autocommit", "get_autocommit")
@@ -211,8 +212,13 @@ class Router:
         return self.dialect.name == "sqlite" and isinstance(self._engine.pool, StaticPool | SingletonThreadPool)
 
     def has_table_locks(self) -> bool:
-        """Whether its own connection has run MySQL's LOCK TABLES, and no UNLOCK TABLES since."""
-        return self._own is not None and bool(self._own.info.get(HAS_TABLE_LOCKS))
+        """Whether its own connection holds locks of MySQL's LOCK TABLES."""
+        if self._own is None or not self._own.info.get(MAY_HAVE_TABLE_LOCKS):
+            return False
+        driver = Lease(self._own.driver_connection).driver
+        holds: bool = wait(driver.is_async, lambda _: holds_table_locks(driver))
+        self._own.info[MAY_HAVE_TABLE_LOCKS] = holds
+        return holds
 
     def is_free(self) -> bool:
         """Whether neither a session nor a block ends its transaction."""

@@ -9,11 +9,13 @@ from functools import partial
 from typing import Any, Protocol
 
 from .._core.branch import Branch
+from .._core.locked import may_lock_tables
+from .._core.mysql import MysqlBranch
 from .._core.statements import implicit_commit_in
 from .._drivers import settled
 from ..errors import causes_of
 from ._engines import scope_in, wait
-from ._statements import HAS_TABLE_LOCKS, MYSQL, SAVEPOINT, Trace, trace_of
+from ._statements import MAY_HAVE_TABLE_LOCKS, MYSQL, SAVEPOINT, Trace, trace_of
 
 _BEFORE_A_STATEMENT = {"description": None, "rowcount": -1}
 _OTHER_STATEMENTS = frozenset(("executemany", "callproc", "stream", "copy", "copy_expert", "copy_from", "copy_to"))
@@ -31,6 +33,8 @@ class Routing(Protocol):
     def savepoint(self, found: re.Match[str]) -> str | None: ...
 
     def is_shared(self) -> bool: ...
+
+    def is_in_sessions_own(self) -> bool: ...
 
 
 class Cursor:
@@ -62,15 +66,23 @@ class Cursor:
     def _send(self, method: str, *arguments: Any, **named: Any) -> Any:
         is_text = arguments and method not in ("callproc", "copy_from", "copy_to")
         statement = arguments[0] if is_text else named.get("query", named.get("statement", named.get("sql", "")))
+        is_mysql = self._router.dialect.name in MYSQL
+        if is_mysql and self._router.is_in_sessions_own() and implicit_commit_in(statement):
+            pooled, branch = self._router.route("SELECT")
+            if isinstance(branch, MysqlBranch):
+                with branch.trying(), _in_branch(branch, statement, method == "executemany"):
+                    result = getattr(real := self._on(pooled), method)(*arguments, **named)
+                    self._router.note(Trace.WRITES, branch)
+                    return self if result is real else result
         pooled, branch = self._router.route(statement)
         real = self._on(pooled)
+        if is_mysql and not branch and may_lock_tables(statement):
+            pooled.info[MAY_HAVE_TABLE_LOCKS] = True
         with _in_branch(branch, statement, method == "executemany") if branch else nullcontext():
             self._router.note(trace_of(statement), branch)
             result = getattr(real, method)(*arguments, **named)
             if branch:
                 branch.after(getattr(real, "_cursor", real))
-            elif self._router.dialect.name in MYSQL and (word := implicit_commit_in(statement)) in ("LOCK", "UNLOCK"):
-                pooled.info[HAS_TABLE_LOCKS] = word == "LOCK"
         return self if result is real else result
 
     def close(self) -> None:

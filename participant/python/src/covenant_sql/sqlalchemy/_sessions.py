@@ -169,7 +169,7 @@ class Part(Holder):
             # What is pending would be sent in the child, and would be lost with it.
             is_lost = scope.parent and has_changes(session)
             if is_lost or self._has_extras() or any(router.has_earlier_work() for router in routers_of(session)):
-                raise state.fail(began_earlier("the session"))
+                raise state.fail(self._after_part(began_earlier("the session")))
             self.attach(Joined(session, core, is_async, self.detach))
 
     def attach(self, joined: Joined) -> None:
@@ -200,7 +200,7 @@ class Part(Holder):
         if self._broken:
             raise self._broken
         manager = GIVEN[dialect].manager
-        if manager and (self._has_own_phases or router.has_table_locks()):
+        if manager and (self._has_own_phases or (router not in self._apart and router.has_table_locks())):
             self._apart.add(router)
         if not manager or router in self._apart:
             return None
@@ -280,7 +280,8 @@ class Part(Holder):
         """Ends the session's reads, so that a transaction with a key or other options can begin."""
         routers = routers_of(self._get_session())
         if self._has_extras() or any(router.has_earlier_work() for router in routers):
-            raise Misuse("BEGAN_EARLIER", "the session has sent changes or holds locks; give the key and the options first")
+            why = "the session has sent changes or holds locks; give the key and the options first"
+            raise self._after_part(Misuse("BEGAN_EARLIER", why))
         self.end_reads()
         for router in routers:
             router.let_go(self)
@@ -334,6 +335,11 @@ class Part(Holder):
         self._broken = None
         self.end_own(keep=False)
 
+    def _after_part(self, error: Misuse) -> Misuse:
+        """On the session's own connection, a statement may have committed by itself."""
+        has_part = any(router.has_written() and not router.is_free() for router in self._apart)
+        return marked(error, error.code, "partial") if has_part and not self._has_own_phases else error
+
     def _split(self) -> Misuse | None:
         """The error for a commit that would leave out the changes of a connection."""
         apart = next((router for router in self._apart if router.has_written()), None)
@@ -344,8 +350,7 @@ class Part(Holder):
             return apart.commits_apart() if self.was_asked_for else None
         if not (self.was_asked_for or any(router.has_written() for router in others)):
             return None
-        # On the session's own connection, a statement may have committed by itself.
-        return marked(apart.commits_apart(), "BEGAN_EARLIER", "nothing" if apart.is_free() else "partial")
+        return self._after_part(apart.commits_apart())
 
     def commit_own(self, root: SessionTransaction) -> None:
         """Commits the databases, after the session's last flush. If that fails, the session needs a `rollback()`."""

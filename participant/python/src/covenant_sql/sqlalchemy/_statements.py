@@ -19,7 +19,7 @@ _BEGIN = re.compile(r"\s*(?:BEGIN|START)\b(?!\s+NOT\b)", re.IGNORECASE)
 _ENDING = re.compile(r"\s*(?:COMMIT|END|ROLLBACK)\s*;?\s*", re.IGNORECASE)
 
 MYSQL = ("mysql", "mariadb")
-HAS_TABLE_LOCKS = "covenant_has_table_locks"
+MAY_HAVE_TABLE_LOCKS = "covenant_may_have_table_locks"
 """The key in a pooled connection's `info`. The locks of LOCK TABLES outlast a commit, and XA cannot start under them."""
 SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (sa_savepoint_\d+)")
 """SQLAlchemy's own statements for `begin_nested`."""

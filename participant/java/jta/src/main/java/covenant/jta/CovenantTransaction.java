@@ -257,7 +257,8 @@ public final class CovenantTransaction implements Transaction {
   /**
    * Commits.
    *
-   * @throws RollbackException if nothing took effect; its cause is an {@link AbortedException}
+   * @throws RollbackException if it was rolled back. Its cause is an {@link AbortedException},
+   *     whose effect says whether the database could undo everything.
    * @throws UnknownOutcomeException if it may have committed, or may still commit
    * @throws HeuristicMixedException if a branch of this transaction, or of an earlier one with its
    *     key, was decided manually or lost

@@ -15,6 +15,9 @@ final class ImplicitCommits {
   private static final Set<String> EXCEPTIONS =
       Set.of("TEMPORARY", "PREPARE", "FORMAT", "SELECT", "UPDATE", "DELETE");
 
+  private static final Set<String> MAY_COMMIT =
+      Set.of("CALL", "EXECUTE", "COMMIT", "BEGIN", "START", "UNLOCK");
+
   private ImplicitCommits() {}
 
   /** Whether the first statement of a text is one. */
@@ -36,10 +39,20 @@ final class ImplicitCommits {
     return false;
   }
 
-  /** Whether a text commits, or calls a procedure that may. A batch has no text. */
+  /** Whether a text commits outside XA, or calls a procedure that may. A batch has no text. */
   static boolean mayBeIn(String sql) {
-    return sql != null
-        && (isFirstIn(sql) || new SqlText(sql, SqlText.Dialect.MYSQL).tokens().contains("CALL"));
+    SqlText text = new SqlText(sql == null ? "" : sql, SqlText.Dialect.MYSQL);
+    while (text.hasMore()) {
+      List<String> tokens = text.statement();
+      // A procedure is also called as {call name()} and {? = call name()}.
+      String first = tokens.stream().filter(token -> token.length() > 1).findFirst().orElse("");
+      if (isOne(tokens)
+          || MAY_COMMIT.contains(first)
+          || (first.equals("SET") && tokens.contains("AUTOCOMMIT"))) {
+        return true;
+      }
+    }
+    return false;
   }
 
   /** Whether no part of a text can have run if it fails. */

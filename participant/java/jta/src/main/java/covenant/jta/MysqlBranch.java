@@ -28,6 +28,8 @@ final class MysqlBranch extends Branch {
   private final LastingChanges lastingChanges = new LastingChanges(this);
   private boolean isActive;
   private boolean isXa;
+  private boolean hasMadeSessionReadOnly;
+  private long executions;
   private boolean hasHadSavepoint;
 
   /** The values of xa_id in this branch's rows of covenant_session. */
@@ -271,22 +273,29 @@ final class MysqlBranch extends Branch {
 
   /**
    * Comes before an execution. A part of a batch or of a text cannot be sent again, so the branch
-   * does not wait for the server's refusal there.
+   * does not wait for the server's refusal there. A text may stop before the statement that would
+   * commit, so it must be the first. The drivers send a whole batch even after an error.
    */
   void beforeExecution(String sql, boolean batchCommits) {
+    executions++;
     if (state.allowsImplicitCommits
-        && (batchCommits || (sql != null && ImplicitCommits.isLaterIn(sql)))) {
+        && (batchCommits || (executions == 1 && sql != null && ImplicitCommits.isLaterIn(sql)))) {
       leaveXa(true);
     }
-    // Outside XA the server does not say what has committed, and a procedure may commit too.
-    state.hasCommittedPart |= state.staysAlone && !isXa && ImplicitCommits.mayBeIn(sql);
+    // Outside XA the server neither refuses a commit nor says that there was one.
+    if (state.staysAlone && !isXa && (batchCommits || ImplicitCommits.mayBeIn(sql))) {
+      if (state.innermost != state.root) {
+        throw refuseEnding("a statement that may commit by itself");
+      }
+      state.hasCommittedPart = true;
+    }
   }
 
   /** Whether a statement that XA has refused without any effect can be sent again now. */
   boolean makesWayFor(String sql, SQLException refusal) {
     if (refusal.getErrorCode() == MysqlErrors.NO_TEMPORARY_TABLE_IN_XA && !isMariadb) {
       // The server would not commit here, so there must be no earlier statement.
-      return lastUsed == null
+      return executions == 1
           && !hasHadSavepoint
           && ImplicitCommits.isOneStep(sql)
           && leaveXa(false);
@@ -312,8 +321,11 @@ final class MysqlBranch extends Branch {
       run("XA COMMIT " + xaId().forMysql() + " ONE PHASE");
       isXa = false;
       turnAutoCommitOff();
-      if (isReadOnly) {
-        run("SET TRANSACTION READ ONLY");
+      // The mode of only the next transaction would end with the first implicit commit.
+      String mode = isMariadb ? "@@session.tx_read_only" : "@@session.transaction_read_only";
+      if (isReadOnly && select("SELECT " + mode).equals("0")) {
+        hasMadeSessionReadOnly = true;
+        run("SET SESSION TRANSACTION READ ONLY");
       }
     } catch (SQLException e) {
       throw explain(e);
@@ -359,6 +371,13 @@ final class MysqlBranch extends Branch {
   @Override
   void restore() throws SQLException {
     timeouts.restore();
+    if (hasMadeSessionReadOnly) {
+      run("SET SESSION TRANSACTION READ WRITE");
+    }
+    if (state.staysAlone && !isXa && state.failure() != null) {
+      // The application's own UNLOCK TABLES was refused with the rest.
+      run("UNLOCK TABLES");
+    }
     super.restore();
   }
 
@@ -391,7 +410,7 @@ final class MysqlBranch extends Branch {
   void checkText(String sql) {
     lastingChanges.keep(sql);
     // The server itself refuses whatever would end an XA transaction.
-    if (!isXa) {
+    if (state.isTest || (!isXa && state.innermost != state.root)) {
       refuseCommitOrRollback(new SqlText(sql, SqlText.Dialect.MYSQL));
     }
     if (core.child != null

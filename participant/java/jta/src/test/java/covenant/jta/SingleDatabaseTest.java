@@ -218,4 +218,21 @@ class SingleDatabaseTest extends WithItems {
       assertItems();
     }
   }
+
+  @Test
+  void aReadOnlyTransactionStaysReadOnlyAfterItHasLeftXa() throws Exception {
+    try (Shop shop = Driver.MARIADB.shop()) {
+      shop.insert("stock", 1);
+      shop.jta.begin();
+      shop.covenant.transaction().allowImplicitCommits();
+      shop.covenant.transaction().setReadOnly();
+      for (String write : List.of("TRUNCATE jta_item", "DELETE FROM jta_item")) {
+        var refusal = assertThrows(SQLException.class, () -> shop.sql("stock", write));
+        assertEquals("25006", refusal.getSQLState());
+      }
+      shop.jta.commit();
+      shop.insert("stock", 2);
+      assertEquals(List.of("1", "2"), items("stock"));
+    }
+  }
 }

@@ -337,6 +337,7 @@ final class Scenes extends Script {
   private void lockTables() {
     jdbc.execute("LOCK TABLES shelf WRITE");
     insert(2);
+    jdbc.execute("COMMIT");
     jdbc.execute("UNLOCK TABLES");
   }
 

@@ -11,10 +11,12 @@ import jakarta.persistence.Id;
 import jakarta.persistence.Inheritance;
 import jakarta.persistence.InheritanceType;
 import java.util.List;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** Statements that MySQL and MariaDB treat specially, beside a second database. */
 class MysqlTest extends InDepot {
@@ -29,6 +31,9 @@ class MysqlTest extends InDepot {
   static class Express extends Parcel {
     int hours;
   }
+
+  private static final Consumer<TransactionTemplate> NESTED =
+      method -> method.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED);
 
   @BeforeEach
   void addParcel() {
@@ -112,6 +117,52 @@ class MysqlTest extends InDepot {
   }
 
   @Test
+  void aRefusalLeavesNoTableLocked() {
+    Runnable work =
+        () -> {
+          stock.execute("LOCK TABLES crate WRITE");
+          try {
+            countInStock();
+            covenant.transaction().emit("TooLate", "{}");
+          } finally {
+            stock.execute("UNLOCK TABLES");
+          }
+        };
+    assertRefused(Effect.PARTIAL, () -> method("second", WRITING, work));
+    assertThat(Servers.sql("stock", "SHOW OPEN TABLES WHERE In_use > 0 AND `Table` = 'crate'"))
+        .isEmpty();
+    assertThat(counts()).isEqualTo("0 0");
+  }
+
+  @Test
+  void aChildCannotCommitByItselfAfterItsParentHas() {
+    Runnable child =
+        () -> {
+          countInStock();
+          truncate();
+        };
+    Runnable work =
+        () -> {
+          truncate();
+          method("second", NESTED, child);
+        };
+    assertRefused(Effect.PARTIAL, () -> method("second", WRITING, work));
+    assertThat(counts()).isEqualTo("0 0");
+  }
+
+  @Test
+  void aTextThatMayNotReachItsTruncateCommitsNoEarlierWork() {
+    Runnable work =
+        () -> {
+          countInStock();
+          stock.execute("BEGIN NOT ATOMIC IF 0 THEN DO 1; TRUNCATE express; END IF; END");
+          throw new Declined();
+        };
+    assertThrows(RuntimeException.class, () -> method("second", WRITING, work));
+    assertThat(counts()).isEqualTo("0 0");
+  }
+
+  @Test
   void truncateIsRefusedWhereItWouldSplitATransaction() {
     Runnable work =
         () -> {
@@ -127,13 +178,8 @@ class MysqlTest extends InDepot {
           };
       assertRefused(Effect.NOTHING, () -> method("first", WRITING, both));
     }
-    Runnable nested =
-        () ->
-            method(
-                "second",
-                child -> child.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED),
-                work);
-    assertRefused(Effect.NOTHING, () -> method("second", WRITING, nested));
+    assertRefused(
+        Effect.NOTHING, () -> method("second", WRITING, () -> method("second", NESTED, work)));
     assertRefused(
         Effect.NOTHING,
         () ->
