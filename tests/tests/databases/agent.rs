@@ -52,7 +52,7 @@ pub(crate) async fn has_no_proofs(database: &Database) -> Result<()> {
     Ok(())
 }
 
-fn reason(outcome: &Outcome) -> &str {
+pub(crate) fn reason(outcome: &Outcome) -> &str {
     outcome
         .view()
         .and_then(|view| view.reason.as_ref())

@@ -4,7 +4,7 @@ use covenant_client::Wait;
 use covenant_tests::databases::{Databases, Dump, Manual, RESTORE, Setup, Standby, UNDECIDED};
 use covenant_tests::prelude::*;
 
-use crate::agent::{LONG, create_tables, has_no_proofs, hold};
+use crate::agent::{LONG, create_tables, has_no_proofs, hold, reason};
 
 /// Prepares a transaction that inserts this item into both databases. Its key in "orders" begins like a formula.
 async fn order(databases: &Databases, item: u32, duration: Duration) -> Result<Manual> {
@@ -405,4 +405,29 @@ async fn a10_a_proof_is_kept_until_every_database_has_committed() -> Result<()> 
     eventually(async || has_proofs(&[unfinished.branches[0].1.to_string()]).await).await?;
     backup.run("UNLOCK TABLES").await?;
     eventually(async || has_proofs(&[]).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a16_a_retry_that_began_before_its_loss_was_known_is_aborted_with_key_lost() -> Result<()> {
+    let setup = Setup {
+        separate_agents: true,
+        ..Setup::default()
+    };
+    let mut databases = setup.start().await?;
+    create_tables(&databases).await?;
+    let dump = Dump::of(&databases.orders).await?;
+    place(&databases, 1).await?;
+    databases.agents.take().context("no agents")?.kill()?;
+    dump.restore(&databases.orders).await?;
+    let retry = order(&databases, 101, LONG).await?;
+    let mut request = retry.transaction()?;
+    request.timeout = Some(LONG);
+    let start_agents = async {
+        eventually(async || retry.outcome().await?.is("IN_PROGRESS")).await?;
+        databases.agent_command(&databases.both()).spawn()
+    };
+    let execute = async { anyhow::Ok(retry.client.execute(&request, LONG).await?) };
+    let (outcome, _agents) = tokio::try_join!(execute, start_agents)?;
+    assert_eq!(reason(&outcome), "KEY_LOST");
+    Ok(())
 }
