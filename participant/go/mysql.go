@@ -33,6 +33,12 @@ const (
 	myIsDetached = "SELECT /*M! @@in_transaction = 0 */ /*!80029 @@session.xa_detach_on_prepare */"
 )
 
+// Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable keeps the id.
+const (
+	myNotedID = "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */"
+	myOwnID   = "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */"
+)
+
 const savepointName = "(?:`([^`]+)`|(\\w+))\\s*;?\\s*$"
 
 var (
@@ -172,7 +178,7 @@ func (m *mysqlSession) announce(ctx context.Context, l limits) (bool, *Error) {
 	err := m.lower(ctx, l)
 	if err == nil && l.isAnnounced {
 		// The agent reads this uncommitted row to learn which transaction the connection works for.
-		err = m.run(ctx, fmt.Sprintf("INSERT INTO covenant_session VALUES (CONNECTION_ID(), '%s')", m.id()))
+		err = m.run(ctx, fmt.Sprintf("INSERT INTO covenant_session VALUES (%s, '%s')", myNotedID, m.id()))
 	}
 	// The row is still there if a rollback to a savepoint did not reach it.
 	if errorNumber(err) == myDuplicate {
@@ -216,7 +222,7 @@ func (m *mysqlSession) deleteRows(ctx context.Context) error {
 	}
 	// With a list of ids, MySQL scans the connection's rows and locks the gaps around them.
 	for _, id := range ids {
-		if err := m.run(ctx, "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE connection_id = CONNECTION_ID() AND xa_id = '"+id+"'"); err != nil {
+		if err := m.run(ctx, "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE connection_id = "+myOwnID+" AND xa_id = '"+id+"'"); err != nil {
 			return err
 		}
 	}
@@ -296,6 +302,9 @@ func (m *mysqlSession) endXA(ctx context.Context) error {
 
 func (m *mysqlSession) prepare(ctx context.Context, _ bool) *Error {
 	if err := m.check(ctx); err != nil {
+		return err
+	}
+	if err := m.dropTemporaryTables(ctx); err != nil {
 		return err
 	}
 	err := m.insertMatching(ctx, fmt.Sprintf("INSERT INTO covenant_proof SELECT %d, '%s'", m.transaction.deadline, m.id()), m.identity)

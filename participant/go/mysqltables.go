@@ -22,12 +22,19 @@ const mySuspects = `SELECT '' /*M! FROM information_schema.session_status
 	WHERE transactions <> 'YES' AND table_type <> 'TEMPORARY'
 	AND table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') */`
 
-var myWord = regexp.MustCompile(`[\w$[:^ascii:]]+`)
+const myName = "(?:`[^`]+`|\"[^\"\\\\]+\"|[\\w$[:^ascii:]]+)"
+
+var (
+	myWord      = regexp.MustCompile(`[\w$[:^ascii:]]+`)
+	myTemporary = regexp.MustCompile(`(?i)\bTEMPORARY[\s*/]+TABLE\b\s*(?:IF\s+(?:NOT\s+)?EXISTS\b\s*)?(` + myName + `(?:\.` + myName + `)?)`)
+)
 
 // keptStatements has the statements of a branch, apart from its queries.
 type keptStatements struct {
 	texts map[string]bool
 	bytes int
+	// hasTemporary says that temporary tables have explained a warning, and isHidden that texts may not name all of them.
+	hasTemporary, isHidden bool
 }
 
 func (k *keptStatements) add(query string) {
@@ -50,8 +57,8 @@ func (k *keptStatements) suspect(ctx context.Context, conn *sql.Conn) (table str
 			used[word] = true
 		}
 	}
-	isHidden := k.bytes > maxKeptBytes || used["call"] || used["execute"]
-	if !isHidden && !used["temporary"] {
+	k.isHidden = k.bytes > maxKeptBytes || used["call"] || used["execute"]
+	if !k.isHidden && !used["temporary"] {
 		return "", true
 	}
 	tables, err := conn.QueryContext(ctx, mySuspects)
@@ -61,11 +68,12 @@ func (k *keptStatements) suspect(ctx context.Context, conn *sql.Conn) (table str
 	isUnused := func(word string) bool { return !used[word] }
 	for err == nil && !isFound && tables.Next() {
 		err = tables.Scan(&table)
-		isFound = isHidden || !slices.ContainsFunc(myWord.FindAllString(strings.ToLower(table), -1), isUnused)
+		isFound = k.isHidden || !slices.ContainsFunc(myWord.FindAllString(strings.ToLower(table), -1), isUnused)
 	}
 	if cmp.Or(err, tables.Close(), tables.Err()) != nil {
 		return "", true
 	}
+	k.hasTemporary = !isFound
 	return table, isFound
 }
 
@@ -82,6 +90,24 @@ func (m *mysqlSession) checkTables(ctx context.Context) (*Error, error) {
 		return partial("NOT_TRANSACTIONAL", "the table %s in %s has no transactions, and beside a temporary table MariaDB does not tell whether it was changed. Nothing else has taken effect; use InnoDB", table, m.name), nil
 	}
 	return partial("NOT_TRANSACTIONAL", "the transaction changed a table in %s that has no transactions, such as one of MyISAM. That change has taken effect, and nothing else has; use InnoDB", m.name), nil
+}
+
+// dropTemporaryTables follows the check. MariaDB writes to freed memory if one is dropped while the branch is prepared.
+func (m *mysqlSession) dropTemporaryTables(ctx context.Context) *Error {
+	if !m.statements.hasTemporary {
+		return nil
+	}
+	if m.statements.isHidden {
+		return newError(ErrMisuse, "TEMPORARY_TABLE", "MariaDB cannot safely prepare a transaction that keeps a temporary table, and one in %s may be hidden in a procedure or among too many statements; create it with a statement of its own, or outside a global transaction", m.name)
+	}
+	for text := range m.statements.texts {
+		for _, found := range myTemporary.FindAllStringSubmatch(text, -1) {
+			if err := m.run(ctx, "DROP TEMPORARY TABLE IF EXISTS "+found[1]); err != nil {
+				return m.explainOwn(err)
+			}
+		}
+	}
+	return nil
 }
 
 func (m *mysqlSession) hasWarned(ctx context.Context) (found bool, err error) {

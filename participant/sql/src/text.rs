@@ -80,6 +80,19 @@ impl<'a> Text<'a> {
     }
 }
 
+/// The names that follow `TEMPORARY TABLE` in a text for MySQL.
+pub(crate) fn temporary_tables(mut sql: &str) -> Vec<String> {
+    let tokens = std::iter::from_fn(|| next_token(&mut sql, Dialect::MySql));
+    let tokens = Vec::from_iter(tokens.filter(|token| !is_one_of(token, &["IF", "NOT", "EXISTS"])));
+    let rests = (0..tokens.len()).map(|at| &tokens[at..]);
+    let names = rests.filter(|rest| begins(rest, &["TEMPORARY", "TABLE"]));
+    let name = |rest: &[&str]| match rest[2..] {
+        [schema, ".", table, ..] => format!("{schema}.{table}"),
+        _ => rest[2..].iter().take(1).copied().collect(),
+    };
+    names.map(name).collect()
+}
+
 fn is_one_of(word: &str, keywords: &[&str]) -> bool {
     keywords.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }

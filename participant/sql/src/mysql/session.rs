@@ -25,6 +25,10 @@ const SAVE: &str = "SET @covenant_lock = @@SESSION.innodb_lock_wait_timeout, @co
 const RESTORE: &str = "; SET SESSION innodb_lock_wait_timeout = @covenant_lock, SESSION lock_wait_timeout = @covenant_table, \
     SESSION wait_timeout = @covenant_wait";
 
+/// Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable keeps the id.
+const NOTED_ID: &str = "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */";
+const OWN_ID: &str = "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */";
+
 /// The warning of a rollback after a change of a table without transactions. MariaDB also gives it for a temporary table.
 const NOT_ROLLED_BACK: u16 = 1196;
 
@@ -150,7 +154,7 @@ impl MySqlSession {
             .filter(|_| self.has_fences == Some(true));
         let delete = |id| {
             format!(
-                "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE connection_id = CONNECTION_ID() AND xa_id = '{id}'; "
+                "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE connection_id = {OWN_ID} AND xa_id = '{id}'; "
             )
         };
         fences
@@ -204,7 +208,7 @@ impl MySqlSession {
             return String::new();
         }
         format!(
-            "; INSERT IGNORE INTO covenant_session VALUES (CONNECTION_ID(), '{}')",
+            "; INSERT IGNORE INTO covenant_session VALUES ({NOTED_ID}, '{}')",
             self.plan.id
         )
     }
@@ -220,7 +224,7 @@ impl MySqlSession {
     }
 
     /// Checks the tables that were changed, and runs more statements in the same round trip, whatever the check finds.
-    /// Returns whether the session is outside a transaction after them.
+    /// Returns whether temporary tables have explained a warning.
     async fn check_and(&mut self, more: &str) -> Result<bool, Error> {
         let sql = format!(
             "{}SAVEPOINT covenant; ROLLBACK TO covenant; SHOW WARNINGS{more}",
@@ -236,12 +240,11 @@ impl MySqlSession {
             results.drop_result().await
         };
         let result = result.await;
-        let status = conn.last_ok_packet().map(|ok| ok.status_flags());
         if let Some(lasting) = self.lasting_change(has_warned).await {
             return Err(lasting);
         }
         result.map_err(|error| own_failure(&self.plan.database, error))?;
-        Ok(status.is_some_and(|status| !status.contains(StatusFlags::SERVER_STATUS_IN_TRANS)))
+        Ok(has_warned)
     }
 
     /// The partial effect that a rollback has warned of, unless temporary tables explain the warning.
@@ -259,10 +262,20 @@ impl MySqlSession {
         let (id, xid, restore) = (&self.plan.id, &self.xid, self.restore());
         let (deadline, name) = (id.branch.deadline, self.if_matches(&id.to_string()));
         let prepare = format!(
-            "; INSERT INTO covenant_proof VALUES ({deadline}, {name}); \
+            "INSERT INTO covenant_proof VALUES ({deadline}, {name}); \
              XA END {xid}; /*M! SET STATEMENT pseudo_slave_mode = 1 FOR */ XA PREPARE {xid}{restore}"
         );
-        if !self.check_and(&prepare).await? {
+        if self.statements.may_have_temporary_tables() {
+            let drops = match self.check_and("").await? {
+                true => self.statements.drops(&self.plan.database)?,
+                false => String::new(),
+            };
+            self.run(drops + &prepare).await?;
+        } else {
+            self.check_and(&format!("; {prepare}")).await?;
+        }
+        let status = self.conn().last_ok_packet().map(|ok| ok.status_flags());
+        if status.is_none_or(|status| status.contains(StatusFlags::SERVER_STATUS_IN_TRANS)) {
             return Err(Error::Setup(format!(
                 "{} keeps a prepared transaction attached to its session, so its agent cannot finish it safely; use MariaDB 10.11 or later, or MySQL 8.0.30 or later with xa_detach_on_prepare = ON",
                 self.plan.database

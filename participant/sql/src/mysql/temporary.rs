@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
-use crate::text::{Text, is_of_word};
+use crate::Error;
+use crate::text::{Text, is_of_word, temporary_tables};
 
 /// The most bytes of statements that are kept.
 const MAX_BYTES: usize = 256 * 1_024;
@@ -32,11 +33,42 @@ impl Statements {
         }
     }
 
+    fn has_word(&self, wanted: &[&str]) -> bool {
+        let mut all = self
+            .texts
+            .iter()
+            .flat_map(|text| text.split(|one| !is_of_word(one)));
+        all.any(|word| wanted.iter().any(|one| one.eq_ignore_ascii_case(word)))
+    }
+
+    /// Whether the texts may not name all tables that the branch has used.
+    fn is_hidden(&self) -> bool {
+        self.bytes > MAX_BYTES || self.has_word(&["call", "execute"])
+    }
+
+    pub(super) fn may_have_temporary_tables(&self) -> bool {
+        self.is_hidden() || self.has_word(&["temporary"])
+    }
+
+    /// Statements that drop the temporary tables. MariaDB writes to freed memory if one is dropped while the branch is prepared.
+    pub(super) fn drops(&self, database: &str) -> Result<String, Error> {
+        if self.is_hidden() {
+            let message = format!(
+                "MariaDB cannot safely prepare a transaction that keeps a temporary table, and one in {database} may be hidden in a procedure or among too many statements; create it with a statement of its own, or outside a global transaction"
+            );
+            return Err(Error::misuse("TEMPORARY_TABLE", message));
+        }
+        let names = self.texts.iter().flat_map(|text| temporary_tables(text));
+        Ok(names
+            .map(|name| ["DROP TEMPORARY TABLE IF EXISTS ", &name, "; "].concat())
+            .collect())
+    }
+
     /// After the warning: why it counts, or `None` if temporary tables explain it.
     pub(super) async fn lasting_change(&self, conn: &mut Conn) -> Option<String> {
         let used: HashSet<_> = self.texts.iter().flat_map(|text| words(text)).collect();
-        let is_hidden = self.bytes > MAX_BYTES || used.contains("call") || used.contains("execute");
-        let suspects = match is_hidden || used.contains("temporary") {
+        let is_hidden = self.is_hidden();
+        let suspects = match self.may_have_temporary_tables() {
             true => conn.query::<String, _>(SUSPECTS).await.ok(),
             false => None,
         };

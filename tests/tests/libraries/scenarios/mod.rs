@@ -19,6 +19,7 @@ mod single;
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use covenant_tests::databases::Kind;
 use covenant_tests::prelude::*;
 use covenant_tests::server::free_port;
 use futures_util::future::LocalBoxFuture;
@@ -140,9 +141,9 @@ struct Stage {
 async fn play(language: Language) -> Result<()> {
     let wanted = std::env::var("SCENARIO").unwrap_or_default();
     let is_wanted = |name: &str| wanted.split(',').any(|part| name.contains(part.trim()));
-    let (own, never_reported) = match language {
-        Language::Rust => (WITHOUT_WARNINGS, &["NOT_REPLICATED"][..]),
-        _ => (WITH_WARNINGS, &[][..]),
+    let (own, mut never_reported) = match language {
+        Language::Rust => (WITHOUT_WARNINGS, vec!["NOT_REPLICATED"]),
+        _ => (WITH_WARNINGS, Vec::new()),
     };
     let chosen = Vec::from_iter(own.iter().chain(SCENARIOS).filter(|(name, _)| is_wanted(name)));
     ensure!(!chosen.is_empty(), "no scenario's name contains {wanted:?}");
@@ -163,8 +164,12 @@ async fn play(language: Language) -> Result<()> {
         eprintln!("{language:?} {name}: {result} in {:.1?}", began.elapsed());
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    // MySQL itself refuses every temporary table in a branch.
+    if kept.is_some_and(|stage| stage.shop.databases.stock.kind == Kind::Mysql) {
+        never_reported.push("TEMPORARY_TABLE");
+    }
     match chosen.len() == own.len() + SCENARIOS.len() {
-        true => contract::every_row_was_used_except(never_reported),
+        true => contract::every_row_was_used_except(&never_reported),
         false => Ok(()),
     }
 }

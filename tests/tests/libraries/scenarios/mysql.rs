@@ -7,6 +7,9 @@ use super::Stage;
 use crate::script::{Script, only, write};
 use crate::traps::Trap;
 
+/// After so many transactions in turn, every pool of the services has used a connection twice.
+const POOL_TURNS: usize = 20;
+
 pub(super) async fn a_statement_that_commits_by_itself_is_refused_in_a_block(
     stage: &mut Stage,
 ) -> Result<()> {
@@ -82,8 +85,17 @@ pub(super) async fn a_temporary_table_is_no_partial_effect(stage: &mut Stage) ->
         .run(&format!("DROP TABLE IF EXISTS plain; {procedure}"))
         .await?;
     let by_procedure = write("temporary").sql(STOCK, "CALL summarize()");
-    stage.first.run(&by_procedure).is("committed").await?;
-    stage.shop.gained(&["temporary"]).await?;
+    stage
+        .first
+        .run(&by_procedure)
+        .fails_with("TEMPORARY_TABLE")
+        .await?;
+    // One that outlived the commit would be on some connection of the pool, and could not be created again there.
+    let kept = write("temporary").sql(STOCK, "create temporary table stock.`kept ids` as select 1");
+    for _ in 0..POOL_TURNS {
+        stage.first.run(&kept).is("committed").await?;
+        stage.shop.gained(&["temporary"]).await?;
+    }
 
     let tables = "CREATE TABLE audit (n int) ENGINE = MyISAM; CREATE TABLE audited (n int); \
         CREATE TRIGGER note AFTER INSERT ON audited FOR EACH ROW INSERT INTO audit VALUES (NEW.n); \

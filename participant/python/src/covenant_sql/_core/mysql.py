@@ -28,6 +28,11 @@ ENDING_CONFLICTS = (1020, 1213, 1613, 1614, 3101)
 """They roll back the whole branch, with its savepoints."""
 CONFLICTS, _DENIED = (1205, 3572, *ENDING_CONFLICTS), (1044, 1142, 1143)
 _DUPLICATES = (1022, _DUPLICATE, 1586)
+_NOTED_ID = (
+    "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED), */ CONNECTION_ID() /*M! ) */"
+)
+"""Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable keeps the id."""
+_OWN_ID = "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */"
 _MAX_SETTING_S = 365 * 86_400
 _NAME = r"(?:`([^`]+)`|\"([^\"]+)\"|(\w+))\s*;?\s*"
 _SAVEPOINT = re.compile(rf"\s*SAVEPOINT\s+{_NAME}", re.IGNORECASE)
@@ -142,7 +147,7 @@ class MysqlBranch(Branch):
     async def _insert_session_row(self) -> None:
         """By this row, the agent finds the transaction of a session that waits for a lock or holds one."""
         try:
-            await self._run(f"INSERT INTO covenant_session VALUES (CONNECTION_ID(), '{self.xa_id}')")
+            await self._run(f"INSERT INTO covenant_session VALUES ({_NOTED_ID}, '{self.xa_id}')")
         except self.driver.errors as error:
             if self.driver.number(error) not in (_READ_ONLY, _DUPLICATE):
                 raise
@@ -170,7 +175,7 @@ class MysqlBranch(Branch):
     async def _delete_session_rows(self) -> None:
         # For a list of ids, MySQL scans the connection's rows and locks the gaps between them.
         for id in self._fence_ids() * bool(self._has_fences) + [str(self.xa_id)] * self._has_session_row:
-            own_row = f"connection_id = CONNECTION_ID() AND xa_id = '{id}'"
+            own_row = f"connection_id = {_OWN_ID} AND xa_id = '{id}'"
             await self._run(f"DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY) WHERE {own_row}")
         self._has_session_row = self._has_fences = False
 
@@ -395,6 +400,7 @@ class MysqlBranch(Branch):
             self.is_reader = True
             return
         with self._ending():
+            await self._statements.drop_temporary_tables(self._run, self.name)
             proof = f"INSERT INTO covenant_proof SELECT {self.xa_id.deadline}, '{self.xa_id}' {self._matching()}"
             if (await self._run(proof)).changed != 1:
                 raise self.wrong_database()

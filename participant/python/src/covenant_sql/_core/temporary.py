@@ -6,6 +6,7 @@ import re
 from collections.abc import Awaitable, Callable
 
 from .._drivers import Answer, as_text
+from ..errors import Misuse
 
 MAX_CHARACTERS = 256 * 1024
 """The most that is kept of a branch's statements."""
@@ -18,6 +19,10 @@ _SUSPECTS = """SELECT '' /*M! FROM information_schema.session_status
 """The tables without transactions. An empty name says that this is MySQL, or that the session has had no temporary table."""
 _QUERY = re.compile(r"[(\s]*SELECT\b", re.IGNORECASE)
 _WORD = re.compile(r"[\w$]+")
+_NAME = r"(?:`[^`]+`|\"[^\"\\]+\"|[\w$]+)"
+_TEMPORARY = re.compile(
+    rf"\bTEMPORARY[\s*/]+TABLE\b\s*(?:IF\s+(?:NOT\s+)?EXISTS\b\s*)?({_NAME}(?:\.{_NAME})?)", re.IGNORECASE
+)
 
 
 class Statements:
@@ -26,6 +31,7 @@ class Statements:
     def __init__(self) -> None:
         self._texts: set[str] = set()
         self._characters = 0
+        self._has_temporary = self._is_hidden = False
 
     def add(self, sql: str) -> None:
         """Keeps a text of the application."""
@@ -37,8 +43,23 @@ class Statements:
     async def suspect(self, run: Callable[[str], Awaitable[Answer]]) -> str | None:
         """After the warning: None if temporary tables explain it, and an empty name if they cannot."""
         used = set(_WORD.findall(" ".join(self._texts).lower()))
-        is_hidden = self._characters > MAX_CHARACTERS or "call" in used or "execute" in used
-        if not (is_hidden or "temporary" in used):
+        self._is_hidden = self._characters > MAX_CHARACTERS or "call" in used or "execute" in used
+        if not (self._is_hidden or "temporary" in used):
             return ""
         tables = (as_text(row[0]) for row in (await run(_SUSPECTS)).rows)
-        return next((table for table in tables if is_hidden or used.issuperset(_WORD.findall(table.lower()))), None)
+        found = next((one for one in tables if self._is_hidden or used.issuperset(_WORD.findall(one.lower()))), None)
+        self._has_temporary = found is None
+        return found
+
+    async def drop_temporary_tables(self, run: Callable[[str], Awaitable[Answer]], database: str) -> None:
+        """Follows the check. MariaDB writes to freed memory if one is dropped while the branch is prepared."""
+        if not self._has_temporary:
+            return
+        if self._is_hidden:
+            why = (
+                f"MariaDB cannot safely prepare a transaction that keeps a temporary table, and one in {database} may be "
+                "hidden in a procedure or among too many statements"
+            )
+            raise Misuse("TEMPORARY_TABLE", f"{why}; create it with a statement of its own, or outside a global transaction")
+        for name in {name for text in self._texts for name in _TEMPORARY.findall(text)}:
+            await run(f"DROP TEMPORARY TABLE IF EXISTS {name}")

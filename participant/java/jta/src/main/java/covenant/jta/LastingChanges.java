@@ -19,6 +19,11 @@ final class LastingChanges {
   private static final int NOT_ROLLED_BACK = 1196;
   private static final int MAX_CHARACTERS = 256 * 1024;
   private static final Pattern WORD = Pattern.compile("[\\w$\\P{ASCII}]+");
+  private static final String NAME = "(?:`[^`]+`|\"[^\"\\\\]+\"|[\\w$\\P{ASCII}]+)";
+  private static final Pattern TEMPORARY =
+      Pattern.compile(
+          "(?i)\\bTEMPORARY[\\s*/]+TABLE\\b\\s*(?:IF\\s+(?:NOT\\s+)?EXISTS\\b\\s*)?"
+              + ("(" + NAME + "(?:\\." + NAME + ")?)"));
 
   /** An empty name says that this is MySQL, or that the session has had no temporary table. */
   private static final String SUSPECTS =
@@ -36,6 +41,12 @@ final class LastingChanges {
   private final Set<String> texts = new HashSet<>();
 
   private long characters;
+
+  /** Temporary tables have explained a warning. */
+  private boolean hasTemporary;
+
+  /** The texts may not name all tables that the branch has used. */
+  private boolean isHidden;
 
   LastingChanges(Branch branch) {
     this.branch = branch;
@@ -73,8 +84,7 @@ final class LastingChanges {
   /** Null if temporary tables explain the warning, and an empty name if they cannot. */
   private String suspect(Statement statement) {
     Set<String> used = new HashSet<>(words(String.join(" ", texts)));
-    boolean isHidden =
-        characters > MAX_CHARACTERS || used.contains("call") || used.contains("execute");
+    isHidden = characters > MAX_CHARACTERS || used.contains("call") || used.contains("execute");
     if (!isHidden && !used.contains("temporary")) {
       return "";
     }
@@ -84,9 +94,28 @@ final class LastingChanges {
           return tables.getString(1);
         }
       }
+      hasTemporary = true;
       return null;
     } catch (SQLException unanswered) {
       return "";
+    }
+  }
+
+  /** MariaDB writes to freed memory if one is dropped while the branch is prepared. */
+  void dropTemporaryTables() throws SQLException {
+    if (!hasTemporary) {
+      return;
+    }
+    if (isHidden) {
+      String why =
+          "MariaDB cannot safely prepare a transaction that keeps a temporary table, and one in %s"
+              + " may be hidden in a procedure or among too many statements; create it with a"
+              + " statement of its own, or outside a global transaction";
+      throw branch.state.fail("TEMPORARY_TABLE", why.formatted(branch.name));
+    }
+    var found = TEMPORARY.matcher(String.join(";", texts)).results();
+    for (String name : found.map(one -> one.group(1)).distinct().toList()) {
+      branch.run("DROP TEMPORARY TABLE IF EXISTS " + name);
     }
   }
 

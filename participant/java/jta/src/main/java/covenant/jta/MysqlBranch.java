@@ -23,6 +23,17 @@ import java.util.regex.Pattern;
 final class MysqlBranch extends Branch {
   private static final Pattern SHARE = Pattern.compile("share", Pattern.CASE_INSENSITIVE);
 
+  /**
+   * Newer releases of MariaDB set CONNECTION_ID() to 0 at a detached XA PREPARE, so a variable
+   * keeps the id.
+   */
+  private static final String NOTED_ID =
+      "/*M! @covenant_connection := GREATEST(CAST(IFNULL(@covenant_connection, 0) AS UNSIGNED),"
+          + " */ CONNECTION_ID() /*M! ) */";
+
+  private static final String OWN_ID =
+      "/*M! GREATEST(@covenant_connection, */ CONNECTION_ID() /*M! ) */";
+
   private final boolean isMariadb;
   private final MysqlTimeouts timeouts = new MysqlTimeouts(this);
   private final LastingChanges lastingChanges = new LastingChanges(this);
@@ -83,7 +94,7 @@ final class MysqlBranch extends Branch {
       timeouts.lower(state.hasLockTimeout());
       if (state.isCoordinated() && !isReadOnly) {
         // The agent reads this uncommitted row to learn whose session waits for a lock.
-        run("INSERT IGNORE INTO covenant_session VALUES (CONNECTION_ID(), '" + xaId() + "')");
+        run("INSERT IGNORE INTO covenant_session VALUES (" + NOTED_ID + ", '" + xaId() + "')");
         sessionRows.add(xaId().toString());
       }
     } catch (SQLException e) {
@@ -130,7 +141,7 @@ final class MysqlBranch extends Branch {
     for (String row : sessionRows) {
       run(
           "DELETE s FROM covenant_session AS s FORCE INDEX (PRIMARY)"
-              + (" WHERE connection_id = CONNECTION_ID() AND xa_id = '" + row + "'"));
+              + (" WHERE connection_id = " + OWN_ID + " AND xa_id = '" + row + "'"));
     }
     sessionRows.clear();
   }
@@ -231,6 +242,7 @@ final class MysqlBranch extends Branch {
       end();
       return;
     }
+    lastingChanges.dropTemporaryTables();
     runMatching(
         "INSERT INTO covenant_proof SELECT " + xaId.deadline() + ", '" + xaId + "'", identity);
     end();
