@@ -40,7 +40,7 @@ every step, and a run of 25m with every kind of fault there. The seed also decid
 
 With --databases --accidents, each round has a failover to a synchronous or an asynchronous replica, a restored dump or snapshot, a lost
 coordinator, or a clock jump. Whenever the books are then unbalanced, `status` must be red and `reconcile` must explain the difference
-exactly. Even the shortest run has each accident once.
+exactly. The effect that each caller was told is compared with the books too. Even the shortest run has each accident once.
 
 Exit codes: 0 every claim holds; 1 a claim does not hold: the data is kept and the line says where; 3 nothing is violated,
 but a kind of fault or a claim met nothing; 70 not carried through.")]

@@ -230,16 +230,8 @@ impl MySqlSession {
             "{}SAVEPOINT covenant; ROLLBACK TO covenant; SHOW WARNINGS{more}",
             self.delete_rows()
         );
-        let (conn, mut has_warned) = (self.conn(), false);
-        let result = async {
-            let mut results = conn.query_iter(sql).await?;
-            while !results.is_empty() {
-                let warnings = results.collect::<Row>().await?;
-                has_warned |= has_warning(&warnings);
-            }
-            results.drop_result().await
-        };
-        let result = result.await;
+        let mut has_warned = false;
+        let result = watch_warnings(self.conn(), sql, &mut has_warned).await;
         if let Some(lasting) = self.lasting_change(has_warned).await {
             return Err(lasting);
         }
@@ -284,17 +276,20 @@ impl MySqlSession {
         Ok(())
     }
 
-    /// Rolls the branch back, whether it is active, failed or prepared.
-    async fn leave(&mut self) {
-        let roll_back = format!("XA ROLLBACK {}{}", self.xid, self.restore());
+    /// Rolls the branch back, whether it is active, failed or prepared. Returns whether the server warned of a lasting change.
+    async fn leave(&mut self) -> bool {
+        let roll_back = format!("XA ROLLBACK {}; SHOW WARNINGS{}", self.xid, self.restore());
         let end = format!("XA END {}; {roll_back}", self.xid);
-        let conn = self.conn();
+        let (conn, mut has_warned) = (self.conn(), false);
         // After a cancelled or broken exchange, the next answer may belong to an earlier statement.
         self.is_open = conn.is_disconnected()
-            || match conn.query_drop(end).await {
+            || match watch_warnings(conn, end, &mut has_warned).await {
                 Ok(()) => false,
-                Err(error) => code(&error).is_none() || conn.query_drop(roll_back).await.is_err(),
+                Err(error) => {
+                    code(&error).is_none() || watch_warnings(conn, roll_back, &mut has_warned).await.is_err()
+                }
             };
+        has_warned
     }
 }
 
@@ -409,16 +404,8 @@ impl Session for MySqlSession {
 
     fn roll_back(mut self: Box<Self>) -> BoxFuture<'static, Option<Error>> {
         Box::pin(async move {
-            self.leave().await;
-            if self.is_open || !self.plan.is_global {
-                return None;
-            }
-            // If this is dropped before its answer, the connection must be closed.
-            self.is_open = true;
-            let warnings = self.conn().query::<Row, _>("SHOW WARNINGS").await.ok()?;
-            let lasting = self.lasting_change(has_warning(&warnings)).await;
-            self.is_open = false;
-            lasting
+            let has_warned = self.leave().await && self.plan.is_global;
+            self.lasting_change(has_warned).await
         })
     }
 }
@@ -432,6 +419,12 @@ impl Drop for MySqlSession {
     }
 }
 
-fn has_warning(warnings: &[Row]) -> bool {
-    warnings.iter().any(|row| row.get(1) == Some(NOT_ROLLED_BACK))
+/// Runs statements, and notes the warning of a lasting change in their results, even if a later one fails.
+async fn watch_warnings(conn: &mut Conn, sql: String, has_warned: &mut bool) -> mysql_async::Result<()> {
+    let mut results = conn.query_iter(sql).await?;
+    while !results.is_empty() {
+        let warnings = results.collect::<Row>().await?;
+        *has_warned |= warnings.iter().any(|row| row.get(1) == Some(NOT_ROLLED_BACK));
+    }
+    results.drop_result().await
 }
