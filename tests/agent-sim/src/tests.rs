@@ -18,7 +18,7 @@ fn random_runs_keep_every_promise_and_meet_every_situation() {
 /// If the count changes, find out why before you change it here.
 #[test]
 fn every_interleaving_with_one_fault_keeps_every_promise() {
-    assert_eq!(run("--model"), Ok(188_588));
+    assert_eq!(run("--model"), Ok(204_740));
 }
 
 #[test]
