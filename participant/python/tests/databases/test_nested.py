@@ -16,6 +16,7 @@ from typing import Any
 
 import httpx
 import pytest
+from psycopg import OperationalError
 from scripted import eventually
 from sqlalchemy import event, text
 from sqlalchemy.exc import IntegrityError
@@ -232,6 +233,14 @@ def test_a_session_forgets_an_aborted_child(with_engines: Covenant, database: st
     assert [items()[BOTH.index(database)]] == committed == [[1, 2, 7]]
 
 
+async def cancel_in_its_sleep(task: asyncio.Task[None]) -> None:
+    # PostgreSQL ignores a cancellation that arrives before it has read the statement.
+    sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND strpos(query, 'pg_sleep(30)') > 0"
+    await asyncio.to_thread(eventually, lambda: sql("orders", sleeping))
+    task.cancel()
+    await task
+
+
 def test_a_task_of_the_parent_goes_on_beside_children() -> None:
     service = AsyncCovenant(COORDINATOR, {"stock": STOCK})
 
@@ -265,18 +274,36 @@ def test_a_task_of_the_parent_goes_on_beside_children() -> None:
                 async with tx.nested():
                     session.add(Item(id=5))
                     await session.flush()
-                    has_begun.set()
                     await (await tx.connection("orders")).execute("SELECT pg_sleep(30)")
 
-            has_begun, task = asyncio.Event(), asyncio.create_task(slow())
-            await has_begun.wait()
-            task.cancel()
             with pytest.raises(asyncio.CancelledError):
-                await task
+                await cancel_in_its_sleep(asyncio.create_task(slow()))
         await engine.dispose()
 
     asyncio.run(main())
     assert items() == [[4], [1]]
+
+
+def test_a_task_of_the_parent_whose_cancellation_ends_the_connection_aborts_it() -> None:
+    end = "PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(9)"
+    statement = f"DO 'BEGIN PERFORM pg_sleep(30); EXCEPTION WHEN query_canceled THEN {end}; END'"
+
+    async def main() -> None:
+        async with AsyncCovenant(COORDINATOR, {"orders": ORDERS, "stock": STOCK}).transaction(timeout=60) as tx:
+            for database in BOTH:
+                await (await tx.connection(database)).execute("INSERT INTO item (id) VALUES (1)")
+
+            async def slow() -> None:
+                async with tx.nested():
+                    await (await tx.connection("orders")).execute(statement)
+
+            # Which of the two is raised depends on psycopg's version.
+            with pytest.raises((asyncio.CancelledError, OperationalError)):
+                await cancel_in_its_sleep(asyncio.create_task(slow()))
+
+    with pytest.raises(Aborted, match="CONNECTION_LOST"):
+        asyncio.run(main())
+    assert (items(), prepared()) == ([[], []], 0)
 
 
 def test_a_branch_shows_the_agent_its_transaction() -> None:
