@@ -119,7 +119,7 @@ func (b *branch) open(ctx context.Context, children int) *Error {
 		if err := b.borrow(ctx); err != nil {
 			// A server that is silent, and a pool that is used up, show only as a wait that ends with the deadline.
 			if late := t.interruption(nil); !errors.Is(err, context.Canceled) || late != nil && late.Code == "DEADLINE_EXCEEDED" {
-				b.report("DATABASE_UNREACHABLE")
+				b.report(noConnectionCode(err))
 			}
 			return noConnection(b.name, err)
 		}

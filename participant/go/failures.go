@@ -18,6 +18,17 @@ const (
 // myTroubles are the errors of a server that is read-only, or lacks a resource.
 var myTroubles = []uint16{1021, 1026, 1030, 1114, 1290, 1792, 1836}
 
+// myRefusedLogins say that access is denied, the host is not allowed, the password has expired, or the account is locked.
+var myRefusedLogins = []uint16{1044, 1045, 1130, 1698, 1820, 1862, 3118, 4151}
+
+// noConnectionCode is what to report about the error of a pool that gave no connection.
+func noConnectionCode(err error) string {
+	if state := sqlState(err); state == "28000" || state == "28P01" || slices.Contains(myRefusedLogins, errorNumber(err)) {
+		return "LOGIN_REFUSED"
+	}
+	return "DATABASE_UNREACHABLE"
+}
+
 // troubleIn is the code of such an error in any database, and empty for other errors.
 func troubleIn(err error) string {
 	if state := sqlState(err); state == "25006" || strings.HasPrefix(state, "53") || strings.HasPrefix(state, "58") {

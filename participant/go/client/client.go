@@ -9,8 +9,13 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"time"
+
+	"google.golang.org/grpc/metadata"
 
 	"covenant.example/covenant.git/participant/go/covenantv1"
 	"covenant.example/covenant.git/participant/go/internal/bounds"
@@ -101,7 +106,21 @@ func (c *Client) AbandonTransaction(ctx context.Context, id string) error {
 }
 
 // ReportFailure says that a database has failed a transaction for a cause that is not the transaction's own. It tries only once.
+// The coordinator also learns the program's name, without its path or arguments.
 func (c *Client) ReportFailure(ctx context.Context, database, code string) error {
 	request := &covenantv1.ReportFailureRequest{Database: database, Code: code}
-	return c.link.tell(ctx, covenantv1.FailureService_ReportFailure_FullMethodName, request, &covenantv1.ReportFailureResponse{})
+	return c.link.tell(ctx, covenantv1.FailureService_ReportFailure_FullMethodName, request, &covenantv1.ReportFailureResponse{}, programHeader(os.Args))
+}
+
+// programHeader names the program, with only characters that a header may have. Its arguments may have a secret.
+func programHeader(args []string) metadata.MD {
+	if len(args) == 0 || args[0] == "" {
+		return nil
+	}
+	return metadata.Pairs("covenant-program", strings.Map(func(r rune) rune {
+		if r < '!' || r > '~' {
+			return '_'
+		}
+		return r
+	}, filepath.Base(args[0])))
 }

@@ -241,8 +241,8 @@ func (l *link) order(ctx context.Context, method string, request, answer any) er
 }
 
 // tell makes a call that may be lost. It is tried once, and its failure changes nothing for other calls.
-func (l *link) tell(ctx context.Context, method string, request, answer any) error {
-	ctx, cancel := l.bounded(metadata.NewOutgoingContext(ctx, nil))
+func (l *link) tell(ctx context.Context, method string, request, answer any, header metadata.MD) error {
+	ctx, cancel := l.bounded(metadata.NewOutgoingContext(ctx, header))
 	defer cancel()
 	conn, err := l.connect(ctx)
 	if err != nil {

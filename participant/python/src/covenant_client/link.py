@@ -161,13 +161,15 @@ class Link:
             raise self._unanswered(ended, ended.is_wrong_server and ended.sends == 1)
         return ended
 
-    async def tell(self, io: Waiter, method: str, request: Message, answer: type[Message], timeout: float) -> None:
+    async def tell(
+        self, io: Waiter, method: str, request: Message, answer: type[Message], timeout: float, metadata: Metadata = ()
+    ) -> None:
         """Makes a call that may be lost. It is tried once, and neither the caller nor other calls learn how it ended."""
         until = time.monotonic() + timeout
         with suppress(OSError, SecurityError, NeverSent, grpc.RpcError, ValueError):
             connection = await self._connect(io, until)
             try:
-                await _send(io, connection.channel, method, request, answer, until, ())
+                await _send(io, connection.channel, method, request, answer, until, metadata)
             finally:
                 connection.leave()
 

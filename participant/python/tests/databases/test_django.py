@@ -452,14 +452,20 @@ def test_commands_leave_the_agents_tables_alone(alias: str, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("first", "name", "code"),
-    [("default", "orders", "53100"), *((one, "missing", "DATABASE_UNREACHABLE") for one in ALIASES)],
+    ("first", "setting", "value", "code"),
+    [
+        ("default", "NAME", "orders", "53100"),
+        *((one, "NAME", "missing", "DATABASE_UNREACHABLE") for one in ALIASES),
+        *((one, "USER", "missing", "LOGIN_REFUSED") for one in ALIASES),
+    ],
 )
-def test_failures_are_reported(proxy: Scripted, monkeypatch: pytest.MonkeyPatch, first: str, name: str, code: str) -> None:
+def test_failures_are_reported(
+    proxy: Scripted, monkeypatch: pytest.MonkeyPatch, first: str, setting: str, value: str, code: str
+) -> None:
     def work() -> None:
         with transaction.atomic(using=first), connections["default"].cursor() as cursor:
             cursor.execute(FULL)
 
-    monkeypatch.setitem(connections["default"].settings_dict, "NAME", name)
+    monkeypatch.setitem(connections["default"].settings_dict, setting, value)
     with override_settings(COVENANT={"COORDINATOR": proxy.url}):
         assert first_report(proxy, work) == ("orders", code)

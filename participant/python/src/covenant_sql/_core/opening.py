@@ -15,6 +15,7 @@ from .._drivers import MysqlDriver, PostgresDriver
 from ..errors import Aborted, Error, Misuse, SetupError, Unknown
 from .branch import CLEAN_UP_S, POLL_S, Branch, Step, key_in_use, run_steps
 from .directory import Entry
+from .failures import code_of_connecting
 from .formats import MAX_DURATION_MS, NO_LOG, Global
 from .locked import LockedBranch
 from .mysql import MysqlBranch
@@ -213,7 +214,7 @@ class Opening:
         except Error:
             raise
         except Exception as error:
-            self.setup.failures.report(name)
+            self.setup.failures.report(name, code_of_connecting(error))
             if not may_show_password(error):
                 raise Aborted("DATABASE_UNREACHABLE", f"there is no connection to {name}: {error!s}") from error
         # It is raised here, so that it does not have the driver's error as its context.

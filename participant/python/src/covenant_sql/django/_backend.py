@@ -26,7 +26,7 @@ from .._versions import check
 from ..errors import Aborted, marked
 from ..errors import Error as CovenantError
 from . import _cursors, _raw
-from ._settings import forget_test, name_of, note_alias, report_unreachable, transaction_for_block
+from ._settings import forget_test, name_of, note_alias, report_no_connection, transaction_for_block
 from ._span import Span, django_errors, slot_here
 
 if TYPE_CHECKING:
@@ -276,9 +276,9 @@ class CovenantMixin(_Base):
         """As in Django. An `atomic` block connects here, before it has a transaction."""
         try:
             return not self.span() and super().get_autocommit()
-        except OperationalError:
+        except OperationalError as error:
             if self.takes_part():
-                report_unreachable(self.covenant_name)
+                report_no_connection(self.covenant_name, error)
             raise
 
     def set_autocommit(self, autocommit: bool, force_begin_transaction_with_broken_autocommit: bool = False) -> None:

@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import connections
 
+from .._core.failures import code_of_connecting
 from .._core.recording import ACTIVE, Recorded
 from ..errors import SetupError
 from ..runner import Covenant
@@ -114,11 +115,11 @@ def follow_test_runner() -> None:
         ACTIVE.remove(_recorded)
 
 
-def report_unreachable(name: str) -> None:
+def report_no_connection(name: str, error: BaseException) -> None:
     """Tells the coordinator that a block could not begin. The error of the connection matters more than a wrong setting."""
     follow_test_runner()
     with suppress(ImproperlyConfigured, SetupError):
-        _configured()._setup.failures.report(name)
+        _configured()._setup.failures.report(name, code_of_connecting(error))
 
 
 def forget_test() -> None:

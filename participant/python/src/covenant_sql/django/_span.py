@@ -22,6 +22,7 @@ from covenant_client.waiting import BLOCKING, Waiter, block
 
 from .._core.branch import Branch
 from .._core.current import Entry, enclosing
+from .._core.failures import code_of_connecting
 from .._core.lifecycle import Core
 from .._core.scope import Scope
 from .._core.state import COMMITTED, ROLLED_BACK, Member, log
@@ -354,8 +355,8 @@ class Span(Member):
                 key = name if is_first and name not in self.core.branches else f"{name} as {alias}"
                 try:
                     lease = AliasLease(wrapper)
-                except OperationalError:
-                    self.core.setup.failures.report(name)
+                except OperationalError as error:
+                    self.core.setup.failures.report(name, code_of_connecting(error))
                     raise
                 block(self.core.branch(BLOCKING, state.root, name, lease, key))
         branch: Branch = wrapper.branch

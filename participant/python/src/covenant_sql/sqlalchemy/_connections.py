@@ -20,6 +20,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from .._core.branch import Branch
 from .._core.current import enclosing, is_outside_on_purpose
+from .._core.failures import code_of_connecting
 from .._core.lifecycle import Core
 from .._core.locked import holds_table_locks
 from .._core.scope import Scope
@@ -151,19 +152,19 @@ class Router:
         if self._own is None:
             try:
                 self._own = self._engine.pool.connect()
-            except Exception:
-                self._report_unreachable()
+            except Exception as error:
+                self._report(code_of_connecting(error))
                 raise
             for setting in self._settings:
                 self._set(setting)
         return self._own
 
-    def _report_unreachable(self) -> None:
+    def _report(self, code: str) -> None:
         """A session connects before it has a branch, and perhaps before it has begun its own transaction."""
         if self._joins and (core := current_core(self.dialect)):
-            core.setup.failures.report(name_in(core, self.dialect))
+            core.setup.failures.report(name_in(core, self.dialect), code)
         elif self._user and self._given.manager:
-            self._given.manager._setup.failures.report(self._given.name)
+            self._given.manager._setup.failures.report(self._given.name, code)
 
     def configure(self, options: Any, setting: Callable[[], None]) -> None:
         """Applies options such as the isolation level to its own connection, and never to an open branch."""

@@ -45,6 +45,8 @@ public final class CovenantClient implements AutoCloseable {
 
   private static final Metadata.Key<String> PRESUMPTION =
       Metadata.Key.of("covenant-presumption", Metadata.ASCII_STRING_MARSHALLER);
+  private static final Metadata.Key<String> PROGRAM =
+      Metadata.Key.of("covenant-program", Metadata.ASCII_STRING_MARSHALLER);
 
   private final Link link;
   private final Duration timeout;
@@ -254,11 +256,26 @@ public final class CovenantClient implements AutoCloseable {
 
   /**
    * Says that a database has failed a transaction for a cause that is not the transaction's own. It
-   * tries once, and returns whether the coordinator has taken note.
+   * tries once, and returns whether the coordinator has taken note. The coordinator also learns the
+   * name of the program's main class or jar.
    */
   public boolean reportFailure(String database, String code, Duration timeout) {
     var request = ReportFailureRequest.newBuilder().setDatabase(database).setCode(code).build();
-    return link.tell(FailureServiceGrpc.getReportFailureMethod(), request, Bounds.nanos(timeout));
+    var headers = new Metadata();
+    String program = programIn(System.getProperty("sun.java.command", ""));
+    if (!program.isEmpty()) {
+      headers.put(PROGRAM, program);
+    }
+    return link.tell(
+        FailureServiceGrpc.getReportFailureMethod(), request, headers, Bounds.nanos(timeout));
+  }
+
+  /**
+   * The main class or the jar's name, with only characters that a header may have. A space in a
+   * path looks like the start of the arguments, which may have a secret, so the name ends there.
+   */
+  private static String programIn(String command) {
+    return command.split(" ", 2)[0].replaceFirst("(?s).*[/\\\\]", "").replaceAll("[^!-~]", "_");
   }
 
   /**

@@ -3,6 +3,7 @@ package covenant.client;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
+import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import java.util.concurrent.ThreadLocalRandom;
@@ -55,10 +56,12 @@ final class Link {
   }
 
   /** Makes a call that may be lost. It is tried once, and other calls never learn how it ended. */
-  <Q, A> boolean tell(MethodDescriptor<Q, A> method, Q request, long timeoutNanos) {
+  <Q, A> boolean tell(
+      MethodDescriptor<Q, A> method, Q request, Metadata headers, long timeoutNanos) {
     long until = System.nanoTime() + timeoutNanos;
     try {
-      return !dialer.isClosed() && dialer.connect(until).unary(method, request, until) != null;
+      return !dialer.isClosed()
+          && dialer.connect(until).unary(method, request, headers, until) != null;
     } catch (Failure | RuntimeException lost) {
       return false;
     }

@@ -148,7 +148,7 @@ final class Core {
     try {
       branch = source.newBranch(this, own == null ? source.connect() : own, toOwner);
     } catch (SQLException | RuntimeException e) {
-      setup.failures.report(state, source.name(), Failures.UNREACHABLE);
+      setup.failures.report(state, source.name(), Failures.codeOfConnecting(e));
       String why = "there is no connection to " + source.name() + ": " + e.getMessage();
       throw state.fail(new TransactionAbortedException("DATABASE_UNREACHABLE", why, e));
     }

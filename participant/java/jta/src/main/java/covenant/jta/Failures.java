@@ -9,8 +9,7 @@ import java.util.Set;
 
 /** Tells the coordinator of the failures of a database that its agent may not see. */
 final class Failures {
-  static final String UNREACHABLE = "DATABASE_UNREACHABLE";
-
+  private static final String UNREACHABLE = "DATABASE_UNREACHABLE";
   private static final Duration PAUSE = Duration.ofSeconds(1);
   private static final Duration TIMEOUT = Duration.ofSeconds(1);
   private static final Set<String> OF_SETUP =
@@ -20,6 +19,10 @@ final class Failures {
   private static final String TROUBLES = "25006|5[38]...|1021|1026|1030|1114|1290|1792|1836";
 
   private static final Set<String> READ_ONLY = Set.of("25006", "1792");
+
+  private static final Set<String> REFUSED_STATES = Set.of("28000", "28P01");
+  private static final Set<Integer> REFUSED_NUMBERS =
+      Set.of(1044, 1045, 1130, 1698, 1820, 1862, 3118, 4151);
 
   private final CovenantClient client;
 
@@ -41,6 +44,18 @@ final class Failures {
   /** Whether the server has refused a write in a read-only transaction. */
   static boolean isRefusedWrite(SQLException error) {
     return READ_ONLY.contains(Branch.sqlState(error));
+  }
+
+  /** What to report about a pool that gave no connection. Pools wrap the driver's error. */
+  static String codeOfConnecting(Throwable error) {
+    for (Throwable cause : Causes.of(error)) {
+      if (cause instanceof SQLException sql
+          && (REFUSED_STATES.contains(Branch.sqlState(sql))
+              || REFUSED_NUMBERS.contains(sql.getErrorCode()))) {
+        return "LOGIN_REFUSED";
+      }
+    }
+    return UNREACHABLE;
   }
 
   private static String codeOf(Branch branch, Throwable error) {
