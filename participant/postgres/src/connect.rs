@@ -1,6 +1,5 @@
 //! Opens one connection to a server that accepts writes, and sets the timeouts of its session.
 
-use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -111,14 +110,8 @@ pub(crate) struct Hosts {
 
 impl Hosts {
     pub(crate) fn parse(url: &str) -> Result<Self, Error> {
-        let (parameters, url) = Parameters::take_from(url)?;
+        let (parameters, given) = Parameters::take_from(url)?;
         let tls = Tls::new(parameters)?;
-        let parsed = Config::from_str(&url);
-        // The parser ends the password at the first '@'. The rest of it must reach neither DNS nor a message.
-        if url.contains("://") && url.matches('@').count() > 1 && !parsed.as_ref().is_ok_and(is_plausible) {
-            return Err(Error::UnescapedPassword);
-        }
-        let given = parsed.map_err(Error::Address)?;
         let mut hosts = match given.get_hosts().len().max(given.get_hostaddrs().len()) {
             0 | 1 => vec![given],
             count => (0..count).map(|index| one_host(&given, index)).collect(),
@@ -193,13 +186,6 @@ impl Hosts {
     }
 }
 
-/// Whether the host and database names look real, and not like the rest of a password.
-fn is_plausible(config: &Config) -> bool {
-    let is_rest = |host: &Host| matches!(host, Host::Tcp(name) if name.contains('@'));
-    let behind_at = config.get_dbname().and_then(|name| name.split_once('@'));
-    !config.get_hosts().iter().any(is_rest) && !behind_at.is_some_and(|(_, rest)| rest.contains(['/', ':']))
-}
-
 /// Extracts one host. Each is tried separately, because the driver would wait for ever on a host that accepts and stays
 /// silent.
 fn one_host(all: &Config, index: usize) -> Config {
@@ -217,8 +203,7 @@ fn one_host(all: &Config, index: usize) -> Config {
     all.get_options().map(|options| one.options(options));
     one.ssl_negotiation(all.get_ssl_negotiation())
         .load_balance_hosts(all.get_load_balance_hosts())
-        .channel_binding(all.get_channel_binding())
-        .target_session_attrs(all.get_target_session_attrs());
+        .channel_binding(all.get_channel_binding());
     one
 }
 

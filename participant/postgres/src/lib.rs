@@ -63,6 +63,7 @@
 //! its transaction for as long as you keep it. The second is deleted once the coordinator can no longer ask about the
 //! attempt.
 
+mod address;
 mod audit;
 mod branches;
 mod check;

@@ -1,10 +1,11 @@
-//! Finds the password: in the address, in `PGPASSWORD`, or in the file that `passfile` or `PGPASSFILE` names.
+//! Finds the password: in the address, in `PGPASSWORD`, in the file that `passfile` or `PGPASSFILE` names, or in `~/.pgpass`.
 //!
 //! The file is read for every new connection, so a changed password needs no restart. While the file has no password
 //! for a login, the last one stays in use.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::{Mutex, PoisonError};
 
 use covenant_net::Secret;
@@ -28,15 +29,32 @@ pub(crate) fn fill_in(config: &mut Config, file: Option<&str>) -> String {
         config.password(password);
         return format!("correct the password in PGPASSWORD, {OR_FILE}");
     }
-    let Some(path) = file else {
-        return format!("give a user that the server lets in; put its password in PGPASSWORD, {OR_FILE}");
+    let path = match file.map_or_else(default_file, |path| Ok(path.to_owned())) {
+        Ok(path) => path,
+        Err(why) => {
+            return format!(
+                "give a user that the server lets in; put its password in PGPASSWORD, {OR_FILE}{why}"
+            );
+        }
     };
-    match from_file(path, login(config)) {
+    match from_file(&path, login(config)) {
         Ok(password) => {
             config.password(password);
             format!("correct the password in {path}; it is read again for every connection")
         }
-        Err(why) => format!("passfile or PGPASSFILE names {why}"),
+        Err(why) if file.is_some() => format!("passfile or PGPASSFILE names {why}"),
+        Err(why) => format!("put the password in PGPASSWORD, or in {why}"),
+    }
+}
+
+/// Like libpq, it ignores a file that other users have any access to. The error is an addition to the advice.
+fn default_file() -> Result<String, String> {
+    let path = std::env::home_dir().ok_or_else(String::new)?.join(".pgpass");
+    let mode = path.metadata().map_err(|_| String::new())?.permissions().mode();
+    let path = path.display().to_string();
+    match mode & 0o077 {
+        0 => Ok(path),
+        _ => Err(format!(". {path} is ignored until you run chmod 600 on it")),
     }
 }
 
@@ -54,22 +72,23 @@ fn from_file(path: &str, login: Login) -> Result<String, String> {
 }
 
 fn login(config: &Config) -> Login {
-    let host = match config.get_hosts().first() {
-        Some(Host::Tcp(name)) => name,
-        Some(Host::Unix(_)) | None => "localhost",
+    let host = match (config.get_hosts().first(), config.get_hostaddrs().first()) {
+        (Some(Host::Tcp(name)), _) => name.clone(),
+        (Some(Host::Unix(directory)), _) => directory.display().to_string(),
+        (None, address) => address.map(ToString::to_string).unwrap_or_default(),
     };
     let port = config.get_ports().first().unwrap_or(&5432).to_string();
     let user = config.get_user().unwrap_or_default();
-    [host, &port, config.get_dbname().unwrap_or(user), user].map(str::to_owned)
+    [&host, &port, config.get_dbname().unwrap_or(user), user].map(str::to_owned)
 }
 
 /// The password of the first matching line, in the format of PostgreSQL's `.pgpass`.
 fn look_up(text: &str, wanted: &Login) -> Option<String> {
     text.lines().map(fields).find_map(|fields| {
-        let matches = fields
-            .iter()
-            .zip(wanted)
-            .all(|(is, want)| is == "*" || is == want);
+        // A socket's line may name its directory or `localhost`.
+        let is_socket = wanted[0].starts_with('/') && fields[0] == "localhost";
+        let mut pairs = fields.iter().zip(wanted).skip(is_socket.into());
+        let matches = pairs.all(|(is, want)| is == "*" || is == want);
         (matches && fields.len() > wanted.len()).then(|| fields[wanted.len()..].join(":"))
     })
 }

@@ -4,8 +4,10 @@ use std::error::Error as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use covenant_net::external::{Settings, Trust};
+use futures_util::FutureExt;
 use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, Config, NoTls, Socket};
@@ -22,6 +24,9 @@ const MODES: [&str; 6] = [
     "verify-ca",
     "verify-full",
 ];
+
+/// How long a dropped connection stays open if a statement is still running on it.
+const GOODBYE_TIME: Duration = Duration::from_millis(50);
 
 pub(crate) struct Tls(pub(crate) Parameters, pub(crate) CancelledWaits);
 
@@ -68,6 +73,9 @@ impl Tls {
     fn load(&self) -> Result<MakeRustlsConnect, String> {
         let trust = match self.file("sslrootcert", "root.crt") {
             _ if self.trusts_system() => Trust::System,
+            Some(_) if self.file("sslcrl", "root.crl").is_some() => {
+                return Err("libpq would check ~/.postgresql/root.crl, and Covenant cannot; use another home directory".into());
+            }
             Some(path) => Trust::File(path),
             None if self.mode().starts_with("verify") => {
                 return Err(
@@ -138,7 +146,7 @@ where
     T: MakeTlsConnect<Socket, Stream: Send + 'static>,
 {
     let (client, mut socket) = config.connect(tls).await?;
-    let task = tokio::spawn(async move {
+    let serve = async move {
         while let Some(message) = std::future::poll_fn(|context| socket.poll_message(context)).await {
             match message {
                 // The warning has no code of its own, and its text may be translated.
@@ -149,8 +157,18 @@ where
                 Err(error) => return tracing::warn!(error = %Error::from(error), "a connection ended"),
             }
         }
+    };
+    // A dropped `Connection` aborts its task at once. That is a stand-in, so that the real one can say goodbye, or the
+    // server would count the session as abandoned.
+    let (in_use, dropped) = tokio::sync::oneshot::channel::<()>();
+    tokio::spawn(async move {
+        tokio::select! {
+            () = serve => {}
+            () = dropped.then(|_| tokio::time::sleep(GOODBYE_TIME)) => {}
+        }
     });
-    Ok(Connection::new(client, task))
+    let stand_in = tokio::spawn(std::future::pending().map(move |()| drop(in_use)));
+    Ok(Connection::new(client, stand_in))
 }
 
 /// Explains a failed TLS handshake; `None` for any other error.
@@ -163,6 +181,9 @@ fn explain(error: &tokio_postgres::Error) -> Option<Error> {
         }
         Some(_) => "check sslcert, sslkey and the server's log",
         None if cause.to_string().contains("not support TLS") => "set ssl = on there, or change sslmode",
+        None if cause.to_string().contains("channel binding") => {
+            "channel_binding (or PGCHANNELBINDING) is require, so the login needs TLS and a SCRAM password"
+        }
         None if error.as_db_error()?.message().contains("certificate") => {
             "give the user's sslcert and sslkey"
         }

@@ -56,6 +56,22 @@ async fn postgres_urls_work_as_with_libpq_and_side_effects_are_named() -> Result
     }
     orders.admin("SELECT pg_reload_conf()").await?;
     eventually(async || check(&url).exits(4).await).await?;
+    let (at_home, without_user) = (
+        directory.path().join(".pgpass"),
+        url.replace(&format!("{USER}@"), ""),
+    );
+    std::fs::copy(&passfile, &at_home)?;
+    let as_psql = || {
+        check(&without_user)
+            .env("HOME", directory.path())
+            .env("PGUSER", USER)
+    };
+    program("chmod 644").arg(&at_home).exits(0).await?;
+    as_psql().exits(4).await?.says(&["chmod 600"])?;
+    program("chmod 600").arg(&at_home).exits(0).await?;
+    as_psql().exits(0).await?;
+    let unbound = as_psql().env("PGCHANNELBINDING", "require");
+    unbound.exits(4).await?.says(&["channel binding"])?;
     let url = format!("{url}?passfile={}", passfile.display());
     finds(&url, 0, "full_page_writes publication").await?;
     finds(&format!("{url}&durable_storage=true"), 0, "publication")
